@@ -74,7 +74,7 @@ lint: $(VENV)/.installed-test
 LOWEST := build/lowest
 lowest: $(LOWEST)/.installed
 	PYTHONPATH=. $(LOWEST)/bin/python -m pytest --override-ini addopts=--import-mode=importlib \
-		--override-ini filterwarnings=default --disable-warnings tests/cli/test_logs.py tests/e2e/test_e2e_tls.py
+		--override-ini filterwarnings=default --disable-warnings tests/cli/test_logs.py tests/e2e/test_tls.py
 
 fmt: $(VENV)/.installed-test
 	$(BIN)/ruff format .

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "e2e"))
-
-from clients import HOST, Published, dns_query, http_request, now_us, sign, texts
-from cluster import Cluster, NodeProcess, running, started
-from ports import free_port
-from processes import end_with_parent, wait_until
+from tests.support.e2e.clients import HOST, Published, dns_query, http_request, now_us, sign, texts
+from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import end_with_parent, wait_until
 
 __all__ = [
     "HOST",

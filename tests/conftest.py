@@ -26,7 +26,7 @@ COSTS = Path(__file__).with_name("costs.txt")
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
 """Commands and whole nodes, what is compiled, and what depends on the event loop."""
-ONLY_ONCE = ("test_dnssec_rollovers.py", "test_undo.py", "test_dnssec_zones.py")
+ONLY_ONCE = ("dns/test_dnssec_rollovers.py", "dns/test_dnssec_zones.py", "dns/test_undo.py")
 """Slow files in these folders whose subject isn't compiled; end-to-end tests have it with the wheel."""
 WORTH_A_LINE_S = 3.0
 """Files that take less are not listed, and count as nothing."""
@@ -70,7 +70,8 @@ def pytest_xdist_auto_num_workers() -> int:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.path.parent.name in INSTALLED and item.path.name not in ONLY_ONCE:
+    folder = item.path.parent.name
+    if folder in INSTALLED and f"{folder}/{item.path.name}" not in ONLY_ONCE:
         item.add_marker("installed")
 
 

@@ -4,7 +4,8 @@ import socket
 from types import SimpleNamespace
 
 import pytest
-from fake_node import FakeNode
+
+from tests.support.cli.fake_node import FakeNode
 
 
 @pytest.fixture(scope="session")

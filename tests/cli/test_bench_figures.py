@@ -8,7 +8,8 @@ from concurrent.futures import Future
 from xml.etree import ElementTree
 
 import pytest
-from documented import ROOT
+
+from tests.support.cli.documented import ROOT
 
 sys.path += [str(ROOT), str(ROOT / "scripts")]
 

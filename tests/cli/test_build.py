@@ -9,7 +9,8 @@ from importlib.resources import files
 from pathlib import Path
 
 import pytest
-from documented import ROOT
+
+from tests.support.cli.documented import ROOT
 
 SCRIPT = files("aspen").joinpath("build.py").read_text()
 RELEASE = re.search(r'^RELEASE\b.* = "(.+)"', SCRIPT, re.MULTILINE)[1]

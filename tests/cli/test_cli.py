@@ -12,12 +12,12 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from command_line import aspen
 
 from aspen.cli import main
 from aspen.config import DEFAULT_ORIGIN
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
+from tests.support.cli.runner import aspen
 
 KEY = Identity.from_seed(b"\3" * 32).z32
 NO_TEXT = "a\udcffb"

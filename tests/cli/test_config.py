@@ -12,7 +12,6 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from command_line import aspen
 
 from aspen import config as settings
 from aspen import limits
@@ -23,6 +22,7 @@ from aspen.config.security import apply_security_defaults, security_report
 from aspen.config.sources import LoadedConfig, load_config
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import Identity
+from tests.support.cli.runner import aspen
 
 PEER, OTHER = (Identity.from_seed(bytes([n]) * 32) for n in (7, 8))
 COOKIE, TOKEN = "correct horse battery", "a-token-of-sixteen-and-more"

@@ -11,13 +11,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from command_line import Exit, aspen
-from documented import own_ports
-from processes import wait_until
 
 from aspen.cli.main import app
 from aspen.config.sources import load_config
 from aspen.identity import Identity
+from tests.support.cli.documented import own_ports
+from tests.support.cli.runner import Exit, aspen
+from tests.support.e2e.processes import wait_until
 
 
 @pytest.fixture(autouse=True)

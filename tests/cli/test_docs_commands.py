@@ -22,9 +22,9 @@ import promql_parser
 import pytest
 import typer
 import yaml
-from documented import PAGES, ROOT, blocks, own_ports, run, running_cluster
 
 from aspen.cli.main import app
+from tests.support.cli.documented import PAGES, ROOT, blocks, own_ports, run, running_cluster
 
 ALL = [block for page in PAGES for block in blocks(page)]
 TO_RUN = [block for block in ALL if block.language == "sh" and not block.how]

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 import typer
 import yaml
-from documented import PAGES, ROOT
 
 from aspen.config import setting_types
+from tests.support.cli.documented import PAGES, ROOT
 
 sys.path.append(str(ROOT / "scripts"))
 

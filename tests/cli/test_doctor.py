@@ -12,11 +12,11 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from command_line import aspen, running_relay
-from ports import free_port
 
 from aspen.identity import Identity
 from aspen.limits import GOSSIP_FUTURE_MS
+from tests.support.cli.runner import aspen, running_relay
+from tests.support.e2e.ports import free_port
 
 COOKIE = "correct horse battery"
 OWN = f'node_id = 1\ncookie = "{COOKIE}"\ndata_dir = "node"\n'

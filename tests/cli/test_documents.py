@@ -10,12 +10,12 @@ import shlex
 from pathlib import Path
 
 import pytest
-from command_line import aspen
-from documented import ROOT
 
 from aspen.config import ClusterBootstrapConfig, RelayMode, setting_types
 from aspen.config.sources import LoadedConfig, load_config
 from aspen.errors import ConfigError
+from tests.support.cli.documented import ROOT
+from tests.support.cli.runner import aspen
 
 REFERENCE = Path(os.environ.get("ASPEN_TEST_REFERENCE", ROOT.parent / "shared" / "reference"))
 STRUCTS = {"ClusterBootstrapConfig": "", "IrohConfig": "iroh.", "DnsServerConfig": "dns_server."}

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from command_line import Exit, aspen
 
 from aspen.client import NodeClient
 from aspen.client.plain import PlainNode
 from aspen.limits import KV_JSON_BYTES, TICKET_CHARS
+from tests.support.cli.runner import Exit, aspen
 
 NO_LEADER = (503, {"error": "no_leader", "reason": "no leader is known"})
 LISTS = (("kv", "scan", "--all"), ("zone", "list"), ("record", "list", "a.test"))

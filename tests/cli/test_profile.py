@@ -4,9 +4,9 @@ import asyncio
 import threading
 import xml.etree.ElementTree as ET
 
-from command_line import aspen
-from http_fakes import Client
-from real_node import real_node, set_limit
+from tests.support.cli.runner import aspen
+from tests.support.http.http_fakes import Client
+from tests.support.state.real_node import real_node, set_limit
 
 PROFILE = "/v1/cluster/profile"
 

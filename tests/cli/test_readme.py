@@ -3,8 +3,9 @@
 import shutil
 
 import pytest
-from command_line import aspen
-from documented import blocks_for, own_ports, run, running_cluster
+
+from tests.support.cli.documented import blocks_for, own_ports, run, running_cluster
+from tests.support.cli.runner import aspen
 
 
 @pytest.mark.long

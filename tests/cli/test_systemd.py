@@ -15,12 +15,12 @@ from socket import SOCK_DGRAM, SOCK_STREAM
 import dns.message
 import dns.query
 import pytest
-from clients import http_request
-from ports import free_port
-from processes import children, wait_until
 
 from aspen.base.systemd import GivenSockets, Manager, handed_over, watchdog_ms
 from aspen.errors import ConfigError
+from tests.support.e2e.clients import http_request
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import children, wait_until
 
 AS_THE_MANAGER = """
 import os, sys

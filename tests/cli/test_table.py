@@ -4,16 +4,16 @@ import io
 from unittest.mock import patch
 
 import typer
-from command_line import aspen
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
-from real_node import set_limit
 from rich import box
 from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
 from aspen.cli.main import app
+from tests.support.cli.runner import aspen
+from tests.support.state.real_node import set_limit
 
 COMMAND = typer.main.get_command(app)
 LONG = ("x" * 30, "y" * 90, "some words and more " * 4)

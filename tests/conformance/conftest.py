@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from http_fakes import within
-from real_node import config_of
 
 from aspen.api import ClusterNode, InitRequest, RaftControlClient
 from aspen.config import IrohConfig
 from aspen.deterministic import DeterministicCluster
 from aspen.identity import Identity
 from aspen.node import bootstrap_node
+from tests.support.http.http_fakes import within
+from tests.support.state.real_node import config_of
 
 
 class Deterministic:

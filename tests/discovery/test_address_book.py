@@ -4,14 +4,14 @@ import time
 
 import aiohttp
 import pytest
-from real_node import COOKIE, set_limit, url_of
-from stations import until, visitor
-from whole_nodes import remembers
 
 from aspen.api import AddLearnerRequest, ClusterNode, RaftControlClient
 from aspen.discovery.core import gossip
 from aspen.identity import Identity
 from aspen.limits import ADDRESSES_PER_PEER
+from tests.support.discovery.whole_nodes import remembers
+from tests.support.net.peers import until, visitor
+from tests.support.state.real_node import COOKIE, set_limit, url_of
 
 PEER, *OTHERS = (Identity.from_seed(bytes([number]) * 32) for number in range(6))
 

@@ -4,16 +4,16 @@ import asyncio
 import time
 
 import pytest
-from ports import free_port
-from real_node import COOKIE, HOST
-from stations import until
-from whole_nodes import power_fails, voters
 
 from aspen import limits
 from aspen.config import IrohConfig
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError, JoinError
 from aspen.identity import Identity
+from tests.support.discovery.whole_nodes import power_fails, voters
+from tests.support.e2e.ports import free_port
+from tests.support.net.peers import until
+from tests.support.state.real_node import COOKIE, HOST
 
 RECORD_FILE = "founding.json"
 

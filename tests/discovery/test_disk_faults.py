@@ -8,12 +8,12 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from real_node import COOKIE, url_of
-from stations import until
-from whole_nodes import voters
 
 from aspen.errors import ControlPlaneError
 from aspen.state.settings import SettingPut
+from tests.support.discovery.whole_nodes import voters
+from tests.support.net.peers import until
+from tests.support.state.real_node import COOKIE, url_of
 
 
 class Disks:

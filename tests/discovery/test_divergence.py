@@ -4,10 +4,10 @@ import asyncio
 
 import aiohttp
 import pytest
-from real_node import COOKIE, url_of
-from stations import until
 
 from aspen.node import Node
+from tests.support.net.peers import until
+from tests.support.state.real_node import COOKIE, url_of
 
 SETTINGS = {"cookie": COOKIE, "hash_check_interval_secs": 1, "dns": {"workers": 0}}
 

@@ -2,12 +2,12 @@
 
 import shutil
 
-from real_node import COOKIE
-from stations import soon, until
 from structlog.testing import capture_logs
 
 from aspen.errors import DuplicateNodeError
 from aspen.state.kv.commands import KvSet
+from tests.support.net.peers import soon, until
+from tests.support.state.real_node import COOKIE
 
 
 async def leader_and_learner(nodes):

@@ -1,7 +1,6 @@
 """Clusters that found themselves: never two, and one in the end."""
 
 import pytest
-from founding_world import World, key_of
 
 from aspen import limits
 from aspen.discovery.core import bootstrap
@@ -9,6 +8,7 @@ from aspen.discovery.core.bootstrap import Belongs, Founding, Here, Promise, Pro
 from aspen.discovery.core.gossip import Peer
 from aspen.errors import InputError
 from aspen.limits import FOUNDING_BALLOT, FOUNDING_SEEN, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
+from tests.support.discovery.bootstrap_world import World, key_of
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])

@@ -7,12 +7,12 @@ from typing import Any, get_args
 
 import msgspec
 import pytest
-from gossip_world import START_MS, TOPIC, endpoint_id_of, sign_as, verify
 
 from aspen import limits
 from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import Behind, Disconnect, Gossip, Graft, IHave, Join, Neighbour, Peer
 from aspen.errors import GossipError
+from tests.support.discovery.gossip_world import START_MS, TOPIC, endpoint_id_of, sign_as, verify
 
 OWN, SENDER, AUTHOR = endpoint_id_of(1), endpoint_id_of(2), endpoint_id_of(3)
 NOW_US, HOUR_US = START_MS * 1_000, 3_600_000_000

@@ -3,9 +3,9 @@
 from statistics import mean
 
 import pytest
-from gossip_world import CURRENT, World, released
 
 from aspen.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_KNOWN_MS, GOSSIP_OFFER_MS, GOSSIP_PEERS, RAFT_MEMBERS
+from tests.support.discovery.gossip_world import CURRENT, World, released
 
 SECOND = 1_000
 

@@ -11,11 +11,11 @@ import dns.tsigkeyring
 import dns.update
 import pytest
 from aiohttp import ClientSession
-from real_node import COOKIE, HOST, url_of
-from stations import until
 
 from aspen.identity import Identity
 from aspen.state.kv.commands import KvSet
+from tests.support.net.peers import until
+from tests.support.state.real_node import COOKIE, HOST, url_of
 
 KEY = Identity.from_seed(bytes(32)).z32
 NAME = f"{KEY}.aspen.test."

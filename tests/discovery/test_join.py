@@ -10,10 +10,6 @@ from dataclasses import replace
 import aiohttp
 import msgspec
 import pytest
-from command_line import aspen
-from real_node import COOKIE, url_of
-from stations import soon, until, visitor
-from whole_nodes import is_kept_out_of_logs, power_fails, remembers, voters
 
 from aspen import limits
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, write_joined
@@ -23,6 +19,10 @@ from aspen.discovery.core.join import JoinRequest, Ticket, decode_answer, encode
 from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError
 from aspen.identity import ClusterSecret, Identity
 from aspen.state.kv.commands import KvSet
+from tests.support.cli.runner import aspen
+from tests.support.discovery.whole_nodes import is_kept_out_of_logs, power_fails, remembers, voters
+from tests.support.net.peers import soon, until, visitor
+from tests.support.state.real_node import COOKIE, url_of
 
 STRANGER = Identity.from_seed(b"s" * 32)
 OTHER_COOKIE = "another-cookie-entirely"

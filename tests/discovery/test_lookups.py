@@ -10,10 +10,6 @@ from unittest.mock import AsyncMock, Mock
 import dns.message
 import dns.rrset
 import pytest
-from address_sources import Beacon, Found, asking, dns_server, remembered
-from name_servers import NameServer
-from real_node import set_limit, url_of
-from stations import until
 
 from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.config.sections import DnsUrl
@@ -22,6 +18,10 @@ from aspen.dns.wire.message import TXT
 from aspen.errors import ConfigError, NetworkError
 from aspen.identity import Identity
 from aspen.pkarr.client import DnsSource
+from tests.support.discovery.address_sources import Beacon, Found, asking, dns_server, remembered
+from tests.support.dns.name_servers import NameServer
+from tests.support.net.peers import until
+from tests.support.state.real_node import set_limit, url_of
 
 KEYS = [Identity.generate() for _ in range(2)]
 ORIGIN = "cluster.test"

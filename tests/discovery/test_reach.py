@@ -2,13 +2,13 @@
 
 import aiohttp
 import pytest
-from real_node import url_of
-from stations import soon, until
-from whole_nodes import voters
 
 from aspen.api import AddLearnerRequest, ClusterNode, RaftControlClient
 from aspen.identity import Identity
 from aspen.state.settings import SettingPut
+from tests.support.discovery.whole_nodes import voters
+from tests.support.net.peers import soon, until
+from tests.support.state.real_node import url_of
 
 LOSSES = [
     (2, "writes continue after 2 more losses", ""),

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 import uvloop
-from dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
-from signed_world import SignedWorld
-from zone_node import zone_node
+
+from tests.support.dns.dns_servers import IROH_AND_OTHERS, WITH_A_SERVICE, Replica, Served
+from tests.support.dns.signed_world import SignedWorld
+from tests.support.state.zone_node import zone_node
 
 
 def pytest_configure(config):

@@ -14,17 +14,17 @@ import dns.rdatatype
 import dns.rrset
 import dns.zone
 import pytest
-from answerer import TRANSPORTS, query_of, unsigned
-from knot_peer import KNOTD, knot_serving, sections_of
-from real_node import set_limit
-from signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
-from validators import delv, outline, resolved, strict_unbound, stub
 
 from aspen.dns.dnssec.key_files import private_file, read_key
 from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_SIGNATURE_S
 from aspen.state.zones.commands import ZoneStatus, ZoneStep
+from tests.support.dns.answerer import TRANSPORTS, query_of, unsigned
+from tests.support.dns.knot_peer import KNOTD, knot_serving, sections_of
+from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
+from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
+from tests.support.state.real_node import set_limit
 
 RECORDS = """
 a A 192.0.2.1

@@ -6,8 +6,6 @@ import shlex
 
 import pytest
 from dns.rcode import NOERROR, NXDOMAIN, SERVFAIL
-from name_servers import NameServer
-from real_node import real_node, url_of
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
@@ -15,6 +13,8 @@ from aspen.api.zones import ZoneClient
 from aspen.cli.main import app
 from aspen.client.node import NodeClient
 from aspen.client.zones import NodeZones
+from tests.support.dns.name_servers import NameServer
+from tests.support.state.real_node import real_node, url_of
 
 ZONE, DAY_S = "example.com", 86_400
 

@@ -10,7 +10,6 @@ import pytest
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
-from signed_world import APEX, ZONE, run
 
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.key_files import check_key, read_key, with_roles
@@ -20,6 +19,7 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import InputError
+from tests.support.dns.signed_world import APEX, ZONE, run
 
 A, NOW_S = 1, 1_800_000_000
 POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")

@@ -12,15 +12,15 @@ import dns.rdatatype
 import dns.rrset
 import msgspec
 import pytest
-from answerer import TRANSPORTS, OriginAnswerer, query_of
-from packets import KEY
-from validators import delv, outline, resolved, strict_unbound, stub
 
 from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys, with_rollover
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.limits import DNSSEC_ONLINE_STEP_S
+from tests.support.dns.answerer import TRANSPORTS, OriginAnswerer, query_of
+from tests.support.dns.packets import KEY
+from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
 
 ORIGIN = "keys.test."
 Z32, OTHER, NODE = encode_key(KEY), encode_key(bytes(32)), encode_key(bytes([7] * 32))

@@ -5,9 +5,6 @@ import time
 from contextlib import suppress
 
 import pytest
-from rollover_model import CONSERVATIVE, DOUBLE_KSK, HOSTS, ROLLOVERS, SPLIT, Caches, Rolling
-from rollover_model import world as world
-from signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
 
 from aspen.dns.dnssec.records import CDS, DNSKEY, RRSIG
 from aspen.dns.dnssec.rollover import PolicyChange, Stage, when_text
@@ -17,6 +14,17 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, SigningKeyUnusable
 from aspen.state.commands import ClockRewind
+from tests.support.dns.rollover_model import (
+    CONSERVATIVE,
+    DOUBLE_KSK,
+    HOSTS,
+    ROLLOVERS,
+    SPLIT,
+    Caches,
+    Rolling,
+)
+from tests.support.dns.rollover_model import world as world
+from tests.support.dns.signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
 
 DONE = "nothing is left to do."
 

@@ -9,15 +9,15 @@ import dns.flags
 import dns.message
 import dns.opcode
 import pytest
-from rollover_model import ROLLOVERS
-from rollover_model import world as world
-from secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
-from signed_world import ZONE
 from structlog.testing import capture_logs
-from validators import delv, resolved, strict_unbound, stub
 
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
+from tests.support.dns.rollover_model import ROLLOVERS
+from tests.support.dns.rollover_model import world as world
+from tests.support.dns.signed_world import ZONE
+from tests.support.dns.validators import delv, resolved, strict_unbound, stub
+from tests.support.e2e.secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
 
 QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR", 0)]
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]

@@ -7,9 +7,6 @@ import dns.message
 import dns.rrset
 import msgspec
 import pytest
-import signed_world
-from real_node import set_limit
-from signed_world import APEX, COOKIE, DAY_S, FILE_HEAD, PUBLISHED_S, SPREAD_S, ZONE, Copy, hosts, refused
 
 from aspen import limits
 from aspen.dns.dnssec import records as fields
@@ -25,6 +22,20 @@ from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from aspen.state.zones import commands
 from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneStep
+from tests.support.dns import signed_world
+from tests.support.dns.signed_world import (
+    APEX,
+    COOKIE,
+    DAY_S,
+    FILE_HEAD,
+    PUBLISHED_S,
+    SPREAD_S,
+    ZONE,
+    Copy,
+    hosts,
+    refused,
+)
+from tests.support.state.real_node import set_limit
 
 A, NS, SOA, TXT, ZONEMD = 1, 2, 6, 16, 63
 DS_DATA = f"1 13 2 {32 * '00'}"

@@ -11,8 +11,6 @@ from pathlib import Path
 
 import dns.zone
 import pytest
-from dns_zones import raising, read_master_file
-from encrypted import needs
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -25,6 +23,8 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import MasterFileReader, record_text, write_master_file
 from aspen.errors import DnsWireError, InputError, MasterFileError
 from aspen.limits import MASTER_ENTRY_BYTES
+from tests.support.dns.dns_zones import raising, read_master_file
+from tests.support.dns.encrypted import needs
 
 ORIGIN = name_from_text("example.com.")
 PUBLIC = Path(__file__).parents[3] / "shared" / "zonefiles"

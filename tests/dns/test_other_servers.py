@@ -5,12 +5,12 @@ from contextlib import ExitStack
 import dns.rcode
 import dns.rdata
 import pytest
-from dns_zones import wire
-from name_servers import NameServer
-from signed_world import Asker
 
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import NetworkError
+from tests.support.dns.dns_zones import wire
+from tests.support.dns.name_servers import NameServer
+from tests.support.dns.signed_world import Asker
 
 ZONE, DS = "zone.parent.test.", f"12345 13 2 {'0f' * 32}"
 RESOLVER = {

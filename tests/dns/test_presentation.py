@@ -21,7 +21,7 @@ from aspen.dns.wire.name import ROOT
 from aspen.errors import InputError
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message, format_message
-from tests.dns.record_generator import generate
+from tests.support.dns.record_generator import generate
 
 ORIGIN = b"\7example\0"
 SHARED = Path(__file__).parents[3] / "shared" / "inputs"

@@ -9,13 +9,13 @@ from contextlib import AsyncExitStack, closing
 
 import pytest
 import structlog.testing
-from dns_servers import query_for
-from http_fakes import Client
-from loopback import exchange, framed, next_message
-from real_node import real_node, set_limit
 
 from aspen.api import NewZone, ZoneClient
 from aspen.limits import QUERY_LOG_FLUSH_MS
+from tests.support.dns.dns_servers import query_for
+from tests.support.dns.loopback import exchange, framed, next_message
+from tests.support.http.http_fakes import Client
+from tests.support.state.real_node import real_node, set_limit
 
 
 class Logging:

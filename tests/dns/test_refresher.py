@@ -10,16 +10,16 @@ from unittest.mock import AsyncMock
 import dns.message
 import pytest
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
-from loopback import exchange
-from scripted_primary import SOA, ZONE, answer_with, scripted
-from zone_node import OPEN, zone_node
-from zone_parts import APEX, Follower
 
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
 from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESHES_BEGUN
 from aspen.state.commands import ClockRewind
 from aspen.state.zones.commands import ZoneChunk, ZoneNotice, ZoneRefresh
+from tests.support.dns.loopback import exchange
+from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
+from tests.support.dns.zone_parts import APEX, Follower
+from tests.support.state.zone_node import OPEN, zone_node
 
 REFRESH_S, RETRY_S, EXPIRE_S = 3_600, 600, 86_400
 """As in `SOA`."""

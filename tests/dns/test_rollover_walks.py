@@ -7,8 +7,6 @@ import struct
 from contextlib import suppress
 
 import pytest
-from rollover_model import HOSTS, NONE, Answer, Rolling, ds_answers
-from signed_world import APEX, DAY_S, ZONE, ds_for
 
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange
@@ -18,6 +16,8 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, ZoneError
 from aspen.limits import DNSSEC_CACHED_S
+from tests.support.dns.rollover_model import HOSTS, NONE, Answer, Rolling, ds_answers
+from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
 
 ABOVE, SECONDARY = "com", "192.0.2.9"
 ACTS = ["secure", "rollover", "rollover", "unsecure", "timers", "ttl", "import", "ds ttl"]

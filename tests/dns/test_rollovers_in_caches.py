@@ -19,16 +19,16 @@ import dns.message
 import dns.rcode
 import dns.rdata
 import pytest
-from answerer import query_of
-from rollover_model import HOSTS, ROLLOVERS, Rolling
-from signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
-from validators import resolved, strict_unbound
 
 from aspen.dns.dnssec.records import CDS, DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
+from tests.support.dns.answerer import query_of
+from tests.support.dns.rollover_model import HOSTS, ROLLOVERS, Rolling
+from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
+from tests.support.dns.validators import resolved, strict_unbound
 
 pytestmark = pytest.mark.long
 

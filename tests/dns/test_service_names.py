@@ -5,10 +5,10 @@ from typing import Any
 
 import dns.rcode
 import pytest
-from dns_servers import Pairs, Served, Worker, query_for
-from dns_zones import zone_from_text
 
 from aspen.limits import SERVICE_ANSWERS, SERVICE_CACHE_INSTANCES
+from tests.support.dns.dns_servers import Pairs, Served, Worker, query_for
+from tests.support.dns.dns_zones import zone_from_text
 
 WEB, INSTANCE = b"aspen/services/web/", b'{"addresses":["192.0.2.7"]}'
 

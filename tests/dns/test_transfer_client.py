@@ -7,9 +7,6 @@ import time
 from typing import Any
 
 import pytest
-from scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
-from zone_node import HEAD
-from zone_parts import take
 
 from aspen.api import RecordChange
 from aspen.dns.wire.name import name_from_text
@@ -17,6 +14,9 @@ from aspen.dns.wire.tsig import TsigSigner, read_tsig, unsigned_form
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ZoneError
 from aspen.limits import DNS_TRANSFER_SILENCE_MS, TSIG_UNSIGNED
+from tests.support.dns.scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
+from tests.support.dns.zone_parts import take
+from tests.support.state.zone_node import HEAD
 
 OTHER = KEY._replace(name=name_from_text("other.example."))
 

@@ -5,11 +5,11 @@ from base64 import b64encode
 
 import dns.update
 import pytest
-from real_node import set_limit
-from validators import resolved, strict_unbound, stub
-from zone_node import HEAD, OPEN, ZONE, op, zone_node
 
 from aspen.state.zones.commands import ZoneBy
+from tests.support.dns.validators import resolved, strict_unbound, stub
+from tests.support.state.real_node import set_limit
+from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
 
 NAME, WWW = "example.com.", "www.example.com."
 FIRST = "www A 192.0.2.1\nwww TXT old\nmail CNAME www\nodd MX 10 192.0.2.1.\n"

@@ -6,7 +6,6 @@ import shutil
 import subprocess
 
 import pytest
-from answerer import checked
 
 from aspen.dns.text.presentation import parse_rdata, type_number
 from aspen.dns.text.tokens import parse_name, split_words
@@ -14,6 +13,7 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import RecordChange, read_changes
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.errors import ZoneError
+from tests.support.dns.answerer import checked
 
 APEX = name_from_text("x.test.")
 HEAD = "@ SOA ns1 host 1 3600 900 86400 300\n@ NS ns1\nns1 A 192.0.2.53\n"

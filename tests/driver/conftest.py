@@ -1,5 +1,6 @@
 import pytest
-from in_process import cluster
+
+from tests.support.driver.in_process import cluster
 
 
 @pytest.fixture

@@ -4,9 +4,6 @@ import asyncio
 import threading
 
 import pytest
-from in_process import Member, Network, cluster, put, state_of
-from one_member import OneMember
-from stores import opened
 
 from aspen.errors import CommandError, ControlPlaneError
 from aspen.limits import CHECKPOINT_UNREACHED_MS, CHECKPOINTS_KEPT, RAFT_MEMBERS
@@ -15,6 +12,9 @@ from aspen.raft.node.storage import RaftStorage
 from aspen.state import commands, state_hash
 from aspen.state.commands import Checkpoint, CheckpointReport
 from aspen.state.state_hash import Checkpoints, hash_state
+from tests.support.driver.in_process import Member, Network, cluster, put, state_of
+from tests.support.state.one_member import OneMember
+from tests.support.state.stores import opened
 
 PATIENT_MS = 30_000
 

@@ -4,11 +4,11 @@ import asyncio
 
 import msgspec
 import pytest
-from in_process import put
 
 from aspen.errors import ProposalError, StorageError
 from aspen.state.kv.commands import KvSet
 from aspen.state.level import LEVEL, LEVELS, cluster_level, member_level
+from tests.support.driver.in_process import put
 
 
 async def test_the_cluster_s_level_is_the_least_of_its_members(members):

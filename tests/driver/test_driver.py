@@ -13,7 +13,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 import uvloop
-from in_process import TIMING, Member, cluster, founders, identity_of, put, state_of
 
 from aspen import errors
 from aspen.api import Consistency
@@ -22,6 +21,7 @@ from aspen.identity import Identity
 from aspen.raft.core.rawnode import Role
 from aspen.state.store import chunks as snapshot
 from aspen.telemetry.tracing import CURRENT, Trace
+from tests.support.driver.in_process import TIMING, Member, cluster, founders, identity_of, put, state_of
 
 
 @pytest.mark.usefixtures("short_log")

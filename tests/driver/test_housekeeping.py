@@ -3,9 +3,8 @@
 import asyncio
 from unittest.mock import AsyncMock
 
-from in_process import cluster
-
 from aspen.errors import NoLeader
+from tests.support.driver.in_process import cluster
 
 
 async def test_a_duty_runs_in_the_terms_this_node_leads_and_is_told_for_how_long(tmp_path):

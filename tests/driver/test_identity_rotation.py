@@ -2,14 +2,14 @@
 
 import aiohttp
 from msgspec.structs import replace
-from real_node import COOKIE, config_of, real_node, url_of
-from stores import opened
 
 from aspen.identity import Identity
 from aspen.node import bootstrap_node
 from aspen.raft.core.messages import ConfState
 from aspen.raft.core.roster import Member
 from aspen.raft.node.storage import RaftStorage
+from tests.support.state.real_node import COOKIE, config_of, real_node, url_of
+from tests.support.state.stores import opened
 
 
 async def rotate(node) -> tuple[int, str]:

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
-from in_process import QUICK, Member, Network, cluster, identity_of, put, state_of
 
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.joined import Joined, write_joined
@@ -17,6 +16,7 @@ from aspen.errors import ControlPlaneError, NoLeader, ProposalError
 from aspen.identity import Identity
 from aspen.raft.core.admission import ChangeVoters, RefusalCode, Remove
 from aspen.raft.core.messages import ConfChangeTransition, ConfState, Message, MessageType
+from tests.support.driver.in_process import QUICK, Member, Network, cluster, identity_of, put, state_of
 
 
 def address_of(node_id: int) -> tuple[tuple[str, int], ...]:

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import aiohttp
 import pytest
-from made_up_health import verdict
-from real_node import real_node, url_of
-from stores import opened, put
 
 from aspen import limits
 from aspen.errors import StorageError, StorageFull
+from tests.support.driver.fake_health import verdict
+from tests.support.state.real_node import real_node, url_of
+from tests.support.state.stores import opened, put
 
 WELL = "healthy: "
 SECOND_STANDS = [([second, 7], 0, second * 1000) for second in range(12)]

@@ -6,9 +6,6 @@ import sys
 
 import pytest
 from msgspec.structs import replace
-from one_member import OneMember
-from stopped_node import compact, keys_at_start, recover
-from stores import opened, rows
 
 from aspen.identity import Identity
 from aspen.limits import SET_BACK_GAP
@@ -20,6 +17,9 @@ from aspen.raft.node.storage import RaftStorage
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.store.environment import DataDirectoryLock
+from tests.support.driver.stopped_node import compact, keys_at_start, recover
+from tests.support.state.one_member import OneMember
+from tests.support.state.stores import opened, rows
 
 OLD = b"o" * 16
 KEYS = {n: Identity.generate().endpoint_id for n in range(1, 6)}

@@ -5,7 +5,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from stores import opened
 
 from aspen.limits import WRITER_APPLY_MS
 from aspen.raft.core.messages import Entry, HardState, Message, MessageType
@@ -15,6 +14,7 @@ from aspen.raft.node import writer as writer_module
 from aspen.raft.node.storage import RaftStorage
 from aspen.raft.node.writer import Retention, StoreWriter
 from aspen.state.store.environment import Store
+from tests.support.state.stores import opened
 
 CHECKPOINT = b"checkpoint"
 

@@ -1,7 +1,8 @@
 """Fixtures of the process-level tests."""
 
 import pytest
-from cluster import LOG_TAIL_BYTES, RUNNING, running
+
+from tests.support.e2e.cluster import LOG_TAIL_BYTES, RUNNING, running
 
 
 @pytest.hookimpl(wrapper=True)
@@ -46,7 +47,7 @@ def single(_one):
 @pytest.fixture(scope="module")
 def browser():
     """Not for the session: while Playwright runs, no other event loop can."""
-    from browser import chromium  # only the dashboard's tests need Playwright
+    from tests.support.e2e.browser import chromium  # only the dashboard's tests need Playwright
 
     with chromium() as one:
         yield one
@@ -61,7 +62,7 @@ def node(single):
 def page(browser, node, request):
     """The dashboard of `node`, on a desk and on a phone. Both runs share the node, so names of what a test
     makes should have `page.viewport_size["width"]` in them."""
-    from browser import opened, ui
+    from tests.support.e2e.browser import opened, ui
 
     with opened(browser, ui(node), request.param) as one:
         one.locator("h1").wait_for()

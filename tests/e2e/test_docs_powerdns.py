@@ -4,8 +4,9 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from documented import blocks_for, run
-from secondaries import CatalogPowerDns
+
+from tests.support.cli.documented import blocks_for, run
+from tests.support.e2e.secondaries import CatalogPowerDns
 
 BEFORE = """pdnsutil() { command pdnsutil --config-dir=. "$@"; }
 pdnsutil create-zone example.com ns.example.net; pdnsutil secure-zone example.com

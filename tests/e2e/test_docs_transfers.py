@@ -5,8 +5,9 @@ import re
 import shutil
 
 import pytest
-from documented import BIN, ROOT, blocks_for
-from secondaries import run
+
+from tests.support.cli.documented import BIN, ROOT, blocks_for
+from tests.support.e2e.secondaries import run
 
 PAGE = (ROOT / "docs" / "zones.md").read_text("utf-8")
 

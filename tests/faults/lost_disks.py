@@ -19,16 +19,12 @@ import time
 from functools import partial
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-
-from cluster import Cluster, started
-from fault_runner import judge
-from fault_runner.testbed import TOKEN, FaultyNode
-from fault_runner.workload import Workload
-from processes import wait_until
-
 from aspen.cli.failures import Exit
+from tests.support.e2e.cluster import Cluster, started
+from tests.support.e2e.processes import wait_until
+from tests.support.faults import checker
+from tests.support.faults.testbed import TOKEN, FaultyNode
+from tests.support.faults.workload import Workload
 
 BACK_S = 120
 PAUSE_S = 0.05
@@ -91,8 +87,8 @@ async def live(machines: list[Machine], seconds: float, rng: random.Random) -> b
     gap_s = max(after.ended_s - before.ended_s for before, after in itertools.pairwise(clients.told))
     print(f"{len(took_s)} disks lost, at most {max(took_s):.1f} s until all {len(machines)} voters were back")
     print(f"{dict(sorted(clients.outcomes.items()))}; longest time without an answer: {gap_s:.1f} s")
-    verdicts = {"linearizable": judge.linearizable(clients.history.operations)}
-    return judge.show(verdicts | {"revisions follow time": judge.revisions_in_order(clients.told)})
+    verdicts = {"linearizable": checker.linearizable(clients.history.operations)}
+    return checker.show(verdicts | {"revisions follow time": checker.revisions_in_order(clients.told)})
 
 
 def run(options: argparse.Namespace, folder: Path) -> bool:
@@ -115,7 +111,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=1_800)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--aspen", default=str(Path(sys.executable).with_name("aspen")))
-    return judge.exit_code(partial(run, parser.parse_args()))
+    return checker.exit_code(partial(run, parser.parse_args()))
 
 
 if __name__ == "__main__":

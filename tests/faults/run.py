@@ -14,30 +14,26 @@ so a run can't be replayed.
 import argparse
 import asyncio
 import random
-import sys
 import time
 from collections import Counter
 from functools import partial
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from fault_runner import judge, service_checks
-from fault_runner.availability import OUTAGE_S
-from fault_runner.key_history import KeyHistory
-from fault_runner.namespaces import move_inside
-from fault_runner.nemesis import FIRST_ROUND_S, Nemesis
-from fault_runner.service_checks import ServiceChecks
-from fault_runner.stories import STORIES
-from fault_runner.testbed import FAULTS, Testbed
-from fault_runner.workload import Workload
-
 import aspen
+from tests.support.faults import checker, service_checks
+from tests.support.faults.availability import OUTAGE_S
+from tests.support.faults.key_history import KeyHistory
+from tests.support.faults.namespaces import move_inside
+from tests.support.faults.nemesis import FIRST_ROUND_S, Nemesis
+from tests.support.faults.scenarios import STORIES
+from tests.support.faults.service_checks import ServiceChecks
+from tests.support.faults.testbed import FAULTS, Testbed
+from tests.support.faults.workload import Workload
 
 
 async def harm(
     bed: Testbed, nemesis: Nemesis, seconds: float, *clients: Workload | KeyHistory | ServiceChecks
-) -> judge.Verdicts:
+) -> checker.Verdicts:
     """Harm, heal, stop the clients, and judge the nodes."""
     harming = asyncio.create_task(nemesis.run())
     await asyncio.wait([harming], timeout=seconds)
@@ -52,18 +48,18 @@ async def harm(
     await asyncio.to_thread(bed.heal)
     await nemesis.finish_join()
     healed = time.monotonic()
-    problem = await asyncio.to_thread(judge.converges, bed)
+    problem = await asyncio.to_thread(checker.converges, bed)
     print(f"healed: waited {time.monotonic() - healed:.1f} s for all nodes to be level")
     await asyncio.gather(*(each.stop() for each in clients))
     return {
-        "converges": problem or await asyncio.to_thread(judge.converges, bed),
+        "converges": problem or await asyncio.to_thread(checker.converges, bed),
         "no node ended by itself": "; ".join(nemesis.ended_alone) or None,
         "new nodes join": "; ".join(nemesis.failed_joins) or None,
-        "same state": None if problem else await asyncio.to_thread(judge.same_state, bed),
+        "same state": None if problem else await asyncio.to_thread(checker.same_state, bed),
     }
 
 
-async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> judge.Verdicts:
+async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> checker.Verdicts:
     workload = Workload(bed.nodes, options.seed + 0.5, options.reads)
     checks = ServiceChecks(bed, options.seed + 0.25)
     await checks.start()
@@ -79,14 +75,14 @@ async def mixed(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> 
     await workload.read_all()
     found |= await checks.verdicts(workload.packets)
     return found | {
-        "linearizable": judge.linearizable(workload.history.operations),
-        "revisions follow time": judge.revisions_in_order(workload.told),
-        "silent without sync": judge.silent_without_sync(workload.told, nemesis.without_sync),
+        "linearizable": checker.linearizable(workload.history.operations),
+        "revisions follow time": checker.revisions_in_order(workload.told),
+        "silent without sync": checker.silent_without_sync(workload.told, nemesis.without_sync),
         "writes got through": None if workload.outcomes["write ok"] else "no write was ever acknowledged",
     }
 
 
-async def keys(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> judge.Verdicts:
+async def keys(bed: Testbed, nemesis: Nemesis, options: argparse.Namespace) -> checker.Verdicts:
     history = KeyHistory(bed, options.seed, options.clients, reads=options.reads)
     async with history.running():
         found = await harm(bed, nemesis, options.seconds, history)
@@ -121,7 +117,7 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
         faults = [each for each in options.faults if granted(each, each)]
         nemesis = Nemesis(bed, random.Random(options.seed), faults, options.seconds)
         workload = keys if options.workload == "keys" else mixed
-        return not options.seconds or judge.show(asyncio.run(workload(bed, nemesis, options)))
+        return not options.seconds or checker.show(asyncio.run(workload(bed, nemesis, options)))
     finally:
         bed.end()
 
@@ -152,7 +148,7 @@ def main() -> int:
         options.clients = 5 if options.workload == "keys" else 8
     if not 1 <= options.clients <= 10:
         parser.error("--clients is 1 to 10: with more, a key's history can't be judged in time")
-    return judge.exit_code(partial(run, options, move_inside()), options.keep)
+    return checker.exit_code(partial(run, options, move_inside()), options.keep)
 
 
 if __name__ == "__main__":

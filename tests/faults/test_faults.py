@@ -13,16 +13,14 @@ from types import SimpleNamespace
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from fault_runner import service_checks, testbed
-from fault_runner.availability import Outages
-from fault_runner.judge import linearizable, revisions_in_order, silent_without_sync
-from fault_runner.leases import LONG_KEY
-from fault_runner.nemesis import NoSync
-from fault_runner.workload import Told
-from processes import wait_until
-from raft_sim.history import History, Kind, Operation, Outcome
+from tests.support.e2e.processes import wait_until
+from tests.support.faults import service_checks, testbed
+from tests.support.faults.availability import Outages
+from tests.support.faults.checker import linearizable, revisions_in_order, silent_without_sync
+from tests.support.faults.leases import LONG_KEY
+from tests.support.faults.nemesis import NoSync
+from tests.support.faults.workload import Told
+from tests.support.sim.history import History, Kind, Operation, Outcome
 
 RUN = Path(__file__).with_name("run.py")
 SECONDS = os.environ.get("ASPEN_TEST_FAULT_SECONDS", "6")

@@ -5,9 +5,10 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-from http_fakes import Line
-from relay_node import RelayNode, relays
-from served_node import Nodes, Served
+
+from tests.support.http.http_fakes import Line
+from tests.support.http.relay_node import RelayNode, relays
+from tests.support.http.served_node import Nodes, Served
 
 
 @pytest.fixture

@@ -1,10 +1,10 @@
 """ALIAS in zones that lie below each other, and what deletes one."""
 
 import pytest
-from zone_node import ZONE, ZoneNode, op, zone_node
-from zone_world import CNAME, DNAME, add, delete, n, named
 
 from aspen.state.zones.commands import ZoneEdit, ZoneUpdate
+from tests.support.state.zone_node import ZONE, ZoneNode, op, zone_node
+from tests.support.state.zone_world import CNAME, DNAME, add, delete, n, named
 
 APEX, LOW = n("example.com."), "/v1/zones/low.example.com"
 

@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from http_fakes import within
 
 from aspen import errors
 from aspen.client import Client, Lock, NodeClient, NodeZones, Session, parse_addr
@@ -21,6 +20,7 @@ from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, refusal
 from aspen.client.plain import PlainNode, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.limits import CLIENT_CONNECT_MS
+from tests.support.http.http_fakes import within
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

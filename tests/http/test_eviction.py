@@ -3,13 +3,13 @@
 from itertools import count
 
 import pytest
-from real_node import set_limit
-from relay_node import RelayNode
-from signed_packets import NOW_US, A, packet, signed, somebody
 from structlog.testing import capture_logs
 
 from aspen.identity import Identity
 from aspen.state.packets.commands import PacketPut, PacketsEvict, PacketsFrom, PacketsPut
+from tests.support.http.relay_node import RelayNode
+from tests.support.state.real_node import set_limit
+from tests.support.state.signed_packets import NOW_US, A, packet, signed, somebody
 
 BOUND = 40
 FULL = (507, "full")

@@ -15,9 +15,6 @@ from typing import Any, NamedTuple
 import dns.message
 import pytest
 from h2.errors import ErrorCodes
-from http2_client import TOKEN, Http2, http2, secured
-from http_fakes import Line
-from signed_packets import ALICE, BOB, PATH, PAYLOAD, later
 
 from aspen.config.sections import PkarrConfig
 from aspen.limits import (
@@ -28,6 +25,9 @@ from aspen.limits import (
     KV_VALUE_BYTES,
     PKARR_PAYLOAD_BYTES,
 )
+from tests.support.http.http2_client import TOKEN, Http2, http2, secured
+from tests.support.http.http_fakes import Line
+from tests.support.state.signed_packets import ALICE, BOB, PATH, PAYLOAD, later
 
 REQUESTS = int(os.environ.get("ASPEN_PARITY_REQUESTS", "250"))
 SEED = int(os.environ.get("ASPEN_PARITY_SEED", "9113"))

@@ -8,7 +8,17 @@ import hpack
 import pytest
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
-from http2_client import (
+from structlog.testing import capture_logs
+
+from aspen.limits import (
+    HTTP2_HEADER_BLOCK_BYTES,
+    HTTP2_IDLE_FRAMES,
+    HTTP2_RESETS,
+    HTTP2_STREAMS,
+    HTTP_HEAD_BYTES,
+    KV_VALUE_BYTES,
+)
+from tests.support.http.http2_client import (
     CONTINUATION,
     DATA,
     END_HEADERS,
@@ -28,19 +38,9 @@ from http2_client import (
     http2,
     pseudo_headers,
 )
-from http_fakes import within
-from served_node import get
-from signed_packets import PATH, PAYLOAD
-from structlog.testing import capture_logs
-
-from aspen.limits import (
-    HTTP2_HEADER_BLOCK_BYTES,
-    HTTP2_IDLE_FRAMES,
-    HTTP2_RESETS,
-    HTTP2_STREAMS,
-    HTTP_HEAD_BYTES,
-    KV_VALUE_BYTES,
-)
+from tests.support.http.http_fakes import within
+from tests.support.http.served_node import get
+from tests.support.state.signed_packets import PATH, PAYLOAD
 
 LARGE = bytes(range(256)) * 2_000
 METHOD, SCHEME, AUTHORITY, TARGET = HEALTH = pseudo_headers("/healthz")

@@ -4,11 +4,11 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from http2_client import TOKEN, http2, secured
-from http_fakes import Line
-from served_node import get
 
 from aspen.errors import ConfigError
+from tests.support.http.http2_client import TOKEN, http2, secured
+from tests.support.http.http_fakes import Line
+from tests.support.http.served_node import get
 
 STATUS = "/v1/cluster/status"
 

@@ -1,4 +1,4 @@
-"""`GET /metrics`, and the counting behind it. A whole node's metrics: tests/e2e/test_e2e_metrics.py."""
+"""`GET /metrics`, and the counting behind it. A whole node's metrics: tests/e2e/test_metrics.py."""
 
 import asyncio
 import time
@@ -6,11 +6,11 @@ import time
 import dns.message
 import dns.query
 import pytest
-from loopback import exchange
 from prometheus_client.parser import text_string_to_metric_families
 
 from aspen.raft.core.driver import CommitTimes, LeaderTimes
 from aspen.raft.core.messages import Entry
+from tests.support.dns.loopback import exchange
 
 
 async def response_times(node, **labels: str) -> list:

@@ -8,7 +8,8 @@ import struct
 
 import pytest
 import structlog
-from http_fakes import Client, within
+
+from tests.support.http.http_fakes import Client, within
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
 

@@ -4,9 +4,9 @@ import asyncio
 from unittest.mock import Mock, patch
 
 import pytest
-from http_fakes import within
 
 from aspen.limits import MASTER_PIECE_BYTES, PACE_REST_MS, PACE_SLICE_MS, ZONE_CHECK_NAMES, ZONE_EXPORT_LINES
+from tests.support.http.http_fakes import within
 
 ZONE = "/v1/zones/example.com"
 

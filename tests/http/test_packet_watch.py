@@ -4,14 +4,14 @@ import asyncio
 import gc
 
 import pytest
-from http_fakes import EventLine, Told, within
-from real_node import set_limit
-from signed_packets import ALICE, BOB, KEY, A, put, somebody
 
 from aspen.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketDelete, PacketsExpire, PacketsPut
+from tests.support.http.http_fakes import EventLine, Told, within
+from tests.support.state.real_node import set_limit
+from tests.support.state.signed_packets import ALICE, BOB, KEY, A, put, somebody
 
 ONE = f"/v1/packets/watch?key={ALICE.z32}"
 ALL = "/v1/packets/watch/all"

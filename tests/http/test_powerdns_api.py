@@ -4,15 +4,28 @@ import socket
 
 import dns.message
 import dns.opcode
-import powerdns_requests as pdns
 import pytest
 import requests
-from powerdns_requests import NAME, NEW, NS, TOKEN, WWW, ZONE, ZONES, Row, holds, patch, refused, rrset
-from real_node import HOST, node_in_thread, url_of
 from typer.testing import CliRunner
 
 from aspen import limits
 from aspen.cli.main import app
+from tests.support.http import powerdns_requests as pdns
+from tests.support.http.powerdns_requests import (
+    NAME,
+    NEW,
+    NS,
+    TOKEN,
+    WWW,
+    ZONE,
+    ZONES,
+    Row,
+    holds,
+    patch,
+    refused,
+    rrset,
+)
+from tests.support.state.real_node import HOST, node_in_thread, url_of
 
 BEARER, OWN = {"Authorization": f"Bearer {TOKEN}"}, f"/v1/zones/{NAME}"
 CREATE, BARE = Row("", f"POST {ZONES}", 201, NEW), NEW | {"nameservers": []}

@@ -6,7 +6,8 @@ import struct
 
 import pytest
 import structlog
-from http_fakes import within
+
+from tests.support.http.http_fakes import within
 
 TOKEN = "whose socket it was, nobody knows once it is closed"
 PUT = "PUT /v1/kv/k HTTP/{}\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {}\r\nContent-Length: 1\r\n\r\nv"

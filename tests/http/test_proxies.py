@@ -20,11 +20,12 @@ from pathlib import Path
 
 import dns.message
 import pytest
-from clients import HOST, Answer, http_request, sign
-from cluster import NodeProcess
-from documented import ROOT, blocks_for
-from ports import free_port
-from processes import end_with_parent, wait_until
+
+from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.e2e.clients import HOST, Answer, http_request, sign
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import end_with_parent, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 

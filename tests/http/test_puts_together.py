@@ -11,16 +11,16 @@ from unittest.mock import Mock
 
 import pytest
 import uvloop
-from http_fakes import Line, within
-from real_node import set_limit
-from relay_node import put, relays, without_sources
-from served_node import get
-from signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow, StorageError
 from aspen.limits import PKARR_PUT_BATCH
 from aspen.state.packets.commands import PacketsPut
+from tests.support.http.http_fakes import Line, within
+from tests.support.http.relay_node import put, relays, without_sources
+from tests.support.http.served_node import get
+from tests.support.state.real_node import set_limit
+from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 
 NO_ORDERLY_END = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 

@@ -3,9 +3,10 @@
 import random
 
 import pytest
-from real_node import set_limit
-from served_node import get
-from signed_packets import PATH
+
+from tests.support.http.served_node import get
+from tests.support.state.real_node import set_limit
+from tests.support.state.signed_packets import PATH
 
 
 async def relay_with(start, per_s: float, burst: int):

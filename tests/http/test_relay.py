@@ -4,9 +4,6 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from http_fakes import Client, within
-from relay_node import without_sources
-from signed_packets import ALICE, BAD_PAYLOADS, BOB, KEY, MESSAGE, NOW_US, PATH, PAYLOAD, later, signed
 
 from aspen.api import Consistency
 from aspen.errors import LevelTooLow, NoLeader, OutcomeUnknown, Overloaded, StorageError
@@ -14,6 +11,20 @@ from aspen.limits import PKARR_FUTURE_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
 from aspen.pkarr.core.records import build_message
 from aspen.state.commands import Rejected
 from aspen.state.packets.commands import PacketPut, PacketReplace, PacketsExpire
+from tests.support.http.http_fakes import Client, within
+from tests.support.http.relay_node import without_sources
+from tests.support.state.signed_packets import (
+    ALICE,
+    BAD_PAYLOADS,
+    BOB,
+    KEY,
+    MESSAGE,
+    NOW_US,
+    PATH,
+    PAYLOAD,
+    later,
+    signed,
+)
 
 BARE = f"/{ALICE.z32}"
 DATE, BEFORE = "Tue, 14 Nov 2023 22:13:20 GMT", "Tue, 14 Nov 2023 22:13:19 GMT"

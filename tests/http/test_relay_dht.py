@@ -1,17 +1,27 @@
 """What PUTs send to the DHT, and what the relay reports of it (pkarr's relay specification)."""
 
 import pytest
-import small_dht
-from http_fakes import within
-from real_node import set_limit
-from relay_node import put
-from signed_packets import ALICE, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet, somebody
 
 from aspen import limits
 from aspen.pkarr.core.krpc import item_fields
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import build_message
 from aspen.state.packets.commands import PacketPut
+from tests.support.http.http_fakes import within
+from tests.support.http.relay_node import put
+from tests.support.pkarr import small_dht
+from tests.support.state.real_node import set_limit
+from tests.support.state.signed_packets import (
+    ALICE,
+    KEY,
+    NOW_US,
+    PACKET,
+    PATH,
+    PAYLOAD,
+    later,
+    packet,
+    somebody,
+)
 
 BARE = f"/{ALICE.z32}"
 COUNT = "pkarr-dht-stored-nodes"

@@ -6,12 +6,6 @@ import base64
 import dns.asyncquery
 import dns.message
 import pytest
-import signed_packets
-import small_dht
-from http_fakes import Line, within
-from real_node import set_limit
-from relay_node import put
-from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet
 
 from aspen.api import Consistency
 from aspen.errors import NoLeader
@@ -21,6 +15,12 @@ from aspen.pkarr.core.krpc import item_fields
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
+from tests.support.http.http_fakes import Line, within
+from tests.support.http.relay_node import put
+from tests.support.pkarr import small_dht
+from tests.support.state import signed_packets
+from tests.support.state.real_node import set_limit
+from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet
 
 PROXY, CLIENT = "127.0.0.1", "198.51.100.9"
 BOBS = (f"/{BOB.z32}", packet(by=BOB).payload)

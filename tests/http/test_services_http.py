@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from http_fakes import within
 
 from aspen.client.calls import HttpAnswer, KvCalls
 from aspen.client.services import ServiceInstance, Services, check_of, check_within
 from aspen.errors import ClientNotFound
 from aspen.limits import KV_SCAN_MAX, SERVICE_INSTANCES
+from tests.support.http.http_fakes import within
 
 INSTANCE = b'{"addresses":["192.0.2.7"]}'
 WAIT = b"GET /v1/services/web?after=%d&wait_ms=60000 HTTP/1.1\r\nHost: localhost\r\n\r\n"

@@ -5,8 +5,8 @@ import socket
 import ssl
 from contextlib import suppress
 
-from http_fakes import Line
-from served_node import get
+from tests.support.http.http_fakes import Line
+from tests.support.http.served_node import get
 
 
 def trusting(node) -> ssl.SSLContext:

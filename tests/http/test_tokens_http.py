@@ -5,7 +5,8 @@ import os
 
 import pytest
 import structlog
-from http_fakes import Client, within
+
+from tests.support.http.http_fakes import Client, within
 
 ADMIN = "the admin token of these tests"
 

@@ -4,7 +4,8 @@ import re
 from pathlib import Path
 
 import pytest
-from http_fakes import Client
+
+from tests.support.http.http_fakes import Client
 
 FOLDER = Path(__file__).parents[2] / "aspen" / "ui"
 NAMES = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*"))

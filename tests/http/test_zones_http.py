@@ -5,16 +5,16 @@ from unittest.mock import call
 
 import pytest
 import structlog.testing
-from http_fakes import Line, within
-from real_node import set_limit
-from zone_node import ZONE, ZoneNode, op, zone_node
-from zone_world import add, n
 
 from aspen.api import Consistency
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import OutcomeUnknown
 from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_SLICE, ZONE_STEP_RECORDS
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
+from tests.support.http.http_fakes import Line, within
+from tests.support.state.real_node import set_limit
+from tests.support.state.zone_node import ZONE, ZoneNode, op, zone_node
+from tests.support.state.zone_world import add, n
 
 APEX, A = n("example.com."), op("add", "www", "A", "192.0.2.1")
 

@@ -5,8 +5,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import LOG_TAIL_BYTES
-from lab import Lab
+
+from tests.support.e2e.cluster import LOG_TAIL_BYTES
+from tests.support.lab.lab import Lab
 
 
 @pytest.hookimpl(wrapper=True)

@@ -3,7 +3,8 @@
 from functools import partial
 
 import pytest
-from stations import Station, Stranger, no_such_host, nowhere, stack  # noqa: F401  fixtures
+
+from tests.support.net.peers import Station, Stranger, no_such_host, nowhere, stack  # noqa: F401  fixtures
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ import asyncio
 import time
 
 import pytest
-from stations import is_cut, soon, until
 
 from aspen.limits import NET_CONNECTIONS, NET_DIAL_BACKLOG_BYTES
+from tests.support.net.peers import is_cut, soon, until
 
 
 async def test_frames_arrive_whole_in_order_and_once(station, b):

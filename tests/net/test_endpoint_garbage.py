@@ -12,7 +12,8 @@ import pytest
 from aioquic.quic.crypto import CryptoPair
 from aioquic.quic.packet import QuicFrameType, QuicPacketType
 from aioquic.quic.packet_builder import QuicPacketBuilder
-from stations import soon, until
+
+from tests.support.net.peers import soon, until
 
 VERSION = 1
 

@@ -5,9 +5,9 @@ from contextlib import suppress
 
 import pytest
 import structlog
-from stations import COOKIE, FRAMES, framed, is_cut
 
 from aspen.identity import Identity
+from tests.support.net.peers import COOKIE, FRAMES, framed, is_cut
 
 OTHER_COOKIE = "a cookie of another cluster"
 ORDER = framed(b"obey")

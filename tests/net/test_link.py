@@ -11,10 +11,10 @@ from unittest.mock import patch
 
 import pytest
 import structlog.testing
-from stations import Carrier
 
 from aspen import limits
 from aspen.errors import InvariantViolation
+from tests.support.net.peers import Carrier
 
 RELAYS = ["wss://a/relay", "wss://b/relay"]
 

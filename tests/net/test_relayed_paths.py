@@ -3,9 +3,9 @@
 from unittest.mock import Mock
 
 import pytest
-from stations import CLUSTER_ID, COOKIE, Carrier, soon, until
 
 from aspen.limits import NET_DATAGRAM_BYTES, NET_RELAY_AFTER_MS
+from tests.support.net.peers import CLUSTER_ID, COOKIE, Carrier, soon, until
 
 
 @pytest.fixture

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from stations import FRAMES, framed, is_cut, soon, until
 
 from aspen.limits import NET_STREAM_SEND_BYTES, NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
+from tests.support.net.peers import FRAMES, framed, is_cut, soon, until
 
 CHUNK = bytes(262_144)
 KIND_FRAMES = b"\x01"  # what a stream of frames begins with

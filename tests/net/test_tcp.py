@@ -6,11 +6,11 @@ from contextlib import ExitStack, suppress
 from unittest.mock import Mock
 
 import pytest
-from stations import go_by_tcp, is_cut, soon, until
-from tcp_wire import TcpWire
 
 from aspen.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
 from aspen.net.records import OPENING_BYTES, TOKEN_BYTES, Offer, Sealer
+from tests.support.e2e.tcp_wire import TcpWire
+from tests.support.net.peers import go_by_tcp, is_cut, soon, until
 
 SILENCE_MS = 20_000
 

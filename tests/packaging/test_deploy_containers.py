@@ -15,15 +15,16 @@ from pathlib import Path
 
 import pytest
 import yaml
-from clients import http_request, sign
-from cluster import NodeProcess
-from documented import BIN, ROOT, blocks_for
-from forked import ASPEN
-from ports import free_port
-from processes import wait_until
 
 from aspen.config import DEFAULT_DNS_PORT, DEFAULT_QUIC_PORT
 from aspen.config.sources import NODE_DEFAULTS, load_config
+from tests.support import SUPPORT
+from tests.support.cli.documented import BIN, ROOT, blocks_for
+from tests.support.e2e.clients import http_request, sign
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.forked import ASPEN
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
 
 SECRET = "0f5ac8d1e2b3a49687c5d4e3f2a1b0c9"
 DOCKERFILE, COMPOSE = ROOT / "deploy/docker/Dockerfile", ROOT / "deploy/docker/compose.yaml"
@@ -147,7 +148,7 @@ class Contained(NodeProcess):
 def type_in(block: str, node: Contained, state: Path) -> str:
     """A block of docs/operating.md, with stand-ins for the engines; it asks this node in the end."""
     (published,) = (port.split(":")[1] for port in SERVICES["aspen-1"]["ports"] if "/udp" in port)
-    engines = shlex.join([sys.executable, str(Path(__file__).with_name("engines.py"))])
+    engines = shlex.join([sys.executable, str(SUPPORT / "packaging/engines.py")])
     script = "".join(f'{name}() {{ {engines} {name} "$@"; }}\n' for name in ("docker", "kubectl"))
     script += block.replace(f"-p {published} ", f"-p {node.dns_port} ")
     told = {"PATH": f"{BIN}:{os.environ['PATH']}", "ENGINE_STATE": str(state), "ASPEN_ADDR": node.addr}

@@ -6,13 +6,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from booted import SYSTEM_PYTHON, make
-from command_line import Exit
-from documented import ROOT
 
 from aspen.base.systemd import SOCKET_NAMES
 from aspen.config.sources import load_config
 from aspen.identity import Identity
+from tests.support.cli.documented import ROOT
+from tests.support.cli.runner import Exit
+from tests.support.packaging.booted import SYSTEM_PYTHON, make
 
 SYSTEMD = ROOT / "deploy" / "systemd"
 UNITS = {path.name: path.read_text() for path in SYSTEMD.iterdir() if path.suffix in (".service", ".socket")}

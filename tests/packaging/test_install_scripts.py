@@ -4,7 +4,8 @@ import os
 import subprocess
 
 import pytest
-from documented import ROOT
+
+from tests.support.cli.documented import ROOT
 
 STAND_INS = {
     "pip": '[ $1 != config ] || exec echo "$SETTINGS"\necho "pip $*"\ncase $* in *" uv") exit $NO_UV;; esac',

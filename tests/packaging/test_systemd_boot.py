@@ -5,10 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from booted import REPOSITORY, Machine, booted, install, skip_without_a_boot
-from documented import blocks, blocks_for
-from lab import Lab
-from processes import wait_until
+
+from tests.support.cli.documented import blocks, blocks_for
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.lab import Lab
+from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_without_a_boot
 
 pytestmark = pytest.mark.long
 

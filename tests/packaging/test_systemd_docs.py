@@ -4,9 +4,17 @@ import json
 from subprocess import CalledProcessError
 
 import pytest
-from booted import SOURCES, SYSTEM_PYTHON, UNCOMPILED, booted, skip_without_a_boot, wheels
-from documented import blocks_for
-from processes import wait_until
+
+from tests.support.cli.documented import blocks_for
+from tests.support.e2e.processes import wait_until
+from tests.support.packaging.booted import (
+    SOURCES,
+    SYSTEM_PYTHON,
+    UNCOMPILED,
+    booted,
+    skip_without_a_boot,
+    wheels,
+)
 
 SERVICE = "aspen.service"
 COOKIE = "ASPEN_COOKIE=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"

@@ -5,11 +5,11 @@ from contextlib import suppress
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, refused
 
 from aspen.errors import InputError, PacketError
 from aspen.pkarr.core import krpc
 from aspen.pkarr.core.krpc import decode, encode, item_fields, parse, read_item, target
+from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, refused
 
 OWN_ID, NODE_ID = b"a" * 20, b"n" * 20
 ITEM = item_fields(PACKET)

@@ -5,13 +5,13 @@ import os
 import socket
 
 import pytest
-from signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, packet
-from small_dht import HOST, running, signed_item
 
 from aspen.errors import NetworkError
 from aspen.limits import DHT_ADDRESS_TELLERS, DHT_CLOSEST
 from aspen.pkarr.core.krpc import TOO_OLD, InvalidItem, encode, is_valid, item_fields, target
 from aspen.pkarr.dht import DhtClient
+from tests.support.pkarr.small_dht import HOST, running, signed_item
+from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, packet
 
 TARGET = bytes(20)
 

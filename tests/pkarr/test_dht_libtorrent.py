@@ -3,14 +3,14 @@
 import asyncio
 
 import pytest
-from dht_nodes import running
-from signed_packets import packet
 from typer.testing import CliRunner
 
 from aspen.cli.main import app
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient
+from tests.support.pkarr.dht_nodes import running
+from tests.support.state.signed_packets import packet
 
 
 @pytest.fixture(scope="module")

@@ -6,13 +6,13 @@ from contextlib import AsyncExitStack
 
 import pytest
 from aiohttp import ClientSession
-from http_fakes import within
-from real_node import real_node, set_limit, url_of
-from signed_packets import NOW_US, PACKET, packet, somebody
-from small_dht import HOST, Leader, running, started_publisher
 
 from aspen import limits
 from aspen.state.packets.commands import PacketPut
+from tests.support.http.http_fakes import within
+from tests.support.pkarr.small_dht import HOST, Leader, running, started_publisher
+from tests.support.state.real_node import real_node, set_limit, url_of
+from tests.support.state.signed_packets import NOW_US, PACKET, packet, somebody
 
 PACKETS = sorted((packet(by=somebody(number)) for number in range(30)), key=lambda each: each.public_key)
 KEYS = [each.public_key for each in PACKETS]

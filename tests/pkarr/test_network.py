@@ -4,7 +4,6 @@ import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
-from signed_packets import KEY, packet, refused
 
 from aspen import limits
 from aspen.errors import NetworkError, NoLeader
@@ -12,6 +11,7 @@ from aspen.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtLookup
 from aspen.pkarr.dht_network import DhtNetwork
+from tests.support.state.signed_packets import KEY, packet, refused
 
 OLD, NEW = packet(), packet(later_us=5)
 KEYS = [number.to_bytes(32) for number in range(10_000)]

@@ -3,13 +3,13 @@
 import socket
 
 import pytest
-from signed_packets import ALICE
-from small_dht import told_and_published
 
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.config.sections import PkarrConfig
 from aspen.config.sources import load_config
 from aspen.errors import ConfigError
+from tests.support.pkarr.small_dht import told_and_published
+from tests.support.state.signed_packets import ALICE
 
 
 def test_a_bound_address_is_said_and_for_a_wildcard_one_that_this_machine_sends_from(monkeypatch):

@@ -3,12 +3,23 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from signed_packets import ALICE, BAD_PAYLOADS, KEY, MESSAGE, NOW_US, PACKET, PAYLOAD, edited, packet, refused
 
 from aspen.errors import PacketError
 from aspen.pkarr.core.krpc import target
 from aspen.pkarr.core.packet import SignedPacket, order, parse_key, signable
 from aspen.pkarr.core.records import build_message
+from tests.support.state.signed_packets import (
+    ALICE,
+    BAD_PAYLOADS,
+    KEY,
+    MESSAGE,
+    NOW_US,
+    PACKET,
+    PAYLOAD,
+    edited,
+    packet,
+    refused,
+)
 
 
 def test_what_was_signed_verifies():

@@ -9,13 +9,13 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from hypothesis import given
 from hypothesis import strategies as st
-from signed_packets import ALICE, BOB, KEY, NOW_US, packet, refused
 
 from aspen.errors import ConfigError, NetworkError
 from aspen.identity import format_address
 from aspen.pkarr.client import PkarrRelayClient, Publisher, Resolver, parse_relay_url
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, build_message, parse_address
+from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, packet, refused
 
 HOUR_US = 3_600_000_000
 HERE, THERE = '_iroh TXT "addr=192.0.2.1:7300"', '_iroh TXT "addr=192.0.2.2:7300"'

@@ -6,10 +6,10 @@ import dns.message
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from signed_packets import ALICE, KEY, A, packet
 
 from aspen.errors import InputError
 from aspen.pkarr.core.records import build_message, format_message
+from tests.support.state.signed_packets import ALICE, KEY, A, packet
 
 Z32 = ALICE.z32
 RECORDS = [

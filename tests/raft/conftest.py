@@ -2,7 +2,8 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from raft_cluster import Cluster
+
+from tests.support.raft.raft_cluster import Cluster
 
 
 @pytest.fixture(params=["sync", "async"])

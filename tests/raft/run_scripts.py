@@ -9,9 +9,7 @@ import argparse
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from raft_scripts.runner import Tally, rewrite_script, run_script, scripts_in
+from tests.support.raft.scripts.runner import Tally, rewrite_script, run_script, scripts_in
 
 
 def main(arguments: list[str] | None = None) -> int:

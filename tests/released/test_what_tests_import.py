@@ -7,20 +7,21 @@ from pathlib import Path
 
 TESTS = Path(__file__).parents[1]
 ALLOWED = {
-    "public": """api api.* client client.* config config.* deterministic errors identity kv_types limits z32
+    "public": """api api.* client client.* config config.* deterministic errors identity identity.*
+        operations.kv_types limits limits.format base.z32
         cli.main node pkarr.client""",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
-        relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
-    "the Raft core, and the order of its writes and messages": """raft.core.* tracing raft.node.writer
+        nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
+    "the Raft core, and the order of its writes and messages": """raft.core.* telemetry.tracing raft.node.writer
         raft.node.commit_notices raft.node.transport""",
-    "the rules by which members agree on the time": "services.cluster_clock",
-    "text of records": """dns.text.* dns.zones.master_file dns.zones.authored_text dns.dnssec.records
+    "the rules by which members agree on the time": "cluster.clock",
+    "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
-        state.checkpoint state.settings format_limits dns.zones.rules dns.dnssec.rollover""",
+        state.state_hash state.settings dns.zones.rules dns.dnssec.rollover""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file""",
-    "what Aspen expects of the system and of aioquic": """systemd dns.server.datagrams dns.server.sockets
+    "what Aspen expects of the system and of aioquic": """base.systemd dns.server.datagrams dns.server.sockets
         net.quic_internals""",
 }
 

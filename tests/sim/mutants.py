@@ -1,7 +1,7 @@
 """Put each mutation into the Raft core and show that a check fails: `python tests/sim/mutants.py`.
 
-Mutations are generated from the core's conditions (`raft_sim.guards`), or are known bugs
-(`raft_sim.mutations`). A check is a seed of the simulator, or a test. `mutants/found.txt` records what found
+Mutations are generated from the core's conditions (`sim.guards`), or are known bugs
+(`sim.mutations`). A check is a seed of the simulator, or a test. `mutants/found.txt` records what found
 each mutation, and that is tried first. Otherwise seeds are tried, then tests: those in which the mutation
 changes a value. A mutation that nothing finds fails the run, unless `mutants/no_effect.txt` gives a reason:
 
@@ -29,17 +29,15 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from raft_sim.campaign import run_seed
-from raft_sim.guards import Guard, functions, guards, watch
-from raft_sim.mutation import Patch
-from raft_sim.mutations import MUTATIONS
+from tests.support.sim.campaign import run_seed
+from tests.support.sim.guards import Guard, functions, guards, watch
+from tests.support.sim.mutation import Patch
+from tests.support.sim.mutations import MUTATIONS
 
 TESTS: Final = Path(__file__).resolve().parents[1]
 FOUND: Final = TESTS / "sim" / "mutants" / "found.txt"
 REASONS: Final = FOUND.with_name("no_effect.txt")
-CHECKS: Final = ("raft", "sim/test_sim_stories.py", "driver/test_pending.py")
+CHECKS: Final = ("raft", "sim/test_stories.py", "driver/test_pending.py")
 """The tests that are tried, below `tests/`. None depends on a clock, so each gives the same result always."""
 BUGS: Final = "known_bugs"
 NO_EFFECT: Final = "no effect: "

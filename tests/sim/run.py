@@ -1,6 +1,6 @@
 """Run the simulator: `python tests/sim/run.py --seeds 200 --start 1`.
 
-Each seed is a world of its own (see `raft_sim.world`); the same seed is the same run. A seed that
+Each seed is a world of its own (see `tests.support.sim.world`); the same seed is the same run. A seed that
 fails is shown with the command that replays it, and `--trace` prints every event of it.
 """
 
@@ -8,12 +8,16 @@ import argparse
 import os
 import sys
 import time
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from raft_sim.campaign import TWICE_EVERY, replay_command, run_seed, run_seeds, total_seen, unequal_hashes
-from raft_sim.world import EVENTS
+from tests.support.sim.campaign import (
+    TWICE_EVERY,
+    replay_command,
+    run_seed,
+    run_seeds,
+    total_seen,
+    unequal_hashes,
+)
+from tests.support.sim.world import EVENTS
 
 
 def main() -> int:

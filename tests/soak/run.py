@@ -12,26 +12,21 @@ not as it must be.
 import argparse
 import asyncio
 import json
-import sys
 import time
 from collections import Counter
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "faults"))
-
-from cluster import Cluster, https_settings, started
-from fault_runner import judge
-from fault_runner.key_history import KeyHistory
-from kv_history import READS
-from soak_runner.growth import Samples, growth_verdicts
-from soak_runner.packets import Key, PacketWatch, publish
-from soak_runner.questions import CLIENTS, Questioner
-from soak_runner.shared import Shared
-from soak_runner.upheaval import Upheaval
+from tests.support.e2e.cluster import Cluster, https_settings, started
+from tests.support.e2e.kv_history import READS
+from tests.support.faults import checker
+from tests.support.faults.key_history import KeyHistory
+from tests.support.soak.fault_injection import Upheaval
+from tests.support.soak.growth import Samples, growth_verdicts
+from tests.support.soak.packets import Key, PacketWatch, publish
+from tests.support.soak.queries import CLIENTS, Questioner
+from tests.support.soak.shared import Shared
 
 KEY_CLIENTS = PUBLISHERS = 4
 GAP_S = 80.0
@@ -96,24 +91,24 @@ class Soak:
                 flush=True,
             )
 
-    async def _verdicts(self) -> judge.Verdicts:
+    async def _verdicts(self) -> checker.Verdicts:
         """Once the clients rest: are all nodes level, and is everything there that was acknowledged?"""
         print("\nthe clients rest; judging", flush=True)
         await self._history.stop()
         cluster, packets = self._cluster, {key.identity.z32: key for key in self._keys if key.tried}
-        if problem := await asyncio.to_thread(judge.converges, cluster):
+        if problem := await asyncio.to_thread(checker.converges, cluster):
             return {"converges": problem}
         index = await asyncio.to_thread(cluster.wait_caught_up, 60.0)
-        lost = await asyncio.to_thread(judge.packets_everywhere, cluster, packets)
+        lost = await asyncio.to_thread(checker.packets_everywhere, cluster, packets)
         return {
             "converges": None,
             "no acknowledged packet is lost": lost,
             "the watch of packets told all": await self._watch.missed(packets, index),
             **await self._history.verdicts(),
-            "same state": await asyncio.to_thread(judge.same_state, cluster),
+            "same state": await asyncio.to_thread(checker.same_state, cluster),
         }
 
-    def _figures(self, seconds: float, verdicts: judge.Verdicts) -> dict[str, Any]:
+    def _figures(self, seconds: float, verdicts: checker.Verdicts) -> dict[str, Any]:
         shared, problems = self._shared, self._shared.problems
         for told in self._history.told:
             kind = "KV read" if told.kind in READS else "KV write"
@@ -187,7 +182,7 @@ def run(options: argparse.Namespace, base: Path) -> bool:
     if options.json is not None:
         options.json.write_text(json.dumps(said, indent=2) + "\n")
     show(said)
-    return judge.show(said["verdicts"])
+    return checker.show(said["verdicts"])
 
 
 def main() -> int:
@@ -202,7 +197,7 @@ def main() -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help="the figures, for machines")
     parser.add_argument("--keep", metavar="FOLDER", type=Path, help="leave data and logs here")
     options = parser.parse_args()
-    return judge.exit_code(partial(run, options), options.keep)
+    return checker.exit_code(partial(run, options), options.keep)
 
 
 if __name__ == "__main__":

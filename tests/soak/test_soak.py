@@ -9,15 +9,12 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "faults"))
-
-from clients import sign
-from cluster import running
-from fault_runner.judge import packets_everywhere
-from fault_runner.workload import PublishedKey
-from soak_runner.growth import GROWTH, JUDGED, Samples, growth_per_hour, growth_verdicts
-from soak_runner.questions import question, wrong
+from tests.support.e2e.clients import sign
+from tests.support.e2e.cluster import running
+from tests.support.faults.checker import packets_everywhere
+from tests.support.faults.workload import PublishedKey
+from tests.support.soak.growth import GROWTH, JUDGED, Samples, growth_per_hour, growth_verdicts
+from tests.support.soak.queries import question, wrong
 
 
 @pytest.mark.long

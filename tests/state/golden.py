@@ -15,7 +15,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import NamedTuple
 
-from golden_log import WORKLOADS, Digests, Log
+from tests.support import SUPPORT
+from tests.support.state.golden_log import WORKLOADS, Digests, Log
 
 FOLDER = Path(__file__).parent
 DIGESTS = FOLDER / "golden_digests.txt"
@@ -24,8 +25,8 @@ RELEASES = {"2ed70e5": 1, "0a5793d": 4, "f23540b": 5}
 """Each released commit with its level, oldest first. After a release, add it and run this program."""
 UNRELEASED = "unreleased"
 
-for module in sorted(FOLDER.glob("workloads_*.py")):
-    import_module(module.stem)
+for module in sorted(SUPPORT.glob("state/workloads_*.py")):
+    import_module(f"tests.support.state.{module.stem}")
 
 
 class Golden(NamedTuple):
@@ -54,7 +55,7 @@ def replay_with(commit: str, entries: Path) -> tuple[str, str]:
         tree.mkdir()
         archive = subprocess.check_output(["git", "archive", commit, "aspen"], cwd=FOLDER.parents[1])
         subprocess.run(["tar", "-x"], input=archive, cwd=tree, check=True)
-    command = [sys.executable, FOLDER / "golden_replay.py", entries]
+    command = [sys.executable, SUPPORT / "state/golden_replay.py", entries]
     printed = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(tree)}, text=True)
     states, results, source = printed.split(maxsplit=2)
     assert source.startswith(str(tree)), f"{source} ran instead of {commit}"

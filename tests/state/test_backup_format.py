@@ -9,9 +9,6 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from command_line import Exit, aspen
-from one_member import OneMember
-from stores import opened, rows
 
 from aspen.errors import BackupError
 from aspen.identity import Identity
@@ -21,6 +18,9 @@ from aspen.state.packets.commands import PacketPut
 from aspen.state.store.backup_format import Decoder, Encoder, Header
 from aspen.state.store.chunks import Chunk, Position, read_chunks
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES
+from tests.support.cli.runner import Exit, aspen
+from tests.support.state.one_member import OneMember
+from tests.support.state.stores import opened, rows
 
 NOISE = random.Random(7).randbytes
 PACKETS = tuple((bytes([n]) * 32, NOISE(300)) for n in range(50))

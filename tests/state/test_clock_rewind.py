@@ -1,12 +1,11 @@
 """`ClockRewind` sets the machine's time back, and with it the timestamps from which data expires."""
 
-from packet_state import State
-from signed_packets import KEY, A, put, somebody
-
 from aspen.limits.format import CLOCK_REWIND_BATCH, KV_REQUEST_MS
 from aspen.state.commands import ClockRewind
 from aspen.state.kv.commands import KvOnce, KvReplayed, KvSet
 from aspen.state.packets.commands import PacketsExpire
+from tests.support.state.packet_state import State
+from tests.support.state.signed_packets import KEY, A, put, somebody
 
 NOW_MS = 1_000_000
 FUTURE_MS = 9_000_000_000

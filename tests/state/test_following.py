@@ -3,11 +3,11 @@
 from typing import Any
 
 import pytest
-from zone_world import SOA, ZONE, World, a, add, basics, n, remove, soa
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneFollow, ZoneNotice, ZoneStatus
+from tests.support.state.zone_world import SOA, ZONE, World, a, add, basics, n, remove, soa
 
 APEX = n(ZONE)
 PRIMARY = "192.0.2.1#transfer.example"

@@ -1,10 +1,10 @@
 """The bounds that `apply` reads are part of the replicated format: they never change."""
 
 import pytest
-from reachable import Definition, load, path_to, reachable_from
 
 from aspen import limits
 from aspen.limits import format as format_limits
+from tests.support.state.reachable import Definition, load, path_to, reachable_from
 
 PINNED = {
     "DNS_NAME_BYTES": 255,

@@ -4,15 +4,15 @@ import asyncio
 
 import dns.update
 import pytest
-from http_fakes import within
-from real_node import set_limit
-from zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
-from zone_world import n
 
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.zones.record_input import RecordChange
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.zones.commands import ZoneChunk, ZoneCollect
+from tests.support.http.http_fakes import within
+from tests.support.state.real_node import set_limit
+from tests.support.state.zone_node import HEAD, KEYRING, OPEN, ZONE, op, zone_node
+from tests.support.state.zone_world import n
 
 APEX, LOW = n("example.com."), n("low.example.com.")
 SIGNED = pytest.mark.parametrize("node", [False, True], ids=["unsigned", "signed"], indirect=True)

@@ -6,14 +6,14 @@ from itertools import product
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from state_member import Member
-from stores import opened, rows
 
 from aspen.api import Compare, CompareTarget, Comparison, KvChange, TxnDelete, TxnGet, TxnPut
 from aspen.errors import KeyValueStoreError
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.commands import KvDelete, KvDeleteRange, KvIncrement, KvResult, KvSet, KvTxn
 from aspen.state.store.environment import KV_TABLES
+from tests.support.state.state_member import Member
+from tests.support.state.stores import opened, rows
 
 DELETE_ALL = KvDeleteRange(b"", None)
 EVENT_OF_A_BYTES = 65

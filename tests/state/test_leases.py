@@ -1,12 +1,12 @@
 """Leases in the tables, the leader's count of time, and answers that are remembered."""
 
 import pytest
-from state_member import Member
 
 from aspen.api import TxnGet, TxnPut
 from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ, LEASE_RETRY_MS
 from aspen.state.kv import commands as kv
 from aspen.state.kv.commands import KvIncrement, KvSet, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke
+from tests.support.state.state_member import Member
 
 LEASE_TABLES = ("leases", "lease_keys", "leases_by_renewal")
 

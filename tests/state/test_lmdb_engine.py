@@ -6,12 +6,12 @@ import sys
 
 import lmdb
 import pytest
-from real_node import real_node
-from stopped_node import compact
-from stores import opened
 from structlog.testing import capture_logs
 
 from aspen.api import KvClient, WriteCommand
+from tests.support.driver.stopped_node import compact
+from tests.support.state.real_node import real_node
+from tests.support.state.stores import opened
 
 CREATE = "import sys; from aspen.state.store.environment import Store; Store.open(sys.argv[1]).close()"
 

@@ -9,10 +9,6 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from signed_packets import KEY
-from state_member import Member, packet
-from stores import opened, put, rows
-from stores import store as store
 
 from aspen.errors import StorageError
 from aspen.limits import DNS_CHANGES
@@ -23,6 +19,10 @@ from aspen.state.packets.commands import PacketOutcome, PacketPut, PacketResult
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import TABLES
+from tests.support.state.signed_packets import KEY
+from tests.support.state.state_member import Member, packet
+from tests.support.state.stores import opened, put, rows
+from tests.support.state.stores import store as store
 
 SET = KvSet(((b"k", b"v"),))
 

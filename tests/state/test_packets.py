@@ -3,15 +3,15 @@
 from contextlib import nullcontext
 
 import pytest
-from packet_state import State
-from signed_packets import BOB, KEY, A, put, somebody
-from stores import opened
 
 from aspen import limits
 from aspen.errors import CommandError
 from aspen.state.commands import validate_command
 from aspen.state.packets import commands
 from aspen.state.packets.commands import ExpireResult, PacketPut, PacketsExpire, PacketsPut
+from tests.support.state.packet_state import State
+from tests.support.state.signed_packets import BOB, KEY, A, put, somebody
+from tests.support.state.stores import opened
 
 CAROL = somebody(3)
 ALL = 2**62

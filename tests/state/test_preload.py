@@ -10,13 +10,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import NodeProcess
-from processes import wait_until
 
 from aspen import limits
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store, make_current
 from aspen.state.store.preload import Preloader
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.processes import wait_until
 
 LIBC = ctypes.CDLL(None)
 MIB = 1_048_576

@@ -5,8 +5,6 @@ import itertools
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from stores import opened
-from stores import store as store
 
 from aspen.errors import StorageError
 from aspen.raft.core.log import LogCompacted, LogUnavailable
@@ -14,6 +12,8 @@ from aspen.raft.core.messages import ConfState, Entry, HardState
 from aspen.raft.core.roster import Member, Roster
 from aspen.raft.node import storage
 from aspen.raft.node.storage import RaftStorage
+from tests.support.state.stores import opened
+from tests.support.state.stores import store as store
 
 
 def entries(first, *terms: int):

@@ -11,15 +11,15 @@ from itertools import product
 from typing import get_args
 
 import pytest
-from golden import RELEASES, UNRELEASED, read_digests, releases_with
-from golden_log import WORKLOADS, Log, tag_of
-from workloads_random import mixed_commands
 
 from aspen.dns.wire.rdata import read_rdata
 from aspen.errors import DnsWireError
 from aspen.state.commands import Command
 from aspen.state.level import FIRST_LEVEL, LEVEL, LEVELS
 from aspen.state.state_hash import hash_state
+from tests.state.golden import RELEASES, UNRELEASED, read_digests, releases_with
+from tests.support.state.golden_log import WORKLOADS, Log, tag_of
+from tests.support.state.workloads_random import mixed_commands
 
 GOLDEN = read_digests()
 LOGS = [

@@ -9,10 +9,6 @@ import tracemalloc
 from contextlib import suppress
 
 import pytest
-from packet_state import State
-from signed_packets import KEY, A, put
-from stopped_node import compact
-from stores import opened, rows
 
 from aspen import limits
 from aspen.errors import StorageFull
@@ -34,6 +30,10 @@ from aspen.state.store.chunks import Position, count_pairs, read_chunks
 from aspen.state.store.renewals import merge
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, read_extent
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, read_schema
+from tests.support.driver.stopped_node import compact
+from tests.support.state.packet_state import State
+from tests.support.state.signed_packets import KEY, A, put
+from tests.support.state.stores import opened, rows
 
 KEYS = [bytes([number]) * 32 for number in range(24)]
 MESSAGES = [build_message(KEY, records) for records in ([A], ["@ A 192.0.2.2"], [])]

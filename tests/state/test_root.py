@@ -12,14 +12,14 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from stopped_node import compact
-from stores import opened, put, rows
 
 from aspen.errors import StorageError
 from aspen.raft.core.messages import Entry, HardState
 from aspen.raft.node import storage
 from aspen.raft.node.storage import RaftStorage
 from aspen.state.store import environment as root
+from tests.support.driver.stopped_node import compact
+from tests.support.state.stores import opened, put, rows
 
 PAGE = 4_096
 

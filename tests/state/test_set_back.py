@@ -3,11 +3,11 @@
 from itertools import pairwise
 
 import pytest
-from state_member import Member, packet
 
 from aspen.errors import KeyValueStoreError
 from aspen.limits import SET_BACK_GAP, SET_BACKS
 from aspen.state.kv.commands import LeaseGrant
+from tests.support.state.state_member import Member, packet
 
 NEW = 3 + SET_BACK_GAP + 1
 

@@ -7,14 +7,14 @@ from contextlib import closing
 
 import lmdb
 import pytest
-from state_member import Member
-from stores import opened, put, rows
 
 from aspen.errors import InvariantViolation, StorageError, StorageFull
 from aspen.identity import Identity
 from aspen.limits import LMDB_READERS, LMDB_READERS_BYTES
 from aspen.state.store.environment import DataDirectoryLock, Store
 from aspen.state.store.status_page import GENERATION, STATUS_PAGE_FILE, StatusPage
+from tests.support.state.state_member import Member
+from tests.support.state.stores import opened, put, rows
 
 SMALL = 256 * 1024
 

@@ -5,7 +5,6 @@ import zlib
 import aiohttp
 import msgspec
 import pytest
-from real_node import real_node, url_of
 
 from aspen import errors
 from aspen.client.calls import HttpAnswer, read_event, refusal
@@ -21,6 +20,7 @@ from aspen.state.commands import decode_command
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.store.backup_format import Decoder, Encoder
 from aspen.state.store.chunks import decode_chunk
+from tests.support.state.real_node import real_node, url_of
 
 _MARK = "not-utf-8"
 

@@ -4,13 +4,13 @@ import dns.tsig
 import dns.update
 import pytest
 from dns.rcode import NOERROR, REFUSED
-from real_node import set_limit
 from structlog.testing import capture_logs
-from zone_node import KEYRING, ZONE, zone_node
 
 from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
+from tests.support.state.real_node import set_limit
+from tests.support.state.zone_node import KEYRING, ZONE, zone_node
 
 OTHER_KEY = dns.tsig.Key("other.", KEYRING.secret)
 KEYED = "192.0.2.0/24#Transfer.Example"

@@ -5,12 +5,27 @@ from dns.rcode import FORMERR, NOERROR, NOTZONE, NXDOMAIN, NXRRSET, YXDOMAIN, YX
 from dns.rdatatype import CNAME, DNAME, MX, NS, SOA, SRV, TXT, A
 from hypothesis import given
 from hypothesis import strategies as st
-from zone_world import NEW, STAGE, WWW, ZONE, World, a, add, basics, delete, n, named, remove, soa, txt
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.limits import TTL_MAX_S
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import OPEN_TTL, Prerequisite, ZoneResult, ZoneSettings, ZoneStatus
+from tests.support.state.zone_world import (
+    NEW,
+    STAGE,
+    WWW,
+    ZONE,
+    World,
+    a,
+    add,
+    basics,
+    delete,
+    n,
+    named,
+    remove,
+    soa,
+    txt,
+)
 
 ONE, TWO, THREE = (bytes((192, 0, 2, i)) for i in (1, 2, 3))
 APEX, D, K = n(ZONE), f"d.{ZONE}", c.PrerequisiteKind

@@ -8,12 +8,25 @@ import pytest
 from dns.rdatatype import DNAME, MX, A
 from hypothesis import given
 from hypothesis import strategies as st
-from zone_world import STAGE, WWW, ZONE, World, a, add, basics, count_work, n, named, remove, txt
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import CommandTooLarge
 from aspen.limits import ZONE_REWRITTEN_BYTES, ZONE_RRSET_BYTES, ZONE_STEP_RECORDS
 from aspen.state.zones import commands as c
+from tests.support.state.zone_world import (
+    STAGE,
+    WWW,
+    ZONE,
+    World,
+    a,
+    add,
+    basics,
+    count_work,
+    n,
+    named,
+    remove,
+    txt,
+)
 
 MANY, CHANGES = 3_000, 60
 

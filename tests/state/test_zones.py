@@ -8,8 +8,6 @@ import pytest
 from dns.rdatatype import CNAME, DNAME, NS, SOA, TXT, A
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from stores import opened, rows
-from zone_world import NEW, STAGE, WWW, ZONE, World, a, add, basics, delete, n, named, remove, soa, txt
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
@@ -17,6 +15,23 @@ from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ZoneSettings, ZoneStatus
+from tests.support.state.stores import opened, rows
+from tests.support.state.zone_world import (
+    NEW,
+    STAGE,
+    WWW,
+    ZONE,
+    World,
+    a,
+    add,
+    basics,
+    delete,
+    n,
+    named,
+    remove,
+    soa,
+    txt,
+)
 
 APEX, OTHER = n(ZONE), "example.org."
 

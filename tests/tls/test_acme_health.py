@@ -5,12 +5,12 @@ import socket
 import aiohttp
 import msgspec
 import pytest
-from acme_cluster import CERTIFICATE, Cluster, made
-from real_node import real_node, url_of
-from stations import until
 
 from aspen.config import HttpsConfig
 from aspen.state.settings import SettingPut
+from tests.support.net.peers import until
+from tests.support.state.real_node import real_node, url_of
+from tests.support.tls.acme_cluster import CERTIFICATE, Cluster, made
 
 
 @pytest.fixture

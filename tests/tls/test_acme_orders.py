@@ -7,13 +7,13 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
-from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, made, now_ms
-from fake_authority import KEY_ID, FakeAuthority, fake_authority
 
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
 from aspen.limits import ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
+from tests.support.tls.acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, made, now_ms
+from tests.support.tls.fake_authority import KEY_ID, FakeAuthority, fake_authority
 
 
 @pytest.fixture

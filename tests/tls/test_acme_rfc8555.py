@@ -8,14 +8,22 @@ from contextlib import suppress
 import aiohttp
 import pytest
 import requests
-from acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, client_context, duty, now_ms
-from name_servers import NameServer
-from pebble import needs_pebble, running_pebble
-from real_node import real_node, url_of
 
 from aspen.config import HttpsConfig
 from aspen.limits import ACME_RETRY_MIN_MS
 from aspen.state.settings import SettingPut
+from tests.support.dns.name_servers import NameServer
+from tests.support.state.real_node import real_node, url_of
+from tests.support.tls.acme_cluster import (
+    ACCOUNT,
+    CERTIFICATE,
+    CHALLENGE,
+    Cluster,
+    client_context,
+    duty,
+    now_ms,
+)
+from tests.support.tls.pebble import needs_pebble, running_pebble
 
 ALPN = "acme-tls/1"
 HERE = [f"n{i}.example" for i in range(12)]

@@ -1,0 +1,212 @@
+"""`aspen cluster …`: what it asks of a node, what it shows, and its exit codes."""
+
+import io
+import json
+import socket
+from unittest.mock import Mock
+
+import pytest
+
+from aspen.cli.main import app
+from aspen.errors import JoinError
+from aspen.identity import Identity
+from aspen.limits import CONTROL_LOOK_MS, CONTROL_MS
+from tests.support.cli.runner import aspen
+
+IDENTITY = Identity.from_seed(b"\2" * 32)
+KEY = IDENTITY.endpoint_id.hex()
+FOUR = f"4@{IDENTITY.z32}@192.0.2.4:7300"
+MEMBER = {"node_id": 4, "endpoint_id": KEY, "addresses": ["192.0.2.4:7300"]}
+V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_LOOK_MS}
+
+
+@pytest.fixture
+def at_terminal(monkeypatch, capsys):
+    """The exit code and the output of a command that a person runs."""
+
+    def run(arguments, typed=""):
+        monkeypatch.setattr("sys.stdin", type("Keyboard", (io.StringIO,), {})(typed))
+        for stream in ("stdin", "stdout", "stderr"):
+            monkeypatch.setattr(f"sys.{stream}.isatty", lambda: True)
+        with pytest.raises(SystemExit) as ended:
+            app(arguments)
+        return ended.value.code, "".join(capsys.readouterr())
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("line", "body"),
+    [
+        ("init", {"members": []}),
+        (f"init --member {FOUR}", {"members": [MEMBER]}),
+        (f"add-learner {FOUR}", MEMBER | LOOK),
+        (f"add-learner 4@{KEY}@{V6} --timeout 0.5", MEMBER | {"addresses": [V6], "timeout_ms": 500}),
+        ("promote 4", {"node_id": 4} | LOOK),
+        ("remove DB-3 --timeout 0", {"node_id": 3, "timeout_ms": 0}),
+        ("change-membership 1 192.0.2.2 192.0.2.3:7300 4", {"members": [1, 2, 3, 4]} | LOOK),
+        ("transfer-leader db-2", {"node_id": 2} | LOOK),
+    ],
+)
+def test_changes_reach_the_node_and_its_status_is_shown(line, body, node):
+    arguments = line.split()
+    result = aspen("cluster", *arguments, "--addr", node.url)
+    assert node.changes == [(arguments[0], body)]
+    assert "leader is node 1" in result.stdout
+    assert "voter, leader" in result.stdout
+    as_json = json.loads(aspen("cluster", *arguments, "--json", "--addr", node.url).stdout)
+    assert [member["node_id"] for member in as_json["members"]] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("text", "exit_code", "says"),
+    [
+        ("db-4", 3, "'db-4' is not a member. Members: node 1 (db-1, 192.0.2.1:7300), node 2"),
+        ("", 3, "'' is not a member"),
+        ("y" * 52, 2, "could be node 1 (db-1, 192.0.2.1:7300), node 2"),
+        ("y" * 52, 2, "use the node id; node 3 (db-3, 192.0.2.3:7300) is silent"),
+    ],
+)
+def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, says, node):
+    node.silent = {3}
+    aspen("cluster", "remove", text, "--yes", "--addr", node.url, code=exit_code, says=says)
+    assert node.changes == []
+
+
+@pytest.mark.parametrize("arguments", [["remove", "db-1"], ["change-membership", "2", "3"]])
+def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, node, at_terminal):
+    command = ["cluster", *arguments, "--addr", node.url]
+    node.silent = {2}
+    told = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is silent."
+    refused = aspen(*command, code=1, says=told)
+    assert node.changes == []
+    assert "--yes" in refused.stderr
+    assert (at_terminal(command, "\n")[0], node.changes) == (1, [])
+    code, asked = at_terminal(command, "y\n")
+    assert (code, len(node.changes), told in asked) == (0, 1, True)
+    for node.silent in ({1, 2}, {1}):
+        aspen(*command)
+
+
+def test_status_shows_a_disk_fault(node):
+    node.disk_faults = {2: "full"}
+    assert "disk-full" in aspen("cluster", "status", "--addr", node.url).stdout
+
+
+def test_removing_a_healthy_member_beside_a_disk_fault_asks(node):
+    node.disk_faults = {2: "stalled"}
+    aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is unable to write to disk.")
+    aspen("cluster", "remove", "2", "--addr", node.url)
+
+
+def test_status_shows_a_diverged_member(node):
+    node.diverged = {2}
+    assert "diverged" in aspen("cluster", "status", "--addr", node.url).stdout
+
+
+def test_removing_a_healthy_member_beside_a_diverged_one_asks(node):
+    node.diverged = {2}
+    aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is damaged.")
+    aspen("cluster", "remove", "2", "--addr", node.url)
+
+
+def test_a_change_tells_what_it_waits_for(node):
+    node.refusals = ["the members are unchanged: node 2 is silent"]
+    result = aspen("cluster", "remove", "3", "--addr", node.url)
+    assert (result.exit_code, result.stderr) == (0, "waiting up to 29 s: node 2 (db-2) is silent\n")
+    assert sum(body["timeout_ms"] for _, body in node.changes) == CONTROL_MS
+    node.reset()
+    node.refusals = ["the members are unchanged: node 2 is silent"] * 2
+    says = "aspen: the members are unchanged: node 2 (db-2) is silent; "
+    says += "node 2 (db-2) leads instead of node 1 (db-1)\n"
+    aspen("cluster", "remove", "3", "--addr", node.url, code=1, says=says)
+
+
+def test_wrong_usage_changes_nothing(node):
+    members = ["add-learner", "add-learner 4", "add-learner four@key", "add-learner 4@not-a-key@h:1"]
+    others = ["init --member 4@", "promote 0", "promote", "change-membership", "remove 1 --timeout -1"]
+    for line in members + others:
+        aspen("cluster", *line.split(), "--addr", node.url, code=2)
+    assert node.changes == []
+
+
+@pytest.mark.parametrize(
+    ("exit_code", "problems"),
+    [
+        (1, [(400, "invalid_request"), (409, "not_initialized"), (409, "failed")]),
+        (4, [(503, "timeout"), (503, "not_leader")]),
+        (5, [(503, "outcome_unknown"), (500, "internal"), (0, "")]),
+    ],
+)
+def test_exit_codes_say_whether_it_was_changed(exit_code, problems, node):
+    for status, code in problems:
+        node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
+        assert aspen("cluster", "promote", "4", "--addr", node.url, code=exit_code).stdout == "", code
+
+
+def test_snapshot(node):
+    assert "from index 39" in aspen("cluster", "snapshot", "--addr", node.url).stdout
+    assert json.loads(aspen("cluster", "snapshot", "--json", "--addr", node.url).stdout)["first_index"] == 39
+
+
+def test_an_empty_ticket_is_told_to_be_one():
+    aspen("cluster", "join", "", code=2, says="the ticket is empty")
+
+
+@pytest.mark.parametrize("columns", [40, 80, 120])
+def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, at_terminal, node):
+    monkeypatch.setenv("COLUMNS", str(columns))
+    assert at_terminal(["cluster", "status", "--addr", node.url])[1].count("y" * 52) == 3
+
+
+@pytest.mark.parametrize(
+    ("states", "exit_code"),
+    [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
+)
+def test_check_tells_who_differs(states, exit_code, node, monkeypatch):
+    monkeypatch.setattr("aspen.limits.CHECKPOINT_LOOK_MS", 50)
+    monkeypatch.setattr("aspen.limits.CHECKPOINT_UNREACHED_MS", 90)
+    members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
+    for member in members:
+        member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None
+    node.check = {"index": 77, "alike": set(states) == {"alike"}, "members": members}
+    result = aspen("cluster", "check", "--addr", node.url, code=exit_code)
+    assert "index 77" in result.stdout
+    for state in states:
+        assert state in result.stdout
+    as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", node.url, code=exit_code)
+    assert json.loads(as_json.stdout) == node.check
+    bodies = [body for _, body in node.changes]
+    assert max(body["timeout_ms"] for body in bodies) == 50
+    if "silent" in states:  # it is asked for again for a moment, and who has answered is told
+        assert {name: body[name] for body in bodies for name in body if name != "timeout_ms"} == {"index": 77}
+        assert "node 1 (db-1) has hashed its state" in result.stderr
+        assert f"waiting for node {len(states)} (db-{len(states)}), not reached" in result.stderr
+    else:
+        assert (len(bodies), result.stderr) == (2, "")
+
+
+def test_a_node_that_is_not_let_in_ends_with_a_code(closed, monkeypatch):
+    refusals = ("forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "wrong_cookie", "full")
+    expected = {"malformed": 2, "unreachable": 4} | dict.fromkeys(refusals, 1)
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[JoinError(code, "") for code in expected]))
+    for exit_code in expected.values():
+        aspen("peers", "--addr", closed, code=exit_code)
+
+
+@pytest.mark.parametrize(
+    ("answer", "code", "reason"),
+    [
+        ((200, "no backup at all"), 1, "not a backup of Aspen"),
+        ((200, ""), 1, "too short"),
+        ((0, ""), 4, "no answer"),
+        ((503, {"error": "overloaded", "reason": "one is being made"}), 4, "one is being made"),
+        ((409, {"error": "not_initialized", "reason": "no cluster"}), 1, "no cluster"),
+    ],
+)
+def test_a_backup_that_is_not_whole_does_not_replace_the_last(node, tmp_path, answer, code, reason):
+    node.problem = answer
+    (file := tmp_path / "aspen.backup").write_bytes(b"yesterday's")
+    aspen("cluster", "backup", file, "--addr", node.url, code=code, says=reason)
+    assert file.read_bytes() == b"yesterday's"
+    assert [path.name for path in tmp_path.iterdir()] == ["aspen.backup"]

@@ -1,0 +1,283 @@
+"""`aspen kv` against a real node: every command, streams, exit codes, completion in shells."""
+
+import json
+import subprocess
+import sys
+import threading
+from functools import partial
+
+import pytest
+
+from aspen.client import SyncClient
+from aspen.client.sync import Lock, Session
+from aspen.errors import ClientNotFound
+from tests.support.cli.runner import Exit, aspen
+from tests.support.e2e.cluster import running
+
+
+@pytest.fixture(scope="module")
+def addr(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("kv"), 1) as cluster:
+        yield cluster.nodes[0].addr
+
+
+@pytest.fixture
+def kv(addr, monkeypatch):
+    """`aspen kv …` against an empty store."""
+    monkeypatch.setenv("ASPEN_ADDR", addr)
+    aspen("kv", "delete", "--prefix", "--all", "", "--addr", addr)
+    run = partial(aspen, "kv")
+
+    run.json = lambda *arguments: json.loads(run(*arguments, "--json").stdout)
+    return run
+
+
+def test_compare_and_swap_and_its_exit_code(kv):
+    kv("put", "k", "1", "--if-revision", "0")
+    kv("put", "k", "1", "--if-revision", "0", code=Exit.COMPARE_FAILED)
+    assert "swapped" in kv("cas", "k", "1", "2").stdout
+    failed = json.loads(kv("cas", "k", "1", "3", "--json", code=Exit.COMPARE_FAILED).stderr)
+    assert (failed["error"], failed["current"]["value"]) == ("compare_failed", "Mg==")
+    assert "It is '2', last changed at revision" in kv("cas", "k", "1", "3", code=Exit.COMPARE_FAILED).stderr
+    assert "There is no such key" in kv("cas", "none", "1", "3", code=Exit.COMPARE_FAILED).stderr
+    assert "no lease" in kv("lease", "show", "999999", code=Exit.NOT_FOUND).stderr
+    kv("cas", "k", "2", "-", stdin=b"\x00\xff")
+    assert kv("get", "k", "-o", "-").stdout_bytes == b"\x00\xff"
+
+
+def test_counting_up_and_once(kv):
+    assert kv("incr", "n").stdout == "1\n"
+    assert kv("incr", "n", "--json", "--", "-5").exit_code == 0
+    assert kv("incr", "n", "10", "--once", "cli-1").stdout == "6\n"
+    assert kv("incr", "n", "10", "--once", "cli-1").stdout == "6\n"
+    kv("put", "t", "text")
+    assert "not a decimal" in kv("incr", "t", code=Exit.FAILED).stderr
+
+
+def test_what_can_not_be_meant_is_refused(kv, tmp_path):
+    kv("put", "k", "v")
+    assert "--all" in kv("delete", "--prefix", "", code=Exit.USAGE).stderr
+    kv("put", "k", "v", "--ttl", "inf", code=Exit.USAGE)
+    kv("lease", "grant", "inf", code=Exit.USAGE)
+    for transaction in (b'{"compare":3}', b'{"compare":null}'):
+        assert "is not a list" in kv("txn", "-", stdin=transaction, code=Exit.USAGE).stderr
+    lines = '{"key": "k", "value": "1"}\n{"key": "b", "value": "2"}\n'
+    assert "iconv -f UTF-16" in kv("import", "-", stdin=lines.encode("utf-16"), code=Exit.USAGE).stderr
+    kv("import", str(tmp_path / "missing"), code=Exit.USAGE)
+    assert kv("get", "k").stdout == "v\n"
+
+
+def test_of_several_nodes_the_next_is_asked_for_what_was_not_done(kv, addr, node):
+    one_dead = ("--addr", "http://127.0.0.1:1", "--addr", addr)
+    assert kv("put", "k", "1", *one_dead).output.startswith("stored at revision ")
+    assert kv("get", "k", "--addr", f"http://127.0.0.1:1, {addr}").output == "1\n"
+    node.problem = (503, {"error": "no_leader", "reason": "no leader is known"})
+    both = ("--addr", f"{node.url},{addr}")
+    assert kv("incr", "k", *both).output == "2\n"
+    assert kv("scan", "--count", *both).output == "1\n"
+    lease = kv("lease", "grant", "60", *both).output.strip()
+    kv("lease", "revoke", lease, *both)
+    assert len(node.requests) == 4
+    kv("get", "k", "--addr", node.url, code=Exit.UNAVAILABLE)
+
+
+def test_of_several_nodes_none_is_sent_what_another_may_have_done(kv, addr, node):
+    both = ("--addr", node.url, "--addr", addr)
+    node.problem = (0, "")  # it closes the connection, and what it did is anyone's guess
+    for write in (("put", "k", "1"), ("incr", "k"), ("delete", "k"), ("delete", "--prefix", "k")):
+        kv(*write, *both, code=Exit.OUTCOME_UNKNOWN)
+    kv("lease", "grant", "60", *both, code=Exit.OUTCOME_UNKNOWN)
+    kv("get", "k", *both, code=Exit.NOT_FOUND)  # a read is harmless
+    assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
+    assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
+    kv("delete", "k", "--once", "several-2", *both)
+    kv("delete", "--prefix", "k", "--once", "several-3", *both, code=Exit.USAGE)
+
+
+def test_scans_of_all_shapes(kv, monkeypatch):
+    for name in ("a", "b", "c", "d"):
+        kv("put", name, name.upper())
+    shown = kv.json("scan", "--start", "b", "--end", "d")
+    assert [(entry["key"], entry["value"]) for entry in shown["entries"]] == [("b", "B"), ("c", "C")]
+    assert kv("scan", "--count").stdout == "4\n"
+    for bounds, count in (("--start a", 1), ("--end d", 1), ("--end b", 0), ("--start d", 0)):
+        assert kv("scan", "b", *bounds.split(), "--count").stdout == f"{count}\n"
+    every = kv.json("scan", "--all", "--limit", "1", "--desc", "--keys-only")
+    assert [entry["key"] for entry in every["entries"]] == ["d", "c", "b", "a"]
+    kv("delete", "a")
+    assert kv("get", "a", "--revision", str(every["revision"])).stdout == "A\n"
+    monkeypatch.setattr("aspen.limits.TABLE_SLICE_ROWS", 2)  # a long table is shown as it comes
+    rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
+    assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "key", "d"]
+    assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout
+
+
+def test_transactions_come_from_files_and_standard_input(kv, tmp_path):
+    put, get = {"op": "put", "key": "a", "value_base64": "AP8="}, {"op": "get", "key": "a"}
+    txn = json.dumps({"compare": [{"key": "a", "exists": False}], "success": [put], "failure": [get]})
+    (tmp_path / "txn.json").write_text(txn)
+    assert "succeeded" in kv("txn", str(tmp_path / "txn.json")).stdout
+    shown = json.loads(kv("txn", "-", "--json", stdin=txn.encode(), code=Exit.COMPARE_FAILED).stdout)
+    assert (shown["succeeded"], shown["results"][0]["entry"]["value_base64"]) == (False, "AP8=")
+    for bad in (b"no json", b"[]", b'{"then": []}', b'{"success": [{"op": "put"}]}', b'{"success": [1]}'):
+        kv("txn", stdin=bad, code=Exit.USAGE)
+    kv("txn", stdin=b'{"success": [{"op": "put", "key": "a"}]}', code=Exit.FAILED)
+
+
+def test_export_and_import_keep_every_byte(kv, tmp_path):
+    lines = [json.dumps({"key": f"k{n}", "value": f"v{n}"}) for n in range(250)]
+    lines += [json.dumps({"key_base64": "AP8=", "value_base64": "/wA="}), ""]
+    assert kv("import", "-", stdin="\n".join(lines).encode()).stdout == "imported 251 keys\n"
+    file = tmp_path / "all.jsonl"
+    assert kv.json("export", str(file)) == {"exported": 251}
+    kv("delete", "--prefix", "--all", "")
+    kv("import", str(file))
+    assert kv("export").stdout == file.read_text()
+    kv("put", "grüße", "-", stdin=b"\x00\xff")
+    assert [json.loads(line) for line in kv("export").stdout.splitlines()[1:3]] == [
+        {"key": "grüße", "key_base64": "Z3LDvMOfZQ==", "value": None, "value_base64": "AP8="},
+        {"key": "k0", "key_base64": "azA=", "value": "v0", "value_base64": "djA="},
+    ]
+
+
+def test_exports_of_earlier_versions_and_other_commands_are_read(kv):
+    line = {"key": "a", "key_base64": "YQ==", "value": "1", "value_base64": "MQ=="}
+    octets = {"key": "b", "key_base64": "Yg==", "value": None, "value_base64": "/w=="}
+    kv("import", "-", stdin=f"\ufeff{json.dumps(line)}\r\n{json.dumps(octets)}\r\n".encode())
+    assert kv("get", "a").stdout == "1\n"
+    assert kv("get", "b", "-o", "-").stdout_bytes == b"\xff"
+    kv("import", "-", stdin=kv("get", "a", "--json").stdout_bytes)
+    assert kv("get", "a").stdout == "1\n"
+
+
+def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv):
+    kv("put", "for-ever", "1")
+    kv("put", "session", "2", "--ttl", "1000")
+    exported = kv("export").stdout
+    forever, session = map(json.loads, exported.splitlines())
+    assert "ttl" not in forever
+    assert 900 < session["ttl"] <= 1_000
+    kv("delete", "--prefix", "--all", "")
+    assert kv("import", "-", stdin=exported.encode()).stdout == "imported 2 keys\n"
+    assert kv.json("get", "for-ever")["lease"] == 0
+    lease = kv.json("get", "session")["lease"]
+    assert kv.json("lease", "show", str(lease))["ttl_ms"] == session["ttl"] * 1_000
+
+
+def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv):
+    for line, says in (
+        ({"key": "a"}, ""),
+        ({"key": "a", "value": None}, "is not text"),
+        ({"key": "a", "value": {"a": 1}}, "is not text"),
+        ({"key": 5, "value": "v"}, "is not text"),
+        ({"key": "a", "value": "new", "value_base64": "b2xk"}, "value and value_base64 differ"),
+        ({"key": "a", "key_base64": "Yg==", "value": "1"}, "key and key_base64 differ"),
+        ({"key": "a", "value": "1", "tll": 60}, "unknown field 'tll'"),
+        ({"key": "a", "value": "YQ==", "flags": 0}, "from Consul"),
+        ({"key": "YQ==", "value": "YQ==", "mod_revision": 3}, "unknown field 'mod_revision'"),
+        ({"key": "a", "value_base64": "%"}, "value_base64 is not base64"),
+        ({"key": "a", "value": "\ud800"}, "value is not text"),
+        ({"key": "a", "value": "1", "ttl": 0.5}, "ttl is 1 to"),
+        ({"key": "a", "value": "1", "ttl": True}, "ttl is 1 to"),
+        ({"key": "a", "value": "1", "ttl": "60"}, "ttl is 1 to"),
+        ({"key": "a", "key_base64": "YQ==", "value": "1", "lease": 7}, "write ttl"),
+        ([{"key": "a", "value": "1"}], "a line is one key"),
+    ):
+        refused = kv("import", "-", stdin=b"\n" + json.dumps(line).encode(), code=Exit.USAGE).stderr
+        assert (refused.startswith("aspen: line 2: "), says in refused) == (True, True), refused
+    assert kv("scan", "--count").stdout == "0\n"
+
+
+def test_a_watch_prints_changes_as_they_come(kv):
+    first = kv.json("put", "w/a", "1")["revision"]
+    kv("put", "other", "x")
+    kv("delete", "w/a")
+    plain = kv("watch", "--prefix", "w/", "--from", str(first), "--count", "2").stdout.splitlines()
+    assert plain == [f"{first}  put     'w/a'  '1'", f"{first + 2}  delete  'w/a'"]
+    shown = kv("watch", "--key", "w/a", "--from", str(first), "--count", "2", "--json").stdout.splitlines()
+    assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
+
+
+def test_a_prefix_is_not_deleted_without_its_condition(kv):
+    kv("put", "a", "1")
+    kv("delete", "a", "--prefix", "--if-revision", "999", code=Exit.USAGE)
+    kv("get", "a")
+
+
+def test_keys_of_leases_and_values_of_transactions_cannot_drive_the_terminal(kv, tmp_path):
+    lease = kv("lease", "grant", "30").stdout.strip()
+    kv("put", "a\a", "b\a", "--lease", lease)
+    assert "a\\x07" in kv("lease", "show", lease).stdout
+    (file := tmp_path / "txn").write_text(json.dumps({"success": [{"op": "get", "key": "a\a"}]}))
+    assert "get: b\\x07" in kv("txn", str(file)).stdout
+    kv("lease", "revoke", lease)
+
+
+def test_the_life_of_a_lease(kv):
+    lease = kv("lease", "grant", "30").stdout.strip()
+    kv("put", "held", "", "--lease", lease)
+    assert "1 keys" in kv("lease", "show", lease).stdout
+    assert [one["keys"] for one in kv.json("lease", "list")["leases"]] == [1]
+    assert lease in kv("lease", "list").stdout
+    assert kv("lease", "keep-alive", lease).stdout == "renewed for 30 s\n"
+    assert "1 keys deleted" in kv("lease", "revoke", lease).stdout
+    kv("get", "held", code=Exit.NOT_FOUND)
+    gone = kv("lease", "show", lease, "--json", code=Exit.NOT_FOUND)
+    assert json.loads(gone.stderr)["error"] == "lease_not_found"
+    kv("put", "held", "", "--lease", lease, code=Exit.NOT_FOUND)
+    kv("put", "short", "", "--ttl", "60")
+    assert kv.json("lease", "list")["leases"][0]["ttl_ms"] == 60_000
+
+
+def test_shells_complete_commands():
+    def run(*command: str, **more: str) -> str:
+        environment = {"PATH": "/usr/bin:/bin", "PYTHONPATH": ":".join(sys.path), **more}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60).stdout
+
+    script = "import sys; sys.argv[0] = 'aspen'; from aspen.cli.main import main; main()"
+    typed = {"_ASPEN_COMPLETE": "complete_bash", "COMP_WORDS": "aspen kv le", "COMP_CWORD": "2"}
+    assert run(sys.executable, "-c", script, **typed).split() == ["lease"]
+    show = f"{sys.executable} -m aspen.cli.main --show-completion bash; exit $?"
+    assert "_ASPEN_COMPLETE" in run("bash", "-c", show, SHELL="/bin/bash")  # told by the processes above it
+
+
+def test_a_program_without_an_event_loop(addr):
+    with SyncClient([addr], monotonic=True) as client:
+        first = client.put(b"sync/k", b"1").revision
+        assert client.get(b"sync/k", "stale").value == b"1"
+        assert client.increment(b"sync/n", 2) == 2
+        assert len(client.scan(b"sync/").entries) == 2
+        changes = client.watch(b"sync/", start=first)
+        assert [next(changes).changes[0].key for _ in range(2)] == [b"sync/k", b"sync/n"]
+        changes.close()
+        client.delete(b"sync/k")
+        with pytest.raises(ClientNotFound):
+            client.kv_get(b"sync/k")
+        with Session(client, ttl_ms=10_000) as session, Lock(session, b"sync/lock") as token:
+            holder = Lock(session, b"sync/lock").holder()
+            assert (holder.create_revision, holder.lease, session.valid) == (token, session.lease, True)
+        assert not session.valid
+        changes = client.kv_watch(b"sync/")
+        assert next(changes).changes == ()
+        ending = threading.Thread(target=lambda: [*changes])
+        ending.start()
+    ending.join(10)
+    assert not ending.is_alive(), "closing the client ends its watches"
+
+
+def test_a_script_that_forks_and_never_closes_its_client(addr):
+    script = f"""
+import os
+from aspen.client.sync import SyncClient
+
+client = SyncClient("{addr}")
+client.put(b"sync/k", b"1")
+if not os.fork():
+    try:
+        client.get(b"sync/k")
+    except RuntimeError:
+        os._exit(7)
+print(os.waitstatus_to_exitcode(os.wait()[1]), client.get(b"sync/k").value)
+"""
+    done = subprocess.run([sys.executable, "-W", "error", "-c", script], capture_output=True, timeout=60)
+    assert (done.stdout, done.stderr) == (b"7 b'1'\n", b"")

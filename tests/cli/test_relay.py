@@ -1,0 +1,43 @@
+"""`aspen relay`: who must be told what."""
+
+import asyncio
+import sys
+
+import pytest
+
+from aspen.identity import Identity
+from tests.support.cli.runner import aspen
+from tests.support.e2e.ports import free_port
+from tests.support.nat_relay.peers import Line
+from tests.support.net.peers import until
+
+
+@pytest.mark.parametrize(
+    ("cookie", "arguments", "says"),
+    [
+        ("", "", "say who may use this relay"),
+        ("", "--allow nobody", "--allow: "),
+        ("", "--open --tls-cert x.pem", "--tls-cert and --tls-key must be given together"),
+        ("", "--open --tls-cert absent.pem --tls-key absent.key", "absent.pem"),
+        ("", "--open --listen 3340", "--listen: '3340' is not host:port"),
+        ("", "--cookie-file absent", "--cookie-file: can't read absent"),
+        ("my-cluster-secret", "", "from the documentation"),
+    ],
+)
+def test_usage(monkeypatch, cookie, arguments, says):
+    monkeypatch.setenv("ASPEN_COOKIE", cookie)
+    monkeypatch.setattr("aspen.telemetry.logs.configure", lambda *_: None)  # would last beyond this test
+    aspen("relay", *arguments.split(), code=2, says=says)
+
+
+async def test_an_endpoint_id_is_allowed_in_either_spelling():
+    one, two, address = Identity.generate(), Identity.generate(), f"127.0.0.1:{free_port()}"
+    command = f"relay --listen {address} --allow {one.z32} --allow {two.endpoint_id.hex()}"
+    relay = await asyncio.create_subprocess_exec(sys.executable, "-m", "aspen.cli.main", *command.split())
+    lines = [Line(f"http://{address}", key, None) for key in (one, two, Identity.generate())]
+    try:
+        await until(lambda: lines[0].client.connected and lines[1].client.connected)
+        await lines[2].fails("knows none of its secrets")
+    finally:
+        relay.terminate()
+        await asyncio.gather(relay.wait(), *(line.client.stop() for line in lines))

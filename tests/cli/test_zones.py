@@ -1,0 +1,658 @@
+"""`aspen zone`, `aspen record` and `aspen dig`, against a node."""
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+from base64 import b64encode
+from pathlib import Path
+from typing import Any
+
+import dns.message
+import dns.query
+import pytest
+from structlog.testing import capture_logs
+from typer.testing import Result
+
+from aspen.dns.wire.name import name_to_text
+from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneFollow, ZoneNotice
+from tests.support.cli.documented import blocks_for
+from tests.support.cli.runner import aspen
+from tests.support.dns.dns_zones import read_master_file
+from tests.support.state.real_node import node_in_thread, set_limit, url_of
+from tests.support.state.zone_node import break_exports, watched, without_dry_runs
+from tests.support.state.zone_world import STAGE, basics, n
+
+CREATE = "zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.53'"
+HEAD = "$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
+SHARED = Path(__file__).parents[3] / "shared" / "inputs"
+
+
+class Shell:
+    """Runs what follows `aspen` in a line, which must end with `code`, and have `says` among its errors."""
+
+    def __call__(self, line: str, code: int = 0, says: str = "", stdin: str = "") -> Result:
+        return aspen(*shlex.split(line), code=code, says=says, stdin=stdin.encode())
+
+    def json(self, line: str, code: int = 0) -> Any:
+        return json.loads(self(f"{line} --json", code).stdout)
+
+    def records(self, zone: str, rrtype: str) -> list[str]:
+        listed = self.json(f"record list {zone} --type {rrtype}")["records"]
+        return [f"{each['name']} {data}" for each in listed for data in each["data"]]
+
+    def bring(self, text: str, code: int = 0, says: str = "", to: str = "example") -> Result:
+        """Import a text; `to` is the zone, and options."""
+        Path("a.zone").write_text(text)
+        return self(f"zone import {to} a.zone", code, says)
+
+
+@pytest.fixture
+def one(tmp_path_factory):
+    """The node. Its log is kept out of the output of commands, which run in the same process."""
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as beside:
+        one = beside.run(watched(beside.node))
+        one.dns = "{}:{}".format(*one.address)
+        yield one
+
+
+@pytest.fixture
+def sh(one, monkeypatch):
+    monkeypatch.setenv("ASPEN_ADDR", url_of(one.node))
+    set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # the secondaries of examples aren't there
+    return Shell()
+
+
+def test_what_the_documentation_shows_works(request, sh):
+    lines = [line for block in blocks_for(request)["zones.md"] for line in block.splitlines()]
+    assert len(lines) > 15
+    for line in lines:
+        sh(line.removeprefix("aspen "))
+
+
+# --- zones ----------------------------------------------------------------------------------------
+
+
+def test_a_zone_is_created_configured_and_deleted(sh):
+    created = sh(f"{CREATE} --transfer-acl 192.0.2.0/24")
+    assert ("created example.com." in created.stdout, "TSIG" in created.stderr) == (True, False)
+    sh(CREATE, 1, "there is a zone of this name already")
+    sh("zone configure example.com --disable --transfer-acl '' --notify 192.0.2.9")
+    settings = sh.json("zone show example.com")["settings"]
+    assert (settings["enabled"], settings["transfer_acl"], settings["notify"]) == (False, [], ["192.0.2.9"])
+    assert "disabled" in sh("zone list").stdout
+    missing = "warning: zone example.com. names the TSIG key nobody., which is not there"
+    sh("zone configure example.com --update-key nobody", says=missing)
+    sh("zone show example.com", says="nobody.")
+    sh("zone create com --ns ns1.example.net.")
+    assert "example.com. changed" in sh("record set ns1.example.com A 192.0.2.54").stdout
+    assert sh(f"record set example.com DS 1 13 2 {'ab' * 32}").stdout.startswith("com. changed")
+    sh("zone delete com")
+    refused = sh("zone configure example.com --update-acl nonsense --json", 1)
+    assert json.loads(refused.stderr)["error"] == "rule_broken"
+    assert "deleted example.com. and its 3 records" in sh("zone delete example.com").stdout
+    for command in ("zone show", "zone delete", "zone export", "zone check", "zone unfollow", "record list"):
+        sh(f"{command} example.com", 3)
+    assert sh.json("zone list") == {"zones": []}
+
+
+def test_a_followed_zone_says_how_it_stands(one, sh, closed):
+    sh(f"zone follow example.com --primary {closed}", 1, f"no server answers at {closed}")
+    sh(CREATE)
+    sh(f"zone follow example.com --primary {closed}", 1, "--replace replaces its records")
+    sh("zone unfollow example.com", 1, "follows no other server")
+    one.run(one.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
+    follow = ZoneFollow(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
+    assert one.run(one.propose(follow)).serial == 1
+    one.run(one.propose(ZoneNotice(apex, one.node.zones.get(apex).zone_id, error="no answer")))
+    (row,) = (line for line in sh("zone list").stdout.splitlines() if "example.com." in line)
+    assert all(each in row for each in (f"follows {closed}, refreshed", "last error no answer")), row
+    shown = sh("zone show example.com").stdout
+    assert all(each in shown for each in (closed, " s ago", "no answer")), shown
+    refused = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
+    assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == refused.stderr
+    assert "follows no other server any more" in sh("zone unfollow example.com").stdout
+    sh("record set example.com TXT x")
+
+
+def test_the_catalog_lists_the_enabled_zones_and_its_settings_hold_for_those_without(one, sh):
+    def members() -> dict[str, str]:
+        one.run(one.update_catalog())
+        return dict(record.split() for record in sh.records("catalog.example", "PTR"))
+
+    def may_transfer(zone: str) -> tuple[str, ...]:
+        query, (host, port) = dns.message.make_query(zone, "AXFR"), one.address
+        sources = ("127.0.0.7", "127.0.0.8")
+        return tuple(each for each in sources if dns.query.tcp(query, host, 30, port, each).answer)
+
+    sh(CREATE)
+    sh("zone create own.example --ns ns1 --transfer-acl 127.0.0.7 --notify 127.0.0.7")
+    sh("zone create off.example --ns ns1")
+    sh("zone configure off.example --disable")
+    created = sh("zone catalog catalog.example --transfer-acl 127.0.0.8 --notify 127.0.0.8")
+    assert "created catalog.example." in created.stdout
+    sh("zone catalog other.example", 1, "the catalog is catalog.example.")
+    before, soa = members(), sh.records("catalog.example", "SOA")
+    assert set(before.values()) == {"example.com.", "own.example."}
+    assert all(name.endswith(".zones.catalog.example.") for name in before)
+    assert (members(), sh.records("catalog.example", "SOA")) == (before, soa)
+    for line in ("zone delete example.com", CREATE, "zone configure off.example --enable"):
+        sh(line)
+    after = members()
+    assert len(set(before) & set(after)) == 1, "a zone that was created anew has another label"
+    acls = {name: may_transfer(name) for name in after.values()}
+    shared = ("127.0.0.8",)
+    assert acls == {"example.com.": shared, "own.example.": ("127.0.0.7",), "off.example.": shared}
+    notified = {name_to_text(zone.apex): zone.targets for zone in one.node.zones.announced()}
+    assert notified == {**acls, "catalog.example.": shared}
+    sh("zone delete catalog.example")
+    one.run(one.update_catalog())
+    assert may_transfer("example.com.") == ()
+    assert one.node.zones.catalog(existing=False) is None
+
+
+def test_a_check_lists_what_is_wrong_and_exits_by_it(sh):
+    sh(CREATE)
+    assert sh("zone check example.com").stdout == "0 problems, 0 warnings\n"
+    sh("record set --zone example.com @ MX '10 mail.example.com.example.com.'")
+    warned = sh("zone check example.com").stdout
+    assert "mail.example.com.example.com.: it ends in the zone's name twice" in warned
+    assert warned.endswith("0 problems, 2 warnings\n")
+    sh("record set --zone example.com @ NS ns2")
+    found = sh.json("zone check example.com", 1)
+    assert (found["problems"], found["warnings"], found["more"]) == (1, 2, 0)
+    first = {"level": "problem", "name": "example.com.", "type": "NS", "rule": "no-address"}
+    reason = "ns2.example.com.: the name is in this zone and has no A or AAAA"
+    assert found["findings"][0] == {**first, "reason": reason}
+
+
+def test_names_of_zones_are_read_as_meant_or_refused(sh):
+    options = "--ns ns1.example.net. --responsible jane.doe@a.example"
+    for typed, zone in {
+        "192.0.2.0/24": "2.0.192.in-addr.arpa.",
+        "2001:db8::/32": "8.b.d.0.1.0.0.2.ip6.arpa.",
+        "https://c.example/": "c.example.",
+        "d.example ": "d.example.",
+        "0/26.2.0.192.in-addr.arpa": "0/26.2.0.192.in-addr.arpa.",
+    }.items():
+        done = sh(f"zone create '{typed}' {options}")
+        assert (f"created {zone}" in done.stdout, typed in done.stderr) == (True, typed != zone[:-1])
+        assert r" jane\.doe.a.example. " in sh(f"record get {zone} SOA").stdout
+    wrong = {"192.0.2.0/26": "(RFC 2317)", "192.0.2.1/24": "has host bits set", "192.0.2.1": "'192.0.2.1'"}
+    wrong |= {"a.example,b.example": "','", "me@a.example": "'@'", "my zone.example": "' '"}
+    for typed, why in {**wrong, "a.example/": "'/'", "☃.test": "can't be a name in DNS"}.items():
+        sh(f"zone create '{typed}' {options}", 2, why)
+    sh("zone create e.example --ns ns1;ns2", 2)
+    for responsible in ("a.b,c", "<a@b.example>", "hostmaster@"):
+        sh(f"zone create e.example --ns ns1 --responsible {responsible}", 2)
+
+
+# --- records --------------------------------------------------------------------------------------
+
+
+def test_records_are_set_got_listed_and_deleted(sh):
+    sh(CREATE)
+    done = sh.json("record set www.example.com A 192.0.2.1 192.0.2.2 --ttl 5400")
+    assert done == {"zone": "example.com.", "serial": 2, "changed": 2}
+    sh("record set --add www.example.com A 192.0.2.3 --ttl 1h30m")
+    sh("record set --zone example.com @ MX '10 mail'")
+    got = sh("record get www.example.com A").stdout
+    assert got.splitlines() == [f"www.example.com. 5400 IN A 192.0.2.{i}" for i in (1, 2, 3)]
+    assert sh("record get www.example.com").stdout == got
+    assert "example.com. 3600 IN MX 10 mail.example.com." in sh("record list example.com").stdout
+    for what, code in (("A 192.0.2.3", 0), ("A 192.0.2.3", 3), ("A ''", 1), ("", 0)):
+        sh(f"record delete www.example.com {what}", code)
+    sh("record get www.example.com", 3)
+    sh("record get www.example.org", 3)
+    refused = sh("record set example.com CNAME www", 1, "the apex has SOA and NS")
+    assert "`example.com. 3600 IN CNAME www.example.com.`" in refused.stderr
+    sh("record set example.com TXT a --tll 5m", 2, "No such option: --tll")
+    sh("record set example.com TXT a --ttl soon", 2)
+    sh("record set example.com TXT 'a – b'", says="en dash")
+
+
+def test_international_names_become_a_labels(one, sh):
+    told = "Bücher.test is written xn--bcher-kva.test in DNS"
+    created = sh("zone create Bücher.test --ns ns1 --record 'größe 60 CNAME ns1.bücher.test.'", says=told)
+    assert "created xn--bcher-kva.test." in created.stdout
+    sh("record set *.bücher.test MX '10 post。bücher.test.'")
+    listed = sh("record list bücher.test").stdout
+    assert "xn--gre-6ka8i.xn--bcher-kva.test. 60 IN CNAME ns1.xn--bcher-kva.test." in listed
+    assert "*.xn--bcher-kva.test. 3600 IN MX 10 post.xn--bcher-kva.test." in listed
+    sh("""record set t.bücher.test TXT '"ü"'""")
+    assert '"\\195\\188"' in sh("record get t.bücher.test TXT").stdout
+    assert sh(f"dig größe.bücher.test CNAME --short --server {one.dns}").stdout == "ns1.xn--bcher-kva.test.\n"
+
+
+def test_names_without_final_dot_are_what_people_mean(sh):
+    addresses = "ns1 A 192.0.2.1", "ns2.dc A 192.0.2.2", "*.apps A 192.0.2.3"
+    records = *addresses, "web.x.test 1h IN CNAME h.a.com"
+    options = "--ns ns1,ns.example.net --ns ns2.dc" + "".join(f" --record '{each}'" for each in records)
+    sh(f"zone create x.test {options}", says="ns.example.net is read as ns.example.net.\n")
+    told = sh("record set x.test MX '10 mail.example.net' '20 mail' '30 ns2.dc' '40 a.apps'")
+    assert told.stderr.splitlines() == [
+        "mail.example.net is read as mail.example.net.",
+        *(f"{name} is read as {name}.x.test." for name in ("mail", "ns2.dc", "a.apps")),
+        "warning: `x.test. MX`: 20 mail.x.test.: the name is in this zone and has no A or AAAA",
+    ]
+    assert sh("record set x.test A 192.0.2.1").stderr == ""
+    for wrong in ("https://a.example/", "a.example,b.example", "me@example.net", "a.example:80", "192.0.2.1"):
+        sh(f"record set w.x.test CNAME {wrong}", 2, f"'{wrong}' is ")
+    sh("record delete x.test MX '20 mail' '10 mail.example.net'")
+    for rrtype, stored in {
+        "NS": [f"x.test. {name}" for name in ("ns.example.net.", "ns1.x.test.", "ns2.dc.x.test.")],
+        "CNAME": ["web.x.test. h.a.com."],
+        "MX": ["x.test. 30 ns2.dc.x.test.", "x.test. 40 a.apps.x.test."],
+    }.items():
+        assert sh.records("x.test", rrtype) == stored
+    sh("record set sub.x.test NS ns.sub.x.test")
+    assert sh("record set ns.sub.x.test A 192.0.2.4").stderr == ""
+    sh("record set w.sub.x.test A 192.0.2.4", says="below the delegation of sub.x")
+    for name, rrtype, data, stored in (
+        ("_sip._tcp.x.test", "SRV", "'0 0 5060 sip.x.test'", "_sip._tcp.x.test. 0 0 5060 sip.x.test."),
+        ("--zone x.test s.x.test", "HTTPS", "'1 cdn.a.net alpn=h2'", 's.x.test. 1 cdn.a.net. alpn="h2"'),
+        ("--zone x.test a.b", "TXT", "'see x.test'", 'a.b.x.test. "see x.test"'),
+        (r"'\052.w.x.test'", "HINFO", "PC Linux", '*.w.x.test. "PC" "Linux"'),
+        ("@.x.test", "AAAA", "2001:db8::1 --add", "x.test. 2001:db8::1"),
+        ("X.test --zone x.test", "AAAA", "2001:db8::1 --add", "x.test. 2001:db8::1"),
+    ):
+        sh(f"record set {name} {rrtype} {data}")
+        assert sh.records("x.test", rrtype) == [stored]
+
+
+def test_an_address_stands_for_its_reverse_name(one, sh):
+    sh("zone create 192.0.2.0/24 --ns ns1.example.net.")
+    sh("record set 192.0.2.5 PTR host.example.com", says="192.0.2.5 is read as 5.2.0.192.in-addr.arpa")
+    assert sh.records("192.0.2.0/24", "PTR") == ["5.2.0.192.in-addr.arpa. host.example.com."]
+    assert sh(f"dig 192.0.2.5 PTR --short --server {one.dns}").stdout == "host.example.com.\n"
+    sh("record set 2.0.0.127 A 127.0.0.2 --zone 192.0.2.0/24")  # as blocklists have it
+    assert sh.records("192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
+
+
+def test_arguments_without_quotes_are_one_record(sh):
+    sh(CREATE)
+    for typed, stored in {
+        "TXT v=spf1 include:_spf.example.net ~all": ['"v=spf1 include:_spf.example.net ~all"'],
+        "TXT v=DKIM1\\; k=rsa\\; p=MII": ['"v=DKIM1; k=rsa; p=MII"'],
+        "TXT v=spf1 mx -all --ttl 5m": ['"v=spf1 mx -all"'],
+        "TXT k=rsa\\; p=MII": ['"k=rsa; p=MII"'],
+        "TXT one two": ['"one"', '"two"'],
+        "TXT 'v=spf1 -all' site=1": ['"site=1"', '"v=spf1 -all"'],
+        "TXT v=1 v=2": ['"v=1"', '"v=2"'],
+        "3600 IN MX 10 mail": ["10 mail.example.com."],
+        "IN 1h MX '10 a' '20 b'": ["10 a.example.com.", "20 b.example.com."],
+        "CAA 0 issue ca.example": ['0 issue "ca.example"'],
+        "HINFO PC Linux": ['"PC" "Linux"'],
+        "LOC 52 22 23 N 4 53 32 E -2m": ["52 22 23.000 N 4 53 32.000 E -2.00m"],
+        "NAPTR 100 10 S SIP+D2U '' _sip": ['100 10 "S" "SIP+D2U" "" _sip.example.com.'],
+        "RP j.doe@example.net txt.example.net": [r"j\.doe.example.net. txt.example.net."],
+    }.items():
+        sh(f"record set example.com {typed}")
+        rrtype = next(word for word in typed.split() if word.isupper() and word != "IN")
+        assert sh.records("example.com", rrtype) == [f"example.com. {data}" for data in stored], typed
+        sh(f"record delete example.com {typed.partition(' --')[0]}")
+
+
+def test_dig_asks_by_datagram_and_by_stream(one, sh):
+    sh(CREATE)
+    sh("record set many.example.com TXT " + " ".join(f"""'"{i:0203}"'""" for i in range(20)))
+    dig = f"dig --server {one.dns}"
+    plain = sh(f"{dig} ns1.example.com A").stdout
+    assert ";; status: NOERROR, flags: qr aa" in plain
+    assert "ns1.example.com. 300 IN A 192.0.2.53" in plain
+    assert sh(f"{dig} ns1.example.com --short --tcp").stdout == "192.0.2.53\n"
+    assert len(sh.json(f"{dig} many.example.com TXT")["answer"]) == 20
+    assert "NXDOMAIN" in sh(f"{dig} none.example.com", 3).stdout
+    assert "extended error 20" in sh(f"{dig} example.org", 1).stdout
+    sh(f"{dig} example.com AAAA", 3)
+    sh(f"{dig} example.com NOPE", 2)
+
+
+# --- master files ---------------------------------------------------------------------------------
+
+
+def test_a_master_file_goes_in_and_comes_out_whole_or_not_at_all(sh, monkeypatch):
+    done = sh.bring(HEAD + "".join(f"h{i} A 192.0.2.1\n" for i in range(1_100)))
+    assert done.stdout == "imported 1103 records into example., serial 1\n"
+    sh("zone import example a.zone --no-replace", 1)
+    sh("zone export example out.db")
+    assert sh("zone import example out.db").stdout.endswith("serial 2\n")
+    exported = Path("out.db").read_text()
+    assert sh("zone export example").stdout.replace(" 2 7200", " 1 7200") == exported
+    break_exports(monkeypatch)
+    for rest in ("", "--json", "out.db"):
+        assert "192.0.2.1" not in sh(f"zone export example {rest}", 4).stdout
+    assert Path("out.db").read_text() == exported
+    root = sh.bring(". 60 SOA ns1 host 1 2 3 4 5\n. 60 NS ns1\nns1 60 A 192.0.2.1\n", to=".")
+    assert (root.stdout, root.stderr) == ("imported 3 records into ., serial 1\n", "")
+    sh("zone delete .")
+
+
+def test_included_files_are_read_in_their_place_as_by_bind(sh):
+    def bring(network: str, code: int = 0, encoding: str = "utf-16") -> Result:
+        Path("more/deep").write_text(f"x A {network}.7\r\n", encoding)
+        Path("sub").write_text(f"@ A {network}.3\nb A {network}.4\n$ORIGIN c\n@ A {network}.5")
+        text = f'a A {network}.2\n$INCLUDE sub s ; comment\n\tA {network}.6\n$include "more/deep"\n'
+        return sh.bring(f"{HEAD}{text}last A {network}.8\n", code)
+
+    Path("more").mkdir()
+    _, *mistakes = bring("300.0.2", 1).stderr.replace(f"{Path.cwd()}/", "").splitlines()
+    places = [line.split(": ")[0].strip() for line in mistakes]
+    assert places == ["a.zone:5", "sub:1", "sub:2", "sub:4", "a.zone:7", "more/deep:1", "a.zone:9"]
+    bring("192.0.2")
+    hosts = [("a", 2), ("a", 6), ("last", 8), ("ns1", 1), ("s", 3), ("b.s", 4), ("c.s", 5), ("x", 7)]
+    assert (read := sh.records("example", "A")) == [f"{name}.example. 192.0.2.{at}" for name, at in hosts]
+    if shutil.which("named-compilezone"):
+        bring("192.0.2", encoding="utf-8")
+        sh.bring(subprocess.check_output(["named-compilezone", "-qo-", "example", "a.zone"], text=True))
+        assert sh.records("example", "A") == read
+
+
+def test_an_include_that_cannot_be_read_is_one_mistake_among_others_unless_it_has_no_end(sh):
+    for name in (".secret", "other/secret.zone", "zones/first"):
+        (first := Path(name)).parent.mkdir(exist_ok=True)
+        first.write_text("x A 192.0.2.1\n")
+    outside = dict.fromkeys(("../.secret", "../other/secret.zone"), "is not below")
+    for name, says in {**outside, "none.zone": "No such file", "": "is followed by a file"}.items():
+        first.write_text(f"{HEAD}$INCLUDE {name}\na A 192.0.2.300\nb A 192.0.2.3\n")
+        _, include, other = sh(f"zone import example {first}", 1).stderr.splitlines()
+        assert ("first:5: " in include, says in include, "first:6: " in other) == (True, True, True)
+    sh.bring(f"{HEAD}$INCLUDE a.zone\n", 2, "line 5: files include each other more than 16 deep")
+
+
+def test_aliases_are_exported_and_imported(sh):
+    sh.bring(HEAD)
+    sh("record set example ANAME www.example.net --ttl 5m")
+    sh("record set a.example ALIAS ns1")
+    assert "IN ALIAS www.example.net." in sh("record get example aname").stdout
+    exported = sh("zone export example").stdout
+    assert len(read_master_file(exported.encode(), n("example."))) == 3, "other readers see comments"
+    sh("zone delete example")
+    for _ in range(2):
+        (warning,) = sh.bring(exported).stderr.splitlines()
+        assert "the cluster doesn't hold the name www.example.net." in warning
+        assert {*sh.records("example", "ALIAS")} == {"example. www.example.net.", "a.example. ns1.example."}
+        assert sh("zone export example").stdout.splitlines()[2:] == exported.splitlines()[2:]
+        sh("record set b.example ALIAS ns1")
+    sh.bring(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
+    left_out = "the ALIAS at d.example.net. was left out: the owner d.example.net. is not in the zone"
+    sh.bring(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", 0, left_out, "example --replace")
+    assert sh.records("example", "ALIAS") == ["c.example. ns1.example."]
+    for both in ("x ALIAS ns1\nx CNAME ns1\n", "X CNAME ns1\n;aspen x 60 IN ALIAS ns1.example.\n"):
+        assert "x.example. ALIAS ns1.example." in sh.bring(HEAD + both, 1, "the name has a CNAME, too").stderr
+
+
+def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
+    Path("more.zone").write_text("\nx NOPE 1\n")
+    text = HEAD + "a A 192.0.2\n$INCLUDE none.zone\nc CNAME ns1\nc A 192.0.2.1\n$INCLUDE more.zone\nd TXT x\n"
+    done = sh.bring(text, 1, "none.zone: No such file or directory")
+    first, *lines = done.stderr.splitlines()
+    assert (done.stdout, first) == ("", "aspen: nothing was imported: 4 mistakes")
+    places = [Path(line.split(": ")[0].strip()).name for line in lines]
+    assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
+    assert "a.zone:5: '192.0.2' is no A data" in lines[0]
+    assert "c.example. is an alias, which has no other data" in lines[3]
+    told = json.loads(sh.bring(text, 1, to="example --json").stderr)
+    assert [mistake["line"] for mistake in told["mistakes"]] == [5, 6, 2, 8]
+
+
+def test_what_cannot_be_imported_says_why(sh, closed):
+    other_soa = "$ORIGIN .\n@ 300 SOA ns1 host 1 2 3 4 5\n"
+    for text, says in {
+        HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 mistakes\n",
+        f"$ORIGIN example.org.\n{HEAD}": "none of the file's 3 records is in the zone example.",
+        HEAD + "+www.example:192.0.2.1:300\n": "a line of tinydns",
+        HEAD + "'example:v=spf1 mx -all\n": "a line of tinydns",
+        HEAD + "@ 86400 AWS ALIAS A x.elb.amazonaws.com. Z35S true\n": "an alias of Route 53: write `ALIAS`",
+        HEAD.replace("@ NS ns1\n", ""): "such as `@ NS ns1.example.`",
+        "@ 60 NS ns1\nns1 60 A 192.0.2.1\n": "add `@ SOA ns1.",
+    }.items():
+        sh.bring(text, 1, says)
+    refused = sh.bring(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
+    assert "this is the SOA of ., and the zone example. has none" in refused.stderr
+    sh.bring(HEAD + other_soa)
+    Path("b.zone").write_bytes(HEAD.encode("utf-16-le"))
+    for source, code, says in (
+        ("b.zone", 2, "b.zone: the file looks like UTF-16 without a byte-order mark"),
+        ("none.zone", 2, ""),
+        *((source, 2, "either a FILE or a server") for source in ("", f"a.zone --from {closed}")),
+        ("--from ns1.example", 1, "'ns1.example' is not a primary"),
+        (f"--from '{closed}#k.example' --json", 1, "there is no TSIG key k.example"),
+        ("a.zone --presigned --drop-dnssec", 1, "drop_dnssec and presigned exclude each other"),
+    ):
+        sh(f"zone import example {source}", code, says)
+
+
+def test_includes_are_read_beside_the_file_s_folder_and_in_those_that_are_named(sh, tmp_path):
+    for name in ("common.inc", "shared/common.inc", "zones/a.zone"):
+        (file := tmp_path / name).parent.mkdir(exist_ok=True)
+        file.write_text("@ MX 10 mail.example.net.\n")
+    file.write_text(HEAD + "$INCLUDE ../common.inc\n")
+    assert sh(f"zone import example {file}").stdout == "imported 4 records into example., serial 1\n"
+    file.write_text(HEAD + "$INCLUDE ../shared/common.inc\n")
+    sh(f"zone import example {file}", 1, f"--include {tmp_path}/shared allows it")
+    assert "imported 4 records" in sh(f"zone import example {file} --include {tmp_path}/shared").stdout
+
+
+def test_what_others_load_is_loaded_with_a_warning(sh):
+    text = "www 60 A 192.0.2.2\nwww 30 A 192.0.2.3\nns9.example.net. A 192.0.2.9\n@ MX 10 mail.example\n"
+    done = sh.bring(HEAD + text + "bücher A 192.0.2.4\n")
+    assert done.stdout == "imported 7 records into example., serial 1\n"
+    assert done.stderr.splitlines() == [
+        "warning: a.zone:6: its TTL isn't that of its RRset, which takes the lowest (RFC 2181 §5.2)",
+        "warning: a.zone:7: `ns9.example.net. 300 IN A 192.0.2.9`: it is outside the zone, and was left out",
+        "warning: a.zone:8: `example. 300 IN MX 10 mail.example.example.`: "
+        "a name ends in example. twice: is its final dot missing?",
+        r"warning: a.zone:9: `b\195\188cher.example. 300 IN A 192.0.2.4`: "
+        "the name isn't ASCII: programs ask for its form with xn-- (RFC 5890)",
+    ]
+    assert sh("record get www.example A").stdout.split().count("30") == 2
+    text = "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ NS ns.example.\n"
+    text += "1 PTR a.example.\n2 PTR b.example\n"
+    (warning,) = sh.bring(text, to="2.0.192.in-addr.arpa").stderr.splitlines()
+    assert warning.endswith("`: a host's name ends in 2.0.192.in-addr.arpa.: is its final dot missing?")
+
+
+def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
+    for line, reason in {
+        "@ TXT v=spf1 mx include:a.test -all": "readers join its strings, to `v=spf1mx…`",
+        "k._domainkey TXT v=DKIM1; k=rsa; p=MII": "the text ends where `;` begins a comment",
+        '@ TXT "v=spf1 –all"': "en dash (U+2013)",
+        "@ CAA 0 issue “ca.test”": "left double quotation mark (U+201C), right double",
+        "www\u00a0IN A 192.0.2.1": "no-break space (U+00A0)",
+        "www\\032 A 192.0.2.1": "a label of the name ends with a blank",
+        "@ NS ns2.example.net": "ns2.example.net.example.: the name is in this zone and has no A or AAAA",
+        r"\052.w A 192.0.2.1": "write `*` for a wildcard of Route 53",
+        "www CNAME shop.example.org": "there is no such name in this zone: was a final dot left out?",
+    }.items():
+        assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
+    fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'
+    assert sh.bring(HEAD + fine).stderr == ""
+    told = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
+    assert [each["rule"] for each in told["warnings"]] == ["no-address"]
+
+
+def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(sh):
+    text = f"{HEAD}@ DNSKEY 257 3 13 {'ab12' * 22}\n@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
+    assert sh.bring(text, 1).stderr.count("Import the zone with --presigned to serve it as it is signed") == 1
+    done = sh.bring(text, says="warning: 4 records of DNSSEC were left out", to="example --drop-dnssec")
+    assert done.stdout == "imported 3 records into example., serial 1\n"
+    assert "refuse the zone until `aspen zone secure` has signed it with the same key" in done.stderr
+
+
+def test_names_of_providers_that_can_mean_one_thing_are_taken(sh):
+    text = "$TTL 300\nexample IN SOA ns1.example. jane.doe@mail.example. 1 7200 900 1209600 300\n"
+    text += "example NS ns1.example\nns1.example A 192.0.2.1\nwww A 192.0.2.2\n"
+    done = sh.bring(text, says="names that end in example. twice are read as if they had their final dot")
+    assert done.stderr.count("warning: a.zone:2: ") == 2
+    listed = sh("record list example").stdout
+    assert r"IN SOA ns1.example. jane\.doe.mail.example. 1 " in listed
+    for line in ("example. 300 IN NS ns1.example.", "ns1.example. 300 IN A", "www.example. 300 IN A"):
+        assert line in listed
+
+
+@pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
+def test_files_that_people_brought(sh):
+    refused, warned = ("ds-apex", "many-mistakes", "mnemonics"), ("cloudflare", "missing-dot", "rrset-ttls")
+    for name in (*refused, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
+        zone = "dot.example" if name == "missing-dot" else "example"
+        done = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in refused))
+        assert ("warning" in done.stderr) == (name in warned), name
+
+
+# --- dry runs -----------------------------------------------------------------------------------------
+
+HOSTS = "".join(f"h{i} A 192.0.2.{i}\n" for i in range(6))
+FILES = {
+    "other": HEAD + "h0 A 192.0.2.9\nh0 9 A 192.0.2.8\n@ MX 1 none\nnew ALIAS h0\nsame ALIAS ns1\n",
+    "wrong": HEAD + "a A 300.0.0.1\na CNAME b\na CNAME c\n",
+    "no-soa": "a 60 A 192.0.2.1\n",
+    "clash": HEAD + "a ALIAS ns1\na CNAME ns1\n",
+}
+STEPS = [
+    ("record set h0.example A 192.0.2.0 192.0.2.9 --ttl 300", 0),
+    ("record set h0.example A 192.0.2.0 192.0.2.9 --ttl 300", 0),
+    ("record set example MX '1 none'", 0),
+    ("record set h1.example CNAME h2", 1),
+    ("record delete h2.example", 0),
+    ("record delete h2.example", 3),
+    ("record delete example NS", 1),
+    ("record set same.example ALIAS ns1.example.", 0),
+    ("record set loop.example ALIAS loop.example.", 1),
+    ("record set gone.example ALIAS elsewhere.test.", 0),
+    ("record delete gone.example ALIAS", 0),
+    *((f"zone import example {name} --replace", int(name != "other")) for name in FILES),
+    ("zone import example other --no-replace", 1),
+    ("zone create sub.example --ns ns1", 0),
+    ("zone create sub.example --ns ns1", 1),
+    ("zone delete sub.example", 0),
+    ("zone delete sub.example", 3),
+]
+
+
+def authored(text):
+    """Lines of records, without the serial and the addresses of ALIAS, which the leader writes later."""
+    text = re.sub(r"(?m)^(same|new)\S* \d+ IN A .*\n", "", text)
+    return set(re.sub(r"(SOA \S+ \S+) \d+", r"\1", text).splitlines())
+
+
+@pytest.mark.parametrize("signed", [False, True])
+def test_a_dry_run_says_what_the_command_then_does(sh, signed):
+    for name, text in FILES.items():
+        Path(name).write_text(text)
+    sh.bring(HEAD + HOSTS)
+    if signed:
+        sh("zone secure example")
+    for line, code in STEPS:
+        listing = "record", "list", "sub.example" if "sub." in line else "example"
+        before = authored(aspen(*listing, code=None).stdout)
+        dry = sh(f"{line} --dry-run", code)
+        assert authored(aspen(*listing, code=None).stdout) == before, line
+        assert sh(line, code).stderr == dry.stderr, line
+        after = authored(aspen(*listing, code=None).stdout)
+        made = {f"-{each}" for each in before - after} | {f"+{each}" for each in after - before}
+        assert authored(dry.stdout.partition("dry run")[0]) == made, line
+
+
+def test_an_import_asks_before_it_takes_away_more_than_a_third(sh):
+    sh.bring(HEAD + HOSTS)
+    sh.bring(HEAD + HOSTS.replace("192.0.2", "10.0.0"))
+    two, three = ("".join(HOSTS.splitlines(keepends=True)[:count]) for count in (2, 3))
+    refused = sh.bring(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
+    assert "takes away 4 of the 9 records" in refused.stderr
+    found = sh.json("zone import example a.zone --dry-run")["dry_run"]
+    assert [found[key] for key in ("records", "lost", "removed", "added")] == [9, 4, 6, 8]
+    assert len(sh.records("example", "A")) == 7
+    sh.bring(HEAD + three)
+    sh.bring(HEAD, 1, "3 of the 6")
+    sh.bring(HEAD, to="example --replace")
+    assert len(sh.records("example", "A")) == 1
+
+
+@pytest.fixture
+def older(monkeypatch):
+    without_dry_runs(monkeypatch)
+
+
+def test_a_node_without_dry_runs_imports_and_the_old_zone_is_saved(older, sh, monkeypatch, tmp_path):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    sh.bring(HEAD + HOSTS)
+    sh("record delete h0.example --dry-run", 1, "has no dry runs")
+    warning = sh.bring(HEAD).stderr
+    [saved] = tmp_path.glob("aspen-*.zone")
+    assert str(saved) in warning
+    assert sh(f"zone import example {saved}").stdout.startswith("imported 9 records")
+
+
+# --- TSIG keys ------------------------------------------------------------------------------------
+
+SECRET = b64encode(bytes(range(32))).decode()
+ADD = "zone key add k --replace"
+
+
+def test_a_key_is_printed_once_as_isc_s_and_knot_s_tools_and_programs_read_it(one, sh):
+    def knows(*key: str) -> bool:
+        return one.run(one.knows("k.", *key))
+
+    for_isc = sh("zone key add k --algorithm hmac-sha512").stdout
+    secret = for_isc.split('"')[3]
+    assert for_isc == f'key "k." {{\n\talgorithm hmac-sha512;\n\tsecret "{secret}";\n}};\n'
+    listed = sh("zone key list").stdout
+    assert ("k." in listed, secret in listed, knows(secret, "hmac-sha512")) == (True, False, True)
+    sh("zone key add k", 1)
+    *named, line = sh(f"{ADD} --algorithm HMAC-SHA1 --knot").stdout.split(":")
+    assert (named, line[-1], knows(line, "hmac-sha1")) == (["hmac-sha1", "k."], "\n", True)
+    shown = sh.json(ADD)
+    assert (knows(shown.pop("secret")), shown) == (True, {"name": "k.", "algorithm": "hmac-sha256"})
+    assert sh.json("zone key list") == {"keys": [{"name": "k.", "algorithm": "hmac-sha256"}]}
+    assert sh.json("zone key remove k") == {"name": "k."}
+    for form, printed in (("", "added k. (hmac-sha256)\n"), ("--knot", f"hmac-sha256:k.:{SECRET}\n")):
+        assert sh(f"{ADD} --secret-stdin {form}", stdin=f"{SECRET[:8]}\n{SECRET[8:]}\n").stdout == printed
+        assert knows(SECRET)
+    assert sh("zone key remove k").stdout == "removed k.\n"
+    sh("zone key remove k", 3)
+
+
+def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
+    for wrong in ("", "not base64!\n"):
+        assert "not base64!" not in sh(f"{ADD} --secret-stdin", 2, stdin=wrong).stderr
+    for file in (
+        f'key "k" {{\n\talgorithm hmac-sha512;\n\tsecret "{SECRET}";\n}};\n',
+        f"key k {{ algorithm HMAC-SHA512; secret {SECRET}; }};",
+        f"hmac-sha512:k.:{SECRET}\n",
+        f"key:\n  - id: k\n    algorithm: hmac-sha512\n    secret: {SECRET}\n",
+        f"k. hmac-sha512. {SECRET}\n",
+        f"Private-key-format: v1.3\nAlgorithm: 165 (HMAC_SHA512)\nKey: {SECRET}\nBits: AAA=\n",
+    ):
+        sh(f"{ADD} --secret-stdin", 2, "there are 2 keys", stdin=2 * f"{file}\n")
+        assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
+        assert one.run(one.knows("k.", SECRET, "hmac-sha512"))
+        sh("zone key remove k")
+
+
+def test_a_change_is_shown_and_undone(sh):
+    sh(CREATE)
+    sh("record set www.example.com A 192.0.2.1 --ttl 60")
+    assert "this machine   http   +www.example.com. 60 IN A 192.0.2.1" in sh("zone log example.com").stdout
+    sh("zone undo example.com", 1, "add --yes")
+    sh("zone undo example.com 9", 3, "has no change with serial 9")
+    assert "1 to remove" in sh("zone undo example.com --dry-run").stdout
+    undone = sh("zone undo example.com 2").stdout
+    assert undone == "-www.example.com. 60 IN A 192.0.2.1\nundid serial 2: 1 changed, serial 3\n"
+    sh("zone undo example.com 2", 1, "www.example.com. A was changed again in serial 3 by this machine")
+    sh("zone delete example.com")
+    assert "restored example.com. and its 3 records" in sh("zone undo example.com --yes").stdout
+    sh(f"record set example.com TXT {'x' * 250}")
+    assert max(map(len, sh("zone log example.com").stdout.splitlines())) < 140
+
+
+def test_commands_warn_of_unsigned_updates(sh):
+    warning = "accepts unsigned updates from everywhere"
+    assert sh(f"{CREATE} --update-acl ::/0").stderr.count(warning) == 1
+    sh("zone configure example.com --update-acl 0.0.0.0/0", says=warning)
+    sh("zone show example.com", says=warning)
+    assert "0 problems, 1 warning" in sh("zone check example.com").stdout
+    assert "open to unsigned updates" in sh("zone list").stdout
+    findings = sh.json("doctor", code=None)["findings"]
+    assert [each["level"] for each in findings if each["topic"] == "zones"] == ["warning"]

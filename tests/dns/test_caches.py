@@ -1,0 +1,274 @@
+"""Cached replies and what is learnt of zones: always true, little, and lost only with its packet or zone."""
+
+import asyncio
+import random
+import threading
+from contextlib import closing
+
+import pytest
+from dns.edns import GenericOption
+
+from aspen.base.z32 import encode_key
+from aspen.dns.wire.message import FLAG_TC, Rcode
+from aspen.limits import DNS_CACHE_ENTRIES, DNS_CACHE_LIFE_MS, DNS_CHANGES, DNS_PLACES, DNS_PLANS, DNS_TICK_MS
+from aspen.state.store.status_page import StatusPage
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
+from tests.support.dns.counting_member import Member
+from tests.support.dns.dns_servers import (
+    IROH,
+    KEY_NAME,
+    Pairs,
+    Served,
+    Worker,
+    queries_for,
+    query_for,
+    remembered,
+)
+from tests.support.dns.dns_zones import configuration, creation, wire
+from tests.support.dns.loopback import exchange
+from tests.support.state.one_member import OneMember
+
+LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
+
+
+def key(number):
+    return number.to_bytes(8, "big") + bytes(24)
+
+
+@pytest.fixture
+def page(tmp_path):
+    with closing(StatusPage.create(tmp_path / "page", workers=1)) as page:
+        yield page
+
+
+def test_a_reader_hears_of_each_changed_packet_once_and_whatever_else_concerns_everything(page):
+    assert page.changes_since(0) == (0, [])
+    page.note_changes({key(1)})
+    page.note_changes({key(2), key(3)})
+    seen, marks = page.changes_since(0)
+    assert (sorted(marks), page.generation) == ([key(number)[:8] for number in (1, 2, 3)], 2)
+    too_many = {key(number + 1) for number in range(DNS_CHANGES // 4 + 1)}
+    for commits in ([{key(1)}, None, {key(2)}], [too_many]):
+        assert page.changes_since(seen) == (seen, [])
+        for packets in commits:
+            page.note_changes(packets)
+        seen, marks = page.changes_since(seen)
+        assert marks is None
+
+
+def test_the_ring_goes_round_and_who_slept_through_half_of_it_forgets_everything(page):
+    rng, seen, number = random.Random(1), 0, 0
+    while number < 3 * DNS_CHANGES:
+        noted = {key(number + each + 1) for each in range(rng.randrange(1, DNS_CHANGES // 4))}
+        number += len(noted)
+        page.note_changes(noted)
+        seen, marks = page.changes_since(seen)
+        assert set(marks) == {packet[:8] for packet in noted}
+    for number in range(DNS_CHANGES // 2):
+        page.note_changes({key(number + 1)})
+    assert page.changes_since(seen)[1] is not None
+    page.note_changes({key(1)})
+    assert page.changes_since(seen)[1] is None
+
+
+def name_of(number):
+    return f"{encode_key(key(number))}.aspen.local."
+
+
+def test_a_packet_takes_its_own_replies_and_no_others():
+    served = Served()
+    served.put(f"@ 30 A 192.0.2.1\nto 30 CNAME {name_of(2)}", key(1))
+    served.put("@ 30 A 192.0.2.2", key(2))
+    names = [name_of(1), f"nope.{name_of(1)}", f"to.{name_of(1)}", name_of(2), "aspen.local"]
+    worker, queries = Worker(served), list(map(query_for, names))
+    for query in queries:
+        worker.ask(query)
+    for changed, left in (([3], queries), ([1], queries[3:]), ([2, 2], queries[4:])):
+        worker.hear_of(*map(key, changed))
+        assert set(worker.cached) == {query[2:] for query in left}
+
+
+def test_the_cache_is_bounded(served):
+    worker, sample = Worker(served), query_for("aaaaaa.aspen.local")
+    for number in range(DNS_CACHE_ENTRIES + 10):
+        query = sample.replace(b"aaaaaa", b"%06d" % number)
+        worker.ask_wire(query)
+        worker.ask_wire(query)  # without hits, the cache would be bypassed
+    assert worker.ask(query_for(options=[GenericOption(65_001, bytes(350))])).answer
+    assert len(worker.cached) == 10
+
+
+def test_a_thrashing_cache_is_bypassed_at_once(served):
+    worker = Worker(served)
+    sample = query_for("aaaaaa.aspen.local")
+    queries = [sample.replace(b"aaaaaa", b"%06d" % number) for number in range(DNS_CACHE_ENTRIES + 10)]
+    for query in queries:
+        worker.ask_wire(query)
+    assert queries[-1][2:] not in worker.cached
+
+
+def test_templates_are_bounded():
+    plans, places = (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN), ("a.b00000", DNS_PLACES, None)
+    for name, bound, rcode in (plans, places):
+        worker, sample = Worker(Served("@ 30 A 192.0.2.1")), query_for(name)
+        for number in range(bound * 2 + 10):
+            answered = worker.rcode_by_template(sample.replace(b"b00000", b"b%05d" % number))
+            assert rcode in (answered, None)
+            assert remembered(worker.templates) <= bound
+
+
+def test_cached_replies_end_after_their_time(served):
+    worker = Worker(served)
+    worker.ask(query_for(IROH, "TXT"))
+    for _ in range(LIFE_TICKS):
+        assert len(worker.cached) == 1
+        worker.tick()
+    assert not worker.cached
+
+
+def test_the_cache_rests_while_names_don_t_repeat(served):
+    worker, sample = Worker(served), query_for("aaaaa.aspen.local")
+
+    def ask(first, count=10_001):
+        """How many more replies are cached after the second in which so many names are asked for."""
+        before = len(worker.cached)
+        for number in range(first, first + count):
+            worker.ask_wire(sample.replace(b"aaaaa", b"%05d" % number))
+        added = len(worker.cached) - before
+        worker.tick()
+        return added
+
+    assert ask(0) == ask(20_000) == 10_001, "an empty cache has no hits at first"
+    for _ in range(10):
+        assert ask(0, 10) == ask(30_000) == 0, "few queries say nothing"
+    assert ask(40_000) == 10_001, "it is tried again"
+    worker = Worker(served)
+    for _ in range(3):
+        ask(0)
+    assert ask(50_000, 10) == 10, "names that repeat stay"
+
+
+@pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
+def test_what_is_known_of_keys_ends_after_its_time(origins):
+    store = Pairs()
+    worker = Worker(Served(store=store, origins=origins, kv_prefix="dns/"))
+    for store.pairs in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
+        for _ in range(LIFE_TICKS):
+            worker.tick()
+        worker.assert_alike(query_for("port.kv.aspen.local.", "TXT"))
+
+
+def add(apex, owner, rrtype, rdata):
+    return ZoneUpdate(wire(apex), (), (RecordUpdate(ChangeKind.ADD, wire(owner), rrtype, 300, rdata),))
+
+
+def delete(apex, owner):
+    return ZoneUpdate(wire(apex), (), (RecordUpdate(ChangeKind.DELETE_NAME, wire(owner)),))
+
+
+APEXES = ("test.", "a.test.", "www.a.test.", "c.b.a.test.", "aspen.local.", "x.aspen.local.", ".")
+LABELS = ("www", "b", "c", "ns1", "nope", "*", "x", "hostmaster")
+CREATED = {apex: creation(apex, "www A 192.0.2.80\n*.b TXT wild") for apex in APEXES}
+
+
+def random_command(rng):
+    apex = rng.choice(APEXES)
+    owner = ".".join(rng.sample(LABELS, rng.randrange(1, 3))) + "." + apex.lstrip(".")
+    kind = rng.random()
+    if kind < 0.25:
+        return CREATED[apex]
+    if kind < 0.35:
+        return ZoneDelete(wire(apex))
+    if kind < 0.5:
+        settings = [{}, {"enabled": False}, {"query_acl": ("198.51.100.1",)}]
+        return configuration(apex, **rng.choice(settings))
+    if kind < 0.65:
+        return delete(apex, owner)
+    data = [(1, rng.randbytes(4)), (1, rng.randbytes(4)), (16, b"\x03new")]
+    names = [(2, wire("ns." + owner)), (5, wire("www.a.test.")), (39, wire("c.b.a.test."))]
+    return add(apex, owner, *rng.choice([*data, *names, (15, b"\x00\x0a" + wire("www.test."))]))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_after_any_change_the_answer_is_the_pipelines(seed):
+    """Zones come and go below one another, open and close, and have their records changed."""
+    rng, member = random.Random(seed), Member()
+    parents = "test.", "a.test.", "b.a.test.", "aspen.local.", "A.test.", ""
+    names = [f"{label}.{parent}" for label in (*LABELS, "WwW", "y" * 63) for parent in parents]
+    kinds = ("A", {}), ("TXT", {"use_edns": 0}), ("MX", {})
+    queries = [query for name in names for kind in kinds for query in queries_for([name], *kind)]
+    for _ in range(150):
+        member.change(*(random_command(rng) for _ in range(rng.choice((1, 1, 3)))))
+        for query in rng.sample(queries, 25):
+            member.ask(query)
+
+
+def test_a_query_reads_as_much_among_many_zones_as_among_few():
+    def work(member, number):
+        member.reads("www.z0.example.")  # the index of zones is read once
+        return [member.reads(f"{label}.z{number}.example.") for label in ("www", "nope", "nope")]
+
+    many = Member(zones=500)
+    assert work(Member(zones=20), 7) == work(many, 7) == work(many, 477)
+
+
+def test_a_change_in_one_zone_leaves_what_was_learnt_of_others():
+    member = Member(zones=3)
+    for number in (1, 2):
+        member.reads(f"www.z{number}.example.")
+    member.change(add("z1.example.", "www.z1.example.", 1, bytes(4)))
+    _, changed, kept = (member.reads(f"www.z{number}.example.") for number in range(3))
+    assert kept <= 2 < changed
+
+
+def test_an_rrset_that_fits_no_datagram_is_looked_up_once_in_whatever_case_until_it_changes():
+    member, full = Member(zones=1), "full.z0.example."
+    member.change(*(add("z0.example.", full, 1, number.to_bytes(4, "big")) for number in range(500)))
+    first = member.reads(full)
+    for name in (full, "FuLL.z0.eXample.", "full.Z0.example."):
+        assert member.reads(name) < first
+        assert member.ask(query_for(name))[0] & FLAG_TC
+    member.change(delete("z0.example.", full))
+    assert member.ask(query_for(full))[1] & 15 == Rcode.NXDOMAIN
+
+
+@pytest.mark.parametrize("changing", ["packets", "zone"])
+async def test_a_worker_never_tells_what_was_before_a_change(replica, changing):
+    """While data changes all the time, each answer is what was true when it was asked for, or later."""
+    member, packets = OneMember(replica.store), [random.Random(number).randbytes(32) for number in range(4)]
+    member.apply(creation("still.test.", "www TXT still"), creation("moves.test.", ""))
+    names, still = ["n.moves.test."], "www.still.test."
+    if changing == "packets":
+        names, still = [f"n.{encode_key(packet)}.aspen.local" for packet in packets], IROH
+    asked = written = 0
+    ending = threading.Event()
+
+    def write():
+        nonlocal written
+        while not ending.wait(0.002):
+            text = f"{written + 1:09}"
+            if changing == "packets":
+                for packet in packets:
+                    replica.put(f"n 30 TXT {text}", packet, timestamp_us=written + 2)
+            else:
+                added = add("moves.test.", *names, 16, b"\t" + text.encode())
+                member.apply(delete("moves.test.", *names), added)
+                replica.page.note_changes(None)
+            written += 1
+
+    async with replica.workers() as (_, port):
+        await exchange(port, query_for(still, "TXT"))
+        writing = asyncio.create_task(asyncio.to_thread(write))
+        try:
+            while (asked < 400 or written < 30) and not writing.done():
+                asked, before = asked + 1, written
+                reply = await exchange(port, query_for(names[asked % len(names)], "TXT"))
+                assert (int(reply.answer[0][0].strings[0]) if reply.answer else 0) >= before
+                assert (await exchange(port, query_for(still, "TXT"))).answer
+        finally:
+            ending.set()
+            await writing
+    if changing == "packets":
+        assert replica.counted("forgotten") > 20
+        assert replica.counted("flushed") <= 2
+        assert replica.counted("hits") > asked * 3 // 4, "replies from the other packet stay"

@@ -1,0 +1,251 @@
+"""DNS over QUIC: RFC 9250, by kdig, dnspython and a client that breaks every rule."""
+
+import asyncio
+import gc
+import random
+import socket
+from contextlib import AsyncExitStack, ExitStack
+
+import dns.message
+import dns.query
+import pytest
+from dns.edns import GenericOption
+
+from aspen.limits import DOQ_STREAMS
+from tests.support.dns.dns_servers import KEY_NAME, Served, long_texts, query_for
+from tests.support.dns.doq_peers import QUERY, Doq
+from tests.support.dns.encrypted import SECONDS, V4_AND_V6, ca_file
+from tests.support.dns.loopback import eventually, framed
+
+NO_ERROR, INTERNAL_ERROR, PROTOCOL_ERROR, REQUEST_CANCELLED, EXCESSIVE_LOAD = range(5)  # §8.4
+SERVED = Served("@ 30 A 192.0.2.1" + long_texts("big", 40, 250))
+BIG = dns.message.make_query(f"big.{KEY_NAME}", "TXT", id=0)  # over 10,000 octets
+TRANSFER = framed(query_for("a.example", "AXFR", id=0))
+
+
+@pytest.fixture
+async def start(tmp_path):
+    def start_one(**options):
+        doq = Doq(SERVED, tmp_path, **options)
+        stack.callback(doq.close)
+        return doq
+
+    with ExitStack() as stack:
+        yield start_one
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # it forgets a socket
+async def test_dnspython_asks_and_verifies(start):
+    doq = start(host="::")
+    tls = {"verify": ca_file(doq.folder), "server_hostname": "localhost"}
+    for host in V4_AND_V6:
+        reply = await asyncio.to_thread(dns.query.quic, BIG, host, SECONDS, doq.port, **tls)
+        assert len(reply.answer[0]) == 40
+    gc.collect()  # here, where that is forgiven
+
+
+@pytest.mark.both_loops
+async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DNS_TCP_READ_MS", 60_000)  # the first query is incomplete until the end
+    doq = start()
+    async with doq.client() as client:
+        client.send(0, QUERY[:20], end=False)
+        streams = range(4, 4 * 400, 4)  # more than may be open at one time
+        for first in range(0, len(streams), 16):
+            replies = await asyncio.gather(*map(client.ask, streams[first : first + 16]))
+            assert {(reply.id, len(reply.answer)) for reply in replies} == {(0, 1)}
+        assert (await client.ask(0, QUERY[20:])).answer
+        assert doq.answered == 400
+        assert client.streams_allowed <= 400 + 2 * DOQ_STREAMS, "credit moves on, and doesn't grow"
+        assert client.octets_allowed <= 400 * len(QUERY) + 262_144
+
+
+@pytest.mark.both_loops
+async def test_many_long_answers_at_once(start):
+    async with start().client() as client:
+        for number in range(DOQ_STREAMS):
+            client.quic.send_stream_data(4 * number, framed(BIG.to_wire()), True)
+        client.transmit()
+        for number in range(DOQ_STREAMS):
+            assert len((await client.reply(4 * number)).answer[0]) == 40
+
+
+async def test_a_connection_from_its_handshake_to_the_servers_goodbye(start):
+    doq, tickets = start(), []
+    async with doq.client(session_ticket_handler=tickets.append) as client:
+        client.send(0, QUERY, end=False)
+        assert (await client.reply(0)).answer, "§4.2: also before the stream ends"
+        client.send(0, b"")
+        for stream in range(4, 84, 4):  # §4.3.1: a query taken back is no error
+            client.send(stream, b"\x00\x30" + bytes(20), end=False)
+            client.quic.reset_stream(stream, REQUEST_CANCELLED)
+        assert (await client.ask(84)).answer
+        client.send(88, b"\x00", end=False)
+        client.quic.stop_stream(88, REQUEST_CANCELLED)
+        client.transmit()
+        await eventually(lambda: 88 in client.resets)
+        assert client.resets[88] == REQUEST_CANCELLED
+        doq.close()
+        assert await client.closing_code() == NO_ERROR
+    assert tickets == [], "§4.5: so there is no 0-RTT"
+
+
+@pytest.mark.both_loops
+async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(start):
+    doq = start()
+    breaches = {
+        "a message id that is not 0": (0, framed(query_for(id=1))),
+        "edns-tcp-keepalive": (0, framed(query_for(id=0, options=[GenericOption(11, b"")]))),
+        "two queries on a stream": (0, QUERY * 2),
+        "octets behind the query": (0, QUERY + b"x"),
+        "an end inside the query": (0, QUERY[:-1]),
+        "a stream of nothing": (0, b""),
+        "half a length": (0, b"\x00"),
+        "an answer": (0, framed(query_for(id=0, flags=0x8100))),
+        "an empty message": (0, framed(b"")),
+        "a unidirectional stream": (2, QUERY),
+    }
+    async with AsyncExitStack() as stack:
+        clients = {}
+        for name, breach in breaches.items():
+            clients[name] = await stack.enter_async_context(doq.client())
+            clients[name].send(*breach)
+        for name, client in clients.items():
+            assert await client.closing_code() == PROTOCOL_ERROR, name
+    await eventually(lambda: doq.connections == 0)
+    assert doq.closing_codes[PROTOCOL_ERROR] == len(breaches)
+
+
+async def test_4_1_1_only_doq_is_spoken(start):
+    doq = start()
+    with pytest.raises(ConnectionError):
+        async with doq.client("h3"):
+            pass
+    await eventually(lambda: doq.connections == 0)
+
+
+async def is_open_after(seconds, turn_clock, doq, client):
+    """Whether the server keeps the connection, although the client shows that it is there."""
+    await client.ping()
+    await client.ping()  # the first has acknowledged all
+    turn_clock(seconds)
+    await asyncio.sleep(0.001)  # a timer behind all that are due
+    return doq.connections == 1
+
+
+async def test_5_5_1_an_idle_connection_ends(turn_clock, start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 600_000)
+    monkeypatch.setattr("aspen.limits.DOQ_QUIET_MS", 60_000_000)
+    doq = start()
+    async with doq.client() as client:
+        assert (await client.ask(0)).answer
+        assert not await is_open_after(601, turn_clock, doq, client)
+
+
+@pytest.mark.parametrize(
+    ("limit", "octets", "code"), [("DNS_TCP_READ_MS", QUERY, EXCESSIVE_LOAD), ("DOQ_QUIET_MS", b"", NO_ERROR)]
+)
+async def test_neither_single_octets_nor_pings_gain_time(turn_clock, start, monkeypatch, limit, octets, code):
+    for name in ("DOQ_IDLE_MS", "DOQ_QUIET_MS", limit):
+        monkeypatch.setattr(f"aspen.limits.{name}", 3_000_000 if name == limit else 30_000_000)
+    doq = start()
+    async with doq.client() as client:
+        for at, (seconds, is_open) in enumerate([(1_450, True), (1_450, True), (101, False)]):
+            if octets:
+                client.send(0, octets[at : at + 1], end=False)
+            assert await is_open_after(seconds, turn_clock, doq, client) is is_open
+    assert doq.closing_codes == {code: 1}
+
+
+async def test_5_3_3_an_answer_may_take_its_time_and_many_messages(start):
+    async def defer(query, peer, send):
+        assert peer[0] == "127.0.0.1"
+        for number in range(100):
+            await send(query + bytes(10_000) if number else query)
+
+    async with start(defer=defer).client() as client:
+        client.send(0, TRANSFER)
+        assert (await client.ask(4)).answer, "others don't wait"
+        await eventually(lambda: 0 in client.ended)
+        assert len(client.streams[0]) == 100 * len(TRANSFER) + 99 * 10_000
+
+
+async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start):
+    async def defer(query, peer, send):
+        await send(query)
+        raise RuntimeError("half-way")
+
+    async with start(defer=defer).client() as client:
+        client.send(0, TRANSFER)
+        await eventually(lambda: 0 in client.resets)
+        assert client.resets[0] == INTERNAL_ERROR
+        assert (await client.ask(4)).answer
+
+
+async def test_who_leaves_before_the_answer_ends_it(start):
+    answering = []
+
+    async def defer(query, peer, send):
+        answering.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    async with start(defer=defer).client() as client:
+        client.send(0, TRANSFER)
+        await eventually(lambda: answering)
+    await eventually(answering[0].done)
+
+
+@pytest.mark.both_loops
+async def test_garbage_costs_nothing(start):
+    doq, rng = start(), random.Random(9250)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for _ in range(200):
+            garbage = bytearray(rng.randbytes(rng.choice((1, 20, 100, 1_200, 1_400))))
+            if rng.random() < 0.7 and len(garbage) > 20:
+                garbage[:6] = b"\xc3\x00\x00\x00\x01\x08"  # a long header of QUIC 1
+            sock.sendto(garbage, ("127.0.0.1", doq.port))
+    async with doq.client() as client:
+        assert (await client.ask(0)).answer
+        await eventually(lambda: doq.connections == 1)
+
+
+async def test_8_1_2_many_newcomers_prove_their_address_first(start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
+    async with start().client() as client:
+        assert (await client.ask(0)).answer
+        assert client.was_sent_back
+
+
+@pytest.mark.parametrize("is_crowded", [False, True])
+async def test_rfc9000_8_1_3_foreign_token_counts_as_none(start, monkeypatch, is_crowded):
+    if is_crowded:
+        monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
+    async with asyncio.timeout(SECONDS), start().client(token=b"of another server" * 4) as client:
+        assert (await client.ask(0)).answer
+        assert client.was_sent_back == is_crowded
+
+
+async def test_4_2_late_fin_may_follow_the_next_query(start):
+    async with start().client() as client:
+        client.send(0, QUERY, end=False)
+        await client.reply(0)
+        for _ in range(2):  # by the second round trip, the answer is acknowledged
+            await client.ping()
+        client.quic.send_stream_data(4, QUERY, True)
+        client.quic.send_stream_data(0, b"", True)
+        client.quic._streams_queue.sort(key=lambda stream: -stream.stream_id)  # their order in the packet
+        client.transmit()
+        assert (await client.reply(4)).answer
+        assert (await client.ask(8)).answer
+
+
+async def test_one_client_has_so_many_connections_and_no_more(start, monkeypatch):
+    monkeypatch.setattr("aspen.limits.DOQ_CONNECTIONS_PER_CLIENT", 3)
+    doq = start()
+    async with doq.client() as first, doq.client() as second, doq.client() as third:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            initial = b"\xc3\x00\x00\x00\x01\x08to serve\x08a client\x00\x44\x00" + bytes(1_200)
+            sock.sendto(initial, ("127.0.0.1", doq.port))
+            await eventually(lambda: doq.refused == 1)
+        for client in (first, second, third):
+            assert (await client.ask(0)).answer

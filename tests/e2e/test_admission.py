@@ -1,0 +1,76 @@
+"""Strangers stay outside: a wrong cookie, a node id claimed by another key. Said once a minute, counted."""
+
+import shutil
+
+import pytest
+
+from tests.support.e2e.clients import sign
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.processes import wait_until
+
+pytestmark = pytest.mark.long
+
+
+def refusals(node: NodeProcess, code: str) -> int:
+    return node.says("refusals", {}).get(code, 0)
+
+
+@pytest.mark.parametrize("code", ["wrong_cookie", "node_id_claimed"])
+def test_a_stranger_is_refused_logged_once_and_counted(request, cluster, tmp_path, code):
+    victim = cluster.followers()[0]
+    victim.kill()  # its place is free: only what it knows, and its key, keep the stranger out
+    others = cluster.living
+    term = others[0].status()["term"]
+    options = {"cookie": "e2e-another-cookie-entirely", "identity": victim.identity}
+    stranger = NodeProcess(victim.node_id, tmp_path / "other", **(options if code == "wrong_cookie" else {}))
+    stranger.peers = victim.peers
+    request.addfinalizer(stranger.end_whatever_is_left)
+    for _ in range(2):  # it is counted again, but not logged: a stranger must not fill the log
+        stranger.end_whatever_is_left()
+        before = {node: refusals(node, code) for node in others}
+        stranger.start()
+        for node, count in before.items():
+            wait_until(lambda node=node, count=count: refusals(node, code) > count, f"{node} counts", 30)
+    assert [sum(code in line for line in node.log().splitlines()) for node in others] == [1, 1]
+    stranger.wait_answers()
+    assert stranger.request("GET", "/readyz").status == 503
+    packet = sign("while=knocking")
+    assert others[0].put(packet).status == 204
+    assert stranger.request("GET", packet.path).status == 503
+    if code == "wrong_cookie":  # gossip is for all who have the cluster's secret
+        peers = stranger.request("GET", "/v1/peers").json["peers"]
+        assert all(peer["announced_ms_ago"] < 0 for peer in peers)
+    assert others[0].status()["term"] == term
+
+
+def restart_without_disk(node: NodeProcess, *, init: bool) -> None:
+    """It loses everything but the key."""
+    node.kill()
+    (node.data_dir / "current").unlink()
+    for folder in node.data_dir.glob("state-*"):
+        shutil.rmtree(folder)
+    node.init = init
+    node.start()
+
+
+def test_a_member_that_lost_its_disk_founds_no_second_cluster(cluster):
+    """Told to `--init`, it does; but the others belong to the old cluster, and alone it decides nothing."""
+    first, *others = cluster.nodes
+    # The next leader knows nothing of what it had. One that stays leader would hold it to its word.
+    if cluster.leader() is not first:
+        assert first.request("POST", "/v1/cluster/transfer-leader", {"node_id": first.node_id}).status == 200
+    wait_until(lambda: cluster.leader() is first, "the first node leads", timeout_s=30)
+    packet = sign("kept=by the others")
+    assert first.put(packet).status == 204
+    cluster.wait_stored([packet])
+    cluster_id, written = others[0].status()["cluster_id"], sign("meanwhile=yes")
+    restart_without_disk(first, init=True)
+    wait_until(lambda: refusals(others[0], "foreign_cluster"), "the others refuse it", timeout_s=30)
+    first.wait_answers()
+    assert (first.put(sign("into=nothing")).status, first.ready()) == (503, False)
+    wait_until(lambda: others[0].put(written).status == 204, "the others take writes", timeout_s=30)
+    # Its disk is new, its key is the old one: as a mere member it is let in, and gets everything again.
+    restart_without_disk(first, init=False)
+    cluster.wait_ready()
+    cluster.wait_stored([packet, written])
+    assert {node.status()["cluster_id"] for node in cluster} == {cluster_id}

@@ -1,0 +1,40 @@
+"""The leader's round of republications to the DHT survives the leader."""
+
+import asyncio
+import json
+
+import pytest
+
+from tests.support.e2e.clients import sign
+from tests.support.e2e.cluster import running
+from tests.support.e2e.processes import wait_until
+from tests.support.pkarr import small_dht
+
+PACKETS = 120
+
+
+def saved_position(node) -> str | None:
+    return json.loads(node.tables()["settings"].get(b"dht/republish", b"{}")).get("after")
+
+
+def republish_across_failover(tmp_path, dht: small_dht.Node) -> None:
+    settings = {"ASPEN_DNS_SERVER_DHT_BOOTSTRAP_NODES": "{}:{}".format(*dht.address)}
+    with running(tmp_path, 3, workers=0, settings=settings) as cluster:
+        for _ in range(PACKETS):
+            assert cluster.nodes[0].put(sign("addr=192.0.2.1:1")).status == 204
+        for node in cluster:
+            node.kill()
+            node.settings["ASPEN_DNS_SERVER_ENABLE_DHT_PUBLISH"] = "true"
+            node.settings["ASPEN_DNS_SERVER_DHT_PUBLISH_PER_SEC"] = "40"
+        cluster.restore()
+        leader = cluster.leader()
+        wait_until(lambda: saved_position(leader), "a position is saved", 30)
+        leader.kill()
+        wait_until(lambda: len(set(dht.keys)) == PACKETS, "all packets are republished", 60)
+
+
+@pytest.mark.long
+async def test_new_leader_finishes_the_round(tmp_path):
+    async with small_dht.running(small_dht.HOST) as (_, (dht,)):
+        await asyncio.to_thread(republish_across_failover, tmp_path, dht)
+    assert dht.keys.count(min(dht.keys)) == 1

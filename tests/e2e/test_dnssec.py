@@ -1,0 +1,186 @@
+"""DNSSEC on real nodes: origins that are signed while answering, and a rollover whose leaders are killed."""
+
+import asyncio
+import itertools
+import os
+import signal
+import ssl
+from functools import partial
+from typing import Any
+
+import dns.asyncquery
+import dns.flags
+import dns.message
+import dns.query
+import dns.rcode
+import dns.rrset
+import pytest
+
+from aspen.base.z32 import encode_key
+from tests.e2e.test_rotation import NEW_COOKIE, give_file, reload, write
+from tests.support.dns.name_servers import NameServer
+from tests.support.dns.validators import delv
+from tests.support.e2e.clients import HOST, sign
+from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, https_settings, running, started
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.zone_primary import shift_clock
+
+ORIGIN, ZONE, HOUR_S = "example.test", "zone.example", 3_600
+DOH = {"Content-Type": "application/dns-message"}
+MISSING = encode_key(bytes(32))
+
+
+def secure(node: NodeProcess) -> Any:
+    status = node.request("POST", f"/v1/zones/{ORIGIN}/dnssec", timeout_s=30).json
+    assert status["signed"], status
+    return status
+
+
+def query_of(name: str, rrtype: str) -> dns.message.Message:
+    return dns.message.make_query(f"{name}.{ORIGIN}".lstrip("."), rrtype, want_dnssec=True)
+
+
+def ask(node: NodeProcess, name: str, rrtype: str = "TXT") -> dns.message.Message:
+    """By UDP, until the worker has the key."""
+
+    def answered() -> dns.message.Message | None:
+        reply = dns.query.udp(query_of(name, rrtype), HOST, timeout=20, port=node.dns_port)
+        return None if reply.flags & dns.flags.TC else reply
+
+    return wait_until(answered, f"{node} signs by UDP")
+
+
+def test_every_node_and_transport_sends_the_same(tmp_path):
+    cluster = Cluster(tmp_path, 3, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"})
+    first, packet = cluster.nodes[0], sign("relay=https://relay.example./")
+    ports, context = https_settings(first), ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with started(cluster):
+        secure(first)
+        assert first.put(packet).status == 204
+        assert first.request("PUT", "/v1/kv/dns/web/port", b"8080").status == 200
+        cluster.wait_caught_up()
+        names = f"_iroh.{packet.z32}", MISSING, f"_iroh.{first.identity.z32}", "port.web.kv", "nope.kv"
+
+        def agree(*question: str) -> bool:
+            query = query_of(*question)
+            doh = first.request("POST", "/dns-query", query.to_wire(), DOH)
+            replies = [
+                *(ask(node, *question) for node in cluster),
+                *(dns.query.tcp(query, HOST, 20, node.dns_port) for node in cluster),
+                dns.query.tls(query, HOST, 20, int(ports["dot_port"]), ssl_context=context),
+                dns.message.from_wire(doh.body),
+                asyncio.run(dns.asyncquery.quic(query, HOST, 20, int(ports["doq_port"]), verify=False)),
+            ]
+            sections = {(str(reply.answer), str(reply.authority), reply.rcode()) for reply in replies}
+            return len(sections) == 1 and "RRSIG" in str(replies[0])
+
+        for question in [(name, "TXT") for name in names] + [(names[0], "A"), ("", "SOA"), ("", "DNSKEY")]:
+            wait_until(partial(agree, *question), f"all agree on {question}")  # gossip takes a moment
+
+
+@pytest.mark.long
+def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path):
+    cluster = Cluster(tmp_path, 1)
+    (node,) = cluster
+    file = give_file(node, "cookie_file", COOKIE)
+
+    def stored_keys() -> dict[bytes, bytes]:
+        settings, prefix = node.tables()["settings"], b"dnssec/key/"
+        return {name: value for name, value in settings.items() if name.startswith(prefix)}
+
+    def served_keys() -> list[str]:
+        return [key.to_text().replace(" ", "") for key in ask(node, "", "DNSKEY").answer[0]]
+
+    with started(cluster):
+        dnskey = secure(node)["dnskey"].replace(" ", "")
+        assert served_keys() == [dnskey]
+        (worker,) = node.workers_alive()
+        os.kill(worker, signal.SIGKILL)
+        wait_until(lambda: node.workers_alive() - {worker}, "another worker has started")
+        assert "RRSIG" in str(ask(node, MISSING).authority)
+        before = stored_keys()
+        write(file, NEW_COOKIE, COOKIE)
+        reload(node)
+        wait_until(lambda: stored_keys() != before, "the key is encrypted anew")
+        write(file, NEW_COOKIE)
+        node.stop()
+        cluster.restore()
+        assert served_keys() == [dnskey]
+        assert not any(text in node.log() for text in (COOKIE, NEW_COOKIE))
+
+
+def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
+    node, www = single.leader(), {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"]}
+    new = {"name": ORIGIN, "nameservers": ["ns1"], "records": [www], "settings": {"transfer_acl": [HOST]}}
+
+    def transfer() -> dns.message.Message:
+        return dns.query.tcp(dns.message.make_query(ORIGIN, "AXFR", use_edns=0), HOST, 20, node.dns_port)
+
+    def metrics() -> str:
+        return node.request("GET", "/metrics").body.decode()
+
+    assert node.request("POST", "/v1/zones", new).status == 201
+    assert transfer().answer
+    assert not ask(node, "www", "A").authority
+    secure(node)
+    assert "RRSIG" in str(ask(node, "www", "A").answer)
+    assert transfer().rcode() == dns.rcode.REFUSED
+    assert "signed while answering" in transfer().options[0].to_text()
+    assert "\naspen_zones_signed 1.0\n" in metrics()
+    wait_until(lambda: "aspen_dns_signatures_total 0.0" not in metrics(), "signatures count")
+    assert node.request("DELETE", f"/v1/zones/{ORIGIN}/dnssec?force=true").json["signed"] is False
+    wait_until(lambda: "RRSIG" not in str(ask(node, "www", "A").answer), "it is unsigned")
+    assert transfer().answer
+
+
+@pytest.mark.long
+def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
+    """The leader is killed at every stage. Clocks are turned."""
+
+    def ask(method: str, body: Any = None, path: str = f"/{ZONE}/dnssec") -> Any:
+        answer = cluster.leader().request(method, f"/v1/zones{path}", body, timeout_s=60)
+        assert answer.status < 300, answer.body
+        return answer.json
+
+    def wait(sentence: str, *valid_for: str) -> None:
+        """Until this happens next. Each node's answers are valid for these DS records then."""
+        wait_until(lambda: sentence in ask("GET")["next"], sentence, 60)
+        cluster.wait_caught_up()
+        for ds, node in itertools.product(valid_for, cluster):
+            said = delv(tmp_path, node.dns_port, ZONE, [f"DS {ds}"], f"ns1.{ZONE}", "A")
+            assert "fully validated" in asyncio.run(said)
+
+    def kill_the_leader() -> None:
+        cluster.leader().kill()
+        cluster.restore()
+
+    def turn_clocks(hours: int) -> None:
+        """Kill all nodes. They start again at so many hours from now."""
+        for node in cluster:
+            node.kill()
+            node.enter = partial(shift_clock, hours * HOUR_S)
+        cluster.restore()
+
+    with NameServer({}, "example.") as parent, running(tmp_path, 3, workers=0) as cluster:
+        turn_clocks(-14)  # validators go by the real time
+        address = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
+        ask("POST", {"name": ZONE, "nameservers": ["ns1"], "records": [address]}, "")
+        old = ask("POST", {"policy": {"parents": [parent.address]}})["ds"]
+        parent.records[f"{ZONE}.", "DS"] = (old,)
+        turn_clocks(-10)
+        wait("nothing is left to do", old)
+        ask("POST", {"step": "rollover"})
+        turn_clocks(-6)
+        wait("doesn't have it")
+        parent.records[f"{ZONE}.", "DS"] = (new := ask("GET")["ds"],)
+        kill_the_leader()  # the next one asks at once
+        wait("when the TTL of the old DS has passed", old, new)
+        turn_clocks(-4)
+        wait("The leader is signing everything with the new key")
+        kill_the_leader()
+        wait("when no cache has signatures of the old key", old, new)
+        turn_clocks(0)
+        wait_until(lambda: len(ask("GET")["keys"]) == 1, "the old key is removed", 60)
+        wait("nothing is left to do", new)
+        cluster.wait_same_state()

@@ -1,0 +1,71 @@
+"""A node inside a Python program, and the examples that show how."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from aspen.api import ClusterNode, InitRequest, KvClient, RaftControlClient, WriteCommand
+from aspen.config import ClusterBootstrapConfig
+from aspen.errors import AspenError
+from aspen.node import bootstrap_node
+from tests.support.e2e.clients import HOST, dns_query, http_request, sign, texts
+from tests.support.e2e.cluster import COOKIE, without_settings
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import children, dns_workers
+from tests.support.e2e.releases import released, tree_of
+
+EXAMPLES = sorted((Path(__file__).parents[2] / "examples").glob("*.py"))
+
+
+def config_for(data_dir: Path) -> ClusterBootstrapConfig:
+    ports = {"dns_port": free_port(), "http_addr": f"{HOST}:{free_port()}", "quic_port": free_port()}
+    return ClusterBootstrapConfig(node_id=1, data_dir=data_dir, cookie=COOKIE, profile="lan", **ports)
+
+
+async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path):
+    config = config_for(tmp_path / "node")
+    before = children(os.getpid())
+    async with await bootstrap_node(config) as node:
+        await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"{HOST}:{config.quic_port}")]))
+        await KvClient(node).write(WriteCommand.Set("greeting", "hello"))
+        with pytest.raises(AspenError, match=str(os.getpid())):  # the data directory is taken
+            await bootstrap_node(config_for(tmp_path / "node"))
+        # The same node answers HTTP and DNS, UDP too, in this very process.
+        packet = sign("embedded=yes")
+        http_port = config.http_listen[1]
+        stored = await asyncio.to_thread(http_request, http_port, "PUT", packet.path, packet.payload)
+        assert stored.status == 204
+        for tcp in (False, True):
+            answer = await asyncio.to_thread(dns_query, config.dns_port, packet.name(), "TXT", tcp=tcp)
+            assert texts(answer) == list(packet.texts)
+        assert not dns_workers(os.getpid())
+        assert children(os.getpid()) == before
+
+    async with await bootstrap_node(config) as node:  # the same ports and folder are free again
+        await RaftControlClient(node).current_state()
+        assert (await KvClient(node).read("greeting")).value == b"hello"
+
+
+def run_example(example):
+    command = [sys.executable, str(example)]
+    done = subprocess.run(command, env=without_settings(), capture_output=True, text=True, timeout=120)
+    assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
+    assert done.stdout.strip()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
+def test_example(example):
+    run_example(example)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["pkarr_dns.py", "iroh_discovery.py"])
+def test_example_of_the_first_release(name, tmp_path):
+    """These two import modules that have moved since."""
+    tree_of(tmp_path, released, "examples")
+    run_example(tmp_path / "examples" / name)

@@ -1,0 +1,160 @@
+"""Nodes are killed with -9; what was acknowledged stays, and what wasn't is never claimed."""
+
+import os
+import random
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from http.client import HTTPConnection
+
+import pytest
+
+from tests.support.e2e.clients import HOST, sign, texts
+from tests.support.e2e.cluster import running
+from tests.support.e2e.forked import with_limits
+from tests.support.e2e.load import missing_at, put_all
+from tests.support.e2e.processes import session_members, wait_until
+
+ROUNDS = int(os.environ.get("ASPEN_TEST_ROUNDS", "4"))
+BURST = 200
+
+
+def is_refused(answer):
+    assert answer.status in (200, 204, 503), answer
+    if answer.status == 503:
+        assert answer.headers["content-type"].startswith("application/json")
+        assert set(answer.json) >= {"error", "reason"}
+    return answer.status == 503
+
+
+def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster):
+    before, after = sign("written=before"), sign("written=after")
+    leader, survivors = cluster.leader(), cluster.followers()
+    assert leader.put(before).status == 204
+    assert leader.request("PUT", "/v1/kv/before", b"1").status == 200
+    cluster.wait_caught_up()
+    assert leader.workers_alive()
+    leader.kill()
+    for node in survivors:
+        assert node.resolves(before)
+        assert node.stored(before)
+        assert node.read("before", "stale") == (200, b"1")
+    cluster.wait_each(lambda node: not is_refused(node.put(after)), "takes writes")
+    assert cluster.leader() in survivors
+    cluster.wait_stored([before, after])
+    wait_until(lambda: not session_members(leader.pid), "its workers have ended with it")
+
+    cluster.restore()
+    cluster.wait_caught_up()
+    assert leader.stored(after)
+    assert leader.resolves(after)
+
+
+def test_a_leader_that_slept_does_not_answer_from_the_past(cluster):
+    """Resumed, it still believes in itself: a read that reached it asleep must be linearizable still."""
+    leader, other = cluster.leader(), cluster.followers()[0]
+    assert leader.request("PUT", "/v1/kv/slept", b"old").status == 200
+    waiting = {each: HTTPConnection(HOST, leader.http_port, timeout=30) for each in ("consistent", "leader")}
+    with leader.paused():
+        wait_until(lambda: other.request("PUT", "/v1/kv/slept", b"new").status == 200, "others take writes")
+        for consistency, connection in waiting.items():
+            path = f"/v1/kv/slept?consistency={consistency}"
+            connection.request("GET", path, headers={"Accept": "application/octet-stream"})
+    for connection in waiting.values():
+        with closing(connection), connection.getresponse() as answer:
+            assert answer.status == 503 or (answer.status, answer.read()) == (200, b"new")
+    cluster.wait_ready()
+    assert leader.read("slept") == (200, b"new")
+
+
+async def test_a_node_that_stops_under_load_loses_nothing(single):
+    (node,), packets = single, [sign(f"put={i}") for i in range(BURST)]
+    outcome = await put_all(packets, [node], kill_after=BURST // 3, kill=node.process.terminate)
+    assert node.process.wait(30) == 0
+    wait_until(lambda: not session_members(node.pid), "all of the node's processes have ended", 30)
+    single.restore()
+    assert await missing_at(node, outcome.acknowledged) == []
+
+
+async def burst(cluster, kill_after, kill):
+    """PUTs are in flight at a kill. Returns those that were acknowledged, which every node has afterwards."""
+    packets = [sign(f"put={i}") for i in range(BURST)]
+    outcome = await put_all(packets, cluster.nodes, kill_after=kill_after, kill=kill)
+    assert all(status == 503 and reason for status, reason in outcome.refused), outcome.refused
+    assert len(cluster.living) < 3
+    cluster.restore()
+    cluster.wait_caught_up()
+    for node in cluster:
+        assert await missing_at(node, outcome.acknowledged) == []
+        assert all(map(node.resolves, outcome.acknowledged[:10]))
+    return outcome.acknowledged
+
+
+@pytest.mark.long
+async def test_puts_in_flight_while_the_leader_dies_again_and_again(cluster):
+    rng, acknowledged = random.Random(2), []
+    for _ in range(ROUNDS):
+        acknowledged += await burst(cluster, rng.randrange(1, BURST // 2), cluster.leader().kill)
+    for node in cluster:
+        assert await missing_at(node, acknowledged) == []
+    cluster.wait_same_state()
+
+
+@pytest.mark.parametrize("kill_after", [31, pytest.param(1, marks=pytest.mark.long)])
+async def test_puts_in_flight_while_all_three_die(cluster, kill_after):
+    """The disk is all that is left of them: what was acknowledged was on it."""
+
+    def kill_all():
+        for node in cluster:
+            node.process.kill()  # all of them, before anyone is waited for
+        for node in cluster:
+            node.kill()
+
+    values = {f"survivor-{kill_after}-{i}": b"%d" % i for i in range(9)}
+    for i, (key, value) in enumerate(values.items()):
+        assert cluster.nodes[i % 3].request("PUT", f"/v1/kv/{key}", value).status == 200
+    await burst(cluster, kill_after, kill_all)
+    for node in cluster:
+        assert [node.read(key) for key in values] == [(200, value) for value in values.values()]
+    cluster.wait_same_state()
+
+
+def test_a_minority_never_acknowledges_goes_on_answering_and_says_what_is_wrong(tmp_path):
+    with running(tmp_path, 3, enter=with_limits(LEADERLESS_MS=2_000)) as cluster:
+        known, last, others = sign("known=yes"), cluster.leader(), cluster.followers()
+        assert last.put(known).status == 204
+        wait_until(lambda: all(each.get("name") for each in last.status()["members"]), "all have told names")
+        cluster.wait_caught_up()
+        for node in others:
+            node.kill()
+        requests = [
+            partial(last.put, sign("alone=yes")),
+            partial(last.request, "PUT", "/v1/kv/minority", b"no"),
+            partial(last.request, "GET", "/v1/kv/minority"),  # linearizable by default
+        ]
+        with ThreadPoolExecutor() as threads:
+            # It believes in itself for another election timeout: that is when a false 204 could slip out.
+            pending = [threads.submit(request) for request in requests[:2]]
+            wait_until(lambda: not last.says("leader_id", 1), "it has stepped down")
+            pending += [threads.submit(request) for request in requests]
+
+            def all_answered():
+                assert last.resolves(known)  # all the while
+                return all(future.done() for future in pending)
+
+            wait_until(all_answered, "each request is answered")
+        assert all(is_refused(future.result()) for future in pending)
+        assert last.read("minority", "stale")[0] == 404
+        assert texts(last.dig(known.name(), tcp=True)) == list(known.texts)
+        assert last.stored(known)
+
+        paths = {"/readyz": 503, "/healthz": 200, "/readyz?for=dns": 200}
+        assert {path: last.request("GET", path).status for path in paths} == paths
+        assert "no leader is known" in last.request("GET", "/health").json["reasons"]
+        silent = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
+        named = f"nodes {silent} are silent".encode()
+        wait_until(lambda: named in last.probe("/health").body, "it names them")
+        wait_until(lambda: last.probe("/health").status == 503, "it is no election")
+        checks = {check["name"]: check["status"] for check in last.told("health", code=1)["checks"]}
+        assert (checks["leader"], checks["writer"], checks["workers"]) == ("unhealthy", "healthy", "healthy")

@@ -1,0 +1,178 @@
+"""Zones that come from BIND, Knot and NSD, and secondaries that learn of zones from a catalog."""
+
+import json
+import random
+from contextlib import suppress
+
+import dns.exception
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+
+from tests.support.e2e import secondaries as others
+from tests.support.e2e.clients import Answer, dns_query, texts
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, Nsd, contents_at, serial_at
+from tests.support.e2e.zone_primary import KEY_NAME, ZONE
+
+
+def call(node: NodeProcess, method: str, path: str = "", body: object = None, zone: str = ZONE) -> Answer:
+    return node.request(method, f"/v1/zones/{zone}{path}".rstrip("/"), body, timeout_s=60)
+
+
+def set_key(node: NodeProcess) -> None:
+    secret = {"secret": KEY_ARGUMENT.rpartition(":")[2]}
+    assert node.request("PUT", f"/v1/tsig-keys/{KEY_NAME}?replace=true", secret).status == 201
+
+
+def allow_transfers(node: NodeProcess) -> None:
+    assert call(node, "PATCH", "", {"settings": {"transfer_acl": [HOST]}}).status == 200
+
+
+def forms(*nodes: NodeProcess) -> list[str]:
+    """Of the refreshes that they have logged."""
+    lines = (line for node in nodes for line in node.log().splitlines())
+    return [json.loads(line)["form"] for line in lines if '"zone_refreshed"' in line]
+
+
+@pytest.fixture
+def node(single):
+    set_key(node := single.leader())
+    yield node
+    for zone in call(node, "GET", zone="").json["zones"]:
+        call(node, "DELETE", zone=zone["name"])
+
+
+@pytest.mark.parametrize(("kind", "hosts"), [(Bind, 2_000), (Knot, 20_000), (Nsd, 2_000)])
+def test_a_large_zone_is_imported_from_another_server(kind, hosts, node, tmp_path):
+    def bring_over(address: str) -> Answer:
+        return call(node, "POST", f"/import?from={address.replace('#', '%23')}")
+
+    with kind(tmp_path) as primary:
+        refused = bring_over(primary.address)
+        assert (refused.status, refused.json["error"]) == (424, "transfer_failed")
+        assert "no server answers" in refused.json["reason"]
+        primary.publish(7, (f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(hosts)))
+        primary.wait_serial(7)
+        refused = bring_over(f"{HOST}:{primary.port}")
+        assert (refused.status, "allow this node's address" in refused.json["reason"]) == (424, True), refused
+        done = bring_over(primary.address)
+        assert (done.status, done.json) == (200, {"zone": ZONE, "serial": 7, "changed": hosts + 3})
+        allow_transfers(node)
+        assert contents_at(node.dns_port) == contents_at(primary.port, signed=True)
+        assert call(node, "DELETE").status == 200
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [Bind, Knot, Nsd])
+def test_all_nodes_follow_a_zone_through_changes_and_a_dead_leader(cluster, kind, tmp_path):
+    def wait_for(serial: int) -> None:
+        wait_until(lambda: {serial_at(each.dns_port) for each in cluster.living} == {serial}, "all have it")
+
+    rng, node, earlier = random.Random(1), cluster.followers()[0], forms(*cluster).count("IXFR")
+    records = {f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(1_000)}
+    set_key(node)
+    with kind(tmp_path, notified=[each.dns_port for each in cluster]) as primary:
+        primary.publish(1, records)
+        primary.wait_serial(1)
+        done = call(node, "POST", "/primaries", {"primaries": [primary.address], "replace": True})
+        assert (done.status, done.json.get("serial")) == (200, 1), done
+        assert done.json["follows"]["primaries"] == [primary.address]
+        allow_transfers(node)
+        for serial in range(2, 21):
+            records -= set(rng.sample(sorted(records), rng.randrange(5)))
+            added = rng.randrange(1, 5)
+            records |= {f"x{rng.randrange(30)} TXT {rng.randrange(1 << 30)}" for _ in range(added)}
+            primary.publish(serial, records)
+            if serial == 10:
+                cluster.leader().kill()
+            primary.wait_serial(serial)
+            if not serial % 5:
+                wait_for(serial)
+        cluster.restore()
+        wait_for(20)
+        for each in cluster:
+            assert contents_at(each.dns_port) == contents_at(primary.port, signed=True)
+    change = {"op": "set", "name": "a", "type": "A", "data": ["192.0.2.1"]}
+    refused = call(node, "POST", "/records", {"changes": [change]})
+    assert refused.status == 422
+    assert f"a copy of that at {HOST}:{primary.port}" in refused.json["reason"]
+    metrics = cluster.leader().request("GET", "/metrics").body.decode()
+    assert f'aspen_zones_followed_age_seconds{{primaries="{primary.address}",zone="{ZONE}"}} ' in metrics
+    assert forms(*cluster).count("IXFR") > max(earlier, 3 * forms(*cluster).count("AXFR")), forms(*cluster)
+    assert call(node, "DELETE", "/primaries").json["follows"] is None
+    cluster.wait_same_state()
+
+
+def denial(port: int, name: str) -> set[str]:
+    """What proves that a name doesn't exist."""
+    answer = dns.query.tcp(dns.message.make_query(name, "A", want_dnssec=True), HOST, 20, port)
+    assert answer.rcode() == dns.rcode.NXDOMAIN
+    return {line.lower() for rrset in answer.authority for line in rrset.to_text().splitlines()}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [others.SigningBind, others.SigningKnot, others.HashingKnot])
+def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(kind, node, tmp_path):
+    """The primary counts its serial itself."""
+
+    def is_signed() -> bool:
+        """BIND serves a zone that it is still signing. It counts when the apex is in the chain."""
+        rows = map(str.split, contents_at(primary.port, signed=True))
+        return any(row[0] == ZONE and row[3] in ("nsec", "nsec3param") for row in rows)
+
+    records, differences = [f"h{i} A 192.0.2.{i}" for i in range(100)], forms(node).count("IXFR")
+    with kind(tmp_path, notified=[node.dns_port]) as primary:
+        primary.publish(1, records)
+        wait_until(lambda: primary.serial() and is_signed(), "the zone is signed", 60)
+        followed = call(node, "POST", "/primaries", {"primaries": [primary.address]})
+        assert (followed.status, followed.json.get("signed")) == (200, True), followed
+        allow_transfers(node)
+        for step in range(2, 6):
+            records = [*records[3:], f"x{step} TXT {step}", f"y{step}.sub A 192.0.2.1"]
+            primary.publish(step, records)
+            wait_until(lambda new=f"x{step}.{ZONE}": new in str(contents_at(node.dns_port)), "it has come")
+        wait_until(lambda: contents_at(node.dns_port) == contents_at(primary.port, signed=True), "equal")
+        for name in (f"a.{ZONE}", f"zz.x3.{ZONE}", f"m.sub.{ZONE}"):
+            wait_until(lambda name=name: denial(node.dns_port, name) == denial(primary.port, name), name)
+    assert forms(node).count("IXFR") > differences
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns])
+def test_a_secondary_learns_from_the_catalog_which_zones_there_are(kind, node, tmp_path):
+    def create(name: str, text: str) -> None:
+        records = [{"name": "www", "type": "TXT", "ttl": 60, "data": [text]}]
+        new = {"name": name, "nameservers": ["ns1.other.example."], "records": records}
+        assert call(node, "POST", "", new, zone="").status == 201
+
+    def wait_for(name: str, text: str) -> None:
+        def has_it() -> bool:
+            with suppress(dns.exception.Timeout):  # it still starts
+                return texts(dns_query(secondary.port, f"www.{name}", "TXT")) == [f'"{text}"']
+            return False
+
+        wait_until(has_it, f"{name} is {text} at the secondary", 60)
+
+    names = changed, deleted, replaced, kept = [f"member{number}.example." for number in range(4)]
+    with kind(tmp_path, node.dns_port, zone=CATALOG) as secondary:
+        addresses = [HOST] if kind is others.CatalogPowerDns else []
+        settings = {"transfer_keys": [KEY_NAME], "transfer_acl": addresses, "notify": [secondary.address]}
+        create(changed, "first")
+        assert call(node, "POST", "/catalog", {"settings": settings}, CATALOG).status == 201
+        secondary.start()
+        for name in names[1:]:
+            create(name, "first")
+        for name in names:
+            wait_for(name, "first")
+        change = {"op": "set", "name": "www", "type": "TXT", "data": ["changed"]}
+        assert call(node, "POST", "/records", {"changes": [change]}, changed).status == 200
+        wait_for(changed, "changed")
+        for name in (deleted, replaced):
+            assert call(node, "DELETE", zone=name).status == 200
+        create(replaced, "second")
+        wait_until(lambda: serial_at(secondary.port, deleted) is None, "a deleted zone is gone", 60)
+        wait_for(replaced, "second")
+        wait_for(kept, "first")

@@ -1,0 +1,134 @@
+"""Ten thousand pieces of garbage at each door: nothing crashes, nothing leaks, and the node still serves."""
+
+import asyncio
+import socket
+import struct
+from contextlib import contextmanager, suppress
+
+import aiohttp
+import pytest
+
+from tests.support.e2e.clients import HOST, dns_query, sign, texts
+from tests.support.e2e.garbage import bodies, datagrams, dns_queries, http_requests, quic_datagrams
+from tests.support.e2e.processes import open_files, wait_until
+
+pytestmark = pytest.mark.long
+
+COUNT = 10_000
+GROWTH_KIB = 16 * 1_024
+BURST = 50
+# What must not stand in a log: garbage from outside is no reason for a stack trace.
+ALARMS = ("Traceback", "InvariantViolation", "Segmentation")
+PACKET = sign("garbage=survived")
+QUERIES = dns_queries([PACKET.name(), f"{PACKET.z32}.aspen.local.", "aspen.local.", "other.example."])
+
+
+@pytest.fixture
+def node(single):
+    """The single node; afterwards the same processes must still serve, and have complained of nothing."""
+    (node,) = single
+    pid, workers = node.pid, node.workers_alive()
+    files = open_files(pid)
+    log_before = len(node.log())
+    assert node.stored(PACKET) or node.put(PACKET).status == 204
+    yield node
+    assert node.resolves(PACKET)
+    assert texts(dns_query(node.dns_port, PACKET.name(), "TXT", tcp=True)) == list(PACKET.texts)
+    assert node.stored(PACKET)
+    assert node.put(sign("after=garbage")).status == 204
+    assert (node.alive, node.pid, node.workers_alive()) == (True, pid, workers)
+    wait_until(lambda: open_files(pid) <= files + 2, "no connection was left open", timeout_s=30)
+    said = node.log()[log_before:]
+    assert not [alarm for alarm in ALARMS if alarm in said], said[-4_000:]
+
+
+@contextmanager
+def without_growth(node):
+    before_kib = node.memory_kib()
+    yield
+    assert node.memory_kib() - before_kib <= GROWTH_KIB
+
+
+def send(port, payloads, pace):
+    """Send datagrams; after every few, `pace` waits for an answer, so that no queue overflows."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        sender.setblocking(False)
+        for number, payload in enumerate(payloads, 1):
+            with suppress(OSError):  # larger than a datagram, or the answer to an earlier one was refused
+                sender.sendto(payload, (HOST, port))
+            if number % BURST == 0:
+                assert pace()
+
+
+def send_and_wait(port, octets):
+    """The node must answer or hang up."""
+    with socket.create_connection((HOST, port), timeout=30) as connection:
+        try:
+            connection.sendall(octets)
+            connection.shutdown(socket.SHUT_WR)
+            connection.recv(4_096)
+        except TimeoutError:
+            pytest.fail(f"neither answered nor hung up: {octets!r}")
+        except OSError:
+            pass  # it hung up: its right
+
+
+def test_dns_garbage_over_udp(node):
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.connect((HOST, node.dns_port))
+        client.settimeout(30)
+
+        def pace():
+            return client.send(QUERIES[0]) and client.recv(4_096)
+
+        send(node.dns_port, datagrams(1, COUNT // 2, QUERIES), pace)
+        with without_growth(node):
+            send(node.dns_port, datagrams(2, COUNT, QUERIES), pace)
+
+
+def test_dns_garbage_over_tcp(node):
+    with without_growth(node):
+        for i, garbage in enumerate(datagrams(3, 1_000, QUERIES)):
+            # Half of them framed rightly, half not.
+            send_and_wait(node.dns_port, (struct.pack("!H", len(garbage)) if i % 2 else b"") + garbage)
+
+
+def test_quic_garbage(node):
+    valid = [data for _ in range(20) for data in quic_datagrams()]
+    send(node.quic_port, datagrams(4, COUNT // 5, valid), node.status)
+    wait_until(node.ready, "ready amid garbage")
+    with without_growth(node):
+        send(node.quic_port, datagrams(5, COUNT, valid), node.status)
+
+
+async def test_garbage_bodies(node):
+    async def put(session, queue):
+        for body in queue:
+            async with session.put(f"http://{HOST}:{node.http_port}{PACKET.path}", data=body) as response:
+                assert response.status in (400, 413)
+                assert response.content_type == "application/json"
+                assert set(await response.json()) >= {"error", "reason"}
+
+    async def throw(queue):
+        async with aiohttp.ClientSession() as session:
+            await asyncio.gather(*(put(session, queue) for _ in range(16)))
+
+    await throw(bodies(6, COUNT // 5, PACKET.payload))
+    with without_growth(node):
+        await throw(bodies(7, COUNT, PACKET.payload))
+
+
+def test_garbage_requests(node):
+    for request in http_requests(8, 500, PACKET.z32):
+        send_and_wait(node.http_port, request)
+    with without_growth(node):
+        for request in http_requests(9, 2_000, PACKET.z32):
+            send_and_wait(node.http_port, request)
+
+
+def test_a_huge_body_is_refused_before_it_is_sent(node):
+    """413 from the announced length alone: the body is never read whole."""
+    with socket.create_connection((HOST, node.http_port), timeout=30) as connection:
+        head = f"PUT {PACKET.path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 1073741824\r\n\r\n"
+        connection.sendall(head.encode())
+        assert connection.recv(65_536).startswith(b"HTTP/1.1 413")

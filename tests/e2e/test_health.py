@@ -1,0 +1,71 @@
+"""What a real node says of its health, to those who ask and to a watchdog, while something real is wrong."""
+
+import select
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import dns.query
+import dns.update
+import pytest
+
+from tests.support.e2e.clients import HOST
+from tests.support.e2e.cluster import running
+from tests.support.e2e.forked import run_aspen, with_limits
+from tests.support.e2e.processes import wait_until
+
+ZONE = "updates.example."
+RECORDS = 3_900
+"""As many A records as one name can have; with them a message is nearly full."""
+
+
+def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(tmp_path):
+    with running(tmp_path, 1, enter=with_limits(DNS_WORKER_SILENT_MS=1_500)) as (node,):
+        wait_until(lambda: node.probe("/healthz").status == 200, "it is alive")
+        with node.paused(*node.workers_alive()):
+            wait_until(lambda: node.probe("/healthz").status == 503, "it isn't alive")
+            answer = node.request("GET", "/health")
+            assert answer.status == node.request("GET", "/readyz?for=dns").status == 503
+            assert "don't respond: 0 of 1" in answer.json["reason"]
+            told = run_aspen("health", "--addr", node.addr)
+            assert told.returncode == 1
+            assert "don't respond" in told.stdout
+        wait_until(lambda: node.probe("/healthz").status == 200, "it is alive again")
+
+
+def fill(node, name):
+    """Add all those records to a name, by one UPDATE (RFC 2136). A busy machine may say SERVFAIL at first."""
+    message = dns.update.UpdateMessage(ZONE)
+    for number in range(RECORDS):
+        message.add(name, 300, "A", f"10.0.{number >> 8}.{number & 255}")
+    wait_until(lambda: not dns.query.tcp(message, HOST, 30, node.dns_port).rcode(), f"{name} is there", 60)
+
+
+@pytest.mark.long
+def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
+    settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "3000000"}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(settings["NOTIFY_SOCKET"])
+        manager.settimeout(60)
+        with running(tmp_path, 1, settings=settings) as (node,):
+            wait_until(lambda: b"READY=1" in manager.recv(65_536).splitlines(), "it is ready")
+            new = {"name": ZONE, "nameservers": ["ns1"], "settings": {"update_acl": [f"{HOST}/32"]}}
+            assert node.request("POST", "/v1/zones", new).status == 201
+            names = [f"full{number}" for number in range(7)]
+            with ThreadPoolExecutor(len(names)) as pool:
+                list(pool.map(partial(fill, node), names))
+            while select.select([manager], [], [], 0)[0]:
+                manager.recv(65_536)
+            wait_until(lambda: b"WATCHDOG=1" in manager.recv(65_536).splitlines(), "a new sign of life")
+            for name in names:
+                assert len(node.dig(f"{name}.{ZONE}", "A", tcp=True).answer[0]) == RECORDS
+
+
+@pytest.mark.long
+def test_one_stuck_worker_stops_the_watchdog(tmp_path):
+    settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "900000"}
+    impatient = with_limits(DNS_WORKER_SILENT_MS=2_000)
+    with running(tmp_path, 1, settings=settings, workers=2, enter=impatient) as (node,):
+        wait_until(lambda: "knows that this node is ready" in node.log(), "it is ready")
+        with node.paused(min(node.workers_alive())):
+            wait_until(lambda: "UDP workers that don't respond" in node.log(), "it withholds the message")

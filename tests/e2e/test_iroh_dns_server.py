@@ -1,0 +1,33 @@
+"""Packets move from the real iroh-dns-server by the command in docs/migrating.md, and are answered alike."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from bench import peers
+from tests.support.e2e.clients import dns_query, http_request, sign
+from tests.support.e2e.cluster import running
+
+PAGE = Path(__file__).parents[2] / "docs" / "migrating.md"
+ORIGIN = "dns.example"
+
+
+@pytest.mark.skipif(not peers.iroh_available(), reason="needs iroh-dns-server (cargo install)")
+def test_packets_and_answers_are_the_same(tmp_path, tmp_path_factory):
+    (copy,) = re.findall(r"^curl .*/pkarr/\$KEY$", PAGE.read_text("utf-8"), re.MULTILINE)
+    server = peers.iroh_dns_server(tmp_path_factory.mktemp("iroh"), ORIGIN)
+    with server as other, running(tmp_path, 1, settings={"ASPEN_DNS_SERVER_ORIGINS": ORIGIN}) as (node,):
+        for documented, here in (("https://old.example/", other.addr), ("http://127.0.0.1:8080/", node.addr)):
+            assert documented in copy
+            copy = copy.replace(documented, f"{here}/")
+        for number in range(50):
+            packet = sign(f"relay=https://relay{number}.example./", f"addr=192.0.2.{number}:7842")
+            assert http_request(other.http_port, "PUT", packet.path, packet.payload).status in {200, 204}
+            subprocess.run(["sh", "-c", copy], env=os.environ | {"KEY": packet.z32}, check=True, timeout=30)
+            for port in (other.dns_port, node.dns_port):
+                answer = dns_query(port, packet.name(ORIGIN), "TXT").answer
+                found = {f"{rrset.name} {item}" for rrset in answer for item in rrset}
+                assert found == {f"{packet.name(ORIGIN)} {text}" for text in packet.texts}

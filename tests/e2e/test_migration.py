@@ -1,0 +1,204 @@
+"""A store of version 0.1.0, which has the Raft log in LMDB, is taken over whole."""
+
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import closing, suppress
+from functools import partial
+
+import pytest
+
+from aspen.errors import StorageError
+from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState
+from aspen.raft.core.ports import seal
+from aspen.raft.core.roster import Member, Roster
+from aspen.raft.node import log_files, storage
+from aspen.raft.node.storage import NodeRecord, RaftStorage
+from aspen.state.commands import encode_command
+from aspen.state.kv.commands import KvSet
+from aspen.state.store.environment import Store
+from tests.support.cli.runner import aspen
+from tests.support.e2e.releases import REPOSITORY, WITH_ROOT, released, tree_of
+from tests.support.state.state_member import Member as State
+
+KEY, START, APPLIED, LAST = b"k" * 32, 511, 700, 720
+KEYS = {1: KEY, 2: b"l" * 32}
+
+# Programs for `run`, in the words of the version that runs them.
+WRITE = f"""
+from aspen.raft.envelope import seal
+from aspen.raft.messages import ConfState, Entry, EntryKind, HardState
+from aspen.raft.roster import Member, Roster
+from aspen.raft.storage import LmdbLog
+from aspen.state.commands import encode_command
+from aspen.state.kv_commands import KvSet
+from aspen.state.machine import Machine
+from aspen.state.store import Store
+
+def entry(index):
+    data = encode_command(KvSet(((b"k%d" % index, b"v" * index),)))
+    return Entry(1 + index // 300, index, EntryKind.NORMAL, seal(index.to_bytes(16, "big"), index, data))
+
+store = Store.open(data_dir)
+log, machine = LmdbLog(store), Machine(store)
+log.claim(1, {KEY!r})
+entries = [entry(index) for index in range(1, {LAST} + 1)]
+with store.write() as txn:
+    log.append(txn, entries)
+    log.put_hard_state(txn, HardState(5, 3, {APPLIED} + 5))
+    members = tuple(Member(n, key, (), b"c" * 16) for n, key in {KEYS}.items())
+    log.put_roster(txn, Roster(b"c" * 16, ConfState((1, 2)), members, version=1))
+    machine.begin(txn)
+    for each in entries[:{APPLIED}]:
+        machine.apply(txn, each.index, each.index, each.data[24:])
+    machine.end(txn)
+    log.put_applied(txn, {APPLIED}, entries[{APPLIED} - 1].term)
+    assert log.compact(txn, 0, 1 << 40)[0] == {START}
+store.close()
+"""
+READ = """
+from aspen.raft.storage import LmdbLog
+from aspen.state.kv_reader import LmdbKv
+from aspen.state.store import Store
+
+store = Store.open(data_dir)
+log = LmdbLog(store)
+newest = log.entries(701, 721, 1 << 40)[-1]
+print(log.first_index(), log.last_index(), log.applied_index, newest.data.count(b"v"))
+assert LmdbKv(store).get(b"k700").value == b"v" * 700
+"""
+WRITE_ON = """
+from aspen.state.store import Store
+
+store = Store.open(data_dir)
+for number in range(60):
+    with store.write() as txn:
+        txn.put(b"%d" % (number % 7), b"%d" % number * 2_000, db=store.tables["settings"])
+"""
+COMPACT = """
+from aspen.cli.main import app
+app(["node", "compact", "--data-dir", str(data_dir)])
+"""
+BREAK_OFF = """
+from aspen.raft.node import storage
+from aspen.state.store.environment import Store
+
+storage.write_to = lambda *_: os._exit(0)
+storage.RaftStorage(Store.open(data_dir))
+"""
+
+
+def entry(index):
+    data = encode_command(KvSet(((b"k%d" % index, b"v" * index),)))
+    return Entry(1 + index // 300, index, EntryKind.NORMAL, seal(index.to_bytes(16, "big"), index, data))
+
+
+def run(tree, program, data_dir, code=0):
+    """Run a program with the modules of another version."""
+    program = f"import os, pathlib; data_dir = pathlib.Path({str(data_dir)!r})\n{program}"
+    command, environment = [sys.executable, "-P", "-c", program], os.environ | {"PYTHONPATH": str(tree)}
+    done = subprocess.run(command, env=environment, cwd=tree, capture_output=True, text=True, timeout=60)
+    assert done.returncode == code, done.stderr
+    return done
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """The program of version 0.1.0; its folder `node` is a data directory that it has written."""
+    _, tree = tree_of(tmp_path_factory.mktemp("released"), released)
+    run(tree, WRITE, tree / "node")
+    return tree
+
+
+@pytest.fixture
+def data_dir(release, tmp_path):
+    return shutil.copytree(release / "node", tmp_path / "node")
+
+
+def check(data_dir):
+    with closing(Store.open(data_dir)) as store:
+        log = RaftStorage(store)
+        assert (log.first_index(), log.last_index(), log.term(START)) == (START + 1, LAST, entry(START).term)
+        assert log.entries(START + 1, LAST + 1, 1 << 40) == [entry(i) for i in range(START + 1, LAST + 1)]
+        assert log.hard_state == HardState(5, 3, APPLIED + 5)
+        assert (log.applied_index, log.applied_term, log.node) == (APPLIED, 3, NodeRecord(1, KEY))
+        members = tuple(Member(n, key, (), b"c" * 16) for n, key in KEYS.items())
+        assert log.roster == Roster(b"c" * 16, ConfState((1, 2)), members, version=1)
+        assert State(store).get(b"k%d" % APPLIED).value == b"v" * APPLIED
+        with store.read() as txn:
+            assert txn.stat(store.tables["log"])["entries"] == 0
+
+
+def test_the_log_is_moved_to_files_and_can_be_given_back_to_the_released_version(release, data_dir):
+    check(data_dir)
+    check(data_dir)
+    assert "has schema 3; this version reads 2" in run(release, READ, data_dir, code=1).stderr
+    aspen("node", "compact", "--data-dir", data_dir)
+    assert run(release, READ, data_dir).stdout == f"{APPLIED + 1} {LAST} {APPLIED} {LAST}\n"
+
+
+def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(data_dir):
+    told = json.loads(aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", "--json").stdout)
+    assert (told["last_index"], told["applied_index"]) == (LAST, APPLIED)
+    with closing(Store.open(data_dir)) as store:
+        assert State(store).get(b"k%d" % LAST) is not None
+        assert RaftStorage(store).applied_index > LAST
+
+
+@pytest.mark.parametrize("newer", ["this version", pytest.param(WITH_ROOT, marks=pytest.mark.long)])
+def test_what_the_released_version_writes_after_a_return_is_kept(release, data_dir, tmp_path, newer):
+    """Twice there and back. `WITH_ROOT` leaves a file `root` that refers to pages which are then reused."""
+    tree = tree_of(tmp_path / "tree", partial(released, newer))[1] if newer == WITH_ROOT else REPOSITORY
+    for leave in (BREAK_OFF, COMPACT):
+        run(tree, leave, data_dir)
+        run(release, WRITE_ON, data_dir)
+        with closing(Store.open(data_dir)) as store:
+            assert RaftStorage(store).last_index() == LAST
+            with store.read() as txn:
+                found = dict(txn.cursor(db=store.tables["settings"]))
+            assert sorted(found.values()) == [b"%d" % number * 2_000 for number in range(53, 60)]
+            assert State(store).get(b"k%d" % APPLIED) is not None
+
+
+class Interrupted(Exception):
+    pass
+
+
+def test_who_is_interrupted_begins_again(release, tmp_path, monkeypatch):
+    """Ended before each call that changes something."""
+
+    def ending(call, *arguments, **more):
+        if next(calls) == step:
+            raise Interrupted
+        return call(*arguments, **more)
+
+    changing = {log_files: ("_write", "sync_directory"), storage: ("write_to", "put_schema")}
+    for step in itertools.count(1):
+        calls, data_dir = itertools.count(1), shutil.copytree(release / "node", tmp_path / str(step))
+        with closing(Store.open(data_dir)) as store, monkeypatch.context() as patch, suppress(Interrupted):
+            patch.setattr("aspen.limits.RAFT_LOG_RECORD_BYTES", 20_000)
+            patch.setattr(storage, "RAFT_LOG_RECORD_BYTES", 20_000)
+            for module, names in changing.items():
+                for name in names:
+                    patch.setattr(module, name, partial(ending, getattr(module, name)))
+            RaftStorage(store)
+        check(data_dir)
+        if next(calls) <= step:  # it came to its end
+            break
+    assert step > 8
+
+
+def test_a_damaged_entry_stops_the_move_and_the_store_stays_as_it_was(data_dir):
+    key = LAST.to_bytes(8, "big")
+    with closing(Store.open(data_dir)) as store:
+        with store.write() as txn:
+            whole = txn.get(key, db=store.tables["log"])
+            txn.put(key, whole[:-1] + b"x", db=store.tables["log"])
+        with pytest.raises(StorageError, match=f"log entry {LAST} is corrupt"):
+            RaftStorage(store)
+        with store.write() as txn:
+            txn.put(key, whole, db=store.tables["log"])
+    check(data_dir)

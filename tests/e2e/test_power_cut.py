@@ -1,0 +1,92 @@
+"""A node on a disk whose power is cut: a file system that goes down without writing what it has in memory."""
+
+import fcntl
+import os
+import struct
+import subprocess
+from functools import partial
+
+import pytest
+
+from tests.support.e2e.cluster import running
+from tests.support.e2e.forked import with_limits
+from tests.support.e2e.load import meanwhile, publish
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.renewing import SMALL_JOURNAL, Renewer
+
+EXT4_IOC_SHUTDOWN = 0x8004587D
+WITHOUT_FLUSH = struct.pack("I", 2)
+
+
+def tool(*command, check=True):
+    return subprocess.run(command, check=check, capture_output=True, timeout=60).returncode == 0
+
+
+class Disk:
+    """An ext4 file system in a file."""
+
+    def __init__(self, folder):
+        self.path, self._image = folder / "disk", folder / "image"
+        self.path.mkdir()
+        tool("mkfs.ext4", "-q", self._image, "512M")
+        self.mount()
+
+    def mount(self):
+        """A copy: a mount namespace that was made meanwhile keeps the file system that was shut down."""
+        copy = self._image.with_suffix(".copy")
+        tool("cp", "--sparse=always", self._image, copy)
+        tool("mount", "-o", "loop", copy.replace(self._image), self.path)
+
+    def cut_power(self):
+        descriptor = os.open(self.path, os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, WITHOUT_FLUSH)
+        finally:
+            os.close(descriptor)
+
+    def unmount(self):
+        wait_until(lambda: tool("umount", self.path, check=False), "nothing uses the disk")
+
+
+@pytest.fixture
+def disk(tmp_path):
+    try:
+        disk = Disk(tmp_path)
+    except (OSError, subprocess.CalledProcessError) as error:
+        pytest.skip(f"no file system can be mounted: {error}")
+    yield disk
+    disk.unmount()
+
+
+@pytest.mark.long
+def test_what_was_acknowledged_is_there_after_a_power_cut(disk):
+    acknowledged = []
+    with running(disk.path, 1) as (node,):
+        for wanted in (50, 250, 600):
+            with meanwhile(*[partial(publish, node, acknowledged)] * 8):
+                wait_until(lambda wanted=wanted: len(acknowledged) >= wanted, "packets are stored", 60)
+                disk.cut_power()
+                node.kill()
+            disk.unmount()
+            disk.mount()
+            node.start()
+            node.wait_ready()
+            assert all(map(node.stored, acknowledged))
+            assert node.resolves(acknowledged[-1])
+
+
+@pytest.mark.long
+def test_renewals_survive_a_power_cut(disk):
+    """The store is synced often, so that the cuts find it in the middle of merges."""
+    with running(disk.path, 1, enter=with_limits(**SMALL_JOURNAL, STORE_SYNC_MS=20)) as (node,):
+        renewer = Renewer(node)
+        for renewals in (30, 70, 110):
+            with renewer.running():
+                renewer.wait_for(renewals)
+                disk.cut_power()
+                node.kill()
+            disk.unmount()
+            disk.mount()
+            node.start()
+            node.wait_ready()
+            renewer.check(node)

@@ -1,0 +1,61 @@
+"""The same requests to Aspen and to PowerDNS: the answers are equal, field by field, but for `DIFFERENT`."""
+
+import re
+
+from tests.support.cli.runner import is_listening
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.secondaries import HOST, PowerDns
+from tests.support.http.powerdns_requests import ROWS, TOKEN, ask, one_node
+
+DIFFERENT = {
+    r"\.version$": "Aspen names itself",
+    r"(LUA|uptime): (?!status)": "settings and statistics are each server's own",
+    r"autoprimaries_url": "Aspen has none",
+    r"sends RRsets: \.kind": "a Master is Native: the zone's settings say who gets NOTIFY",
+    r"serial$": "Aspen raises the serial at each change; PowerDNS only with `soa_edit_api`",
+    r"SOA(\t|\]\.records)": "so the SOA differs; and Aspen makes it of the first name server",
+    r"(these words|be disabled): status": "Aspen has no comments and no disabled records",
+    r"(signs|the DS): .*\.(id|dnskey|ds\[\d\])$": "the keys are random; PowerDNS 4.7 also has a DS of SHA-1",
+    r"signs: \.privatekey": "Aspen doesn't show it",
+}
+"""Where answers differ, as an expression for `why: field` → the reason."""
+
+
+def fields(value, path=""):
+    """Each value with its place. An RRset's place is its name and type: their order has no meaning."""
+    if isinstance(value, dict) and value:
+        for name, each in value.items():
+            yield from fields(each, f"{path}.{name}")
+    elif isinstance(value, list) and value:
+        for at, each in enumerate(value):
+            yield from fields(each, f"{path}[{each['name'] + each['type'] if path == '.rrsets' else at}]")
+    else:
+        yield path, value
+
+
+def answer_of(url, row):
+    answer = ask(url, TOKEN, row)
+    if answer.status_code >= 400 or not answer.content:  # errors have other words
+        return {"status": answer.status_code}
+    body = answer.json() if "json" in answer.headers["Content-Type"] else {"zone": answer.text}
+    if row.request.endswith("/export"):
+        body = dict.fromkeys(body["zone"].splitlines(), True)
+    return {"status": answer.status_code, **dict(fields(body))}
+
+
+def test_powerdns_answers_the_same(tmp_path):
+    with PowerDns(tmp_path) as real, one_node(tmp_path / "node") as aspen:
+        port = free_port()
+        real.more = f"api=yes\napi-key={TOKEN}\nwebserver-address={HOST}\nwebserver-port={port}"
+        real.start()
+        wait_until(lambda: is_listening(port), "PowerDNS listens", 60)
+        found = {}
+        for row in ROWS:
+            ours, theirs = (answer_of(url, row) for url in (aspen, f"http://{HOST}:{port}"))
+            for field in ours.keys() | theirs.keys():
+                if ours.get(field, ...) != theirs.get(field, ...):
+                    found[f"{row.why}: {field}"] = ours.get(field, ...), theirs.get(field, ...)
+    unexplained = {at: found[at] for at in sorted(found) if not re.search("|".join(DIFFERENT), at)}
+    assert not unexplained, "\n".join(map(str, unexplained.items()))
+    assert all(any(re.search(each, at) for at in found) for each in DIFFERENT)

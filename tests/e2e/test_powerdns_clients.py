@@ -1,0 +1,174 @@
+"""Programs of others that use the PowerDNS API, run as docs/powerdns-clients.md tells their users.
+
+Each speaks to the leader of three nodes, and after that was killed, to another node.
+"""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.cli.documented import blocks_for, filled_in, run
+from tests.support.e2e.clients import texts
+from tests.support.e2e.cluster import Cluster, NodeProcess
+from tests.support.e2e.forked import run_aspen
+from tests.support.http.powerdns_requests import FORMS, NAME, ROWS, ask, check
+from tests.support.tls.pebble import needs_pebble, running_pebble
+
+pytestmark = pytest.mark.long
+NS = "ns.example.test."
+
+
+def needs(program: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(not shutil.which(program), reason=f"{program} is not installed")
+
+
+def shell(node: NodeProcess, folder: Path, script: str) -> str:
+    return run(f"exec 2>&1\n{script}", folder, node.ports)
+
+
+def with_token(node: NodeProcess, folder: Path, creating: str, script: str) -> str:
+    """The script, after a line that gives it the token which `creating` makes."""
+    return shell(node, folder, f"{{\n{creating}}} 2>/dev/null\necho TOKEN=$TOKEN") + script
+
+
+def kill_leader(cluster: Cluster) -> NodeProcess:
+    """Returns the node that neither led nor leads."""
+    cluster.leader().kill()
+    return cluster.followers()[0]
+
+
+def answer(cluster: Cluster, name: str, kind: str) -> list[str]:
+    """What all living nodes answer."""
+    cluster.wait_caught_up()
+    first, *others = (texts(node.dig(name, kind), kind) for node in cluster.living)
+    assert all(other == first for other in others)
+    return first
+
+
+def log_of(node: NodeProcess, zone: str) -> str:
+    return run_aspen("zone", "log", zone, "--addr", node.addr, check=True).stdout
+
+
+ACME_OPTIONS = {
+    "lego": "--dns.resolvers 127.0.0.1:5300 --dns.disable-cp",
+    "certbot": "-n --agree-tos --register-unsafely-without-email --dns-pdns-propagation-seconds 0"
+    " --config-dir . --work-dir . --logs-dir .",
+}
+# Without these, lego sleeps, and certbot's plugin fetches the list of public suffixes.
+ACME_SETTINGS = "PDNS_POLLING_INTERVAL=0 TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS= TLDEXTRACT_CACHE_PATH=."
+
+
+@needs_pebble
+@pytest.mark.parametrize("program", [pytest.param(each, marks=needs(each)) for each in ACME_OPTIONS])
+def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
+    """The authority finds the challenges by DNS: a name and its wildcard have two in one RRset."""
+    ((creating, *scripts),) = blocks_for(request).values()
+    (script,) = (each for each in scripts if f"\n{program} " in each)
+    zone, node = "example.com", cluster.leader()
+    if program == "certbot" and "dns-pdns" not in shell(node, tmp_path, "certbot --help all"):
+        pytest.skip("certbot-dns-pdns is not installed")
+    node.request("DELETE", f"/v1/zones/{zone}")  # the other program's
+    node.told("zone", "create", zone, "--ns", NS)
+    script = with_token(node, tmp_path, creating.replace("certificates", program), script)
+
+    def get(node: NodeProcess, name: str) -> None:
+        (folder := tmp_path / name).mkdir()
+        with running_pebble(folder, 1, node.dns_port) as pebble:
+            trust = f"LEGO_CA_CERTIFICATES={pebble.ca_file} REQUESTS_CA_BUNDLE={pebble.ca_file}"
+            command = f"\n{trust} {ACME_SETTINGS} {program} --server {pebble.url} {ACME_OPTIONS[program]} "
+            getting = script.replace(zone, name).replace(f"\n{program} ", command)
+            shell(node, folder, getting)
+            assert answer(cluster, f"_acme-challenge.{name}", "TXT") == []
+            before = answer(cluster, zone, "SOA")
+            shell(node, folder, getting.replace(" run\n", " renew\n"))
+            assert answer(cluster, zone, "SOA") == before
+
+    get(node, zone)
+    get(node := kill_leader(cluster), f"www.{zone}")
+    assert log_of(node, zone).count(f"token {program}") >= 6
+
+
+@needs("octodns-sync")
+def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_path):
+    ((creating, settings, script),) = blocks_for(request).values()
+    script = f"cat >octodns.yaml <<END\n{settings}END\n{script}"
+    script = with_token(cluster.leader(), tmp_path, creating, script)
+    cluster.leader().told("zone", "defaults", "--ns", NS)
+    (tmp_path / "zones").mkdir()
+    zone, https = "example.org", {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."}
+    records = {
+        "": [
+            {"type": "ALIAS", "value": f"mail.{zone}."},
+            {"type": "CAA", "value": {"flags": 0, "tag": "issue", "value": "ca.example"}},
+            {"type": "MX", "value": {"exchange": f"mail.{zone}.", "preference": 10}},
+            {"type": "TXT", "values": ["v=DKIM1; p=" + "a" * 300, "v=spf1 -all"]},
+        ],
+        "mail": [
+            {"type": "A", "value": "192.0.2.5"},
+            {"type": "HTTPS", "value": https},
+            {"type": "SSHFP", "value": {"algorithm": 4, "fingerprint": "ab" * 32, "fingerprint_type": 2}},
+        ],
+        "www": {"type": "A", "value": "192.0.2.1"},
+    }
+
+    def sync(node: NodeProcess) -> str:
+        (tmp_path / "zones" / f"{zone}.yaml").write_text(json.dumps(records))
+        return shell(node, tmp_path, script)
+
+    try:
+        sync(cluster.leader())
+    except AssertionError as error:
+        if "Unknown provider class" in str(error):
+            pytest.skip("octodns-powerdns is not installed")
+        raise
+    assert answer(cluster, f"www.{zone}", "A") == ["192.0.2.1"]
+    node = kill_leader(cluster)
+    assert "No changes were planned" in sync(node)
+    records["www"] = {"type": "CNAME", "value": "elsewhere.test."}
+    sync(node)
+    assert answer(cluster, f"www.{zone}", "A") == []
+    assert answer(cluster, f"www.{zone}", "CNAME") == ["elsewhere.test."]
+    assert log_of(node, zone).count("token octodns") == 2
+
+
+@needs("external-dns")
+def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
+    ((creating, script),) = blocks_for(request).values()
+    zone, node = "example.net", cluster.leader()
+    node.told("zone", "create", zone, "--ns", NS, "--record", "own 60 A 192.0.2.1")
+    script = with_token(node, tmp_path, creating, script)
+
+    def sync(node: NodeProcess, below: str, policy: str = "sync") -> set[str]:
+        """Returns the names that it has given an address."""
+        source = f"fake --fqdn-template={below}.{zone} --once --metrics-address=127.0.0.1:0"
+        shell(node, tmp_path, filled_in(script, source=source).replace("=sync", f"={policy}"))
+        listed = run_aspen("record", "list", zone, "--addr", node.addr, check=True).stdout.splitlines()
+        return {line.split()[0] for line in listed if " IN A " in line} - {f"own.{zone}."}
+
+    (first,) = sync(node, "one")
+    before = answer(cluster, first, "A"), answer(cluster, zone, "SOA")
+    assert before[0]
+    node = kill_leader(cluster)
+    # This source's records have a set identifier, which the API has no field for. So external-dns takes
+    # them for new in each run, and with `sync` it would then delete them as old, in PowerDNS too.
+    sync(node, "one", "upsert-only")
+    assert (answer(cluster, first, "A"), answer(cluster, zone, "SOA")) == before
+    (second,) = sync(node, "two")
+    assert not answer(cluster, first, "A")
+    assert all(answer(cluster, name, "A") for name in (second, f"own.{zone}"))
+    assert log_of(node, zone).count("token kubernetes") == 3
+
+
+def test_the_requests_of_other_programs(cluster):
+    """Each goes to another node than the one before, which must know what that has changed."""
+    token = cluster.leader().told("token", "create", "others", "--write", "zone:*")["token"]
+    for turn, row in enumerate(ROWS):
+        if row.has == {"rrsets": [{**each, "comments": []} for each in FORMS]}:
+            kill_leader(cluster)
+            assert answer(cluster, f"forms.{NAME}", "MX") == ["10 mail.example.com."]
+        check(row, ask(cluster.living[turn % len(cluster.living)].addr, token, row))
+    assert len(cluster.living) == 2
+    assert answer(cluster, f"forms.{NAME}", "MX") == []
+    assert "token others" in log_of(cluster.leader(), NAME)

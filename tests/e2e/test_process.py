@@ -1,0 +1,123 @@
+"""A node as a process: it keeps its data, guards it, minds its workers, and ends cleanly."""
+
+import os
+import signal
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from aspen.state.store.status_page import StatusPage
+from tests.support.cli.documented import own_ports
+from tests.support.e2e.clients import http_request, sign
+from tests.support.e2e.cluster import COOKIE, running, without_settings
+from tests.support.e2e.forked import ASPEN
+from tests.support.e2e.processes import session_members, wait_until
+
+TOKEN = "e2e-token-0b1946ac92492d23"
+
+
+def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data_again(single, node):
+    packet, session = sign("kept=yes"), node.pid
+    with closing(StatusPage.open(node.data_dir / "status.page")) as page:
+        assert page.worker_count == len(node.workers_alive()) == 1
+        generation = page.generation
+        assert node.put(packet).status == 204
+        wait_until(lambda: page.generation > generation, "the status page tells of the change")
+    assert node.request("PUT", "/v1/kv/kept", b"yes").status in (200, 201, 204)
+    second = subprocess.run(node.command(), env=node.environment(), capture_output=True, timeout=60)
+    said = (second.stderr + second.stdout).decode()
+    assert second.returncode != 0
+    assert str(node.pid) in said, "a second start is told who holds the data"
+    assert "Traceback" not in said
+    assert node.ready()
+    assert node.stop() == 0
+    wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
+    single.restore()
+    assert node.stored(packet)
+    assert node.resolves(packet)
+    assert node.read("kept") == (200, b"yes")
+
+
+@pytest.mark.long
+def test_a_leader_that_stops_hands_over_first(tmp_path):
+    """Otherwise the others would ask each other for votes (Raft §9.6), after an election timeout."""
+    with running(tmp_path, 3, profile="default") as cluster:  # with `lan`, a busy machine makes them ask
+        leader = cluster.leader()
+        others = [node for node in cluster.nodes if node is not leader]
+        asked = [node.log().count("pre_candidate") for node in others]
+        assert leader.stop() == 0
+        assert cluster.leader() in others
+        assert [node.log().count("pre_candidate") for node in others] == asked
+
+
+def test_a_killed_worker_is_replaced(node):
+    packet = sign("answered=still")
+    assert node.put(packet).status == 204
+    (worker,) = node.workers_alive()
+    os.kill(worker, signal.SIGKILL)
+    wait_until(lambda: node.workers_alive() - {worker}, "another worker has started", timeout_s=30)
+    # dnspython waits two seconds: the queue of the socket outlived its worker.
+    wait_until(lambda: node.resolves(packet), "the new worker answers", timeout_s=30)
+    assert node.alive
+    assert len(node.workers_alive()) == 1
+
+
+@pytest.mark.long
+def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
+    ports, log_path, data_dir = own_ports(), tmp_path / "dev.log", tmp_path / "dev"
+    command = [*ASPEN, "dev", "--nodes", "3", "--profile", "lan", "--data-dir", data_dir]
+    command += [f"--{use}-port={port}" for use, port in ports.items()]
+    environment = without_settings() | {"ASPEN_IROH_ENABLE_MDNS": "false"}
+    with open(log_path, "wb") as log:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+        process = subprocess.Popen(command, env=environment, cwd=tmp_path, start_new_session=True, **streams)
+    nodes: list[int] = []
+
+    def everything() -> set[int]:
+        return set().union(*(session_members(leader) for leader in (process.pid, *nodes)))
+
+    try:
+        for i in range(3):
+            wait_until(lambda i=i: _is_ready(ports["http"] + i), f"node {i + 1} is ready", 60)
+            nodes.append(int((data_dir / f"node-{i + 1}" / "node.pid").read_text()))
+        packet = sign("dev=yes")
+        assert http_request(ports["http"], "PUT", packet.path, packet.payload).status == 204
+        # As a terminal does it: to every process of the foreground group.
+        os.killpg(process.pid, signal.SIGINT)
+        assert process.wait(60) == 0, log_path.read_text()
+        wait_until(lambda: not everything(), "no orphan is left", timeout_s=30)
+        assert "Traceback" not in log_path.read_text()
+    except AssertionError as error:
+        error.add_note(log_path.read_text()[-8_000:])
+        raise
+    finally:
+        for pid in everything():
+            os.kill(pid, signal.SIGKILL)
+        process.wait(5)
+
+
+def _is_ready(port: int) -> bool:
+    try:
+        return http_request(port, "GET", "/readyz", timeout_s=2).status == 200
+    except OSError:
+        return False
+
+
+def test_no_secret_is_in_any_log(cluster, monkeypatch):
+    """The logs of everything the shared cluster went through so far, at debug level for one more start."""
+    node = cluster.nodes[2]
+    node.kill()
+    debug = {"ASPEN_LOG_LEVEL": "debug", "ASPEN_ADMIN_TOKEN": TOKEN}
+    monkeypatch.setattr(node, "settings", {**node.settings, **debug})
+    node.start()
+    node.wait_ready()
+    node.request("GET", "/v1/kv/x", headers={"Authorization": f"Bearer {TOKEN}"})
+    node.request("GET", "/v1/kv/x", headers={"Authorization": f"Bearer wrong-{TOKEN}"})
+    assert node.put(sign("debug=on")).status in (204, 503)
+    assert node.stop() == 0
+    for each in cluster:
+        text, secret_key = each.log(), (each.data_dir / "identity.key").read_text().strip()
+        assert text
+        for secret in (COOKIE, TOKEN, each.identity.seed.hex(), secret_key):
+            assert secret not in text

@@ -1,0 +1,62 @@
+"""A recovery by mistake doesn't take the cluster away from its living majority."""
+
+import pytest
+
+from tests.support.cli.runner import Exit, aspen
+from tests.support.e2e.cluster import running
+from tests.support.e2e.forked import with_limits
+from tests.support.e2e.processes import wait_until
+
+
+def recover(node, **expected) -> None:
+    aspen("cluster", "recover", "--data-dir", node.data_dir, "--accept-loss", **expected)
+
+
+def test_recover_refuses_beside_a_majority(tmp_path):
+    with running(tmp_path, 3, workers=0) as cluster:
+        cluster.wait_caught_up()
+        node = cluster.followers()[0]
+        node.stop()
+        recover(node, code=Exit.FAILED, says="the majority is not lost")
+        cluster.restore()
+        assert len(node.roles()) == 3
+
+
+@pytest.fixture
+def split(tmp_path):
+    """Two members with a write, and the third, which was recovered while it couldn't reach them."""
+    hasty = with_limits(NODE_REMOVED_MS=1, SERVICE_STATUS_MS=20)
+    with running(tmp_path, 3, workers=0, enter=hasty) as cluster:
+        cluster.wait_caught_up()
+        recovered = cluster.followers()[0]
+        recovered.stop()
+        one, two = cluster.living
+        with one.paused(), two.paused():
+            recover(recovered)
+        cluster.nodes.remove(recovered)
+        wait_until(lambda: one.request("PUT", "/v1/kv/kept", b"1").status == 200, "a write")
+        with recovered:
+            recovered.wait_ready()
+            yield cluster
+
+
+@pytest.mark.long
+def test_a_majority_outlasts_a_leader_outage(split):
+    leader, [follower] = split.leader(), split.followers()
+    leader.stop()
+    wait_until(lambda: "member_recovered_elsewhere" in follower.log(), "it is told that it was removed")
+    split.restore()
+    assert "this node was removed" not in follower.log()
+    assert follower.read("kept") == (200, b"1")
+
+
+@pytest.mark.long
+def test_a_majority_resumes_when_its_members_return_one_by_one(split):
+    first, second = split.nodes
+    first.stop()
+    second.stop()
+    first.start()
+    first.wait_removed()
+    second.start()
+    split.wait_ready()
+    assert first.read("kept") == (200, b"1")

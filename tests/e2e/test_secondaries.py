@@ -1,0 +1,188 @@
+"""Knot, NSD and BIND follow a zone of ours, signed or not: AXFR, NOTIFY, IXFR, with TSIG."""
+
+import select
+import signal
+import socket
+import socketserver
+import sys
+import threading
+import time
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import pytest
+
+from tests.support.e2e.clients import http_request
+from tests.support.e2e.forked import ASPEN
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.secondaries import (
+    HOST,
+    Bind,
+    Knot,
+    Nsd,
+    ValidatingKnot,
+    ZonePrimary,
+    contents_at,
+    nsupdate,
+    run,
+)
+from tests.support.e2e.zone_primary import ZONE
+
+ODD = 29  # records beside the hosts, SOA left out
+
+
+@pytest.fixture
+def stack():
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def primary(hosts, stack, tmp_path):
+    primary = ZonePrimary(tmp_path / "node", hosts)
+    stack.callback(primary.stop)
+    return primary
+
+
+def call(primary: ZonePrimary, method: str, path: str = f"/{ZONE}/dnssec") -> Any:
+    return http_request(primary.http_port, method, f"/v1/zones{path}", timeout_s=60).json
+
+
+def follow(primary: ZonePrimary, secondaries: list[Any], serial: int, changes: list[list[str]]) -> set[str]:
+    """They get the whole zone, which is returned, and then each change by IXFR. Their refresh interval is an
+    hour: only a NOTIFY can tell them."""
+    whole = contents_at(primary.port, signed=True)
+    for secondary in secondaries:
+        secondary.start()
+    for secondary in secondaries:
+        secondary.wait_serial(serial)
+        assert contents_at(secondary.port) == whole
+    for new_serial, lines in enumerate(changes, serial + 1):
+        done = nsupdate(primary.port, "\n".join(f"update {line}".replace("@", ZONE) for line in lines))
+        assert done.returncode == 0, done.stderr + done.stdout
+        for secondary in secondaries:
+            secondary.wait_serial(new_serial)
+    ours = contents_at(primary.port)
+    assert [contents_at(secondary.port) == ours for secondary in secondaries] == [True] * len(secondaries)
+    wait_until(lambda: primary.log().count("form=IXFR") == len(changes) * len(secondaries), "all by IXFR")
+    return whole
+
+
+@pytest.mark.parametrize("hosts", [10_000])
+def test_secondaries_follow_by_axfr_notify_and_ixfr_and_serve_the_same(primary, hosts, stack, tmp_path):
+    """One is trusted by its address alone: neither its transfers nor NOTIFY are signed."""
+    kinds = (Knot, True), (Nsd, True), (Bind, True), (Nsd, False)
+    secondaries = [stack.enter_context(kind(tmp_path, primary.port, key=key)) for kind, key in kinds]
+    primary.start(*(secondary.address for secondary in secondaries))
+    changes = [
+        [f"add new-{step}.@ A 192.0.2.1", f"delete 00000{step}.hosts.@", f"add 00500{step}.hosts.@ TXT text"]
+        for step in range(3)
+    ]
+    assert len(follow(primary, secondaries, 1, changes)) >= hosts + ODD
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("hosts", [100])
+def test_a_signed_zone_is_followed_and_renewed_at_once_after_a_month_down(primary, stack, tmp_path):
+    secondaries = [stack.enter_context(kind(tmp_path, primary.port)) for kind in (ValidatingKnot, Nsd, Bind)]
+    primary.start(*(secondary.address for secondary in secondaries))
+    unsigned = contents_at(primary.port, signed=True)
+    changes = [
+        ["add new.a.b.@ A 192.0.2.1"],
+        ["add new-host.sub2.@ A 192.0.2.1", "add *.sub2.@ TXT wild"],
+        ["add sub2.@ NS ns1", f"add sub2.@ DS 1 13 2 {'0f' * 32}"],
+        ["delete sub2.@ NS"],
+        ["delete sub2.@ DS", "delete *.sub2.@", "delete new.a.b.@"],
+        ["add new.a.b.@ A 192.0.2.1", "delete *.@"],
+    ]
+    assert len(follow(primary, secondaries, call(primary, "POST")["serial"], changes)) > 3 * len(unsigned)
+    assert secondaries[0].log().count("incremental validation successful") == len(changes)
+    assert [zone["signed"] for zone in call(primary, "GET", "")["zones"]] == [True]
+    before, away_s = call(primary, "GET"), 30 * 86_400
+    assert before["signed"]
+    assert before["expires_at_ms"] < (time.time() + away_s) * 1_000
+    primary.stop()
+    primary.start(clock_shift_s=away_s)
+    wait_until(lambda: call(primary, "GET")["renews_at_ms"] > (time.time() + away_s) * 1_000, "renewed")
+    after = call(primary, "GET")
+    assert (after["serial"] > before["serial"], after["ds"]) == (True, before["ds"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("hosts", [20])
+def test_a_zone_signed_by_bind_moves_in(primary, stack, tmp_path):
+    """First as it is, then with its keys. Knot follows and validates all of it."""
+    follower = stack.enter_context(ValidatingKnot(tmp_path, primary.port))
+
+    def aspen(*arguments: str) -> str:
+        return run(*ASPEN, "zone", *arguments, "--addr", primary.http, cwd=tmp_path)
+
+    def sign(serial: int) -> None:
+        text = exported.replace(" 1 3600 600 ", f" {serial} 3600 600 ")
+        (tmp_path / "zone").write_text(f"{text}new{serial}.{ZONE} 300 A 192.0.2.1\n")
+        run("dnssec-signzone", "-S", "-3", "-", "-o", ZONE, "-f", "signed", "zone", cwd=tmp_path)
+        aspen("import", ZONE, "signed", "--presigned")
+
+    primary.start(follower.address)
+    exported = aspen("export", ZONE)
+    for role in (("-f", "KSK"), ()):
+        run("dnssec-keygen", "-a", "13", *role, ZONE, cwd=tmp_path)
+    sign(2)
+    follower.start()
+    follower.wait_serial(2)
+    sign(3)
+    follower.wait_serial(3)
+    aspen("dnssec-key", "import", ZONE, *map(str, tmp_path.glob("K*.private")))
+    aspen("secure", ZONE)
+    serial = call(primary, "GET")["serial"]
+    assert serial > 3
+    follower.wait_serial(serial)
+    assert contents_at(follower.port) == contents_at(primary.port, signed=True)
+    wait_until(lambda: primary.log().count("form=IXFR") >= 2, "changes go out by IXFR")
+    assert "validation failed" not in follower.log()
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out" / next(tmp_path.glob("K*.private")).name).touch(0o644)
+    aspen("dnssec-key", "export", ZONE, "--to", "out")
+    assert {each.name for each in tmp_path.glob("out/K*")} == {each.name for each in tmp_path.glob("K*")}
+    assert {each.stat().st_mode & 0o777 for each in tmp_path.glob("out/*.private")} == {0o600}
+
+
+class CuttingProxy(socketserver.ThreadingTCPServer):
+    """Passes connections on to the primary, which it kills when so many octets of answers have passed."""
+
+    daemon_threads = True
+
+    def __init__(self, primary: ZonePrimary) -> None:
+        super().__init__((HOST, 0), socketserver.BaseRequestHandler)
+        self.primary, self.left, self.has_cut = primary, sys.maxsize, threading.Event()
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def finish_request(self, client: Any, _address: Any) -> None:
+        with suppress(OSError), socket.create_connection((HOST, self.primary.port)) as server:
+            while data := (source := select.select([client, server], [], [])[0][0]).recv(4_096):
+                (server if source is client else client).sendall(data)
+                self.left -= len(data) if source is server else 0
+                if self.left <= 0:
+                    self.left = sys.maxsize
+                    self.primary.stop(signal.SIGKILL)
+                    self.has_cut.set()
+                    return
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("kind", "hosts"), [(Knot, 100), (Nsd, 100)])
+def test_a_primary_killed_within_a_transfer_leaves_the_secondary_whole(kind, primary, stack, tmp_path):
+    """kill -9 after a part of an IXFR: the secondary goes on with what it had, and follows later."""
+    proxy = stack.enter_context(CuttingProxy(primary))
+    stack.callback(proxy.shutdown)
+    secondary = stack.enter_context(kind(tmp_path, proxy.server_address[1]))
+    primary.start(secondary.address)
+    before = follow(primary, [secondary], 1, [])
+    proxy.left = 20_000
+    nsupdate(primary.port, "\n".join(f"add many-{i}.{ZONE} A 192.0.2.1" for i in range(1_200)), "-v")
+    assert proxy.has_cut.wait(60)
+    assert contents_at(secondary.port) == before, "with its SOA"
+    primary.start(secondary.address)
+    secondary.wait_serial(2)
+    after = contents_at(secondary.port)
+    assert (after, len(after)) == (contents_at(primary.port), len(before) + 1_200)

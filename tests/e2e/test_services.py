@@ -1,0 +1,207 @@
+"""Registered services: in DNS on all nodes while their checks pass, gone with their machine."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import time
+from itertools import count
+from pathlib import Path
+from textwrap import indent
+
+import dns.flags
+import dns.rcode
+import pytest
+
+from tests.support.cli.documented import blocks_for
+from tests.support.e2e.clients import HOST, http_request, texts
+from tests.support.e2e.forked import ForkedAspen, run_aspen
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
+
+BELOW = "service.aspen.local."
+DEPLOYED = Path(__file__).parents[2] / "deploy" / "prometheus"
+INSTANCE = b'{"addresses":["192.0.2.1"]}'
+ONE, TWO, THREE = (f"192.0.2.{n}" for n in (1, 2, 3))
+TTL_S = 3
+
+
+class Registering(ForkedAspen):
+    """`aspen service register`."""
+
+    def __init__(self, cluster, arguments: str, output: Path) -> None:
+        command = f"service register {arguments} --json --ttl {TTL_S}".split()
+        environment = os.environ | {"ASPEN_ADDR": ",".join(node.addr for node in cluster)}
+        output.touch()
+        super().__init__(command, environment, stdout=output, stderr=output.with_suffix(".log"))
+        self._output, self._read = output, count()
+
+    def said(self) -> dict[str, object]:
+        """Its next line."""
+        at = next(self._read)
+        wait_until(lambda: self._output.read_text().count("\n") > at, "it says more")
+        return json.loads(self._output.read_text().splitlines()[at])
+
+    def end(self, by: int = signal.SIGTERM) -> None:
+        self.send_signal(by)
+        assert self.wait(30) == 0
+
+
+@pytest.fixture
+def register(tmp_path):
+    started = []
+
+    def register(cluster, arguments: str) -> Registering:
+        started.append(Registering(cluster, arguments, tmp_path / f"{len(started)}.json"))
+        return started[-1]
+
+    yield register
+    for process in started:
+        process.kill()
+        process.wait()
+
+
+def answer(node, name: str, rtype: str = "A") -> list[str]:
+    return texts(node.dig(f"{name}.{BELOW}", rtype), rtype)
+
+
+def wait_for(cluster, name: str, *expected: str) -> None:
+    wait_until(lambda: all(answer(node, name) == [*expected] for node in cluster), f"{name} is {expected}")
+
+
+def stays(nodes, name: str, address: str) -> None:
+    """For longer than a lease lasts."""
+    until = time.monotonic() + TTL_S + 1
+    while time.monotonic() < until:
+        assert [answer(node, name) for node in nodes] == [[address]] * len(nodes)
+        time.sleep(0.05)
+
+
+def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
+    with socket.create_server((HOST, 0)) as listener:
+        port = listener.getsockname()[1]
+        where = f"--address {HOST} --address 2001:db8::1 --port {port}"
+        process = register(single, f"web --id a {where} --tag blue --check tcp --weight 7")
+        assert process.said() == {"service": "web", "id": "a", "passing": True, "output": ""}
+        wait_for(single, "web", HOST)
+        assert answer(node, "web", "AAAA") == ["2001:db8::1"]
+        assert answer(node, "blue.web") == answer(node, "a.id.web") == [HOST]
+        for name in ("_web._tcp", "web"):
+            assert answer(node, name, "SRV") == [f"1 7 {port} a.id.web.{BELOW}"]
+        assert node.dig(f"green.web.{BELOW}", "A").rcode() == dns.rcode.NXDOMAIN
+    assert process.said()["passing"] is False
+    wait_for(single, "web")
+    shown = node.request("GET", "/v1/services/web").json["instances"]
+    assert [(each["id"], each["passing"]) for each in shown] == [("a", False)]
+    process.end()
+    assert "web" not in [each["name"] for each in node.request("GET", "/v1/services").json["services"]]
+
+
+def test_a_drained_instance_returns_by_one_command(single, register):
+    def service(arguments: str, code: int = 0) -> str:
+        done = run_aspen("service", *arguments.split(), "--addr", single.nodes[0].addr)
+        assert done.returncode == code, done.stderr
+        return done.stdout
+
+    first = register(single, f"pool --id a --address {ONE}")
+    first.said()
+    assert service("drain pool a").startswith("drained")
+    assert first.said()["drained"] is True
+    wait_for(single, "pool")
+    assert "drained" in service("list pool")
+    first.end()
+    assert register(single, f"pool --id a --address {TWO}").said()["drained"] is True
+    service("undrain pool a")
+    wait_for(single, "pool", TWO)
+    service("undrain pool a", code=3)
+    service("drain pool b", code=3)
+
+
+def test_answers_rotate_and_are_the_same_by_tcp(node):
+    addresses = [f"192.0.2.{n}" for n in range(1, 6)]
+    for address in addresses:
+        body = {"addresses": [address]}
+        assert node.request("PUT", f"/v1/services/many/i{address[-1]}?ttl_ms=60000", body).status == 200
+    for tcp in (False, True):
+        wait_until(lambda tcp=tcp: texts(node.dig(f"many.{BELOW}", "A", tcp=tcp), "A") == addresses, "all")
+    replies = [node.dig(f"many.{BELOW}", "A", tcp=tcp) for tcp in (False, True) * 40]
+    for reply in replies:
+        assert (dns.flags.AA in reply.flags, texts(reply, "A"), reply.answer[0].ttl) == (True, addresses, 5)
+    assert {reply.answer[0][0].to_text() for reply in replies} == set(addresses)
+
+
+@pytest.mark.long
+def test_a_restarted_process_takes_its_instance_over_without_a_gap_and_a_dead_one_leaves(single, register):
+    twins = [register(single, f"twin --address {address}") for address in (ONE, TWO)]
+    assert str(twins[0].pid) in twins[0].said()["id"], "without an id, each has an instance of its own"
+    wait_for(single, "twin", ONE, TWO)
+    twins[0].kill()
+    first = register(single, f"shop --id a --address {ONE}")
+    wait_for(single, "shop", ONE)
+    second = register(single, f"shop --id a --address {TWO}")
+    assert second.said()["registered"] is False
+    stays(single.nodes, "shop", ONE)
+    wait_for(single, "twin", TWO)
+    twins[1].end()
+    wait_for(single, "twin")
+    first.kill()
+    assert wait_until(lambda: {(*answer(single.nodes[0], "shop"),)} - {(ONE,)}, "it changes") == {(TWO,)}
+    assert second.said()["passing"] is True
+    second.end(signal.SIGHUP)
+    assert register(single, f"shop --id a --address {THREE}").said()["passing"] is True, "it needn't wait"
+    wait_for(single, "shop", THREE)
+
+
+@pytest.mark.long
+def test_instances_stay_while_the_node_that_renews_them_is_silent_and_the_leader_changes(cluster, register):
+    leader, (silent, other) = cluster.leader(), cluster.followers()
+    register([silent, leader, other], f"api --id a --address {ONE}")
+    wait_for(cluster, "api", ONE)
+    with silent.paused():
+        stays([leader, other], "api", ONE)
+    leader.kill()
+    stays([silent, other], "api", ONE)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs prometheus")
+def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
+    """By the configuration in `deploy` and the part that the manual adds."""
+    first, second, third = cluster
+    rights = b'{"read":["cluster","keys:aspen/services/"]}'
+    token = first.request("PUT", "/v1/tokens/prometheus", rights).json["token"]
+    (tmp_path / "token").write_text(token)
+    shutil.copy(DEPLOYED / "alerts.yml", tmp_path)
+    [[part]] = blocks_for(request).values()
+    text = (DEPLOYED / "prometheus.yml").read_text().replace("15s", "1s") + indent(part, "  ")
+    text = text.replace("/etc/prometheus/aspen-token", str(tmp_path / "token"))
+    text = text.replace("relay.example:3341", f"{HOST}:{third.http_port}")
+    assert text.count(".example") == 3, "this test asks no other machine"
+    for number, node in enumerate((first, second), start=1):
+        text = text.replace(f"http://node-{number}.example:8080", node.addr)
+    (tmp_path / "prometheus.yml").write_text(text)
+    body = {"addresses": [HOST], "port": third.http_port, "tags": ["blue", "metrics"]}
+    assert first.request("PUT", "/v1/services/shown/a?ttl_ms=60000", body).status == 200
+    assert first.request("PUT", "/v1/services/other/a?ttl_ms=60000", INSTANCE).status == 200
+    port = free_port()
+    command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data"]
+    command.append(f"--web.listen-address={HOST}:{port}")
+    log_path = tmp_path / "log"
+    with log_path.open("w") as log, subprocess.Popen(command, cwd=tmp_path, stderr=log) as process:
+
+        def found() -> list[tuple[str, str, str]]:
+            assert process.poll() is None, log_path.read_text()
+            try:
+                targets = http_request(port, "GET", "/api/v1/targets").json["data"]["activeTargets"]
+            except (OSError, ValueError):  # it is starting
+                return []
+            return sorted((each["labels"]["job"], each["scrapeUrl"], each["health"]) for each in targets)
+
+        expected = {("aspen", f"{node.addr}/metrics", "up") for node in cluster}
+        expected |= {(job, f"{third.addr}/metrics", "up") for job in ("shown", "aspen-relay")}
+        try:
+            wait_until(lambda: found() == sorted(expected), "members and services are found", 60, poll_s=0.5)
+        finally:
+            process.terminate()

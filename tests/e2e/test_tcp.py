@@ -1,0 +1,72 @@
+"""Members replicate over TCP beside QUIC, and go on by QUIC wherever that fails."""
+
+import socket
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+
+from tests.support.e2e.clients import HOST, sign
+from tests.support.e2e.cluster import Cluster, NodeProcess, started
+from tests.support.e2e.load import repeated
+from tests.support.e2e.processes import wait_until
+from tests.support.e2e.tcp_wire import TcpWire, offers_lead_to
+
+pytestmark = pytest.mark.long
+
+
+def reached_by_tcp(node: NodeProcess) -> set[int]:
+    """The members to which a node sends Raft messages over TCP."""
+    peers = node.request("GET", "/v1/peers").json["peers"]
+    return {peer["node_id"] for peer in peers if any(each["tcp"] for each in peer["connections"])}
+
+
+def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path):
+    cluster = Cluster(tmp_path, 3, profile="default")
+
+    def all_use_tcp() -> bool:
+        return all(reached_by_tcp(node) == {1, 2, 3} - {node.node_id} for node in cluster)
+
+    def write(number: int):
+        packet = sign(f"number={number}")
+        assert leader.put(packet).status == 204
+        return packet
+
+    def increment(_: int) -> str:
+        answer = follower.request("POST", "/v1/kv/counter", b'{"delta": 1}')
+        return "counted" if answer.status == 200 else answer.json["error"]
+
+    with ExitStack() as stack:
+        wires = [stack.enter_context(closing(TcpWire(node.quic_port))) for node in cluster]
+        for node, wire in zip(cluster, wires, strict=True):
+            node.enter = partial(offers_lead_to, wire.port)
+        stack.enter_context(started(cluster))
+        wait_until(all_use_tcp, "all reach each other by TCP")
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        term = leader.status()["term"]
+        assert b"\naspen_tcp_connections 2.0\n" in leader.request("GET", "/metrics").body
+        with repeated(increment, pause_s=0) as increments, repeated(write) as written:
+            for _ in range(3):
+                written.wait_for_more(5)
+                wait_until(lambda: sum(wire.connections for wire in wires) == 6, "each node dials two")
+                assert all([wire.cut() for wire in wires])
+                written.wait_for_more(5)
+                wait_until(all_use_tcp, "all reach each other by TCP again")
+        assert leader.status()["term"] == term  # nobody missed the leader
+        cluster.wait_stored(written)
+        counter = leader.request("GET", "/v1/kv/counter", headers={"Accept": "application/octet-stream"})
+        # None is made twice, though a connection may break when one has arrived and isn't acknowledged.
+        assert 0 <= int(counter.body) - increments.count("counted") <= increments.count("outcome_unknown")
+
+
+def test_a_taken_port_and_a_member_without_tcp_are_reached_by_quic(tmp_path):
+    cluster = Cluster(tmp_path, 3)
+    one, taken, off = cluster
+    off.settings["ASPEN_RAFT_TCP"] = "false"
+    with socket.create_server((HOST, taken.quic_port)), started(cluster):
+        packets = [sign(f"number={number}") for number in range(3)]
+        assert [node.put(packet).status for node, packet in zip(cluster, packets, strict=True)] == [204] * 3
+        cluster.wait_stored(packets)
+        wait_until(lambda: reached_by_tcp(taken) == {one.node_id}, f"{taken} reaches {one} by TCP")
+        assert reached_by_tcp(one) == reached_by_tcp(off) == set()
+        assert "members replicate to this node by QUIC" in taken.log()

@@ -1,0 +1,191 @@
+"""Tokens with limited rights, and TSIG keys that may change only some names."""
+
+import base64
+import http.client
+import os
+import secrets
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Any
+
+import dns.query
+import dns.rcode
+import dns.tsigkeyring
+import dns.update
+import pytest
+
+from tests.support.e2e.clients import HOST, Answer
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.forked import run_aspen
+from tests.support.e2e.processes import wait_until
+
+ADMIN = "admin-token-of-this-test"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    node = NodeProcess(1, tmp_path_factory.mktemp("tokens") / "node")
+    node.init, node.settings = True, {"ASPEN_ADMIN_TOKEN": ADMIN}
+    with node:
+        node.wait_ready()
+        for zone in ("one.test", "sub.one.test", "KK.test", "two.test"):
+            created = ask(node, ADMIN, "POST", "/v1/zones", {"name": zone, "nameservers": ["ns.example."]})
+            assert created.status == 201, created.body
+        yield node
+
+
+def ask(node: NodeProcess, token: str, method: str, path: str, body: Any = None) -> Answer:
+    return node.request(method, path, body, {"Authorization": f"Bearer {token}"})
+
+
+def create(node: NodeProcess, name: str, **rights: Any) -> str:
+    created = ask(node, ADMIN, "PUT", f"/v1/tokens/{name}", rights)
+    assert created.status == 201, created.body
+    return str(created.json["token"])
+
+
+RECORD = {"changes": [{"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"], "ttl": 60}]}
+INSIDE, OUTSIDE = ({"key": base64.b64encode(key).decode(), "value": ""} for key in (b"app/b", b"b"))
+ONE, ALL_ZONES, REFUSED = "/zones/one.test", ["zone:*"], (403, "no_right")
+
+
+@pytest.fixture
+def holding(node):
+    """A token with these rights, as a function that tells which of some requests it allows."""
+
+    def holding(**rights: list[str]) -> Callable[..., list[bool]]:
+        token = create(node, secrets.token_hex(4), **rights)
+
+        def allows(method: str, start: str, *ends: Any) -> list[bool]:
+            """Each of `ends` is the rest of the path, or a body."""
+            asked = [(start + end, None) if isinstance(end, str) else (start, end) for end in ends or [""]]
+            answers = [ask(node, token, method, f"/v1{path}", body) for path, body in asked]
+            assert {(one.status, one.json["error"]) for one in answers if one.status >= 300} <= {REFUSED}
+            return [answer.status < 300 for answer in answers]
+
+        return allows
+
+    return holding
+
+
+def test_rights_to_keys(holding):
+    reader, writer = holding(read=["keys:app/"]), holding(write=["keys:app/"])
+    assert writer("PUT", "/kv/", "app%2Fa", "other") + reader("PUT", "/kv/app%2Fa") == [True, False, False]
+    assert reader("GET", "/kv", "?prefix=app%2F", "?prefix=app", "") == [True, False, False]
+    assert reader("GET", "/kv?start=app%2Fa", "&end=app%2Fz", "") == [True, False]
+    assert writer("DELETE", "/kv?prefix=", "app%2Fx", "") == [True, False]
+    assert writer("POST", "/kv", {"pairs": [INSIDE]}, {"pairs": [OUTSIDE]}) == [True, False]
+    steps = INSIDE | {"op": "put"}, OUTSIDE | {"op": "put"}, {"op": "get", "key": OUTSIDE["key"]}
+    assert writer("POST", "/txn", *({"success": [step]} for step in steps)) == [True, False, False]
+    assert holding(write=["keys:app/"], read=["keys:"])("POST", "/txn", {"success": [steps[2]]}) == [True]
+    assert holding(write=["keys:"])("GET", "/", "kv", "zones") == [True, False]
+    web = holding(write=["keys:aspen/services/web/"])
+    assert web("GET", "/services", "/web", "/db", "") == [True, False, False]
+
+
+def test_rights_to_zones(node, holding):
+    reader, writer = holding(read=["zone:one.test"]), holding(write=["zone:One.Test."])
+    for zone, allowed in (("one.test", True), ("ONE.test.", True), ("two.test", False)):
+        assert writer("POST", f"/zones/{zone}/records", RECORD) == [allowed]
+    assert reader("POST", f"{ONE}/records", RECORD) == [False]
+    assert writer("POST", ONE, "/import?from=127.0.0.1:1", "/catalog") == [False, False]
+    assert writer("POST", f"{ONE}/primaries", {"primaries": []}) == [False]
+    assert writer("GET", f"{ONE}/dnssec/keys", "", "?private=true") == [True, False]
+    assert reader("GET", "/zones", "/one.test/export", "", "?for=www.two.test") == [True, False, False]
+    assert holding(read=ALL_ZONES)("GET", "/zones") == [True]
+    same = "KK.test", "kk.test.", r"\107\107.test", "%6Bk.test"
+    kelvin = "%E2%84%AAk.test", "k%E2%84%AA.test"  # a KELVIN SIGN is no k in DNS
+    assert holding(read=["zone:kk.TEST."])("GET", "/zones/", *same, *kelvin) == 4 * [True] + 2 * [False]
+    token = create(node, "one", read=["zone:one.test"])
+    names = "one", "nowhere", "sub.one"
+    found, nowhere, below = (ask(node, token, "GET", f"/v1/zones?for=www.{name}.test").json for name in names)
+    assert ([zone["name"] for zone in found["zones"]], nowhere["zones"]) == (["one.test."], [])
+    assert (below["error"], "zone:sub.one.test" in below["reason"]) == ("no_right", True)
+
+
+def test_only_all_zones_allow_notify_and_changes_of_the_catalog(node, holding):
+    """A NOTIFY goes to any address, signed with any key. The catalog's settings hold for zones without their
+    own, and secondaries drop the zones that it doesn't list."""
+    some, every = holding(write=["zone:two.test", "zone:catalog.test"]), holding(write=ALL_ZONES)
+    notify, other = {"settings": {"notify": ["127.0.0.1:9#some-key"]}}, {"settings": {"default_ttl_s": 60}}
+    assert some("PATCH", "/zones/two.test", notify, other) == [False, True]
+    assert every("PATCH", "/zones/two.test", notify) == [True]
+    assert ask(node, ADMIN, "POST", "/v1/zones/catalog.test/catalog", {"settings": {}}).status == 201
+    record = {"op": "add", "name": "x.zones", "type": "PTR", "data": ["x.test."]}
+    for request in (
+        ("PATCH", "/zones/Catalog.test", {"settings": {"transfer_acl": ["127.0.0.0/8"]}}),
+        ("POST", "/zones/Catalog.test/records", {"changes": [record]}),
+        ("DELETE", "/zones/Catalog.test"),
+    ):
+        assert some(*request) + some("GET", "/zones/catalog.test") + every(*request) == [False, True, True]
+
+
+def test_rights_to_the_rest_and_what_no_token_allows(holding):
+    assert holding(read=["packets"])("GET", "/packets/denied") == [True]
+    assert holding(read=["cluster"])("GET", "/cluster/status") == [True]
+    everything = holding(write=["cluster", "packets", "zone:*", "keys:"])
+    assert not any(everything("GET", "/", "tokens", "tsig-keys", "cluster/backup"))
+
+
+def test_zones_of_tokens_are_read_as_typed_names(node):
+    environment = {**os.environ, "ASPEN_ADDR": node.addr, "ASPEN_ADMIN_TOKEN": ADMIN}
+    typed = ("zone:Bücher.test", "zone:192.0.2.0/24", "zone:*", "keys:app/")
+    options = [word for each in typed for word in ("--write", each)]
+    run_aspen("token", "create", "typed", *options, environment=environment, check=True)
+    shown = {each["name"]: each for each in ask(node, ADMIN, "GET", "/v1/tokens").json["tokens"]}["typed"]
+    assert shown["write"] == ["zone:xn--bcher-kva.test", "zone:2.0.192.in-addr.arpa", "zone:*", "keys:app/"]
+    for wrong in ("zone:*.one.test", "zone:one.test,two.test", "keys:app/*"):
+        refused = run_aspen("token", "create", "wrong", "--write", wrong, environment=environment)
+        assert (refused.returncode, "Invalid value for '--write'" in refused.stderr) == (2, True), wrong
+
+
+def test_a_revoked_token_ends_its_watch(node):
+    token = create(node, "watcher", read=["keys:w/"])
+    with closing(http.client.HTTPConnection(HOST, node.http_port, timeout=10)) as connection:
+        connection.request("GET", "/v1/watch?prefix=w%2F", headers={"Authorization": f"Bearer {token}"})
+        with connection.getresponse() as stream:
+            assert (stream.status, ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status) == (200, 200)
+            with suppress(http.client.HTTPException, ConnectionError):
+                stream.read()  # it ends, or else times out before the next heartbeat
+    assert ask(node, token, "GET", "/v1/kv?prefix=w%2F").status == 401
+    assert ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 404
+
+
+def test_tokens_are_listed_without_their_secrets(node):
+    token = create(node, "listed", write=["cluster"], read=["packets"], expires_in_s=60)
+    listed = ask(node, ADMIN, "GET", "/v1/tokens")
+    (shown,) = [each for each in listed.json["tokens"] if each["name"] == "listed"]
+    assert (shown["read"], shown["expires_s"]) == (["packets"], shown["created_s"] + 60)
+    assert token.partition(".")[2].encode() not in listed.body
+    assert ask(node, ADMIN, "PUT", "/v1/tokens/listed", {"read": ["cluster"]}).status == 409
+    assert ask(node, token[:-1] + "x" * 2, "GET", "/metrics").status == 401
+    assert ask(node, create(node, "metrics", read=["cluster"]), "GET", "/metrics").status == 200
+    assert ask(node, token, "GET", "/cluster-ticket").status == 403
+    for wrong in ({"read": ["zones:x"]}, {}, {"reads": ["cluster"]}, {"read": ["zone:a..b"]}):
+        assert (refused := ask(node, ADMIN, "PUT", "/v1/tokens/wrong", wrong)).status == 400
+    assert "a..b" in refused.json["reason"]
+    assert ask(node, ADMIN, "PUT", "/v1/tokens/No.Name", {"read": ["cluster"]}).status == 400
+
+
+def test_a_tsig_key_changes_only_what_its_rules_name(node):
+    only = ["_acme-challenge.* TXT", "*.dyn.one.test A,AAAA"]
+    added = ask(node, ADMIN, "PUT", "/v1/tsig-keys/certbot", {"only": only})
+    assert added.status == 201, added.body
+    assert ask(node, ADMIN, "GET", "/v1/tsig-keys").json["keys"][0]["only"] == only
+    change = {"settings": {"update_keys": ["certbot"]}}
+    assert ask(node, ADMIN, "PATCH", "/v1/zones/one.test", change).status == 200
+    ring = dns.tsigkeyring.from_text({"certbot.": added.json["secret"]})
+
+    def update(*change: Any, delete: bool = False) -> int:
+        message = dns.update.UpdateMessage("one.test", keyring=ring, keyalgorithm="hmac-sha256")
+        message.delete(*change) if delete else message.add(*change)
+        return dns.query.udp(message, HOST, port=node.dns_port, timeout=5).rcode()
+
+    wait_until(lambda: update("_acme-challenge", 60, "TXT", "a") == dns.rcode.NOERROR, "the key is known")
+    assert update("_acme-challenge.www", 60, "TXT", "a") == dns.rcode.NOERROR
+    assert update("_acme-challenge", "TXT", delete=True) == dns.rcode.NOERROR
+    assert update("a.dyn", 60, "A", "192.0.2.1") == dns.rcode.NOERROR
+    for name, rtype in (("_acme-challenge", "A"), ("www", "TXT"), ("dyn", "A"), ("x_acme-challenge", "TXT")):
+        assert update(name, 60, rtype, "192.0.2.1") == dns.rcode.REFUSED, name
+    assert update("_acme-challenge.www", delete=True) == dns.rcode.REFUSED  # all types
+    assert update("www", "A", delete=True) == dns.rcode.REFUSED

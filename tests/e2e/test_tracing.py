@@ -1,0 +1,85 @@
+"""One request followed by its id: in its answer, and in the logs of every node that had to do with it."""
+
+import json
+import re
+from functools import partial
+from typing import Any
+
+import pytest
+
+from tests.support.e2e.clients import sign
+from tests.support.e2e.cluster import NodeProcess, running
+from tests.support.e2e.processes import wait_until
+
+
+@pytest.fixture(scope="module")
+def slow_cluster(tmp_path_factory):
+    """Everything that takes a millisecond is slow here."""
+    with running(tmp_path_factory.mktemp("slow"), 3, settings={"ASPEN_SLOW_OPERATION_MS": "1"}) as cluster:
+        yield cluster
+
+
+def lines(node: NodeProcess, **fields: Any) -> list[dict[str, Any]]:
+    """What a node has logged, of those that have these fields."""
+    told = [json.loads(line) for line in node.log().splitlines() if line.startswith("{")]
+    return [line for line in told if all(line.get(name) == value for name, value in fields.items())]
+
+
+def test_a_clients_id_is_followed_to_every_node(slow_cluster):
+    leader, follower = slow_cluster.leader(), slow_cluster.followers()[0]
+    packet, request_id = sign("traced"), "order-66/a:b"
+    answer = follower.request("PUT", packet.path, packet.payload, {"X-Request-Id": request_id})
+    assert (answer.status, answer.headers["x-request-id"]) == (204, request_id)
+    slow_cluster.wait_caught_up()
+    (answered,) = wait_until(lambda: lines(follower, event="request answered"), "it is logged")
+    assert (answered["request_id"], answered["method"], answered["status"]) == (request_id, "PUT", 204)
+    stages = answered["stages_ms"]
+    assert list(stages) == ["receive", "verify", "queue", "commit", "writer", "apply", "sync", "answer"]
+    assert all(ms >= 0 for ms in stages.values())
+    assert sum(stages.values()) == pytest.approx(answered["ms"], abs=0.5)
+    (proposed,) = lines(follower, event="write proposed", request_id=request_id)
+    assert proposed["leader"] == leader.node_id
+    (forwarded,) = lines(leader, event="write forwarded", request_id=request_id)
+    assert forwarded["sender"] == follower.node_id
+    applied = [partial(lines, node, event="write applied", request_id=request_id) for node in slow_cluster]
+    applied = [line for found in applied for line in wait_until(found, "it is applied")]
+    told = [(line["index"], line["term"], line["result"]) for line in applied]
+    assert told == 3 * [(*told[0][:2], "PacketResult")]
+    # The leader's own client, too: nobody forwards that one.
+    assert leader.request("PUT", "/v1/kv/k", b"v", {"X-Request-Id": "second"}).status == 200
+    assert lines(leader, event="write proposed", request_id="second")
+    assert not lines(leader, event="write forwarded", request_id="second")
+    slow_cluster.wait_same_state()
+
+
+def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster):
+    node = slow_cluster.leader()
+
+    def entries_of_three_writes() -> int:
+        before = node.status()["applied_index"]
+        for given in ({}, {"X-Request-Id": "no id\tat all"}, {"X-Request-Id": "x" * 65}):
+            answer = node.request("PUT", "/v1/kv/untraced", b"v", given)
+            assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]+", answer.headers["x-request-id"])
+        return node.status()["applied_index"] - before
+
+    wait_until(lambda: entries_of_three_writes() == 3, "the members write nothing of their own")
+    slow_cluster.wait_caught_up()
+    followed = {line["request_id"] for one in slow_cluster for line in lines(one, event="write applied")}
+    assert followed <= {"order-66/a:b", "second"}
+    assert node.request("GET", "/nothing/here").headers["x-request-id"]
+    assert node.request("GET", "/v1/kv/none").headers["x-request-id"]
+
+
+def test_what_is_slow_is_logged_with_its_stages(slow_cluster):
+    node = slow_cluster.followers()[0]
+
+    def put_is_slow() -> dict[str, Any] | None:
+        answer = node.request("PUT", "/v1/kv/slow", b"v")
+        slow = lines(node, event="slow operation", operation="http")
+        return next((line for line in slow if line["request_id"] == answer.headers["x-request-id"]), None)
+
+    slow = wait_until(put_is_slow, "a PUT that takes a millisecond", 20)
+    assert (slow["path"], slow["level"]) == ("/v1/kv/slow", "warning")
+    assert {"queue", "commit", "sync"} <= slow["stages_ms"].keys()
+    commits = [line for one in slow_cluster for line in lines(one, operation="commit")]
+    assert all(line["ms"] >= line["sync_ms"] >= 0 for line in commits)

@@ -1,0 +1,258 @@
+"""The records of a zone and their history in a real browser: what is typed there, DNS answers."""
+
+import itertools
+
+import pytest
+from playwright.sync_api import Locator, Page, expect
+
+from tests.support.e2e.browser import (
+    WIDE,
+    api,
+    button,
+    cells,
+    choose,
+    enter,
+    link,
+    look,
+    opened,
+    rows,
+    shows,
+    token,
+    ui,
+    visit,
+)
+
+pytestmark = pytest.mark.long
+
+SCRIPT = "<script>document.title = 'run'</script>"
+SHOP = f"""$TTL 3600
+@ SOA ns1 hostmaster 1 7200 900 1209600 300
+@ 86400 NS ns1
+@ MX 10 mail
+@ TXT "v=spf1 mx -all"
+api 300 A 192.0.2.17
+api 300 A 192.0.2.18
+blog CNAME pages.hosting.example.
+evil TXT "{SCRIPT}"
+key TXT "{"k" * 255}" "{"e" * 200}"
+mail A 192.0.2.25
+ns1 A 192.0.2.53
+raw TYPE65280 \\# 3 00ff0a
+xn--bcher-kva A 192.0.2.80
+"""
+NUMBERS = itertools.count()
+
+
+class Shop:
+    """A zone of its own for each test."""
+
+    def __init__(self, node, more: str = "") -> None:
+        self.node, self.name = node, f"shop{next(NUMBERS)}.example"
+        self.path, self.place = f"/v1/zones/{self.name}", f"zones/{self.name}"
+        api(node, "POST", f"{self.path}/import", (SHOP + more).encode())
+
+    def change(self, op: str, name: str, kind: str, *data: str) -> None:
+        change = {"op": op, "name": name, "type": kind, "data": data}
+        api(self.node, "POST", f"{self.path}/records", {"changes": [change]})
+
+    def answers(self, name: str, kind: str = "A") -> list[str]:
+        reply = self.node.dig(f"{name}.{self.name}.".removeprefix("@."), kind, tcp=True)
+        return sorted(each.to_text() for rrset in reply.answer for each in rrset)
+
+
+@pytest.fixture
+def shop(node):
+    return Shop(node)
+
+
+@pytest.fixture
+def wide(browser, node):
+    with opened(browser, ui(node), WIDE) as page:
+        yield page
+
+
+def field(page: Page, label: str) -> Locator:
+    return page.locator(".editor").get_by_role("textbox", name=label, exact=True)
+
+
+def edit(page: Page, record: str, value: str) -> None:
+    button(page, f"Edit {record}").click()
+    page.keyboard.insert_text(value)
+
+
+def unsaved(page: Page, *lines: str) -> None:
+    expect(page.get_by_role("list", name="What changes").get_by_role("listitem")).to_have_text(list(lines))
+
+
+def catch_up(page: Page) -> None:
+    """The page asks the node now, not in two seconds."""
+    page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+
+
+def save(page: Page, changes: str) -> None:
+    button(page, f"Save {changes}").click()
+    expect(page.get_by_role("region", name="Changes to save")).to_be_hidden()
+    shows(page, f"Saved {changes}.")
+
+
+def test_records_are_edited_looked_over_and_saved_in_one_step(page, shop):
+    visit(page, shop.place)
+    assert {SCRIPT, "k" * 255 + "e" * 200, "\\# 3 00ff0a"} <= {row[2] for row in cells(page, "Records of")}
+    button(page, "Add a record").click()
+    page.get_by_role("combobox", name="Type", exact=True).select_option("MX")
+    field(page, "Priority").fill("20")
+    field(page, "Mail server").fill("backup")
+    edit(page, "api A 192.0.2.17", "192.0.2")
+    shows(page, "This is no IPv4 address")
+    page.keyboard.type(".47")
+    unsaved(page, f"+ @ MX 20 backup.{shop.name}.", "− api A 192.0.2.17", "+ api A 192.0.2.47")
+    shows(page, f"backup.{shop.name} has no address, so it can’t receive mail.")
+    look(page, "edit")
+    page.reload()
+    button(page, "Add its address").click()
+    page.keyboard.insert_text("192.0.2.26")
+    button(page, "Edit bücher A").click()
+    button(page, "Delete").last.click()
+    assert shop.answers("backup") == []
+    save(page, "4 changes")
+    expect(button(page, "Edit raw")).to_be_focused()
+    assert shop.answers("api") + shop.answers("backup") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
+    assert (len(shop.answers("@", "MX")), shop.answers("xn--bcher-kva")) == (2, [])
+    assert api(shop.node, "GET", shop.path)["serial"] == 2
+
+
+def test_an_edit_keeps_its_name_and_outlasts_a_full_storage(wide, shop):
+    shop.change("add", f"www.{shop.name}.{shop.name}.", "A", "192.0.2.1")
+    visit(wide, shop.place)
+    wide.evaluate("() => { Storage.prototype.setItem = () => { throw new Error('full') } }")
+    edit(wide, f"www.{shop.name} A", "192.0.2.2")
+    link(wide, "History").click()
+    shows(wide, "Newest first")
+    shows(wide, "This browser can’t keep the changes")
+    save(wide, "1 change")
+    assert shop.answers(f"www.{shop.name}") == ["192.0.2.2"]
+
+
+@pytest.mark.parametrize(("slow", "said"), [("./export*", "was not deleted"), (".", "Deleted shop")])
+def test_a_dialog_that_is_dismissed_while_it_works_tells_the_result(wide, shop, slow, said):
+    visit(wide, shop.place)
+    choose(wide, "Import, export, delete", "Delete…")
+
+    def dismiss(route) -> None:
+        button(wide, "Cancel").click()
+        shows(wide, "has begun already")
+        route.continue_()
+
+    wide.route(f"**{shop.path}{slow}", dismiss)
+    enter(wide.get_by_label("to delete it"), shop.name)
+    shows(wide, said)
+    if "not" not in said:
+        visit(wide, shop.place)
+        button(wide, "Bring it back").click()
+        shows(wide, "is back")
+    assert shop.answers("mail") == ["192.0.2.25"]
+
+
+def test_only_the_same_record_is_a_conflict(page, shop):
+    visit(page, shop.place)
+    edit(page, "mail A", "192.0.2.26")
+    edit(page, "api A 192.0.2.17", "192.0.2.47")
+    shop.change("add", "news", "A", "192.0.2.7")
+    catch_up(page)
+    expect(button(page, "Edit news A")).to_be_attached()
+    expect(field(page, "IPv4 address")).to_be_focused()
+    shop.change("set", "api", "A", "192.0.2.99")
+    button(page, "Save 2 changes").click()
+    shows(page, "Not saved: admin changed the same record")
+    look(page, "conflict")
+    assert shop.answers("mail") == ["192.0.2.25"]
+    page.get_by_label("as admin saved it today").check()
+    expect(button(page, "Save 1 change")).to_be_visible()
+    page.get_by_label("as you typed it").check()
+    page.keyboard.press("Control+s")
+    shows(page, "Saved")
+    assert shop.answers("api") + shop.answers("mail") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
+
+
+def test_both_additions_are_kept_and_a_save_whose_answer_is_lost_is_made_once(wide, shop):
+    visit(wide, shop.place)
+    edit(wide, "api A 192.0.2.17", "192.0.2.47")
+    shop.change("add", "api", "A", "192.0.2.19")
+    catch_up(wide)
+    wide.get_by_label("with both changes").check()
+    wide.route(f"**{shop.path}./records", lambda at: (at.fetch(), at.abort("connectionrefused")), times=1)
+    save(wide, "1 change")
+    assert shop.answers("api") == ["192.0.2.18", "192.0.2.19", "192.0.2.47"]
+    assert api(shop.node, "GET", shop.path)["serial"] == 3
+
+
+def test_a_save_is_undone_but_for_what_has_changed_since(page, shop):
+    gone = [{"op": "delete", "name": name} for name in ("api", "blog", "evil", "xn--bcher-kva")]
+    api(shop.node, "POST", f"{shop.path}/records", {"changes": gone})
+    shop.change("add", "blog", "A", "192.0.2.60")
+    visit(page, shop.place)
+    link(page, "History").click()
+    removal = page.get_by_role("listitem").filter(has_text="5 records removed")
+    removal.get_by_role("button", name="Show 2 more").click()
+    removal.get_by_role("button", name="Undo").click()
+    shows(page, "blog CNAME stays as it is: admin changed it again today")
+    look(page, "history")
+    button(page, "Put the old one back, too").click()
+    save(page, "6 changes")
+    shows(page, "1 record changed, 4 added")
+    assert (shop.answers("blog", "CNAME"), len(shop.answers("api"))) == (["pages.hosting.example."], 2)
+
+
+def test_the_keyboard_is_enough(wide, shop):
+    visit(wide, f"{shop.place}?q=api.{shop.name}")
+    expect(rows(wide, "Records of")).to_have_count(2)
+    wide.get_by_label("Find a name").focus()
+    keys = wide.keyboard
+    for key in ("Enter", "Enter", "x", "Escape", "Delete", "Escape", "ArrowDown", "Delete", "n"):
+        keys.press(key)
+    keys.insert_text("grüße")
+    for key in ("Tab", "T", "Tab"):
+        keys.press(key)
+    keys.insert_text('Say "grüß" \\ dich')
+    keys.press("Enter")
+    unsaved(wide, "− api A 192.0.2.18", '+ grüße TXT Say "grüß" \\ dich')
+    keys.press("Control+s")
+    expect(wide.get_by_role("status")).to_contain_text("Saved 2 changes. Undo")
+    expect(button(wide, "Edit grüße TXT")).to_be_focused()
+    expect(wide.locator("table [tabindex='0']")).to_have_count(1)
+    assert shop.answers("xn--gre-6ka8l", "TXT") == [r'"Say \"gr\195\188\195\159\" \\ dich"']
+    keys.press("Control+z")
+    save(wide, "2 changes")
+    assert (len(shop.answers("api")), shop.answers("xn--gre-6ka8l", "TXT")) == (2, [])
+
+
+def test_many_of_5000_names_are_found_and_changed_at_once(wide, node):
+    shop = Shop(node, "".join(f"host-{at} A 10.0.{at // 250}.{at % 250}\n" for at in range(5_000)))
+    visit(wide, shop.place)
+    expect(wide.get_by_role("table")).to_have_attribute("aria-rowcount", "5014")
+    assert rows(wide, "Records of").count() < 400
+    wide.locator("tbody").nth(50).evaluate("block => block.scrollIntoView()")
+    expect(button(wide, "Edit host-2520 A")).to_be_attached()
+    wide.get_by_label("Find a name").fill("10.0.7.")
+    choose(wide, "Change all 250", "Delete them")
+    save(wide, "250 changes")
+    assert api(node, "GET", shop.path)["records"] == 5_013 - 250
+
+
+def test_a_token_gets_the_buttons_that_work_and_keeps_its_edits_when_it_ends(page, shop):
+    name, right = shop.name.replace(".", "-"), [f"zone:{shop.name}"]
+    visit(page, shop.place, token(shop.node, f"reads-{name}", read=right))
+    shows(page, "You may read this zone. Saving needs the right to write it.")
+    shows(page, "192.0.2.25")
+    expect(page.get_by_role("button", name="Edit").or_(button(page, "Add a record"))).to_have_count(0)
+    visit(page, shop.place, token(shop.node, name, write=right, only=[f"api.{shop.name} A"]))
+    expect(button(page, "Edit")).to_have_count(2)
+    edit(page, "api A 192.0.2.17", "192.0.2.47")
+    save(page, "1 change")
+    edit(page, "api A 192.0.2.18", "192.0.2.48")
+    api(shop.node, "DELETE", f"/v1/tokens/{name}")
+    catch_up(page)
+    expect(button(page, "Copy your changes")).to_be_visible()
+    expect(button(page, "Save")).to_have_count(0)
+    look(page, "right-ended")
+    assert shop.answers("api") == ["192.0.2.18", "192.0.2.47"]

@@ -1,0 +1,258 @@
+"""Zones in a real browser: they are made, signed, imported, copied by secondaries and deleted."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+from dns.rcode import NOERROR, NXDOMAIN, REFUSED
+from playwright.sync_api import expect
+
+from tests.support.dns.name_servers import NameServer
+from tests.support.e2e.browser import (
+    api,
+    button,
+    cells,
+    choose,
+    downloaded,
+    enter,
+    link,
+    look,
+    shows,
+    token,
+    visit,
+    zone,
+)
+from tests.support.e2e.clients import HOST
+from tests.support.e2e.cluster import running
+
+pytestmark = pytest.mark.long
+
+FILE = "$ORIGIN {}.\n@ 60 SOA ns1 me 1 7200 900 86400 60\n@ 60 NS ns1\nns1 60 A 192.0.2.53\nwww 60 A {}\n"
+CHECKERS = {"BIND": "named-checkconf {}", "Knot": "knotc -c {} conf-check", "NSD": "nsd-checkconf {}"}
+
+
+@pytest.fixture(scope="module")
+def registry():
+    """The server of `example.`, and the node's resolver. Servers that DNS names are asked at port 53."""
+    address = "127.53.{}.{}".format(*divmod(os.getpid() % 65_536, 256))
+    records = {("example.", "NS"): ["ns.example."], ("ns.example.", "A"): [address]}
+    try:
+        server = NameServer(records, "example.", at=(address, 53))
+    except OSError:
+        pytest.skip("port 53 can't be used")
+    with server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, registry):
+    settings = {"ASPEN_DNS_SERVER_RESOLVERS": registry.address, "ASPEN_DNS_SERVER_QUERY_LOG_EVERY": "2"}
+    with running(tmp_path_factory.mktemp("ui"), 1, settings=settings) as one:
+        yield one.nodes[0]
+
+
+@pytest.fixture
+def name(page, request):
+    return f"{request.node.originalname.split('_')[-1]}-{page.viewport_size['width']}.example"
+
+
+def answers(node, name: str, kind: str = "A") -> list[str]:
+    return [each.to_text() for rrset in node.dig(name, kind).answer for each in rrset]
+
+
+def pick(page, text: str, encoding: str = "utf-8") -> None:
+    file = {"name": "export.txt", "mimeType": "text/plain", "buffer": text.encode(encoding)}
+    page.get_by_label("Zone file").set_input_files(file)
+
+
+def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry, name):
+    registry.rcode = NXDOMAIN
+    link(page, "New zone").click()
+    page.get_by_label("Your domain").fill(f"https://www.{name}/")
+    page.get_by_label("Mail server").fill("mail.provider.example")
+    enter(page.get_by_label("Address of your web server"), "192.0.2.800")
+    shows(page, "is not an address")
+    page.get_by_label("Address of your web server").fill("192.0.2.80")
+    page.reload()
+    assert ["www", "CNAME", f"{name}."] in cells(page, "Records of the new zone")
+    look(page, "new")
+    button(page, f"Create {name}").click()
+    shows(page, "The domain is new, so its key is ready")
+    look(page, "registrar")
+    assert answers(node, f"www.{name}")[-1] == "192.0.2.80"
+    assert answers(node, name, "MX") == ["10 mail.provider.example."]
+
+    link(page, "All steps").click()
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    fields = []
+    for what in ("key tag", "algorithm", "digest type", "digest"):
+        (copy := page.get_by_role("button", name=f"Copy {what}", exact=True)).click()
+        expect(copy).to_have_text("Copied")
+        fields.append(page.evaluate("navigator.clipboard.readText()"))
+    registry.rcode = NOERROR
+    button(page, "Ask now").click()
+    shows(page, "Asked today at")
+    look(page, "signing")
+    registry.records[f"{name}.", "DS"] = [" ".join(fields)]
+    button(page, "Ask now").click()
+    expect(page.locator(".steps .done")).to_have_count(4)
+    assert {each["state"] for each in api(node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
+
+    choose(page, re.compile("Import, export|More"), "Delete")
+    shows(page, "may still have its key")
+    look(page, "delete")
+    page.get_by_label("to delete it").fill(name)
+    assert b"192.0.2.80" in downloaded(page, button(page, "Delete the zone"))
+    shows(page, f"Deleted {name}")
+    assert not answers(node, name)
+    button(page, "Undo").click()
+    shows(page, "is back")
+    assert answers(node, name) == ["192.0.2.80"]
+
+
+def test_signing_waits_for_caches_if_the_domain_is_known(page, node, registry, name):
+    zone(node, name)
+    registry.rcode = NOERROR
+    visit(page, f"zones/{name}/signing")
+    button(page, f"Sign {name}").click()
+    shows(page, "didn’t say that this one is new")
+    expect(page.get_by_text("Key tag")).to_have_count(0)
+    look(page, "signing-waits")
+    for registry.rcode, told in (
+        (NXDOMAIN, "Waiting for your registrar"),
+        (REFUSED, "can’t ask the registry"),
+    ):
+        expect(page.locator("[aria-busy=true]")).to_have_count(0)
+        button(page, "Ask now").click()
+        shows(page, told)
+    button(page, "My registrar shows this key").click()
+    expect(page.locator(".steps .done")).to_have_count(4)
+    for opener, action, step in (("Exchange the key", "Begin", "learn"), ("Stop signing", "Begin", "Remove")):
+        button(page, opener).click()
+        button(page, action).click()
+        expect(page.locator("[aria-current=step] h2")).to_contain_text(step)
+    button(page, "Stop at once").click()
+    button(page, "Stop signing now").click()
+    expect(button(page, f"Sign {name}")).to_be_visible()
+    assert not answers(node, name, "DNSKEY")
+
+
+def test_files_are_shown_before_they_are_imported(page, node, name):
+    visit(page, "zones/new/file")
+    pick(page, FILE.format(name, "nowhere"))
+    shows(page, "Line 5: ")
+    pick(page, FILE.format(name, "192.0.2.1").replace("\n", "\r\n"), "utf-16")
+    shows(page, "4 records to add")
+    look(page, "file")
+    button(page, f"Create {name}").click()
+    link(page, "Go to the records").click()
+    choose(page, menu := re.compile("Import, export|More"), "Import a file")
+    pick(page, FILE.format(name, "192.0.2.2") + "; Grüße\n", "cp1252")
+    expect(page.locator("dialog .added")).to_contain_text(["192.0.2.2"])
+    look(page, "import")
+    page.get_by_role("button", name="Import", exact=True).click()
+    shows(page, "Imported export.txt")
+    assert answers(node, f"www.{name}") == ["192.0.2.2"]
+    button(page, "Undo").click()
+    shows(page, "The import is undone")
+    choose(page, menu, "Disable")
+    shows(page, "is disabled")
+    assert not answers(node, f"www.{name}")
+    button(page, "Undo").click()
+    shows(page, "answers again")
+    assert answers(node, f"www.{name}") == ["192.0.2.1"]
+
+
+def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, tmp_path):
+    (other,) = single.nodes
+    zone(other, name, ("www", "A", "192.0.2.9"))
+    api(other, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_keys": [name]}})
+    visit(page, "zones/new/server")
+    page.get_by_label("Your domain").fill(name)
+    page.get_by_label("Follow that server").check()
+    enter(page.get_by_label("Address of the other server"), f"{HOST}:{other.dns_port}")
+    shows(page, "It must allow zone transfers")
+    page.get_by_text("The server wants a key").click()
+    page.get_by_label("Name of the key").fill(name)
+    enter(page.get_by_label("Secret", exact=True), api(other, "PUT", f"/v1/tsig-keys/{name}", {})["secret"])
+    shows(page, "records to add")
+    look(page, "server")
+    button(page, f"Create {name}").click()
+    link(page, "Settings").click()
+    button(page, "Stop following").click()
+    shows(page, "follows no server now")
+    assert answers(node, f"www.{name}") == ["192.0.2.9"]
+
+    button(page, "Add a secondary").click()
+    enter(page.get_by_label("Its address"), secondary := f"{HOST}:{other.dns_port}")
+    for program, checker in CHECKERS.items():
+        page.get_by_label("Its program").select_option(program)
+        (tmp_path / program).write_text(lines := page.locator("dialog code").inner_text() + "\n")
+        if shutil.which(checker.split()[0]):
+            subprocess.run(checker.format(program).split(), cwd=tmp_path, check=True)
+    look(page, "secondary")
+    page.keyboard.press("Escape")
+    key, secret = re.findall(r'name: (\S+)\n.*\n  secret: "(.*)"', lines)[0]
+    api(other, "PUT", f"/v1/tsig-keys/{key}", {"secret": secret})
+    api(other, "POST", f"/v1/zones/{name}/import?from={HOST}:{node.dns_port}%23{key}")
+    assert cells(page, "Secondaries")[0][:2] == [secondary, key]
+    page.get_by_label("Networks that may ask").fill("127.0.0.0/8")
+    page.reload()
+    look(page, "settings")
+    button(page, "Save 1 change").click()
+    shows(page, "Saved 1 change")
+    button(page, "Remove").click()
+    shows(page, "There are none")
+    now = api(node, "GET", f"/v1/zones/{name}")["settings"]
+    assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
+
+
+def test_settings_warn_of_unsigned_updates(page, node, name):
+    zone(node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Networks that may change records").fill("::/0")
+    button(page, "Save 1 change").click()
+    shows(page, "Anybody can change this zone")
+    shows(page, "open to unsigned updates")
+    look(page, "open-updates")
+
+
+def test_the_list_and_what_is_left_for_a_reader(page, node, name):
+    zone(node, name := f"xn--bcher-kva.{name}")
+    for _ in range(10):
+        node.dig(name, "SOA")
+    page.reload()
+    look(page, "list")
+    page.get_by_label("Find a zone").fill(f"www.{name.encode().decode('idna')}")
+    assert [row[1:5] for row in cells(page, "Zones")] == [["online", "not signed", "2", "10"]]
+    visit(page, "zones", token(node, name.split(".")[1], read=[f"zone:{name}"]))
+    assert len(cells(page, "Zones")) == 1
+    expect(link(page, "New zone")).to_have_count(0)
+    for part, why in (("signing", "Signing needs the right"), ("settings", "Saving needs the right")):
+        visit(page, f"zones/{name}/{part}")
+        shows(page, why)
+        expect(page.locator("main").get_by_role("button")).to_have_text([re.compile("Export")])
+    look(page, "reader")
+
+
+@pytest.mark.parametrize("page", [1400], indirect=True)
+def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, node):
+    api(node, "POST", "/v1/zones", {"name": ".", "nameservers": ["ns.example."]})
+    visit(page, "zones/.")
+    assert ["@", "NS", "ns.example."] in [row[:3] for row in cells(page, "Records of")]
+    api(node, "DELETE", "/v1/zones/...")
+
+    api(
+        node,
+        "POST",
+        "/v1/zones/catalog.example/catalog",
+        {"settings": {"notify": [f"{HOST}:{node.dns_port}"]}},
+    )
+    visit(page, "zones/catalog.example", token(node, "catalog", write=["zone:catalog.example"]))
+    shows(page, "Saving needs the right to write all zones")
+    expect(page.locator("main").get_by_role("button")).to_have_text([re.compile("Export")])
+    api(node, "DELETE", "/v1/zones/catalog.example")
+    shows(page, "Bringing it back needs the right")
+    expect(button(page, "Bring it back")).to_have_count(0)

@@ -1,0 +1,227 @@
+"""The admin routes: who gets at them and from where; health; changes of the cluster; backups."""
+
+import os
+import socket
+from contextlib import suppress
+from itertools import product
+from unittest.mock import ANY, AsyncMock
+
+import pytest
+
+from aspen.base.z32 import encode_key
+from aspen.errors import ConfigError, ControlPlaneError
+from aspen.limits import CHECKPOINT_MS, CONTROL_MAX_MS, CONTROL_MS, HTTP_CONTROL_BYTES
+from tests.support.http.http_fakes import Client
+from tests.support.http.served_node import get
+
+STATUS, TOKEN = "/v1/cluster/status", "correct horse battery staple"
+LOOPBACK, EVERYWHERE = "127.0.0.1:0", "0.0.0.0:0"
+
+
+async def test_a_loopback_listener_serves_all(node):
+    answer = await node.get(STATUS)
+    assert (answer.status, answer.json["leader_id"]) == (200, 1)
+    (member,), addresses = answer.json["members"], ["{}:{}".format(*node.inside.quic_address)]
+    own = {"node_id": 1, "endpoint_id": node.inside.identity.z32, "role": "voter", "addresses": addresses}
+    assert member == own | {
+        "heard": True,
+        "disk_fault": "",
+        "diverged": False,
+        "dashboard": "",
+        "name": ANY,
+        "version": ANY,
+    }
+    assert "access-control-allow-origin" not in answer.headers
+    assert (await node.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
+
+
+async def test_a_listener_open_to_the_network_serves_no_admin_routes(nodes):
+    node = await nodes.start(http_addr=EVERYWHERE)
+    for request in (("GET", STATUS), ("GET", "/v1/kv/a"), ("PUT", "/v1/kv/a", b"x"), ("GET", "/ui/")):
+        answer = await node.request(*request)
+        assert (answer.error, "admin_addr" in answer.json["reason"]) == ((404, "not_found"), True)
+    assert (await node.post("/v1/cluster/init", b"")).status in (404, 405)
+    assert "admin_addr" not in (await node.get("/v2")).json["reason"]
+    assert ((await node.get("/healthz")).status, node.admin_address) == (200, None)
+
+
+@pytest.mark.parametrize("listen", [LOOPBACK, EVERYWHERE])
+async def test_a_token_guards_them_wherever_they_are(nodes, listen):
+    node, bearer = await nodes.start(http_addr=listen, admin_token=TOKEN), f"Bearer {TOKEN}"
+    for wrong in (None, "Bearer wrong", f"Basic {TOKEN}", TOKEN, "Bearer", "Bearer \xff", f"{bearer}x"):
+        answer = await node.get(STATUS, **({"Authorization": wrong} if wrong else {}))
+        assert (answer.error, answer.headers["www-authenticate"][:6]) == ((401, "unauthorized"), "Bearer")
+        assert TOKEN.encode() not in answer.body
+    assert (await node.post("/v1/cluster/remove", {"node_id": 1})).error == (401, "unauthorized")
+    assert (await node.get(STATUS, Authorization=f"bearer  {TOKEN}")).status == 200
+    assert (await node.get(STATUS, Authorization=bearer, Host="aspen.example")).status == 200
+    answer = await node.get(STATUS, Authorization=bearer, Origin="https://example.org")
+    assert answer.error == (403, "cross_origin")
+    assert (await node.get("/healthz")).status == 200
+
+
+@pytest.mark.parametrize("listen", [LOOPBACK, EVERYWHERE])
+async def test_with_a_listener_of_their_own_they_leave_the_public_one(nodes, listen):
+    node = await nodes.start(http_addr=listen, admin_addr=LOOPBACK)
+    assert (await node.get(STATUS)).error == (404, "not_found")
+    for path in (STATUS, "/healthz"):
+        assert (await Client(node.admin_address).get(path)).status == 200
+
+
+async def test_an_open_admin_listener_without_a_token_and_a_port_in_use_are_errors(nodes, node):
+    with pytest.raises(ConfigError, match="admin_token"):
+        await nodes.start(admin_addr=EVERYWHERE)
+    with socket.create_server(("0.0.0.0", 0)) as given, pytest.raises(ConfigError, match="admin_token"):
+        await nodes.start_with_admin_socket(given)
+    await nodes.start(admin_addr=EVERYWHERE, admin_token=TOKEN)
+    with pytest.raises(ConfigError, match="can't listen"):
+        await nodes.start(http_addr=node.url[7:])
+
+
+async def test_web_pages_of_others_are_kept_out(node):
+    changes = node.note_changes()
+    writes = ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}"), ("POST", "/v1/cluster/init", b"")
+    for code, header, *values in (
+        ("forbidden_host", "Host", "aspen.example", "127.0.0.1.example.org:8080", ""),  # DNS rebinding
+        ("cross_origin", "Origin", "https://example.org", "null", "http://localhost:1"),
+        ("cross_origin", "Sec-Fetch-Site", "cross-site", "same-site"),
+    ):
+        for value, request in product(values, (("GET", STATUS), *writes)):
+            answer = await node.request(*request, **{header: value})
+            assert (answer.error, answer.headers.get("access-control-allow-origin")) == ((403, code), None)
+    assert node.commands == changes == []
+    answer = await node.get(f"http://aspen.example{STATUS}", Host="localhost")
+    assert answer.error == (403, "forbidden_host"), "the target outweighs the header"
+
+
+async def test_pages_of_this_very_origin_and_tools_are_let_in_by_the_names_of_this_machine(node):
+    for status, host, headers in (
+        (200, "localhost:81", {"Origin": "http://localhost:81", "Sec_Fetch_Site": "same-origin"}),
+        (200, "[::1]:80", {"Sec_Fetch_Site": "none"}),
+        (200, "localhost:443", {"Origin": "https://localhost"}),
+        (200, "localhost", {"Origin": "https://localhost:443"}),
+        (200, "localhost:80", {"Origin": "http://localhost"}),
+        (403, "localhost:443", {"Origin": "http://localhost"}),
+    ):
+        assert (await node.get(STATUS, Host=host, **headers)).status == status, (host, headers)
+    names = "localhost", "LOCALHOST:8080", "localhost.:1"
+    loopback = [*names, "127.0.0.1", "127.1.2.3:99", "[::1]", "[::1]:8080", "::1"]
+    others = "", ":8080", "0.0.0.0:80", "::", "192.168.0.1", "localhost.example", "127.0.0.1.nip.io"
+    malformed = "[]", "127.0.0.1@example.org", "[::1]@example.org", "[::1].example.org:80"
+    for host in (*loopback, *others):
+        assert (await node.get(STATUS, Host=host)).status == (200 if host in loopback else 403), host
+    for host in malformed:
+        assert (await node.get(STATUS, Host=host)).status == 400, host
+
+
+async def test_health_for_those_who_watch(nodes):
+    nodes.feel()
+    node, well, dead = await nodes.start(), ("writer", "healthy", ""), {"alive": False, "answers": False}
+    no_leader, full = ("leader", "degraded", "no leader is known"), ("disk", "unhealthy", "the disk is full")
+    paths = "/healthz", "/readyz", "/readyz?for=dns", "/health"
+    for checks, able, state, *statuses in (
+        ([well], {}, "healthy", 200, 200, 200, 200),
+        ([no_leader], {"ready": False}, "degraded", 200, 503, 200, 200),
+        ([full, no_leader], {"ready": False}, "unhealthy", 200, 503, 200, 503),
+        ([full], {"ready": False, **dead}, "unhealthy", 503, 503, 503, 503),
+        ([well, no_leader], {}, "degraded", 200, 200, 200, 200),
+    ):
+        nodes.feel(*checks, **able)
+        reasons = [reason for _, _, reason in checks if reason]
+        for path, status in zip(paths, statuses, strict=True):
+            answer, code = await node.get(path), "not_ready" if "ready" in path else "unhealthy"
+            assert (answer.status, answer.json["status"], answer.json["reasons"]) == (status, state, reasons)
+            assert status == 200 or (answer.error[1], answer.json["reason"]) == (code, "; ".join(reasons))
+    fields = "name", "status", "reason"
+    assert answer.json["checks"] == [dict(zip(fields, each, strict=True)) for each in (well, no_leader)]
+    assert (await node.get("/readyz?for=mail")).error == (400, "bad_query")
+
+
+# --- changes of the cluster ---------------------------------------------------------------------
+
+KEY = bytes(range(32))
+MEMBER = {"node_id": 4, "endpoint_id": encode_key(KEY), "addresses": ["192.0.2.4:7300", "[2001:db8::4]:7300"]}
+ADDRESSES = (("192.0.2.4", 7300), ("2001:db8::4", 7300))
+
+
+async def test_what_is_asked_is_done_and_the_status_comes_back(node):
+    changes, own = node.note_changes(), (1, node.inside.identity.endpoint_id, (node.inside.quic_address,))
+    named = {"node_id": 1, "endpoint_id": own[1].hex(), "addresses": ["127.0.0.1:9"]}
+    for action, body, *asked in (
+        ("init", b"", [own]),
+        ("init", {"members": [named]}, [own]),  # not named twice
+        ("init", {"members": [MEMBER]}, [own, (4, KEY, ADDRESSES)]),
+        ("add-learner", MEMBER, 4, KEY, ADDRESSES, CONTROL_MS),
+        ("add-learner", {"node_id": 4, "endpoint_id": KEY.hex(), "timeout_ms": 7}, 4, KEY, (), 7),
+        ("promote", {"node_id": 4}, 4, CONTROL_MS),
+        ("remove", {"node_id": 4, "timeout_ms": 0}, 4, 0),
+        ("change-membership", {"members": [3, 1, 2]}, frozenset({1, 2, 3}), CONTROL_MS),
+        ("transfer-leader", {"node_id": 2}, 2, CONTROL_MS),
+    ):
+        answer = await node.post(f"/v1/cluster/{action}", body)
+        assert (answer.status, answer.json["members"][0]["node_id"]) == (200, 1)
+        assert changes.pop() == (action, *asked)
+    node.inside.compact = AsyncMock(return_value=40)
+    snapshot = (await node.post("/v1/cluster/snapshot", b"")).json
+    assert snapshot == {"node_id": 1, "applied_index": ANY, "first_index": 40}
+    before, after = answer.json["applied_index"], (await node.get(STATUS)).json["applied_index"]
+    assert before <= snapshot["applied_index"] <= after
+    for body in ({"timeout_ms": 5}, b""):
+        report = (await node.post("/v1/cluster/check", body)).json
+        assert (report["index"], report["alike"]) == (42, False)
+        assert report["members"][1] == {"node_id": 2, "state": "silent", "hash": None, "reached": True}
+    assert changes == [("check", 5, 0), ("check", CHECKPOINT_MS, 0)]
+
+
+async def test_errors_say_what_became_of_it(node):
+    node.note_changes()
+    for node.failure, status, code in (
+        (ControlPlaneError.InvalidRequest("no"), 400, "invalid_request"),
+        (ControlPlaneError.NotInitialized("not yet"), 409, "not_initialized"),
+        (ControlPlaneError.Failed("busy"), 409, "failed"),
+        (ControlPlaneError.NotLeader("elsewhere"), 503, "not_leader"),
+        (ControlPlaneError.OutcomeUnknown("who knows"), 503, "outcome_unknown"),
+        (ControlPlaneError.Timeout("late"), 503, "timeout"),
+    ):
+        answer = await node.post("/v1/cluster/promote", {"node_id": 2})
+        assert (answer.error, answer.json["reason"]) == ((status, code), str(node.failure))
+        assert ("retry-after" in answer.headers) is (status == 503)
+    waits = await node.post("/v1/cluster/init", b"")
+    assert waits.error == (503, "outcome_unknown"), "founded and without a leader is not unchanged"
+
+
+async def test_what_makes_no_sense_never_reaches_the_control(node):
+    changes = node.note_changes()
+    one = {"node_id": 1}
+    for status, code, action, *bodies in (
+        (400, "bad_json", "promote", b"", b"{", b"\xff", {"node_id": 0}, {"node_id": 2**53}),
+        (400, "bad_json", "promote", one | {"why": "not"}, one | {"timeout_ms": CONTROL_MAX_MS + 1}),
+        (400, "bad_json", "change-membership", {"members": "1"}),
+        (400, "bad_query", "promote?node_id=1", one),
+        (400, "invalid_request", "add-learner", MEMBER | {"endpoint_id": "no key"}),
+        (400, "invalid_request", "add-learner", *(MEMBER | {"addresses": [a]} for a in ("h", "h:65536"))),
+        (413, "too_large", "promote", b" " * (HTTP_CONTROL_BYTES + 1)),
+    ):
+        for body in bodies:
+            assert (await node.post(f"/v1/cluster/{action}", body)).error == (status, code), body
+    assert (await node.get("/v1/cluster/promote")).error == (405, "method_not_allowed")
+    assert changes == []
+
+
+async def test_a_backup_is_sent_piece_by_piece_refused_before_its_first_byte_or_cut(node):
+    path = "/v1/cluster/backup"
+    for _ in range(2):  # the connection goes on
+        answer = await node.get(path)
+        assert (answer.status, answer.headers["content-type"]) == (200, "application/octet-stream")
+        assert await node.line.chunks()
+    assert (await node.get(f"{path}?x=1")).status == 400
+    for key in "abcdefghijkl":  # more than sockets buffer
+        await node.set(**{key: os.urandom(2**20)})
+    leaving = await node.admitted(get(path))
+    assert (await node.get(path)).error == (503, "overloaded")
+    assert (await node.request("HEAD", path)).status == 200
+    await leaving.close()
+    cut = await node.admitted(get(path))
+    node.leave_store()
+    with suppress(ConnectionError):
+        assert not (await cut.reader.read()).endswith(b"\r\n0\r\n\r\n"), "no last chunk"

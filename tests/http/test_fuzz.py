@@ -1,0 +1,98 @@
+"""Random and mutated requests: never a 5xx, never a crash, nothing left behind."""
+
+import asyncio
+import gc
+import random
+import re
+from collections.abc import Iterator
+
+from aspen.config.sections import PkarrConfig
+from tests.support.http.http_fakes import Client, Line, within
+from tests.support.state.signed_packets import ALICE, MESSAGE, PACKET, PATH, PAYLOAD, signed
+
+SEED, LANES = 20_261_121, 20
+BODIES, REQUESTS = 3_000, 2_000
+HOST = b"Host: localhost\r\n"
+JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
+DATE = b"Tue, 14 Nov 2023 22:13:20 GMT"
+CONDITIONS = b'If-None-Match: "x", W/"y"\r\nIf-Modified-Since: %b\r\nAccept: */*\r\n' % DATE
+HEADS = [
+    b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (PATH.encode(), HOST, len(PAYLOAD), PAYLOAD),
+    b"GET %b HTTP/1.1\r\n%b%b\r\n" % (PATH.encode(), HOST, CONDITIONS),
+    b"PUT /v1/kv/a%%2Fb HTTP/1.1\r\n%bTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n" % HOST,
+    b"GET /v1/kv?prefix=%%00&limit=10&consistency=stale HTTP/1.1\r\n%bConnection: close\r\n\r\n" % HOST,
+    b"POST /v1/kv HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (HOST, len(JSON), JSON),
+    b"OPTIONS /%b HTTP/1.1\r\n%bOrigin: null\r\n\r\n" % (ALICE.z32.encode(), HOST),
+    b"GET /healthz HTTP/1.1\r\n%bExpect: 100-continue\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n" % HOST,
+    b"DELETE http://localhost/v1/kv/%ff HTTP/1.0\r\n\r\n",
+]
+STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3}) ")
+
+
+def mutated(rng: random.Random, data: bytes) -> bytes:
+    """A few small accidents."""
+    octets = bytearray(data)
+    for _ in range(rng.randint(1, 4)):
+        position = rng.randrange(len(octets) + 1)
+        match rng.randrange(6):
+            case 0 if position < len(octets):
+                octets[position] = rng.randrange(256)
+            case 1:
+                octets[position:position] = rng.randbytes(rng.randint(1, 8))
+            case 2:
+                del octets[position : position + rng.randint(1, 20)]
+            case 3:
+                octets[position:position] = octets[: rng.randint(0, 60)]
+            case 4:
+                octets[position:position] = rng.choice((b"\r\n", b"\0", b"\r\n\r\n", b": ", b"%", b"\xff"))
+            case _:
+                del octets[position:]
+    return bytes(octets)
+
+
+def bodies(rng: random.Random) -> Iterator[bytes]:
+    """Payloads: mutated, random, and well signed over mutated messages."""
+    for _ in range(BODIES // 3):
+        yield mutated(rng, PACKET.payload)
+        yield rng.randbytes(rng.randint(0, 1_200))
+        yield signed(mutated(rng, MESSAGE)[:1_000], PACKET.timestamp_us - rng.randint(0, 9))
+
+
+async def test_bodies(nodes):
+    node = await nodes.start(pkarr=PkarrConfig(puts_per_key=0))
+    work = bodies(random.Random(SEED))
+
+    async def lane(client: Client) -> None:
+        for body in work:
+            answer = await client.put(PATH, body)
+            assert answer.status == 204 or answer.error[0] in (400, 409, 413)
+        await client.close()
+
+    await asyncio.gather(*(lane(Client(node.address)) for _ in range(LANES)))
+    await within(30, lambda: node.connections == 0)
+
+
+async def test_whole_requests(nodes):
+    node = await nodes.start(pkarr=PkarrConfig(puts_per_key=0))
+    rng, statuses, tasks = random.Random(SEED + 1), set(), len(asyncio.all_tasks())
+    work = (
+        mutated(rng, rng.choice(HEADS)) if rng.random() < 0.9 else rng.randbytes(rng.randint(1, 300))
+        for _ in range(REQUESTS)
+    )
+
+    async def lane() -> None:
+        for data in work:
+            line = await Line.open(node.address)
+            await line.send(data)
+            line.writer.write_eof()
+            answers = await line.reader.read()
+            await line.close()
+            for status in STATUS_LINE.findall(answers):
+                statuses.add(int(status))
+                assert int(status) < 500, (data, answers)
+
+    await asyncio.gather(*(lane() for _ in range(LANES)))
+    await within(30, lambda: node.connections == 0)
+    assert {200, 204, 400, 404} <= statuses
+    gc.collect()
+    assert len(asyncio.all_tasks()) < tasks + 9

@@ -1,0 +1,144 @@
+"""Watching: every change once and in order; resumed, compacted, slow; by clients of a node and of several."""
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from aspen.client import Changes, Client, NodeClient
+from aspen.errors import ClientCompacted, ClientUnavailable
+from tests.support.e2e.ports import free_port
+from tests.support.http.served_node import get
+
+
+@pytest.fixture
+async def client(node):
+    async with NodeClient(node.url) as client:
+        yield client
+
+
+async def write(node, *numbers: int) -> None:
+    for number in numbers:
+        await node.set(k=b"%d" % number)
+
+
+async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
+    """The next batches of changes, without signs of life."""
+    found: list[Changes] = []
+    async with asyncio.timeout(30):
+        while len(found) < count:
+            if (told := await anext(changes)).changes:
+                found.append(told)
+    return found
+
+
+async def test_changes_come_as_they_happen(node, client):
+    await node.set(a=b"before")
+    changes = client.kv_watch(b"a")
+    first = await anext(changes)
+    assert (first.revision, first.changes) == (1, ()), "where the watch begins"
+    await node.set(a=b"1", ab=b"2", b=b"not this one")
+    await node.set(b=b"nor this")
+    await client.kv_batch([], [b"a", b"b"])
+    batches = await take(changes, 2)
+    found = [(told.revision, c.type, c.key, c.value, c.version) for told in batches for c in told.changes]
+    assert found == [(2, "put", b"a", b"1", 2), (2, "put", b"ab", b"2", 1), (4, "delete", b"a", b"", 0)]
+
+
+async def test_a_watch_goes_on_from_a_revision(node, client):
+    await write(node, *range(50))
+    changes = client.kv_watch(key=b"k", start=21)
+    found = await take(changes, 30)
+    assert [told.revision for told in found] == list(range(21, 51))
+    await node.set(k=b"50")
+    assert (await take(changes, 1))[0].changes[0].value == b"50"
+    soon = client.kv_watch(start=52)
+    assert (await anext(soon)).revision == 51
+    await node.set(k=b"51")
+    assert (await take(soon, 1))[0].revision == 52
+    resumed = await node.stream("/v1/watch?prefix=k", Last_Event_ID="50")
+    assert (await resumed.event())[::2] == ("changes", 51)
+
+
+async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, client):
+    """Its state was set back. A replica that merely lags has it after a barrier."""
+    await node.set(k=b"1")
+    with pytest.raises(ClientUnavailable) as refused:
+        await anext(client.kv_watch(start=4))
+    assert (refused.value.status, refused.value.code) == (409, "future_revision")
+
+    async def caught_up(_consistency) -> None:
+        await write(node, *range(2, 5))
+
+    node.inside.proposer.barrier = caught_up
+    assert (await take(client.kv_watch(start=4), 1))[0].revision == 4
+
+
+async def test_a_watch_that_starts_too_early_is_refused(node, client, monkeypatch):
+    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 3)
+    await write(node, *range(10))
+    with pytest.raises(ClientCompacted) as refused:
+        await anext(client.kv_watch(start=5))
+    assert refused.value.revision == 7
+    assert [told.revision for told in await take(client.kv_watch(start=8), 3)] == [8, 9, 10]
+
+
+async def test_many_watch_the_same_and_each_sees_its_part(node, client):
+    watches = [client.kv_watch(b"%d/" % (n % 4)) for n in range(40)]
+    await asyncio.gather(*(anext(watch) for watch in watches))
+    for tens in range(0, 100, 10):
+        pairs = [(b"%d/x" % (n % 4), b"%d" % n) for n in range(tens, tens + 10)]
+        await asyncio.gather(*(node.write(pair, (b"other", b"")) for pair in pairs))
+    for part, found in enumerate(await asyncio.gather(*(take(watch, 25) for watch in watches))):
+        assert [told.changes[0].value for told in found] == [b"%d" % n for n in range(part % 4, 100, 4)]
+        assert all(len(told.changes) == 1 for told in found)
+
+
+async def test_a_client_of_two_nodes_goes_on_when_one_ends(nodes):
+    """The second has the data of the first, as a replica would."""
+    one, second = await nodes.start("data"), f"127.0.0.1:{free_port()}"
+    async with Client([one.url, second]) as client:
+        changes = client.kv_watch()
+        await anext(changes)
+        await write(one, *range(5))
+        before = await take(changes, 5)
+        await one.stop()
+        await write(await nodes.start("data", http_addr=second), *range(5, 10))
+        after = await take(changes, 5)
+        assert [told.changes[0].value for told in before + after] == [b"%d" % n for n in range(10)]
+
+
+async def test_a_watch_far_behind_reads_the_history_or_is_told_that_it_is_gone(nodes, node):
+    nodes.limit(KV_WATCH_RECENT=4)
+    quick = await node.stream("/v1/watch?key=k")
+    await quick.event()
+    for n in range(30):
+        await write(node, n)
+        assert (await quick.event()).id == n + 1
+    for start in (1, 26, 27):
+        late = await node.stream(f"/v1/watch?prefix=k&from={start}")
+        assert [(await late.event()).id for _ in range(start, 31)] == list(range(start, 31))
+    nodes.limit(KV_HISTORY_EVENTS=5)
+    await write(node, 30)
+    assert (await (await node.stream("/v1/watch?from=28")).event()).id == 28
+    assert (await node.stream("/v1/watch?from=1")).head.error == (410, "compacted")
+
+
+async def test_a_watch_of_other_keys_is_told_nothing_but_moves_on(nodes):
+    node = await nodes.start(HTTP_HEARTBEAT_MS=20)
+    watch, rests = await node.stream("/v1/watch?prefix=mine"), nodes.count_rests()
+    await watch.event()
+    await write(node, *range(5))
+    while (told := await watch.event()).id < 5:
+        assert told.name == "progress"
+    assert (told.name, told.id, rests) == ("progress", 5, []), "nobody was woken"
+    await node.set(mine=b"")
+    assert ((await watch.news()).id, (await watch.event())[::2]) == (6, ("progress", 6))
+
+
+async def test_watches_are_bounded(nodes):
+    node = await nodes.start(KV_WATCHES=1)
+    watch = await node.stream()
+    assert (watch.head.status, (await node.stream()).head.error[1]) == (200, "too_many")
+    await watch.close()
+    await node.admitted(get("/v1/watch"))

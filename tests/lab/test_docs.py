@@ -1,0 +1,102 @@
+"""Blocks of the documentation that want machines of their own, run there as they stand.
+
+Each machine has the ports, addresses and folders that the pages name. What a page leaves to its reader is
+done here as a reader would: a `<ticket>` is filled in, and other machines run what the one of the page needs.
+"""
+
+import json
+import shlex
+
+import pytest
+
+from tests.support.cli.documented import blocks_for, filled_in
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.machines import Machine, on_one_lan
+
+pytestmark = pytest.mark.long
+
+COOKIE = "of these machines alone, which nobody guesses"
+QUICKLY = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+STARTED = "node started"
+PERCENT = r"\%"
+
+
+def voters(at: Machine) -> list[int]:
+    """Those that a node knows; none before it is a member."""
+    told = json.loads(at.run("aspen cluster status --json || true") or "{}")
+    return [member["node_id"] for member in told.get("members", ()) if member["role"] == "voter"]
+
+
+def test_a_cluster_s_life(request, tmp_path):
+    with on_one_lan(tmp_path, 4, **QUICKLY) as machines:
+        live(blocks_for(request), *machines)
+
+
+def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine) -> None:
+    """Founded, grown, shrunk, given a new key, backed up, lost, recovered, lost again, restored."""
+    keygen, node_run, grow, shrink = pages["cluster.md"]
+    (rotate,) = pages["security.md"]
+    (doctor,) = pages["operating.md"]
+    nightly, restore, look, recover = pages["backup.md"]
+
+    ids = [each.run(keygen).strip() for each in (one, two, three)]
+    nodes = [one.start(filled_in(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=COOKIE)]
+    told = [f"--peers {i}@{key}@192.0.2.{i}:7300" for i, key in enumerate(ids, start=1)]
+    for i, each in ((2, two), (3, three)):
+        others = " ".join(told[: i - 1] + told[i:])
+        script = f"aspen node run --node-id {i} --data-dir /var/lib/aspen --host 192.0.2.{i} {others}"
+        nodes.append(each.start(script, STARTED, ASPEN_COOKIE=COOKIE))
+    one.run("aspen kv put kept 'what matters'")
+    assert voters(one) == [1, 2, 3]
+
+    ticket, join, check = grow.splitlines()
+    join = filled_in(join, ticket=one.run(ticket).strip())
+    newcomer = four.start(join, "promoted: node 4 is one of 4 voters")
+    assert one.run(check).count("alike") == 4
+    one.run(shrink)
+    newcomer.wait_says("removed")
+    assert voters(one) == [1, 2, 3]
+    assert len(json.loads(one.run("aspen cluster status --json"))["members"]) == 3
+
+    assert f"was {ids[1]}" in two.run(rotate)
+
+    # As cron(8) runs it: five fields, then a command for sh(1), in which percent signs are escaped.
+    *times, command = nightly.rstrip("\n").split(maxsplit=5)
+    assert times == ["0", "3", "*", "*", "*"]
+    one.run(f"sh -c {shlex.quote(command.replace(PERCENT, '%'))}")
+    (backup,) = one.run("ls /var/backups/aspen-[1-7].backup").split()
+
+    # Two of three are lost for good.
+    one.run("aspen kv put newer 'than the backup'")
+    for node in nodes[1:]:
+        node.kill()
+    nodes[0].stop()
+    assert "Nothing was changed" in one.run(look, code=1)
+    one.run(recover)
+    again = "aspen node run --node-id 1 --data-dir /var/lib/aspen --host 192.0.2.1"
+    alone = one.start(again, STARTED, ASPEN_COOKIE=COOKIE)
+    assert voters(one) == [1]
+    assert one.run("aspen kv get newer") == "than the backup\n"
+
+    # And a restore, where nothing is left. From another machine, with a token, the doctor looks at it.
+    alone.stop()
+    one.run(f"rm -rf /var/lib/aspen && cp {backup} aspen.backup")
+    there = {"ASPEN_HTTP_ADDR": "192.0.2.1:8080", "ASPEN_ADMIN_TOKEN": "known-elsewhere"}
+    one.start(restore, STARTED, ASPEN_COOKIE=COOKIE, **there)
+    token = there["ASPEN_ADMIN_TOKEN"]
+    elsewhere = f"--addr http://192.0.2.1:8080 --token {token}"
+    assert two.run(f"aspen kv get kept {elsewhere}") == "what matters\n"
+    two.run(f"aspen kv get newer {elsewhere}", code=3)
+    two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{COOKIE}"\n')
+    here, healthy = two.run(filled_in(doctor, token=token)).split("0 problems")[:2]
+    assert "UDP 192.0.2.2:7300 is free" in here
+    assert ") answers, version" in healthy
+
+
+def test_five_machines_found_a_cluster(request, tmp_path):
+    ((together,),) = blocks_for(request).values()
+    with on_one_lan(tmp_path, 5, **QUICKLY) as machines:
+        script = filled_in(together, a_secret_of_your_own=shlex.quote(COOKIE))
+        for each in machines:
+            each.start(script, "nodes are here")
+        wait_until(lambda: len(voters(machines[0])) == 5, "the five are a cluster", 60, 0.2)

@@ -1,0 +1,138 @@
+"""Machines on one LAN, as docs/cluster.md has them: how they find each other, also after they have moved."""
+
+import socket
+
+import pytest
+
+from aspen.base.z32 import decode_key
+from aspen.discovery.core.gossip import TOPIC_CONTEXT
+from aspen.identity import ClusterSecret
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.relayed import NO_MDNS, QUIET, all_is_well, captured, found, holds, on_lan, put
+
+
+@pytest.fixture
+def lan(lab):
+    return lab.network("lan")
+
+
+@pytest.mark.long
+def test_rfc6762_6_2_with_nothing_but_the_cookie_a_node_is_found_on_each_link_at_its_address_there(lab, lan):
+    office, gateway = lab.network("office"), lab.host("gateway").plug(lan, "10.9.0.254/24")
+    between, two = on_lan(lab, lan, 2, gateway.address)
+    between.on.plug(office, "10.8.0.1/24")
+    three = lab.host("three").plug(office, "10.8.0.3/24").node(3)
+    with captured(gateway) as heard:
+        for node in lab.nodes:
+            node.start()
+        for node in lab.nodes:
+            node.wait_answers()
+        wait_until(lambda: between.hears(two, three) and two.hears(between), "they hear each other", 60)
+        for other, address in ((two, "10.9.0.1:7300"), (three, "10.8.0.1:7300")):
+            wait_until(lambda other=other: "mdns" in other.sources(between), f"{other} finds {between}", 60)
+            known = other.known_peers()[between.identity.z32]
+            assert {each["address"] for each in known["addresses"] if "mdns" in each["sources"]} == {address}
+            assert known["path"] == "direct"
+    assert any(b"_aspen" in frame for frame in heard)  # multicast, which the whole link hears
+    for secret in (two.cookie.encode(), ClusterSecret(two.cookie).derive(TOPIC_CONTEXT)):
+        assert not any(secret in frame or secret.hex().encode() in frame for frame in heard)
+
+
+def test_same_machine_manual_peers_on_loopback(lab):
+    """On a machine that has no network at all."""
+    machine = lab.host("machine")
+    machine.addresses["lo"] = "127.0.0.1"
+    nodes = [machine.node(i, **QUIET) for i in (1, 2)]
+    for node in nodes:
+        node.quic_port, node.http_port, node.dns_port = (first + node.node_id for first in (7300, 8080, 5300))
+        node.arguments = ["--host", "127.0.0.1", "--quic-port", str(node.quic_port)]
+        node.arguments += ["--http-addr", f"127.0.0.1:{node.http_port}", "--dns-port", str(node.dns_port)]
+    found(nodes)
+
+
+def test_air_gapped_manual_peers_and_nothing_leaves_the_lan(lab, lan):
+    """Whoever stands where the way out would be sees no datagram: no DNS, no relay, no multicast."""
+    gateway = lab.host("gateway").plug(lan, "10.9.0.254/24")
+    nodes = on_lan(lab, lan, 2, gateway.address, **QUIET, ASPEN_IROH_RELAY_MODE="disabled")
+    for node in nodes:
+        node.on.set_resolver(gateway.address)
+    with captured(gateway) as frames:
+        found(nodes)
+    destinations = {socket.inet_ntoa(frame[30:34]) for frame in frames if frame[12:14] == b"\x08\x00"}  # IPv4
+    assert destinations <= {node.on.address for node in nodes}
+
+
+@pytest.mark.long
+def test_three_form_a_cluster_by_themselves_a_fourth_is_a_learner_and_all_may_be_killed_at_once(lab, lan):
+    def roles(node) -> list[str]:
+        return sorted(member["role"] for member in (node.status() or {"members": []})["members"])
+
+    def identities() -> list[tuple]:
+        return sorted((s["node_id"], s["cluster_id"], s["endpoint_id"]) for s in (n.status() for n in nodes))
+
+    nodes = on_lan(lab, lan, 4)
+    for node in nodes:
+        node.arguments, node.told_id = ["--auto-cluster", "3"], False
+        node.start()
+    wait_until(lambda: all(roles(node) == ["learner", *["voter"] * 3] for node in nodes), "all see all", 120)
+    before = identities()
+    node_ids, cluster_ids, keys = zip(*before, strict=True)
+    assert (node_ids, len(set(cluster_ids))) == ((1, 2, 3, 4), 1)
+    assert list(keys[:3]) == sorted(keys[:3], key=decode_key)
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.start()
+    all_is_well(nodes)
+    assert identities() == before
+
+
+@pytest.mark.long
+def test_containers_that_are_made_again_with_other_addresses(lab, lan):
+    """Names that the platform keeps up to date; no multicast, and no address in any configuration."""
+    names = {f"aspen-{i}.aspen": f"10.9.0.{i + 1}" for i in range(3)}
+    nodes = on_lan(lab, lan, 3, **NO_MDNS, ASPEN_IROH_BOOTSTRAP_NODES=",".join(names))
+    for node in nodes:
+        node.on.set_hosts(names)
+    found(nodes, located=[])
+    moved = nodes[2]  # a pod is evicted and comes back elsewhere, with its volume
+    moved.kill()
+    moved.on.readdress(lan, "10.9.0.77/24")
+    for node in nodes:
+        node.on.set_hosts(names | {"aspen-2.aspen": "10.9.0.77"})
+    moved.start()
+    all_is_well(nodes)
+    wait_until(lambda: moved.connected_at(nodes[0]) == {"10.9.0.77:7300"}, "it is reached where it is", 60)
+
+
+@pytest.mark.long
+def test_a_cluster_finds_itself_when_it_moves_node_by_node_and_when_all_start_again_elsewhere(lab, lan):
+    nodes = on_lan(lab, lan, 3, **QUIET)
+    found(nodes)
+    put(nodes[0], "before")
+    for node in nodes:
+        node.on.readdress(lan, f"10.9.0.{node.node_id + 100}/24")
+        for other in set(nodes) - {node}:
+            wait_until(
+                lambda n=node, o=other: f"{n.on.address}:7300" in n.connected_at(o), f"{node} is found", 60
+            )
+        all_is_well(nodes)
+
+    name = "one.cluster.test"  # which somebody keeps up to date; nothing else is switched on each time
+    by_dns = {"ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true", "ASPEN_IROH_DNS_DISCOVERY_URL": f"dns://{name}:5300"}
+    ways = (
+        {},  # they stay, and each remembers where the others are: the membership has the first addresses
+        {"ASPEN_IROH_ENABLE_MDNS": "true"},
+        by_dns | {"ASPEN_DNS_SERVER_HOST": "0.0.0.0"},
+        {"ASPEN_IROH_BOOTSTRAP_NODES": name, "ASPEN_IROH_ENABLE_GOSSIP": "true"},
+    )
+    for step, settings in enumerate(ways):
+        for node in nodes:
+            node.stop()
+        for node in nodes:
+            node.peers, node.init, node.settings = [], False, QUIET | settings
+            node.on.readdress(lan, f"10.9.{step}.{node.node_id + 100}/24")
+            node.on.set_hosts({name: nodes[0].on.address})
+            node.start()
+        all_is_well(nodes)
+        assert all(holds(node, "before") for node in nodes), settings

@@ -1,0 +1,194 @@
+"""Addresses, names and links that arrive after a node has started, and hosts without IPv6."""
+
+import socket
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from tests.support.e2e.forked import ForkedAspen, with_limits
+from tests.support.e2e.processes import wait_until
+from tests.support.lab.relayed import QUIET
+
+LATE = "10.9.0.7"
+MDNS_GROUP = "224.0.0.251"
+WAITING = "waiting_for_address"
+
+
+@pytest.fixture
+def host(lab):
+    return lab.host("host").plug(lab.network("lan"), "10.9.0.1/24")
+
+
+@pytest.fixture
+def node(host):
+    return host.node(1, init=True, **QUIET, ASPEN_DNS_SERVER_WORKERS="0")
+
+
+@pytest.fixture
+def notified(node, tmp_path):
+    """Plays the node's service manager. Returns a function that waits for a message with some text."""
+
+    def wait_for(text: str) -> None:
+        wait_until(lambda: text in manager.recv(65_536).decode(), f"the node reports {text}")
+
+    with closing(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.settimeout(60)
+        node.settings["NOTIFY_SOCKET"] = manager.getsockname()
+        yield wait_for
+
+
+def start_waiting(node) -> None:
+    node.start()
+    wait_until(lambda: WAITING in node.log(), "the node waits for its address")
+
+
+def wait_started(node) -> None:
+    wait_until(lambda: "node started" in node.log(), "the node starts")
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"ASPEN_HOST": LATE, "ASPEN_DNS_SERVER_WORKERS": "1"},
+        {"ASPEN_QUIC_HOST": LATE},
+        {"ASPEN_DNS_SERVER_HOST": LATE},
+        {"ASPEN_HTTP_ADDR": f"{LATE}:8080"},
+        {"ASPEN_ADMIN_ADDR": f"{LATE}:8081", "ASPEN_ADMIN_TOKEN": "only-for-this-test"},
+        {"ASPEN_DNS_SERVER_HTTPS_CONFIG_HOST": LATE},
+    ],
+    ids=lambda settings: next(iter(settings)),
+)
+def test_node_waits_for_a_late_address(host, node, settings):
+    node.settings |= settings
+    start_waiting(node)
+    host.ip(f"addr add {LATE}/24 dev lan")
+    wait_started(node)
+
+
+def test_node_waits_for_a_tentative_address(host, node):
+    """RFC 4862 §5.4: duplicate address detection doesn't begin before the link has a carrier."""
+    host.ip("link add near type veth peer name far", "link set near up", "addr add fd00::7/64 dev near")
+    node.bind = "fd00::7"
+    start_waiting(node)
+    host.ip("link set far up")
+    wait_started(node)
+
+
+def test_node_waits_for_its_name_to_resolve(host, node):
+    node.bind = "late.example"
+    start_waiting(node)
+    host.set_hosts({"late.example": host.address})
+    wait_started(node)
+
+
+def test_http_waits_for_every_address_of_its_name(host, node):
+    (host.folder / "hosts").write_text(f"{host.address} both.example\n{LATE} both.example\n")
+    node.settings["ASPEN_HTTP_ADDR"] = "both.example:8080"
+    start_waiting(node)
+    host.ip(f"addr add {LATE}/24 dev lan")
+    wait_started(node)
+
+
+def test_node_waits_for_the_interface_of_a_link_local_address(host, node):
+    node.settings["ASPEN_DNS_SERVER_HOST"] = "fe80::7%near"
+    start_waiting(node)
+    host.ip("link add near type veth peer name far", "addr add fe80::7/64 dev near nodad", "link set near up")
+    wait_started(node)
+
+
+def test_wait_names_the_setting(host, node, notified):
+    node.bind = LATE
+    start_waiting(node)
+    notified(f"STATUS=waiting for an address: {LATE} (host) is not an address of this machine")
+    assert host.address in node.log()
+
+
+def test_sigterm_ends_the_wait(node):
+    node.bind = LATE
+    start_waiting(node)
+    assert node.stop() == 0
+
+
+def test_malformed_address_fails_at_once(node):
+    node.bind = "10.9.0.777"
+    node.start()
+    assert node.process.wait(60) == 2
+
+
+def test_relay_waits_for_a_late_address(host, tmp_path, request):
+    log = tmp_path / "relay.log"
+    log.touch()
+    arguments = ["relay", "--open", "--listen", f"{LATE}:3340"]
+    relay = ForkedAspen(arguments, {}, stdout=log, stderr=log, enter=host.fork_entry)
+    request.addfinalizer(relay.kill)
+    wait_until(lambda: WAITING in log.read_text(), "the relay waits for its address")
+    host.ip(f"addr add {LATE}/24 dev lan")
+    wait_until(lambda: "relay started" in log.read_text(), "the relay starts")
+
+
+def test_dual_stack_node_is_ready_without_ipv6(host, node, notified):
+    host.run("sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6")
+    node.settings["ASPEN_DNS_SERVER_HOST"] = "::"
+    node.start()
+    notified("READY=1")
+
+
+def test_lost_address_is_not_a_stall(host, node, notified):
+    node.bind = host.address
+    node.settings["WATCHDOG_USEC"] = "300000"
+    node.start()
+    notified("READY=1")
+    host.ip("addr flush dev lan")
+    for _ in range(5):
+        notified("WATCHDOG=1")
+
+
+def enter_with(*steps) -> None:
+    for step in steps:
+        step()
+
+
+@pytest.fixture
+def seeker(host):
+    """Starts a node that looks for others on a link without a carrier.
+
+    Returns a function that waits for a number of its mDNS queries or announcements.
+    """
+
+    def start(**limits: int):
+        node = host.node(1, ASPEN_DNS_SERVER_WORKERS="0")
+        node.bind = "10.8.0.1"
+        node.arguments = ["--auto-cluster", "3"]
+        node.enter = partial(enter_with, node.enter, with_limits(**limits))
+        node.start()
+        return hear
+
+    def hear(count: int, *, responses: bool) -> None:
+        while count:
+            message = listener.recv(9_000)
+            is_response = bool(message[2] & 0x80)
+            count -= is_response == responses
+
+    host.ip("link add near type veth peer name far", "addr add 10.8.0.1/24 dev near", "link set near up")
+    with host.open_socket(socket.SOCK_DGRAM) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((MDNS_GROUP, 5353))
+        membership = socket.inet_aton(MDNS_GROUP) + socket.inet_aton("10.8.0.1")
+        listener.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
+        listener.settimeout(60)
+        yield start
+
+
+@pytest.mark.long
+def test_rfc6762_5_2_mdns_keeps_querying(seeker):
+    hear = seeker(MDNS_STARTUP_MS=0, LOOKUP_MIN_MS=100, LOOKUP_MAX_MS=100)
+    hear(5, responses=False)  # zeroconf by itself stops after four
+
+
+def test_rfc6762_8_mdns_announces_when_the_link_comes_up(host, seeker):
+    hear = seeker(MDNS_STARTUP_MS=3_600_000, MDNS_REFRESH_MS=100)
+    hear(3, responses=True)
+    host.ip("link set far up")
+    hear(3, responses=True)

@@ -1,0 +1,141 @@
+"""What a relay and its clients say to each other, as bytes; and the heart of a relay without any network."""
+
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from aspen.errors import ConfigError, RelayError
+from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_FRAME_BYTES
+from aspen.nat_relay import core
+from aspen.nat_relay.core import Datagram, Gone, Hub, Refused, RelayLimits, decode_frame, encode_frame
+from tests.support.nat_relay.peers import limited
+
+_KEY = st.binary(min_size=32, max_size=32)
+_NAME = st.text("abcdefghijklmnopqrstuvwxyz0123456789.-:[]", max_size=261)
+FRAMES = st.one_of(
+    st.builds(core.RelayChallenge, _KEY, st.booleans()),
+    st.builds(core.Proof, _KEY, st.binary(min_size=64, max_size=64), _KEY, _NAME),
+    st.builds(core.Welcome, st.integers(0, 65_535), st.binary(min_size=16, max_size=16)),
+    st.builds(core.Observed, st.ip_addresses().map(str), st.integers(0, 65_535)),
+    st.builds(Datagram, _KEY, st.binary(min_size=1, max_size=RELAY_DATAGRAM_BYTES)),
+    st.builds(Gone, _KEY),
+    st.builds(Refused, st.text("abcdefghij_", max_size=32), st.text(max_size=200)),
+)
+
+
+@given(FRAMES, st.data())
+def test_what_is_encoded_decodes_to_the_same_and_cut_off_never_to_another_kind(frame, data):
+    encoded = encode_frame(frame)
+    assert len(encoded) <= RELAY_FRAME_BYTES
+    assert decode_frame(encoded) == frame
+    with suppress(RelayError):
+        assert type(decode_frame(encoded[: data.draw(st.integers(0, len(encoded) - 1))])) is type(frame)
+
+
+@given(st.binary(max_size=RELAY_FRAME_BYTES + 10))
+def test_any_bytes_are_a_frame_or_refused(data):
+    try:
+        frame = decode_frame(data)
+    except RelayError:
+        return
+    assert decode_frame(encode_frame(frame)) == frame
+
+
+WRONG = {
+    "malformed": [b"", b"\x00", b"\x09abc", b"\x06\x09short", b"\x04" + bytes(32)],  # a datagram of nothing
+    "too_large": [b"\x04" + bytes(32 + RELAY_DATAGRAM_BYTES + 1), bytes(RELAY_FRAME_BYTES + 1)],
+    "version": [b"\x01\x02" + bytes(33), b"\x03\x00"],
+}
+
+
+@pytest.mark.parametrize(("data", "code"), [(data, code) for code in WRONG for data in WRONG[code]])
+def test_refusals_say_what_is_wrong(data, code):
+    with pytest.raises(RelayError) as caught:
+        decode_frame(data)
+    assert caught.value.code == code
+
+
+@pytest.mark.parametrize(
+    ("text", "websocket", "name"),
+    [
+        ("https://relay.example.com", "wss://relay.example.com/relay", "relay.example.com"),
+        ("https://Relay.Example.com:443/", "wss://relay.example.com/relay", "relay.example.com"),
+        ("http://192.0.2.1:8080", "ws://192.0.2.1:8080/relay", "192.0.2.1:8080"),
+        ("wss://relay.example.com/eu/relay", "wss://relay.example.com/eu/relay", "relay.example.com"),
+        ("http://[2001:db8::1]:80", "ws://[2001:db8::1]/relay", "[2001:db8::1]"),
+    ],
+)
+def test_the_url_of_a_relay(text, websocket, name):
+    url = core.parse_relay_url("iroh.relay_url", text)
+    assert (url.websocket, url.name) == (websocket, name)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "relay.example.com", "ftp://a", "https://", "https://u:p@a", "https://a?b", "https://a:x"]
+)
+def test_what_is_not_the_url_of_a_relay(text):
+    with pytest.raises(ConfigError, match=r"iroh\.relay_url"):
+        core.parse_relay_url("iroh.relay_url", text)
+
+
+@given(st.lists(st.integers(1, 60), max_size=40), st.integers(60, 200))
+def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
+    queue = core.DroppingQueue(max_bytes)
+    frames = [bytes((number,)) * size for number, size in enumerate(sizes)]
+    dropped, kept = sum(map(queue.push, frames)), list(iter(queue.pop, None))
+    assert sum(map(len, kept)) <= max_bytes
+    assert kept == frames[len(frames) - len(kept) :]
+    assert dropped == len(sizes) - len(kept)
+
+
+def test_a_client_may_send_at_its_rate_and_no_more():
+    hub = Hub(limited(datagrams=(10, 5), bytes_=(1_000, 2_000)))
+    one, two = hub.enter(b"1" * 32, lambda: None), hub.enter(b"2" * 32, lambda: None)
+    for _ in range(8):
+        hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.0)
+    assert (len(two.queue), hub.dropped["rate"]) == (5, 3)
+    hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.1)  # one more token
+    assert len(two.queue) == 6
+    hub.forward(two, Datagram(one.endpoint_id, b"x"), now_s=0.1)  # another's bucket
+    assert len(one.queue) == 1
+    for _ in range(3):
+        hub.forward(one, Datagram(two.endpoint_id, bytes(1_000)), now_s=9.0)  # bytes are counted too
+    assert len(two.queue) == 8
+
+
+def test_a_newer_connection_with_the_same_key_takes_the_place():
+    hub = Hub(RelayLimits(clients=1))
+    older = hub.enter(b"1" * 32, lambda: None)
+    newer = hub.enter(b"1" * 32, lambda: None)
+    assert older.ended.code == "replaced"
+    hub.leave(older)
+    assert hub.sessions == [newer]
+    with pytest.raises(RelayError) as caught:
+        hub.enter(b"2" * 32, lambda: None)
+    assert caught.value.code == "full"
+
+
+def test_a_refusal_may_quote_what_is_no_text():
+    refused = decode_frame(encode_frame(Refused("wrong_name", "this is caf\udce9")))
+    assert refused == Refused("wrong_name", "this is caf?")
+
+
+@pytest.mark.parametrize(
+    ("names", "meant", "not_meant"),
+    [
+        (["R.example"], ["r.example", "r.example:8443", "r.example."], [""]),
+        (["r.example:8443"], ["r.example:8443", "r.example.:8443"], ["r.example"]),
+        (["r.example:443"], ["r.example"], ["r.example:3340"]),
+        (["192.0.2.1"], ["192.0.2.1:3340"], []),
+        (["::ffff:192.0.2.1"], ["192.0.2.1:3340"], []),
+        (["2001:db8::1"], ["[2001:db8:0:0::1]:3340"], ["[2001:db8::2]"]),
+        (["[2001:db8::1]"], ["[2001:db8::1]:3340"], []),
+        (["[2001:db8:0:0::1]:3340"], ["[2001:db8::1]:3340"], ["[2001:db8::1]", "[2001:db8::1]:3341"]),
+        (["*.example.com", "[", ":1"], [], ["m.example.com", "]:1"]),
+        ([], [], ["r.example"]),
+    ],
+)
+def test_what_a_relay_is_called(names, meant, not_meant):
+    assert [name for name in meant + not_meant if core.is_called(name, names)] == meant

@@ -1,0 +1,96 @@
+"""How much is sent before an answer (thesis §10.2.1), and how a stalled follower recovers."""
+
+from aspen.raft.core.log import ENTRY_OVERHEAD_BYTES
+from aspen.raft.core.messages import Entry, Message, MessageType
+from aspen.raft.core.progress import ReplicationState
+from aspen.raft.core.rawnode import RawNode
+from tests.support.raft.raft_cluster import answer, hear, lone_leader, lone_node, of_type, take, tell
+
+T = MessageType
+
+
+def replicating(**settings: object) -> RawNode:
+    """A leader of two, whose follower is known to have all there is."""
+    raw = lone_leader(voters=(1, 2), **settings)
+    tell(raw, T.APP_RESP, 2, term=1, index=1)
+    assert raw.raft.progress[2].state is ReplicationState.REPLICATE
+    return raw
+
+
+def appends(raw: RawNode) -> list[Message]:
+    return of_type(take(raw), T.APP)
+
+
+def test_a_batch_of_proposals_is_one_message_to_each_follower():
+    raw = lone_leader()
+    for peer in (2, 3):
+        hear(raw, T.APP_RESP, peer, term=1, index=1)
+    take(raw)
+    raw.propose_many([b"%d" % number for number in range(100)])
+    sent = appends(raw)
+    assert [(m.to, len(m.entries)) for m in sent] == [(2, 100), (3, 100)]
+    assert sent[0].entries is sent[1].entries, "prepared once for all that are level"
+
+
+def test_replication_does_not_wait_for_answers_until_the_window_is_full():
+    raw = replicating(max_inflight_messages=3)
+    sent = []
+    for number in range(5):
+        raw.propose(b"%d" % number)
+        sent += appends(raw)
+    assert [message.entries[0].index for message in sent] == [2, 3, 4]
+    hear(raw, T.APP_RESP, 2, term=1, index=3)
+    # Two have been freed, but what is left goes in one message; then comes the new commit index.
+    assert [[entry.index for entry in m.entries] for m in appends(raw) if m.entries] == [[5, 6]]
+
+
+def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer():
+    """All that filled it may have been lost: the answer to the empty one shows from where to resend."""
+    raw = replicating(max_inflight_messages=2)
+    for _ in range(4):
+        raw.propose(b"x")
+    assert len(appends(raw)) == 2
+    hear(raw, T.HEARTBEAT_RESP, 2, term=1)
+    (empty,) = appends(raw)
+    assert (empty.entries, empty.index) == ((), 3)
+    answer(raw, empty, T.APP_RESP, index=3, reject=True, reject_hint=1, log_term=1)
+    (resent,) = appends(raw)
+    assert [entry.index for entry in resent.entries] == [2, 3, 4, 5]
+
+
+def test_a_message_is_cut_at_its_size_and_the_rest_follows_at_once():
+    size = 100 + ENTRY_OVERHEAD_BYTES
+    raw = replicating(max_message_bytes=2 * size)
+    raw.propose_many([b"x" * 100] * 5)
+    (first,) = appends(raw)
+    assert len(first.entries) == 2
+    answer(raw, first, T.APP_RESP, index=3)
+    assert [len(m.entries) for m in appends(raw) if m.entries] == [2, 1]
+
+
+def test_reordered_messages_never_probe_below_match():
+    raw = replicating()
+    raw.propose_many([b"a", b"b"])
+    take(raw)
+    tell(raw, T.APP_RESP, 2, term=1, index=3)
+    hear(raw, T.APP_RESP, 2, term=1, index=1, reject=True, reject_hint=0)
+    progress = raw.raft.progress[2]
+    assert (progress.match, progress.next) == (3, 4)
+    assert appends(raw) == []
+
+
+def test_a_reject_hint_is_no_match():
+    """CCF #5325: a hint says where logs could agree, not that they do."""
+    raw = replicating()
+    raw.propose_many([b"a", b"b"])
+    take(raw)
+    tell(raw, T.APP_RESP, 2, term=1, index=3, reject=True, reject_hint=3, log_term=1)
+    assert raw.raft.progress[2].match == 1
+    assert raw.commit_index == 1
+
+
+def test_an_append_with_a_gap_is_ignored():
+    raw = lone_node(term=1)
+    for gap in ((Entry(1, 5),), (Entry(1, 1), Entry(1, 3))):
+        hear(raw, T.APP, 2, term=1, entries=gap)
+    assert raw.raft.log.last_index == 0

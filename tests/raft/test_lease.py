@@ -1,0 +1,46 @@
+"""A lease is counted by the clock, whatever the event loop does (thesis §6.4.1)."""
+
+import pytest
+
+from aspen.raft.core.driver import Lease
+from aspen.raft.core.messages import MessageType
+from tests.support.raft.raft_cluster import hear, lone_node, make_leader, of_type, take
+
+TICK, ELECTION_TICKS = 0.01, 15
+ELECTION = ELECTION_TICKS * TICK
+
+
+class Leader:
+    """The leader of three, with a clock and an event loop that the test moves."""
+
+    def __init__(self) -> None:
+        self.now = 100.0
+        self.raw = lone_node(
+            term=1, election_ticks=ELECTION_TICKS, heartbeat_ticks=5, check_quorum=True, leader_lease=True
+        )
+        self.lease = Lease(self.raw, lambda: self.now, TICK)
+        make_leader(self.raw)
+        hear(self.raw, MessageType.APP_RESP, 2, index=self.raw.last_index)
+
+    def tick(self, after: float = TICK) -> None:
+        """The loop comes to the timer of a tick so long after the last."""
+        self.now += after
+        self.raw.tick(self.lease.ticks_passed())
+
+    def confirm_round(self) -> float:
+        """A quorum answers a round of heartbeats; when that round left."""
+        while not (heartbeats := of_type(take(self.raw), MessageType.HEARTBEAT)):
+            self.tick()
+        hear(self.raw, MessageType.HEARTBEAT_RESP, 2, context=heartbeats[-1].context)
+        assert self.lease.read_index() == self.raw.commit_index
+        return self.now
+
+
+@pytest.mark.parametrize("late", [1.0, 1.5, 1.99, 2.5, 7.0])
+def test_it_ends_before_an_election_timeout_however_late_each_tick_is(late):
+    leader = Leader()
+    left = leader.confirm_round()
+    while leader.now + late * TICK < left + 2 * ELECTION:
+        leader.tick(late * TICK)
+        held = leader.lease.read_index() is not None
+        assert held is (leader.now - left < ELECTION * 2 / 3 - 1e-6)

@@ -1,0 +1,73 @@
+"""Which key belongs to which member, whose messages count, and when a node believes that it was removed."""
+
+import pytest
+
+from aspen.raft.core import messages
+from aspen.raft.core.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Message
+from aspen.raft.core.roster import ChangeContext, FormerMember, NextKey, Roster, encode_context, is_named
+from tests.support.raft.raft_driven import CLUSTER, Node, member, roster
+
+ALL = ConfState((1, 2, 3))
+
+
+def changed(before: Roster, kind: str, node_id: int, after: ConfState = ALL, **context: tuple) -> Roster:
+    single = ConfChangeSingle(ConfChangeType[f"{kind}_NODE"], node_id)
+    return before.changed(ConfChangeV2((single,), context=encode_context(ChangeContext(**context))), after)
+
+
+def test_the_first_member_names_the_cluster():
+    assert Roster().roles == {"voters": ()}
+    first = changed(Roster(), "ADD", 1, members=(member(1),))
+    assert changed(first, "ADD", 2, members=(member(2, cluster_id=b"other"),)).cluster_id == CLUSTER
+
+
+def test_an_announced_key_counts_beside_the_old_one_until_it_replaces_it_or_its_member_leaves():
+    both = changed(roster(), "UPDATE", 2, next_keys=(NextKey(2, b"next"),))
+    assert [both.next_key(node_id) for node_id in (1, 2)] == [None, b"next"]
+    assert [both.by_endpoint(key) for key in (b"key 2", b"next", b"other")] == [member(2), member(2), None]
+    adopted = changed(both, "UPDATE", 2, members=(member(2, b"next"),))
+    assert (adopted.member(2), adopted.next_keys) == (member(2, b"next"), ())
+    assert changed(both, "REMOVE", 2, ConfState((1, 3))).next_keys == ()
+
+
+def test_a_removed_voter_keeps_its_key_while_joint_and_is_remembered_until_it_returns():
+    joint = ConfState((1, 2), voters_outgoing=(1, 2, 3))
+    leaving = changed(roster(), "REMOVE", 3, joint, members=(member(3, b"other"),))
+    assert (leaving.members, leaving.removed) == (roster().members, ())
+    left = leaving.changed(ConfChangeV2(), ConfState((1, 2)))
+    assert (left.member(3), left.has_removed(b"key 3"), left.has_removed(b"key 2")) == (None, True, False)
+    assert changed(left, "ADD", 3, members=(member(3),)).removed == ()
+
+
+def test_a_recovered_cluster_has_the_survivor_alone():
+    recovered = roster().recovered(2, b"next", b"new")
+    assert recovered.members == (member(2, b"next", b"new"),)
+    assert FormerMember(3, b"key 3") in recovered.removed
+
+
+@pytest.mark.parametrize(
+    ("voters", "kind", "leader_id", "counts"),
+    [
+        pytest.param((1, 9), "PROP", 1, True, id="member"),
+        pytest.param((), "APP", 2, True, id="no members known"),
+        pytest.param((1, 2), "APP", 0, True, id="no leader"),
+        pytest.param((1, 2), "APP", 9, True, id="it leads"),
+        pytest.param((1, 2), "APP", 2, False, id="another leads"),
+        pytest.param((1, 2), "PROP", 0, False, id="proposal"),
+    ],
+)
+def test_whose_message_counts(voters, kind, leader_id, counts):
+    assert is_named(Message(messages.MessageType[kind], sender=9), roster(voters), leader_id) is counts
+
+
+def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_logged_once():
+    node = Node()
+    removal, believed = node.driver.removal, []
+    removal.applied(roster())
+    for _ in range(4):
+        removal.reported()
+        believed.append(not removal.may_tick(leads=False))
+        node.time_s += node.driver.election_timeout_s / 2
+    assert believed == [False, False, True, True]
+    assert removal.removed_ms == node.driver.election_timeout_s * 1_000
+    assert node.log["this node was removed from the cluster"] == [{"source": "another member"}]

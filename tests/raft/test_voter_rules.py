@@ -1,0 +1,169 @@
+"""What a follower or a candidate does with messages that are late, repeated or meant for another role."""
+
+import random
+from collections.abc import Callable
+
+import pytest
+
+from aspen.errors import InvariantViolation
+from aspen.raft.core import elections
+from aspen.raft.core.messages import LOCAL_APPLY_THREAD
+from aspen.raft.core.messages import MessageType as Type
+from aspen.raft.core.rawnode import RawNode, Role
+from aspen.raft.core.state import RaftState
+from tests.support.raft import raft_cluster
+from tests.support.raft.raft_cluster import (
+    ELECTION_TICKS,
+    entries,
+    lone_leader,
+    lone_node,
+    snapshot,
+    take,
+    tell,
+)
+
+
+def grants(raw: RawNode, kind: Type, sender: int, term: int) -> list[bool]:
+    """The answers to a candidate with a complete log: none if it is ignored."""
+    return [not each.reject for each in tell(raw, kind, sender, term=term, log_term=term, index=9)]
+
+
+# --- roles ------------------------------------------------------------------------------------
+
+FORBIDDEN: dict[str, Callable[[RaftState], None]] = {
+    "go back": lambda raft: elections.become_follower(raft, raft.term - 1, 2),
+    "become pre-candidate": elections.become_pre_candidate,
+    "become candidate": elections.become_candidate,
+    "only a candidate": elections.become_leader,
+    "to itself": lambda raft: raft.reply(Type.HEARTBEAT, raft.node_id),
+}
+
+
+@pytest.mark.parametrize("complaint", FORBIDDEN)
+def test_a_leader_halts_at_a_step_that_raft_forbids(complaint):
+    raw = lone_leader()
+    with pytest.raises(InvariantViolation, match=complaint):
+        FORBIDDEN[complaint](raw.raft)
+
+
+def test_timeouts_are_drawn_from_the_configured_range():
+    nodes = [lone_node(election_ticks_max=ELECTION_TICKS + 2, rng=random.Random(seed)) for seed in range(10)]
+    assert {raw.raft.randomized_timeout for raw in nodes} == {ELECTION_TICKS, ELECTION_TICKS + 1}
+
+
+# --- counting votes ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("role", "kind"),
+    [(Role.CANDIDATE, Type.APP_RESP), (Role.PRE_CANDIDATE, Type.VOTE_RESP)],
+    ids=["vote", "pre-vote"],
+)
+def test_only_an_answer_to_the_question_asked_counts(role, kind):
+    raw = lone_node(term=1, pre_vote=role is Role.PRE_CANDIDATE)
+    raw.campaign()
+    take(raw)
+    assert (tell(raw, kind, 2), raw.role) == ([], role)
+
+
+@pytest.mark.parametrize(
+    ("kind", "reject", "commit", "log_term", "learnt"),
+    [
+        pytest.param(Type.VOTE_RESP, True, 2, 1, 2, id="same entry"),
+        pytest.param(Type.VOTE_RESP, True, 2, 2, 0, id="other entry"),
+        pytest.param(Type.VOTE_RESP, True, 4, 1, 0, id="missing entry"),
+        pytest.param(Type.VOTE_RESP, False, 2, 1, 0, id="granted"),
+        pytest.param(Type.APP_RESP, True, 2, 1, 0, id="no vote"),
+    ],
+)
+def test_a_commit_index_is_learnt_only_from_a_refused_vote_that_names_an_entry_of_this_log(
+    kind, reject, commit, log_term, learnt
+):
+    raw = lone_node(log=entries(1, 1, 1), term=3)
+    tell(raw, kind, 2, reject=reject, commit=commit, log_term=log_term)
+    assert raw.commit_index == learnt
+
+
+# --- granting votes ---------------------------------------------------------------------------
+
+
+def test_a_pre_vote_for_this_term_is_refused_after_a_vote_for_another():
+    assert grants(lone_node(term=2, vote=2), Type.PRE_VOTE, 3, term=2) == [False]
+
+
+def test_a_repeated_request_is_granted_again_after_its_sender_has_won():
+    raw = lone_node(term=2, vote=2)
+    tell(raw, Type.HEARTBEAT, 2)
+    assert grants(raw, Type.VOTE, 2, term=2) == [True]
+
+
+def test_a_node_that_holds_its_vote_still_tells_a_candidate_of_a_later_term():
+    raw = lone_node(term=3, check_quorum=True, leader_lease=True)
+    assert grants(raw, Type.PRE_VOTE, 2, term=2) == [False]
+    assert raw.raft.vote_refusal == (2, 2, "this node is already in term 3")
+
+
+@pytest.mark.parametrize(
+    ("leader", "lease", "kind", "answers"),
+    [
+        pytest.param(2, True, Type.APP_RESP, [], id="held"),
+        pytest.param(2, False, Type.APP_RESP, [True], id="no leases"),
+        pytest.param(0, True, Type.APP_RESP, [True], id="no leader"),
+        pytest.param(1, True, Type.APP_RESP, [True], id="own lease"),
+        pytest.param(2, True, Type.VOTE, [True], id="transfer"),
+        pytest.param(2, True, Type.HEARTBEAT, [False], id="new leader"),
+    ],
+)
+def test_a_vote_is_held_in_a_new_term_only_while_another_node_may_rely_on_its_lease(
+    leader, lease, kind, answers
+):
+    raw = lone_node(check_quorum=True, leader_lease=lease)
+    if leader == raw.node_id:
+        raft_cluster.make_leader(raw)
+    elif leader:
+        tell(raw, Type.HEARTBEAT, leader, term=1)
+    tell(raw, kind, 3, term=2, context=elections.TRANSFER_CONTEXT)
+    assert grants(raw, Type.VOTE, 3, term=2) == answers
+
+
+def test_a_learner_votes_however_long_its_leader_has_been_silent():
+    raw = lone_node(voters=(2, 3), learners=(1,), check_quorum=True)
+    tell(raw, Type.HEARTBEAT, 2, term=1)
+    for silent in range(1, 3 * ELECTION_TICKS):
+        raw.tick()
+        assert any(grants(raw, Type.PRE_VOTE, 3, term=2)) == (silent >= ELECTION_TICKS)
+
+
+# --- following --------------------------------------------------------------------------------
+
+
+def test_with_pre_vote_alone_an_old_leader_is_told_the_later_term():
+    (told,) = tell(lone_node(term=3, pre_vote=True), Type.HEARTBEAT, 2, term=2)
+    assert (told.type, told.term) == (Type.APP_RESP, 3)
+
+
+def test_a_request_without_a_sender_is_forwarded_as_this_nodes_own():
+    raw = lone_node(term=1)
+    tell(raw, Type.HEARTBEAT, 2)
+    assert [(each.to, each.sender) for each in tell(raw, Type.READ_INDEX, 0, term=0)] == [(2, 1)]
+
+
+@pytest.mark.parametrize("kind", [Type.APP, Type.SNAP], ids=["append", "snapshot"])
+def test_what_is_older_than_the_commit_index_is_answered_with_that_index(kind):
+    raw = lone_node(log=entries(1, 1, 1, 1), compacted=3)
+    (told,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot(2))
+    assert (told.reject, told.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
+
+
+@pytest.mark.parametrize("count", [0, 1])
+def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(count):
+    raw = lone_node(log=entries(1), commit=1)
+    tell(raw, Type.SNAP, 2, snapshot=snapshot(5))
+    tell(raw, Type.STORAGE_APPLY_RESP, LOCAL_APPLY_THREAD, term=0, entries=tuple(entries(1)[:count]))
+    assert raw.raft.log.applied == 5
+
+
+def test_a_refusal_hints_at_no_entry_after_the_refused_one():
+    raw = lone_node(log=entries(1, 1, 1, 1), term=2)
+    sent = tell(raw, Type.APP, 2, term=2, index=2, log_term=2)
+    assert [(each.reject, each.reject_hint) for each in sent] == [(True, 2)]

@@ -1,0 +1,237 @@
+"""What programs, scripts and alerts were written for is still there, under its name and with its meaning.
+
+Each file beside this one has what a released version added: a line is a name with its parts, such as options,
+parameters, fields, labels, types and defaults. What a caller must give begins with `*`. Before a release, run
+
+    python tests/released/test_names.py 1.2.3
+"""
+
+import ast
+import asyncio
+import inspect
+import re
+import runpy
+import sys
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from enum import EnumType
+from importlib import import_module
+from itertools import chain, count
+from pathlib import Path
+from typing import Any
+
+import aspen
+from aspen.cli.main import app
+from aspen.config import ClusterBootstrapConfig, DnsServerConfig, HttpsConfig, expected, setting_types
+from aspen.config.sources import variable_of
+
+SOURCE = Path(aspen.__file__).parent
+FOLDER = Path(__file__).parent
+MISSING = FOLDER / "missing.txt"
+INTERFACES = {
+    "aspen.api": ".",
+    "aspen.client": ".",
+    "aspen.errors": "(Client|ControlPlane|KeyValueStore|Zone)[A-Za-z]*Error",
+}
+IMPORT = re.compile(r"^ *from (aspen[\w.]*) import (\([^)]*\)|.*)", re.M)
+LOG_METHODS = {"debug", "info", "warning", "error", "exception", "critical"}
+
+Found = Iterator[tuple[str, Iterable[str]]]
+Names = dict[str, set[str]]
+
+
+def test_every_released_name_is_there_with_its_parts():
+    now = present()
+    lost = set()
+    for name, parts in read(file for file in FOLDER.glob("*.txt") if file != MISSING).items():
+        if name in now:
+            gone = {part for part in parts if not {part, part.lstrip("*")} & now[name]}
+            demanded = {part for part in now[name] - parts if part[0] == "*"}
+            lost |= {f"{name} | {part}" for part in gone | demanded}
+        else:
+            lost.add(name)
+    allowed = {line for line in MISSING.read_text("utf-8").splitlines() if line[0] != "#"}
+    told = "\n".join(sorted(lost - allowed))
+    assert not told, f"Bring back what was released, or add it to missing.txt with the reason:\n{told}"
+    assert not allowed - lost, "missing.txt lists what is there"
+
+
+def read(files: Iterable[Path]) -> Names:
+    names: Names = defaultdict(set)
+    for line in chain.from_iterable(file.read_text("utf-8").splitlines() for file in files):
+        name, *parts = line.split(" | ")
+        names[name].update(parts)
+    return names
+
+
+def present() -> Names:
+    names: Names = defaultdict(set)
+    command = app if hasattr(app, "params") else import_module("typer").main.get_command(app)
+    found = of_command("aspen", command), in_source(), metrics(), settings(), interfaces(), routes()
+    for name, parts in chain(*found, imports()):
+        names[name].update(parts)
+    return names
+
+
+def of_command(path: str, command: Any) -> Found:
+    parts = []
+    place = count(1)
+    for option in command.params:
+        needed = "*" * option.required
+        if option.param_type_name == "argument":
+            parts.append(f"{needed}{next(place)}{'…' * (option.nargs < 0)}")
+        else:
+            stands_alone = option.is_flag or isinstance(getattr(option, "flag_value", None), str)
+            value = "" if stands_alone else f"={simple(option.default)}"
+            parts += [f"{needed}{name}{value}" for name in (*option.opts, *option.secondary_opts)]
+            parts += [f"${option.envvar}"] * bool(option.envvar)
+    yield path, parts
+    for name in command.list_commands(None) if hasattr(command, "list_commands") else ():
+        yield from of_command(f"{path} {name}", command.get_command(None, name))
+
+
+def in_source() -> Found:
+    """Log events, and tables by their first column, by their first two columns, and so on."""
+    for file in SOURCE.rglob("*.py"):
+        nodes = [*ast.walk(ast.parse(file.read_text("utf-8")))]
+        for node in nodes:
+            match node:
+                case ast.Call(ast.Name("print_table") | ast.Attribute(_, "show_table"), [_, columns, *_]):
+                    for titles in map(ast.unparse, tuples(columns, nodes)):
+                        ends = [found.start() for found in re.finditer(r"(?<=['\"])(, |,?\))", titles)]
+                        yield from ((f"table {titles[1:end]}", ()) for end in ends)
+                case ast.Call(ast.Attribute(log, level), [event, *_]) if (
+                    level in LOG_METHODS and "log" in ast.unparse(log)
+                ):
+                    parts = [level.replace("exception", "error"), *(k.arg for k in node.keywords if k.arg)]
+                    texts = [part.value for part in ast.walk(event) if isinstance(part, ast.Constant)]
+                    yield from ((f"log {text}", parts) for text in texts)
+
+
+def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
+    """The columns themselves, or what is assigned to their name."""
+    if isinstance(columns, ast.Tuple):
+        yield columns
+    for node in nodes:
+        match node:
+            case ast.Assign([target], value) | ast.AnnAssign(target, _, value) if ast.unparse(
+                target
+            ) == ast.unparse(columns):
+                yield value
+
+
+def metrics() -> Found:
+    """From the page that tests/e2e/test_metrics.py compares with nodes."""
+    page = (SOURCE.parent / "docs/metrics.md").read_text("utf-8")
+    for name, kind, labels in re.findall(r"^\| `([a-z_]+)` \| ([a-z]+) \| ([^|]*) \| [^|]+ \|$", page, re.M):
+        yield f"metric {name}", [kind, *re.findall(r"`(\w+)`", labels)]
+
+
+def settings() -> Found:
+    config = ClusterBootstrapConfig(dns_server=DnsServerConfig(https_config=HttpsConfig()))
+    for path, kind in setting_types().items():
+        value: Any = config
+        for name in path.split("."):
+            value = getattr(value, name)
+        yield f"setting {path}", [variable_of(path), expected(kind), f"={value}"]
+
+
+def interfaces() -> Found:
+    from aspen.client import Client  # noqa: F401  loads all names
+
+    for package, wanted in INTERFACES.items():
+        for name, value in vars(import_module(package)).items():
+            home = getattr(value, "__module__", package if isinstance(value, str) else "")
+            if name[0] != "_" and re.match(wanted, name) and home.startswith("aspen."):
+                yield from of_value(f"{package}.{name}", value)
+
+
+def imports() -> Found:
+    """Yield what the manual and the examples of this or a released version import, if it can be imported."""
+    recorded = read(FOLDER.glob("*.txt"))
+    released = {name.removeprefix("import ") for name in recorded if name.startswith("import ")}
+    for path in released | set(documented_imports()):
+        module, _, name = path.rpartition(".")
+        try:
+            value = getattr(import_module(module), name)
+        except (ModuleNotFoundError, AttributeError):
+            continue
+        has_own_lines = module in (*INTERFACES, "aspen.config")
+        yield f"import {path}", () if has_own_lines else parameters(value)
+
+
+def documented_imports() -> Iterator[str]:
+    root = SOURCE.parent
+    for file in [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/*.py")]:
+        for module, names in IMPORT.findall(file.read_text("utf-8")):
+            without_comments = re.sub("#.*", "", names)
+            for name in re.findall(r"(\w+)(?: as \w+)?", without_comments):
+                yield f"{module}.{name}"
+
+
+def of_value(name: str, value: Any) -> Found:
+    kinds = [kind for kind in getattr(value, "__mro__", ()) if kind.__module__.startswith("aspen.")]
+    bases = [f"is {kind.__name__}" for kind in kinds[1:] if issubclass(kind, Exception)]
+    members = {member: getattr(value, member) for kind in kinds for member in vars(kind) if member[0] != "_"}
+    fields = [f".{member}={simple(found)}" for member, found in members.items() if not callable(found)]
+    yield name, [*bases, *parameters(value), *fields]
+    for member, found in members.items():
+        if callable(found) and (member in vars(value) or not bases):  # errors inherit each other's kinds
+            yield from of_value(f"{name}.{member}", found)
+
+
+def parameters(function: Any) -> Iterator[str]:
+    try:
+        signature = inspect.signature(function)
+    except (TypeError, ValueError):  # a constant, or an error without a constructor of its own
+        return
+    for place, each in enumerate(() if isinstance(function, EnumType) else signature.parameters.values()):
+        if each.name != "self" and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
+            written = each.name if each.kind is each.KEYWORD_ONLY else f"{place} {each.name}"
+            yield f"*{written}" if each.default is each.empty else f"{written}={simple(each.default)}"
+
+
+def simple(value: Any) -> str:
+    return str(value) if isinstance(value, str | bytes | int | float) else ""
+
+
+def routes() -> Found:
+    document = asyncio.run(runpy.run_path(str(SOURCE.parent / "scripts/pages.py"))["document"]())
+    schemas = document["components"]["schemas"]
+
+    def fields(path: str, schema: dict[str, Any]) -> Iterator[str]:
+        schema = schemas.get(schema.get("$ref", "").rpartition("/")[2], schema)
+        bare = path.lstrip("*")
+        for choice in schema.get("anyOf", ()):
+            yield from fields(path, choice)
+        for name, value in schema.get("properties", {}).items():
+            needed = "*" * (bare.startswith("body") and name in schema["required"])
+            yield from fields(f"{needed}{bare}.{name}", value)
+        if "items" in schema:
+            yield from fields(f"{path}[]", schema["items"])
+        elif "enum" in schema:
+            yield from ([path] * (path != bare) + [f"{bare}={value}" for value in schema["enum"]])
+        elif "type" in schema and "properties" not in schema:
+            default = f"={schema['default']}" if bare.startswith("body") and "default" in schema else ""
+            yield f"{path}:{schema.get('contentEncoding', schema['type'])}{default}"
+
+    for path, methods in document["paths"].items():
+        for method in methods.keys() - {"parameters"}:
+            operation = methods[method]
+            parts = ["*admin"] * bool(operation.get("security"))
+            for each in [*methods.get("parameters", ()), *operation.get("parameters", ())]:
+                parts += fields("*" * each["required"] + each["name"], each["schema"])
+            for part, body in {"body": operation.get("requestBody", {}), **operation["responses"]}.items():
+                parts += [f"{part} {name}" for name in body.get("headers", ())]
+                for media, content in body.get("content", {}).items():
+                    schema = content.get("schema", {})
+                    if not schema.get("$ref", "").endswith("/Problem"):
+                        parts += [f"{part} {media}", *fields(part, schema)]
+            yield f"{method.upper()} {path}", parts if method != "head" else ()
+
+
+if __name__ == "__main__":
+    known = read(FOLDER.glob("*.txt"))
+    new = {name: parts - known.get(name, set()) for name, parts in present().items()}
+    lines = [" | ".join([name, *sorted(parts)]) for name, parts in new.items() if parts or name not in known]
+    (FOLDER / f"{sys.argv[1]}.txt").write_text("\n".join(sorted(lines)) + "\n", "utf-8")

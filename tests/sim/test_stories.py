@@ -1,0 +1,136 @@
+"""Bugs that hardly any seed finds, because too much must come together: each has a story that does.
+
+A story returns the rule that was broken; without the bug, nothing.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import pytest
+
+from aspen.raft.core.messages import Message, MessageType
+from tests.support.sim.kernel import TICK, Violation
+from tests.support.sim.node import Node
+from tests.support.sim.profile import Lease
+from tests.support.sim.sim_worlds import followers, led_world
+from tests.support.sim.world import World
+
+
+def _leased() -> tuple[World, Node, Node, Node]:
+    """A world, its leader and two followers; the leader renews its lease next."""
+    world, leader = led_world(lease=Lease.LEADER, election_ticks=15, heartbeat_ticks=5)
+    return world, leader, *followers(world)
+
+
+def _isolate_once_renewed(world: World, leader: Node) -> None:
+    """Let a quorum renew the lease, then cut the leader off."""
+    confirmed = leader.raft.reads.confirmed_at
+    assert world.run_until(lambda: leader.raft.reads.confirmed_at != confirmed, 20 * TICK)
+    world.network.partition(((leader.node_id,), [node.node_id for node in followers(world)]))
+
+
+def _lease_of(leader: Node, *others: Node) -> str:
+    """Another node leads. Does the old leader still rely on its lease?"""
+    assert any(node.leads for node in others)
+    held = leader.process.driver.lease.read_index() is not None
+    return "a lease ends before another node leads" if held else ""
+
+
+def a_leader_is_isolated() -> str:
+    """The others elect another as soon as they may."""
+    world, leader, *others = _leased()
+    _isolate_once_renewed(world, leader)
+    assert world.run_until(lambda: any(node.leads for node in others), 200 * TICK)
+    return _lease_of(leader, *others)
+
+
+def a_voter_restarts() -> str:
+    """It has confirmed the lease, and then doesn't remember."""
+    world, leader, candidate, voter = _leased()
+    _isolate_once_renewed(world, leader)
+    voter.stop()
+    voter.start()
+    candidate.process.campaign()
+    assert world.run_until(lambda: candidate.leads or voter.leads, 200 * TICK)
+    return _lease_of(leader, candidate, voter)
+
+
+def a_leader_sleeps() -> str:
+    """Its first tick comes before its first read."""
+    world, leader, *others = _leased()
+    _isolate_once_renewed(world, leader)
+    leader.pause(60 * TICK)
+    assert world.run_until(lambda: any(node.leads for node in others), 60 * TICK)
+    assert world.run_until(lambda: not leader.paused, 60 * TICK)
+    return _lease_of(leader, *others)
+
+
+def a_leader_wakes_for_a_read() -> str:
+    """It is asked before any tick."""
+    world, leader, *others = _leased()
+    _isolate_once_renewed(world, leader)
+    leader.pause(100 * TICK)
+    assert world.run_until(lambda: any(node.leads for node in others), 60 * TICK)
+    assert leader.paused
+    return _lease_of(leader, *others)
+
+
+def a_late_answer_arrives() -> str:
+    """One follower has lost the leader, and has a later term. The other has just answered a heartbeat; then
+    it loses the leader too, and hears late of the later term."""
+    world, leader, heard, lost = _leased()
+    world.network.partition(((leader.node_id,), (lost.node_id,)))
+    assert world.run_until(lambda: not lost.raft.leader_id, 100 * TICK)
+    _isolate_once_renewed(world, leader)
+    term = leader.raft.term + 3
+    for node, sender in ((lost, heard), (heard, lost)):
+        late = Message(MessageType.PRE_VOTE_RESP, node.node_id, sender.node_id, term, reject=True)
+        node.receive(late, sender.node_id)
+        assert node.raft.term == term
+    lost.process.campaign()
+    assert world.run_until(lambda: lost.leads or heard.leads, 200 * TICK)
+    return _lease_of(leader, lost, heard)
+
+
+def a_slow_disk_confirms_what_was_overwritten() -> str:
+    """A follower writes an entry of an old leader for so long that it learns of the next term meanwhile, and
+    is sent another entry in its place while it writes that term."""
+    world, old = led_world(size=5)
+    slow, *others = followers(world)
+    ids = [node.node_id for node in others]
+    world.network.partition(((old.node_id, slow.node_id), ids))
+    slow.fsync_slowness = 400
+    slow.process.driver.appends_in_flight_max = 64
+    world.clients.write(0, 0, old)
+    assert world.run_until(lambda: any(node.leads for node in others), 100 * TICK)
+    new = next(node for node in others if node.leads)
+    index = slow.raft.log.last_index
+    assert slow.disk.last_index() < index
+    world.network.heal()
+    world.network.partition(((old.node_id,), (slow.node_id, *ids)))
+    assert world.run_until(lambda: slow.raft.term == new.raft.term, 20 * TICK)
+    world.network.partition(((slow.node_id,), ids))
+    assert world.run_until(lambda: slow.disk.last_index() == index, 100 * TICK)
+    world.network.heal()
+    world.network.partition(((old.node_id,), (slow.node_id, *ids)))
+    try:
+        assert world.run_until(lambda: slow.applied >= index, 300 * TICK)
+    except Violation as violation:
+        return violation.invariant
+    return ""
+
+
+STORIES: Final[dict[str, Callable[[], str]]] = {
+    "late_answer_frees_voter": a_late_answer_arrives,
+    "lease_is_too_long": a_leader_is_isolated,
+    "missed_ticks_are_not_told": a_leader_sleeps,
+    "reads_before_the_time_is_told": a_leader_wakes_for_a_read,
+    "restarted_voter_breaks_lease": a_voter_restarts,
+    "stale_write_confirms_newer": a_slow_disk_confirms_what_was_overwritten,
+}
+"""By the name of the mutation."""
+
+
+@pytest.mark.parametrize("bug", STORIES)
+def test_story(bug):
+    assert not STORIES[bug]()

@@ -1,0 +1,165 @@
+"""A simulated network of gossiping nodes: virtual time, delay, loss, partitions, churn; all from one seed.
+
+Nodes of version 0.1.0 run in it too, by the modules of that commit.
+"""
+
+import hashlib
+import sys
+from collections import Counter
+from heapq import heappop, heappush
+from importlib import import_module
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+from aspen.discovery.core import gossip
+from tests.support.e2e.releases import tree_of
+
+RELEASED = "2ed70e5"
+RELEASED_MODULES = (
+    *("decoding", "errors", "limits", "ratelimit"),
+    *(f"discovery/{name}" for name in ("announcement", "broadcast", "gossip", "messages", "overlay")),
+)
+TICK_MS = 500
+TOPIC = b"t" * 32
+START_MS = 1_700_000_000_000
+CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
+
+
+def released(folder: Path) -> SimpleNamespace:
+    """The gossip of version 0.1.0, beside today's."""
+    package = f"aspen_{RELEASED}"
+    _, tree = tree_of(folder / "tree", lambda: RELEASED)
+    for name in RELEASED_MODULES:
+        file = folder / package / f"{name}.py"
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(
+            (tree / "aspen" / f"{name}.py").read_text().replace("from aspen.", f"from {package}.")
+        )
+    sys.path.insert(0, str(folder))
+    return SimpleNamespace(**{name: import_module(f"{package}.discovery.{name}") for name in vars(CURRENT)})
+
+
+def sign_as(endpoint_id: bytes, message: bytes) -> bytes:
+    """Not a signature that would hold, but one that costs little and tells the keys apart."""
+    return hashlib.blake2b(message, key=endpoint_id, digest_size=64).digest()
+
+
+def verify(endpoint_id: bytes, message: bytes, signature: bytes) -> bool:
+    return sign_as(endpoint_id, message) == signature
+
+
+def endpoint_id_of(number: int) -> bytes:
+    return hashlib.blake2b(number.to_bytes(8, "big"), digest_size=32).digest()
+
+
+class SimNode:
+    def __init__(self, world, number: int, version) -> None:
+        self.version, self.number, self.endpoint_id = version, number, endpoint_id_of(number)
+        self.addresses, self.address_book = ((f"10.0.{number >> 8 & 255}.{number & 255}", 7_300),), {}
+        self.sent, self.alive, self.since_ms = Counter(), True, world.now_ms
+        ports = version.gossip.GossipPorts(
+            own_id=self.endpoint_id,
+            topics=lambda: [TOPIC],
+            describe=lambda: version.gossip.SelfDescription(number, self.addresses, None),
+            topology=lambda: version.gossip.Topology(1, b"h" * 32),
+            sign=lambda message: sign_as(self.endpoint_id, message),
+            verify=verify,
+            bound_to=endpoint_id_of,
+            contacts=self._contacts,
+        )
+        self.core = version.gossip.GossipCore(ports, Random(world.rng.random()))
+
+    def _contacts(self) -> list:
+        if self.version is CURRENT:
+            return list(self.address_book)
+        return [self.version.messages.Peer(*known) for known in self.address_book.items()]
+
+    @property
+    def knows(self) -> set[bytes]:
+        return set(self.core.known)
+
+    def handle_events(self) -> None:
+        """Keep addresses, as the service does."""
+        for event in self.core.events():
+            match type(event).__name__:
+                case "Heard":
+                    self.address_book[event.announcement.endpoint_id] = event.announcement.addresses
+                case "Told":
+                    self.address_book[event.peer.endpoint_id] = event.peer.addresses
+
+
+class World:
+    def __init__(self, seed: int, loss: float = 0.0) -> None:
+        self.rng, self.now_ms, self.loss = Random(seed), START_MS, loss
+        self.nodes: dict[bytes, SimNode] = {}
+        self.cut: set[tuple[bytes, bytes]] = set()
+        self._heap, self._sequence = [], 0
+        self._arrives_ms: dict[tuple[bytes, bytes], int] = {}
+        """Of the last message between two nodes: a stream keeps their order."""
+
+    @property
+    def alive(self) -> list[SimNode]:
+        return [node for node in self.nodes.values() if node.alive]
+
+    def add(self, contacts: int = 3, version=CURRENT) -> SimNode:
+        """A new node, told of some of those that live."""
+        node = SimNode(self, len(self.nodes) + 1, version)
+        others = self.alive
+        self.nodes[node.endpoint_id] = node
+        told = self.rng.sample(others, min(contacts, len(others)))
+        node.address_book = {other.endpoint_id: other.addresses for other in told}
+        self._push(self.rng.randrange(TICK_MS), node.endpoint_id, b"", b"")
+        return node
+
+    def upgrade(self, node: SimNode) -> None:
+        """Start a node again as one of this version, under its key and with the addresses it knew."""
+        again = SimNode(self, node.number, CURRENT)
+        again.address_book = dict(node.address_book)
+        self.nodes[node.endpoint_id] = again
+
+    def part(self, left: list[SimNode], right: list[SimNode]) -> None:
+        """Let nothing through between the two any more."""
+        self.cut |= {(a.endpoint_id, b.endpoint_id) for a in left for b in right}
+        self.cut |= {(b, a) for a, b in self.cut}
+
+    def run(self, for_ms: int) -> None:
+        end_ms = self.now_ms + for_ms
+        while self._heap and self._heap[0][0] <= end_ms:
+            self.now_ms, _, to, sender, frame = heappop(self._heap)
+            node = self.nodes[to]
+            if not node.alive:
+                if sender and self.nodes[sender].alive:
+                    # The transport gives up on a node that doesn't answer.
+                    self.nodes[sender].core.unreachable(to)
+                continue
+            if sender:
+                node.core.receive(sender, node.version.messages.decode_message(frame), self.now_ms)
+            else:
+                node.core.tick(self.now_ms)
+                self._push(TICK_MS, to, b"", b"")
+            self._send(node)
+        self.now_ms = end_ms
+
+    def _send(self, node: SimNode) -> None:
+        node.handle_events()
+        for to, message in node.core.drain():
+            node.sent[type(message).__name__] += 1
+            if (node.endpoint_id, to) in self.cut:
+                node.core.unreachable(to)
+            elif self.rng.random() >= self.loss:
+                frame = node.version.messages.encode_message(message)
+                self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)
+
+    def _push(self, delay_ms: int, to: bytes, sender: bytes, frame: bytes) -> None:
+        self._sequence += 1
+        at_ms = max(self.now_ms + delay_ms, self._arrives_ms.get((sender, to), 0))
+        self._arrives_ms[sender, to] = at_ms
+        heappush(self._heap, (at_ms, self._sequence, to, sender, frame))
+
+    def knowledge(self, settled_ms: int = 0) -> float:
+        """The share of (node, live other node) pairs that are known; of nodes old enough, at both ends."""
+        old = [node for node in self.alive if self.now_ms - node.since_ms >= settled_ms]
+        ids = {node.endpoint_id for node in old}
+        pairs = len(old) * (len(old) - 1)
+        return 1.0 if not pairs else sum(len(node.knows & ids) for node in old) / pairs

@@ -1,0 +1,103 @@
+"""What answers DNS in a node, without the node: at any time of day, and with or without templates."""
+
+import functools
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+import dns.message
+
+from aspen.base.z32 import encode_key
+from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.answer.templates import Templates
+from aspen.dns.answer.zone_check import check_zone
+from aspen.dns.dnssec.online import OnlineSigning
+from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.zone import MemoryZone
+from aspen.dns.zones.zone_file import write_master_file
+from tests.support.dns.dns_servers import Pairs
+from tests.support.dns.dns_zones import MemoryZones, zone_from_text
+from tests.support.dns.loopback import serving
+from tests.support.dns.packets import MemoryRecords, make_packet
+
+TRANSPORTS = [each.name for each in DnsTransport]
+
+
+@functools.cache
+def query_of(name: str, rrtype: str, **options: Any) -> bytes:
+    return dns.message.make_query(name, rrtype, **{"want_dnssec": True, **options}).to_wire()
+
+
+class Answerer:
+    """Its clock stands still unless it is turned."""
+
+    primary: Any = None
+
+    def __init__(self, now_s: float, zones=None, live=None, texts=None, online=None, **settings: Any) -> None:
+        self._packets, zones = MemoryRecords(), zones or MemoryZones()
+        self.view = View.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
+        self.view.status.now_s = int(now_s)
+
+    def turn(self, seconds: int) -> None:
+        self.view.status.now_s += seconds
+
+    def publish(self, records: str, key: bytes) -> None:
+        self._packets.put(make_packet(records, encode_key(key)), key)
+
+    def octets(self, query: bytes, by: str = "TCP") -> bytes:
+        reply = answer(query, self.view, DnsTransport[by])
+        return reply and reply.message
+
+    def ask(self, name: str, rrtype: str, by: str = "TCP", **options: Any) -> dns.message.Message:
+        return dns.message.from_wire(self.octets(query_of(name, rrtype, **options), by))
+
+    @functools.cached_property
+    def _templates(self) -> Templates:
+        return Templates(self.view)
+
+    def by_template(self, queries: Iterable[bytes]) -> int:
+        """How many are answered by templates, which must answer as the pipeline does."""
+        count = 0
+        for query in queries:
+            if (reply := self._templates.answer(query)) is not None:
+                assert query[:2] + reply == self.octets(query, "UDP"), query
+                count += 1
+        return count
+
+    async def transfer(self, query: bytes, send: Callable[[bytes], Any]) -> None:
+        await self.primary.stream(query, ("127.0.0.1", 1), send)
+
+    def serving(self, *port_and_within: Any) -> AbstractAsyncContextManager[int]:
+        return serving(self.view, self.primary, *port_and_within)
+
+
+class OriginAnswerer(Answerer):
+    """With a member (192.0.2.7) and the key `web/port`. `limits` of signatures: `cache`, `per_s`."""
+
+    def __init__(self, origin: str, now_s: float, zone: str, member: bytes, **limits: int) -> None:
+        live, zones = LiveNodes(), MemoryZones([zone_from_text(origin, zone)] if zone else [])
+        live.replace([PublishedNode(1, member, (("192.0.2.7", 7300),))])
+        self._apex, self._online = name_from_text(origin), OnlineSigning(**limits)
+        texts = Pairs({b"dns/web/port": b"8080"})
+        super().__init__(now_s, zones, live, texts, self._online, origins=(origin,), kv_prefix="dns/")
+
+    def sign(self, ring: KeyRing | None) -> None:
+        """None for a process that doesn't have the keys."""
+        self._online.replace({self._apex: ring and ZoneKeys(ring)})
+
+    def signatures(self) -> tuple[int, int]:
+        """How many were made, and how many were put off."""
+        return self._online.signed, self._online.delayed
+
+
+def unsigned(apex: bytes, records: Iterable[Any]) -> Answerer:
+    return Answerer(0, MemoryZones([MemoryZone(apex, records)]))
+
+
+def checked(apex: bytes, records: Iterable[Any]) -> tuple[list[Any], str]:
+    """Of a zone that may break any rule: its findings, with None after each name, and its master file."""
+    zone = MemoryZone(apex, records)
+    return list(check_zone(zone)), "".join(write_master_file(apex, zone.walk()))

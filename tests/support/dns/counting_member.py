@@ -1,0 +1,66 @@
+"""A member whose reads of the store are counted."""
+
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
+from aspen.state.store.memory import MemoryStore, MemoryTxn
+from aspen.state.zones.commands import ZoneCreate
+from aspen.state.zones.reader import LmdbZones, MomentZones
+from tests.support.dns.dns_servers import query_for
+from tests.support.dns.dns_zones import creation, wire
+from tests.support.dns.packets import MemoryRecords
+from tests.support.state.one_member import OneMember
+
+CLIENT = bytes((192, 0, 2, 1))
+
+
+class CountingTxn(MemoryTxn):
+    reads = 0
+
+    def get(self, key, default=None, db=None):
+        CountingTxn.reads += 1
+        return super().get(key, default, db)
+
+
+class CountingStore(MemoryStore):
+    """Counts what is read outside of commands."""
+
+    def read(self):
+        return CountingTxn()
+
+    begin = read
+
+
+class Member(OneMember):
+    """A store to which commands are applied, and a worker's answers from it."""
+
+    def __init__(self, zones=0):
+        super().__init__(CountingStore())
+        self.moment = MomentZones(self.store)
+        self.view = View.build(MemoryRecords(), DnsSettings(), self.moment)
+        self.answers = UdpAnswers(self.view)
+        model = creation("z.", "www A 192.0.2.1")
+        for apex in (wire(f"z{number}.example.") for number in range(zones)):
+            records = tuple(record._replace(owner=record.owner[:-3] + apex) for record in model.records)
+            self.apply(ZoneCreate(apex, model.settings, records))
+        self.change()
+
+    def change(self, *commands):
+        """Apply, and look again as a worker does that is told."""
+        self.apply(*commands)
+        self.moment.release()
+        self.answers.look_again(origins=self.view.renew())
+
+    def ask(self, query):
+        """The reply, twice; it is that of somebody who has learnt nothing."""
+        view = View.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
+        expected = answer(query, view, DnsTransport.UDP, CLIENT).message[2:]
+        assert [self.answers.reply_to(query, CLIENT) for _ in range(2)] == [expected] * 2, query
+        return expected
+
+    def reads(self, name):
+        """How often the store is read for a query."""
+        before = CountingTxn.reads
+        assert self.answers.reply_to(query_for(name), CLIENT) is not None
+        assert not self.answers.tally[WorkerMetric.FAILURES]
+        return CountingTxn.reads - before

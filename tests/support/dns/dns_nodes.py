@@ -1,0 +1,40 @@
+"""Whole nodes that have a packet and listen with TLS, or answer before they have started."""
+
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from aspen.base.systemd import NO_SOCKETS
+from aspen.cluster.early_start import answer_first
+from aspen.config import HttpsConfig
+from aspen.errors import ConfigError
+from tests.support.dns.dns_servers import publication
+from tests.support.state.real_node import HOST, real_node
+
+
+@asynccontextmanager
+async def node_with(folder, records, **settings):
+    async with real_node(folder, **settings) as node:
+        await node.proposer.propose(publication(records))
+        yield node
+
+
+@asynccontextmanager
+async def encrypted_node(folder, records, host=HOST):
+    """A node with HTTPS, and its port for DNS over TLS and QUIC."""
+    async with AsyncExitStack() as stack:
+        while True:
+            with socket.create_server((HOST, 0)) as free:
+                port = free.getsockname()[1]
+            dns = {"https_config": HttpsConfig(host=host, port=0, dot_port=port, doq_port=port)}
+            try:
+                node = await stack.enter_async_context(node_with(folder, records, dns=dns))
+                break
+            except ConfigError as error:
+                if "in use" not in str(error):
+                    raise
+        yield node, port
+
+
+async def first_answers(config):
+    """What `aspen` starts before the node: workers that answer from the store. None without a cluster."""
+    return await answer_first(config, NO_SOCKETS)

@@ -1,0 +1,254 @@
+"""Queries, replies as text, and the parts of a node that answer, for what a whole node is too slow for:
+a server and a worker without sockets, and a store on disk with its workers."""
+
+import gc
+import time
+from collections.abc import Iterable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import dns.message
+import dns.rcode
+import msgspec
+
+from aspen.base.z32 import encode_key
+from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, Reply, answer
+from aspen.dns.answer.response_stats import ResponseTally
+from aspen.dns.answer.service_names import ServiceNames
+from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
+from aspen.dns.answer.templates import Templates
+from aspen.dns.server.answers import MessageAnswers, Padding
+from aspen.dns.server.registry_reader import RegistryReader
+from aspen.dns.server.sockets import bind_udp
+from aspen.dns.server.udp import UdpWorkers
+from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
+from aspen.dns.server.worker import WorkerOptions
+from aspen.dns.wire.networks import UNKNOWN
+from aspen.state.apply import ApplyContext
+from aspen.state.kv.reader import LmdbTexts
+from aspen.state.packets.commands import PacketPut
+from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
+from aspen.state.store.environment import Store
+from aspen.state.store.status_page import StatusPage
+from tests.support.dns.dns_zones import MemoryZones, wire
+from tests.support.dns.packets import KEY, Z32, MemoryRecords, make_packet
+
+KEY_NAME = f"{Z32}.aspen.local."
+IROH = f"_iroh.{KEY_NAME}"
+IROH_AND_OTHERS = """
+_iroh 30 TXT "relay=https://relay.example./"
+_iroh 30 TXT "addr=192.0.2.1:1234"
+@ 300 A 192.0.2.1
+@ 300 AAAA 2001:db8::1
+@ 300 MX 10 mail.KEY.
+mail 60 A 192.0.2.25
+www 60 CNAME KEY.
+deep.er.down 60 TXT "deep"
+"""
+WITH_A_SERVICE = IROH_AND_OTHERS + "_http._tcp 60 SRV 0 5 80 www.KEY.\n"
+"""Such a packet is kept as a zone, and no template answers from it."""
+
+
+def long_texts(owner: str, count: int = 4, length: int = 200) -> str:
+    """An RRset that doesn't fit 512 octets."""
+    return "".join(f'\n{owner} 30 TXT "{number}{"x" * length}"' for number in range(count))
+
+
+def query_for(name: str = KEY_NAME, rrtype: str = "A", **options: Any) -> bytes:
+    return dns.message.make_query(name, rrtype, **options).to_wire()
+
+
+def queries_for(names: Iterable[str], rrtypes: str, *options: dict[str, Any]) -> list[bytes]:
+    """One for each name, type and set of options; far quicker than dnspython."""
+    forms = [query_for(".", rrtype, id=7, **each) for rrtype in rrtypes.split() for each in options]
+    return [form[:12] + name + form[13:] for name in map(wire, names) for form in forms]
+
+
+def lines(section: Any) -> list[str]:
+    """RRsets in their order, the records of each sorted."""
+    return [line for rrset in section for line in sorted(rrset.to_text().splitlines())]
+
+
+def outline(reply: dns.message.Message) -> tuple[str, int, int]:
+    """The response code, and how many RRsets the answer and the authority section have."""
+    return dns.rcode.to_text(reply.rcode()), len(reply.answer), len(reply.authority)
+
+
+def extended_errors(reply: dns.message.Message) -> list[int]:
+    return [option.code for option in reply.options if option.otype == 15]
+
+
+def remembered(part: object) -> int:
+    """How many entries the largest of its tables has."""
+    return max(len(each) for each in gc.get_referents(part) if isinstance(each, dict | set))
+
+
+def publication(records: str, key: bytes = KEY, timestamp_us: int = 1) -> PacketPut:
+    """Without a signature: who proposes a packet has checked that."""
+    return PacketPut(key, bytes(64) + timestamp_us.to_bytes(8, "big") + make_packet(records, encode_key(key)))
+
+
+class Pairs(LmdbTexts):
+    """A key-value store of whose changes nobody is told, and its registered services at the time `now_s`."""
+
+    def __init__(self, pairs=()) -> None:
+        self.pairs, self.now_s = dict(pairs), 0.0
+        self.services = RegistryReader(self, lambda: self.now_s)
+
+    def value(self, key: bytes) -> bytes | None:
+        return self.pairs.get(key)
+
+    def first_under(self, prefix: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return sorted(pair for pair in self.pairs.items() if pair[0].startswith(prefix))[:limit]
+
+    def any_under(self, prefix: bytes) -> bool:
+        return bool(self.first_under(prefix, 1))
+
+    def seen_by_aliases(self, name: str, times: int) -> list[list[bytes]]:
+        """The IPv4 addresses of a service's name, each time that an ALIAS looks."""
+        names = ServiceNames(self.services).without_turns()
+        return [list(names.node(wire(name), b"\0")[1].rdatas) for _ in range(times)]
+
+
+class Served:
+    """A server to ask: every answer passes through dnspython, an independent decoder.
+
+    `members` have a node id, a key and addresses.
+    """
+
+    def __init__(self, records="", zones=(), members=(), store: Pairs | None = None, **settings: Any) -> None:
+        self.records, live, self.client = MemoryRecords(), LiveNodes(), b"\x7f\x00\x00\x01"
+        if records:
+            self.put(records)
+        nodes = [PublishedNode(*member) for member in members]
+        assert (live.replace(reversed(nodes)), live.replace(nodes)) == (bool(nodes), False)
+        parts = self.records, DnsSettings(**settings), MemoryZones(zones), live if nodes else None, store
+        self.view = View.build(*parts, registry=store and store.services)
+
+    def put(self, records: str, key: bytes = KEY) -> None:
+        self.records.put(make_packet(records, encode_key(key)), key)
+
+    def become(self, staleness: str) -> None:
+        self.view.status.staleness = Staleness[staleness.upper()]
+
+    def ask(self, name: str, rrtype: str = "TXT", *, tcp=False, **options: Any) -> dns.message.Message:
+        query = dns.message.make_query(name, rrtype, **options)
+        message = dns.message.from_wire(self.ask_wire(query.to_wire(), tcp))
+        assert query.is_response(message)
+        return message
+
+    def ask_wire(self, query: bytes, tcp: bool = False) -> bytes | None:
+        reply = self.ask_for_reply(query, tcp)
+        return None if reply is None else reply.message
+
+    def ask_for_reply(self, query: bytes, tcp: bool = False) -> Reply | None:
+        return answer(query, self.view, DnsTransport.TCP if tcp else DnsTransport.UDP, self.client)
+
+    def ask_connected(self, query: bytes, padding: str | None = None, maker=None) -> bytes | None:
+        """As over a connection, where answers get padding and the cookies of `maker`."""
+        answers = MessageAnswers(self.view, *([Padding[padding]] if padding else []))
+        if maker is not None:
+            answers.cookies = lambda: maker
+        return answers.answer(query, self.client)
+
+
+def unreadable() -> Served:
+    served, records = Served(), MemoryRecords(Mock(get=Mock(side_effect=OSError("disk on fire"))))
+    served.view = View.build(records, DnsSettings(), MemoryZones())
+    return served
+
+
+class Worker:
+    """Answers datagrams as a UDP worker does, at the time `now_s`. `rrl` are the settings of its rate."""
+
+    def __init__(
+        self, served, *, caching=True, cookies="on", maker=None, now_s=1e9, processes=1, forwards=False, **rrl
+    ):
+        self.served, self.now_s, self.templates = served, now_s, Templates(served.view)
+        options = {"policy": CookiePolicy(cookies), "rrl": RrlSettings(**rrl), "processes": processes}
+        options |= dict.fromkeys(("wall_s", "monotonic_s"), lambda: self.now_s)
+        self.answers = UdpAnswers(served.view, caching=caching, forwards=forwards, **options)
+        self.answers.use_cookies(maker)
+        self.limiter, self.tick = self.answers.limiter, self.answers.tick
+        self.cached = self.answers.cache.replies
+
+    def ask_wire(self, query: bytes, client: bytes = UNKNOWN) -> bytes | None:
+        reply = self.answers.reply_to(query, client)
+        if self.limiter.rate:
+            self.limiter.sample(client)
+        return None if reply is None else query[:2] + reply
+
+    def ask(self, query: bytes, client: bytes = UNKNOWN) -> dns.message.Message | None:
+        reply = self.ask_wire(query, client)
+        return None if reply is None else dns.message.from_wire(reply)
+
+    def assert_alike(self, query: bytes) -> bytes | None:
+        """The pipeline's reply, which is also that of cache and templates."""
+        reply = self.served.ask_wire(query)
+        assert self.ask_wire(query, self.served.client) == reply, query
+        return reply
+
+    def passes_on(self, query: bytes) -> bool:
+        return self.ask_wire(query) is None and self.answers.must_pass_on
+
+    def rcode_by_template(self, query: bytes) -> int | None:
+        reply = self.templates.answer(query)
+        return None if reply is None else reply[1] & 15
+
+    def hear_of(self, *changed_keys: bytes) -> None:
+        self.answers.cache.forget([key[:8] for key in changed_keys])
+
+    def counted(self, metric: str) -> int:
+        return self.answers.totals()[WorkerMetric[metric.upper()]]
+
+    def rcodes(self) -> dict[int, int]:
+        counted = ResponseTally(self.answers.totals()[len(WorkerMetric) :]).rcodes
+        return {rcode: count for rcode, count in enumerate(counted) if count}
+
+
+class Replica:
+    """A real store on disk with a status page, written to as the node would."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir, self.page_path = data_dir, data_dir / "status.page"
+        self.store = Store.open(data_dir)
+        self.page = StatusPage.create(self.page_path, workers=2)
+
+    def put(self, records: str, key: bytes = KEY, timestamp_us: int = 1) -> None:
+        with self.store.write() as txn:
+            context = ApplyContext(self.store, txn, 1, time.time_ns() // 1_000_000)
+            apply_packet_put(context, publication(records, key, timestamp_us))
+        self.page.note_changes({key})
+
+    def view(self) -> View:
+        return View.build(
+            LmdbRecords(self.store, PacketClock(lambda: 0, lambda: 0), strict_ttl=False),
+            DnsSettings(),
+            MemoryZones(),
+        )
+
+    def counted(self, metric: str) -> int:
+        """Workers tell every second, and when they end."""
+        return sum(self.page.worker(index).get(WorkerMetric[metric.upper()]) for index in range(2))
+
+    def worker_options(self, descriptor: int) -> str:
+        """The argument of a worker process, but for `parent_pid` and `forward_descriptor`."""
+        paths = {"data_dir": str(self.data_dir), "status_page": str(self.page_path)}
+        numbers = {"index": 0, "descriptor": descriptor, "forward_descriptor": 0, "parent_pid": 0}
+        return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
+
+    @asynccontextmanager
+    async def workers(self, host="127.0.0.1", count=1, rrl=None, **options: Any):
+        """Worker processes and their port, at which queries wait until they have started."""
+        sockets, settings = bind_udp(host, 0, count), DnsSettings(rrl=RrlSettings(**rrl or {}))
+        udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)
+        await udp.start()
+        try:
+            yield udp, sockets[0].getsockname()[1]
+        finally:
+            await udp.close()
+        assert all(sock.fileno() < 0 for sock in sockets)

@@ -1,0 +1,69 @@
+"""A source of packets that stands for the DHT, and the parts of a node that wait for it."""
+
+import asyncio
+
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.server import external_source as source
+from aspen.dns.server.answers import MessageAnswers, Padding
+from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
+from aspen.dns.server.external_source import answering, is_foreign
+from tests.support.dns.dns_zones import MemoryZones
+from tests.support.dns.packets import MemoryRecords
+
+CLIENT, WAIT = ("192.0.2.9", 1), "wait"
+
+
+class Elsewhere:
+    """Has `answers`. A lookup lasts until `open` is set, and may fail."""
+
+    def __init__(self, answers, ours=()):
+        self.answers, self.fails = answers, False
+        self.looked_up, self.remembered, self.served_keys = [], set(), []
+        self.open = asyncio.Event()
+        self.open.set()
+        self.ours = MemoryRecords(dict(ours))
+        self.records = source.FallbackRecords(self.ours, self)
+        self.view = View.build(self.records, DnsSettings(), MemoryZones())
+
+    def served(self, public_key):
+        self.served_keys.append(public_key)
+
+    def known(self, public_key):
+        return (True, self.answers.get(public_key)) if public_key in self.remembered else (False, None)
+
+    async def look_up(self, public_key, client):
+        self.looked_up.append(public_key)
+        await self.open.wait()
+        if not self.fails:
+            self.remembered.add(public_key)
+
+    async def read(self, *keys, wait_ms=30_000):
+        """All the keys' answers, as one answer reads them, and whether it is foreign."""
+
+        async def once():
+            return [self.records.packet_answers(key) for key in keys], is_foreign()
+
+        return await answering(once, CLIENT, wait_ms)
+
+    def deferred(self):
+        async def stream(message, client, send):
+            await send(answer(message, self.view, DnsTransport.TCP).message)
+
+        return waiting_stream(stream)
+
+    async def ask(self, query, way):
+        if way == "datagram":
+            return await WaitingAnswers(self.view, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
+        answers = MessageAnswers(self.view, Padding.ASKED, defer=self.deferred())
+        return await answers.answer_in_time(query, b"", CLIENT)
+
+    def read_at_once(self, key, due=None):
+        """The key's answers, or WAIT. A worker reads if `due` says which keys are due for a check."""
+        try:
+            records = self.records if due is None else source.RaisingRecords(self.ours, due.__contains__)
+            return records.packet_answers(key)
+        except source.UnknownKey as unknown:
+            told = unknown.public_key, unknown.elsewhere, is_foreign()
+        assert told == (key, self if due is None else None, False)
+        return WAIT

@@ -1,0 +1,135 @@
+"""Knot DNS on loopback with generated zones, and answers compared with it section by section."""
+
+import contextlib
+import shutil
+import socket
+import subprocess
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from aspen.dns.wire.message import read_record, section_counts, skip_questions
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.wire.rdata import read_rdata
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
+
+KNOTD = shutil.which("knotd", path="/usr/sbin:/usr/bin:/usr/local/sbin")
+_CONFIGURATION = """
+server:
+    rundir: "{folder}/run"
+    listen: 127.0.0.1@{port}
+    udp-workers: 1
+    tcp-workers: 1
+    background-workers: 1
+log:
+  - target: "{folder}/knot.log"
+    any: warning
+database:
+    storage: "{folder}/db"
+template:
+  - id: default
+    storage: "{folder}"
+    semantic-checks: off
+    zonefile-sync: -1
+    journal-content: none
+    dnssec-signing: {signing}
+zone:"""
+
+
+class Sections(NamedTuple):
+    """An answer, spelling and order inside sections aside."""
+
+    rcode: int
+    flags: int
+    """QR, AA, TC, RD and the opcode; RA, Z, AD and CD."""
+    question: bytes
+    answer: frozenset[tuple[bytes, int, int, bytes]]
+    authority: frozenset[tuple[bytes, int, int, bytes]]
+    additional: frozenset[tuple[bytes, int, int, bytes]]
+
+
+def sections_of(message: bytes) -> Sections:
+    questions, *counts = section_counts(message)
+    offset = skip_questions(message, questions)
+    question = message[12:offset]
+    sections = []
+    rcode = message[3] & 15
+    for count in counts:
+        records = set()
+        for _ in range(count):
+            record = read_record(message, offset)
+            fields = read_rdata(message, record.rrtype, record.rdata_start, record.rdata_end)
+            rdata = b"".join(octets.lower() if kind != -5 else octets for kind, octets in fields)
+            if record.rrtype == 41:
+                rcode |= record.ttl >> 24 << 4
+            else:
+                records.add((record.owner.lower(), record.rrtype, record.ttl, rdata))
+            offset = record.rdata_end
+        sections.append(frozenset(records))
+    flags = message[2] << 8 | message[3] & 0xF0
+    return Sections(rcode, flags, question, *sections)
+
+
+class Knot:
+    """A running knotd; `ask` sends a datagram and waits for the answer."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self._socket = socket.socket(type=socket.SOCK_DGRAM)
+        self._socket.connect(("127.0.0.1", port))
+        self._socket.settimeout(2.0)
+        self.close = self._socket.close
+
+    def ask(self, query: bytes) -> bytes:
+        for _ in range(3):
+            self._socket.send(query)
+            try:
+                while True:
+                    reply = self._socket.recv(65_535)
+                    if reply[:2] == query[:2]:
+                        return reply
+            except (TimeoutError, ConnectionRefusedError):
+                time.sleep(0.05)  # it has not bound its port yet
+        raise TimeoutError("Knot does not answer")
+
+
+@contextlib.contextmanager
+def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: bool = False) -> Iterator[Knot]:
+    """Knot with zones of (apex, whole master file)."""
+    assert KNOTD is not None
+    port = free_port()
+    lines = [_CONFIGURATION.format(folder=folder, port=port, signing="on" if signing else "off")]
+    for name in ("run", "db"):
+        (folder / name).mkdir(parents=True)
+    for apex, text in zones:
+        (folder / f"{apex}zone").write_text(f"$ORIGIN {apex}\n$TTL 300\n{text}")
+        lines += [f"  - domain: {apex}", f"    file: {apex}zone"]
+    (folder / "knot.conf").write_text("\n".join(lines) + "\n")
+    with process(KNOTD, "-c", str(folder / "knot.conf")) as running, contextlib.closing(Knot(port)) as knot:
+        wait_until(lambda: running.poll() is not None or _has_loaded(knot, apex), f"Knot serves {apex}")
+        assert running.poll() is None, "Knot has ended"
+        yield knot
+
+
+@contextlib.contextmanager
+def process(*command: str) -> Iterator[subprocess.Popen[bytes]]:
+    running = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        yield running
+    finally:
+        running.terminate()
+        try:
+            running.wait(10)
+        except subprocess.TimeoutExpired:
+            running.kill()
+            running.wait()
+
+
+def _has_loaded(knot: Knot, apex: str) -> bool:
+    """Zones load in the background: until one is there, questions about it are refused."""
+    query = b"\x00\x01\x00\x00\x00\x01" + bytes(6) + name_from_text(apex) + b"\x00\x06\x00\x01"
+    with contextlib.suppress(TimeoutError):
+        return knot.ask(query)[3] & 15 == 0
+    return False

@@ -1,0 +1,87 @@
+"""A server of DNS on loopback, and what goes over its connections."""
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from typing import Any
+
+import dns.message
+
+from aspen.dns.answer.lookup import DnsSettings, View
+from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
+from aspen.dns.server.stream import TcpServer
+from aspen.dns.server.udp import InProcessUdp
+from aspen.dns.wire.networks import packed_address
+from tests.support.dns.encrypted import SECONDS
+from tests.support.http import http_fakes
+
+eventually = partial(http_fakes.within, SECONDS)
+
+
+def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUdp:
+    """Without a `primary`, the view also answers what is passed on."""
+
+    async def from_view(query: bytes, client: Any) -> bytes | None:
+        reply = answer(query, view, DnsTransport.UDP, packed_address(client))
+        return reply and reply.message
+
+    options = {"cookies": lambda: None, "settings": DnsSettings()} | options
+    return InProcessUdp(sockets, view, primary.datagram if primary else from_view, **options)
+
+
+@asynccontextmanager
+async def serving(view: View, primary=None, port=0, within=lambda bind: bind()) -> AsyncIterator[int]:
+    """Answer from a view, by UDP and TCP. The port. `within` binds in another namespace."""
+    udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
+    udp = udp_server(udp_sockets, view, primary)
+    tcp = TcpServer(view, defer=primary and primary.stream)
+    _, port = await tcp.start_on(tcp_socket)
+    await udp.start()
+    try:
+        yield port
+    finally:
+        await udp.close()
+        await tcp.close()
+
+
+@asynccontextmanager
+async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> AsyncIterator[int]:
+    """Answer by UDP alone. The port."""
+    sockets = bind_udp(host, 0, 1)
+    udp = udp_server(sockets, view, **options)
+    await udp.start()
+    try:
+        yield sockets[0].getsockname()[1]
+    finally:
+        await udp.close()
+
+
+async def exchange(port: int, query: bytes, *, tcp=False, host="127.0.0.1") -> dns.message.Message:
+    """Ask once. Only a reply from the address that was asked counts."""
+    if tcp:
+        reader, writer = await asyncio.open_connection(host, port)
+        with closing(writer):
+            writer.write(framed(query))
+            return await receive(reader)
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.setblocking(False)
+        sock.connect((host, port))
+        sock.send(query)
+        reply = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(sock, 65_535), SECONDS)
+    assert reply[:2] == query[:2]
+    return dns.message.from_wire(reply)
+
+
+def framed(message: bytes) -> bytes:
+    return len(message).to_bytes(2, "big") + message
+
+
+async def next_message(reader: asyncio.StreamReader) -> bytes:
+    return await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+
+
+async def receive(reader: asyncio.StreamReader) -> dns.message.Message:
+    return dns.message.from_wire(await asyncio.wait_for(next_message(reader), SECONDS))

@@ -1,0 +1,171 @@
+"""A zone in passing time: what caches may hold of it, a registry that reads its CDS, and leaders that die."""
+
+import itertools
+import random
+import time
+from collections import defaultdict
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from aspen.dns.dnssec.keys import key_tag, refers_to
+from aspen.dns.dnssec.records import CDS, DNSKEY, KEY_TYPES, RRSIG, covered, signing_tag
+from aspen.dns.dnssec.rollover import UNCHANGED, PolicyChange, Stage
+from aspen.errors import OutcomeUnknown
+from aspen.state.commands import Command, Result
+from aspen.state.zones.commands import ZoneStep
+from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, Copy, SignedWorld, hosts
+
+Answer = tuple[str, frozenset[bytes], frozenset[int]]
+"""`ds`, `keys` or `data`; the DS or DNSKEY records; the tags of the keys that have signed."""
+NONE: frozenset[Any] = frozenset()
+HOSTS = hosts(3, 6 * HOUR_S)
+
+SPLIT = PolicyChange(single_type_signing=False)
+PUBLICATION = {Stage.PUBLISH, Stage.RESIGN}
+DOUBLE_KSK = {Stage.PUBLISH, Stage.SUBMIT}
+CONSERVATIVE = {Stage.PRESIGN, Stage.PUBLISH, Stage.SUBMIT, Stage.WITHDRAW}
+OF_CSK = {Stage.PRESIGN, Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN}
+# The keys before, what the operator wants, and the stages that lead there
+ROLLOVERS = {
+    "CSK": (UNCHANGED, "csk", OF_CSK),
+    "KSK": (SPLIT, "ksk", DOUBLE_KSK),
+    "ZSK": (SPLIT, "zsk", PUBLICATION),
+    "KSK and ZSK": (SPLIT, "csk", DOUBLE_KSK | PUBLICATION),
+    "CSK to KSK and ZSK": (UNCHANGED, SPLIT, OF_CSK),
+    "KSK and ZSK to CSK": (SPLIT, PolicyChange(single_type_signing=True), OF_CSK),
+    "13 to 15": (UNCHANGED, PolicyChange(algorithm=15), CONSERVATIVE),
+    "15 to 13": (PolicyChange(algorithm=15), PolicyChange(algorithm=13), CONSERVATIVE),
+    "13 to 15, split": (SPLIT, PolicyChange(algorithm=15), CONSERVATIVE),
+    "13 to 15 and CSK": (SPLIT, PolicyChange(algorithm=15, single_type_signing=True), CONSERVATIVE),
+}
+
+
+class Caches:
+    """What resolvers may hold of a zone, and of its DS at the parent, each independent of the others."""
+
+    def __init__(self, apex: bytes = APEX) -> None:
+        self._apex, self._until_s = apex, dict[Answer, float]()
+
+    def learn(self, now_s: float, *sources: dict[Answer, int]) -> None:
+        """These answers, with their TTLs, have to fit to all that is cached (RFC 4035 §5)."""
+        for answer, ttl_s in (each for answers in sources for each in answers.items()):
+            self._until_s[answer] = max(now_s + ttl_s, self._until_s.get(answer, 0))
+        self._until_s = {answer: until_s for answer, until_s in self._until_s.items() if until_s >= now_s}
+        ds_sets, key_sets, data = (
+            [each[1:] for each in self._until_s if each[0] == kind] for kind in ("ds", "keys", "data")
+        )
+        for (ds, _), (keys, signers) in itertools.product(ds_sets, key_sets):
+            for algorithm in {each[2] for each in ds}:  # a strict validator wants all of them
+                mine = {key_tag(key): key for key in keys if key[3] == algorithm}
+                anchors = {tag for tag in mine if any(refers_to(each, self._apex, mine[tag]) for each in ds)}
+                assert anchors & signers, "no chain to the DNSKEY RRset"
+                assert all(mine.keys() & tags for _, tags in data), "no signature by a known key"
+
+
+def ds_answers(world: SignedWorld) -> dict[Answer, int]:
+    return {("ds", frozenset(ds), NONE): world.parent.ttl_s for ds in world.parent.servers.values()}
+
+
+class Rolling(SignedWorld):
+    """Its leader may die over a command: before it is committed, or after that."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.caches = Caches()
+        self.fate: int | None = None  # with a seed, leaders die now and then
+        self.dies_at_each_step = False  # over every step of a rollover: first before, then after
+        self.deaths = 0
+        self._died_at: object = None
+        self._answers: tuple[int, dict[Answer, int]] = -1, {}
+
+    async def propose(self, command: Command) -> Result:
+        is_committed, is_answered = True, True
+        if self.dies_at_each_step and isinstance(command, ZoneStep) and command.keys:
+            is_committed, is_answered = self.under_way() == self._died_at, False
+            self._died_at = self.under_way()
+        elif self.fate is not None:
+            rng = random.Random(self.fate)
+            self.fate, throw = rng.getrandbits(32), rng.randrange(6)
+            is_committed, is_answered = throw > 0, throw > 1
+        result = await super().propose(command) if is_committed else None
+        if not is_answered:
+            self.deaths += 1
+            raise OutcomeUnknown("the leader died")
+        return result
+
+    def answers(self) -> dict[Answer, int]:
+        """What caches may learn from the zone, with the TTLs."""
+        if self._answers[0] == self.index:
+            return self._answers[1]
+        served, signers = self.served(), defaultdict[tuple[bytes, int], set[int]](set)
+        for owner, rrtype, _, rdata in served:
+            if rrtype == RRSIG:
+                signers[owner, covered(rdata)].add(signing_tag(rdata))
+        keys = {rdata: ttl_s for _, rrtype, ttl_s, rdata in served if rrtype == DNSKEY}
+        found = {("keys", frozenset(keys), frozenset(signers[APEX, DNSKEY])): max(keys.values(), default=300)}
+        for owner, rrtype, ttl_s, _ in served:
+            if rrtype != RRSIG and rrtype not in KEY_TYPES:
+                answer = "data", NONE, frozenset(signers[owner, rrtype])
+                found[answer] = max(ttl_s, found.get(answer, 0))
+        self._answers = self.index, found
+        return found
+
+    def look(self) -> None:
+        """Whatever is served now may be cached now, and by secondaries' answers a bit later."""
+        late = {answer: ttl_s + SPREAD_S - 1 for answer, ttl_s in self.answers().items()}
+        self.caches.learn(self.now_s, late, ds_answers(self))
+
+    def registry(self, rng: random.Random, chance: float = 0.2) -> None:
+        """A parent zone that reads CDS records (RFC 7344 §6), for one of its servers at a time."""
+        if (cds := self.published(CDS)) and rng.random() < chance:
+            self.parent.servers[rng.choice(list(self.parent.servers))] = cds - {bytes(5)}
+
+    async def live(self, ended: Any = None, seed: int = 0, seen: Any = None, leaders_die: bool = True) -> Any:
+        """Let hours pass until something has `ended`, or else all rollovers. Leaders die unless the seed is
+        0. Returns the stages there were; `seen` is awaited at each."""
+        rng, found, secondary, followed = random.Random(seed), set[Stage](), Copy(self), self.index
+        self.fate = seed if seed and leaders_die else None
+        for _ in range(14 * 24):
+            self.look()
+            self.now_s += HOUR_S
+            self.look()
+            self.registry(rng)
+            self.look()
+            if rng.random() < 0.3:  # no rollover holds up changes
+                name, op = f"h{rng.randrange(1, 6)}", rng.choice(("set", "delete"))
+                with suppress(OutcomeUnknown):
+                    await self.change(f"{op} {name} 600 A 192.0.2.9")
+            self.lead_anew()
+            await self.renew()
+            self.registry(rng)
+            self.look()
+            if followed != self.index:
+                secondary.follow()
+                followed = self.index
+            if self.stages() - found and seen is not None:
+                await seen()
+            found |= self.stages()
+            if ended() if ended else not self.stages():
+                self.fate = None
+                return found
+        raise AssertionError(f"still at {self.stages()}")
+
+    async def trusted(self, policy: PolicyChange = UNCHANGED, seed: int = 0) -> set[Stage]:
+        """Sign the zone, and live until its parent has its DS."""
+        self.look()
+        await self.secure(policy)
+        return await self.live(seed=seed)
+
+    async def begin(self, change: str | PolicyChange) -> None:
+        await (self.roll_over if isinstance(change, str) else self.secure)(change)
+
+
+@pytest.fixture
+async def world(tmp_path):
+    # Some programs go by the real time, at which signatures of the last days are valid, too.
+    world = Rolling(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
+    await world.create(*HOSTS)
+    yield world
+    world.store.close()

@@ -1,0 +1,61 @@
+"""Primaries that say what a test wants them to say."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import aclosing, asynccontextmanager, suppress
+from typing import Any
+
+import dns.message
+import dns.rrset
+import dns.zone
+
+from aspen.dns.wire.tsig import ALGORITHMS, TsigKey
+from tests.support.dns.loopback import framed, next_message
+
+ZONE = "zone.example."
+KEY = TsigKey(b"\x08transfer\7example\0", ALGORITHMS["hmac-sha256"], bytes(range(32)))
+SOA = "@ 300 SOA ns1 h {} 3600 600 86400 300"
+
+
+def records_in(zone: dns.zone.Zone) -> list[tuple[bytes, int, int, bytes]]:
+    return [(name.to_wire(), r.rdtype, ttl, r.to_wire()) for name, ttl, r in zone.iterate_rdatas()]
+
+
+def records_of(text: str) -> list[tuple[bytes, int, int, bytes]]:
+    """The records of a master file, read by dnspython."""
+    return records_in(dns.zone.from_text(text, ZONE, relativize=False, check_origin=False))
+
+
+def answer_with(query: bytes, lines: Iterable[str], rcode: int = 0) -> bytes:
+    """Lines have owner, TTL, type and data."""
+    message = dns.message.make_response(dns.message.from_wire(query))
+    message.set_rcode(rcode)
+    zone = message.question[0].name
+    for owner, ttl, rrtype, data in (line.split(" ", 3) for line in lines):
+        owner = dns.name.from_text(owner, zone)
+        message.answer.append(dns.rrset.from_text_list(owner, int(ttl), "IN", rrtype, [data], None, zone))
+    return message.to_wire(origin=zone)
+
+
+@asynccontextmanager
+async def scripted(messages: Any) -> AsyncIterator[str]:
+    """The address of a server that sends what `messages(query, reader)` yields, and then hangs up."""
+    answering = []
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        answering.append(asyncio.current_task())
+        with suppress(OSError, EOFError):  # the client has enough
+            query = await next_message(reader)
+            async with aclosing(messages(query, reader)) as made:
+                async for message in made:
+                    writer.write(framed(message))
+                    await writer.drain()
+        writer.close()
+        with suppress(OSError):
+            await writer.wait_closed()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        try:
+            yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        finally:
+            await asyncio.wait_for(asyncio.gather(*answering), 30)

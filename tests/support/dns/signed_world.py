@@ -1,0 +1,404 @@
+"""The parts of a node that sign zones and origins, wired here and nowhere else, with a clock that tests turn
+thousands of times; and what others' programs say of the zones."""
+
+import asyncio
+import random
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import dns.dnssec
+import dns.rdata
+import pytest
+
+from aspen.dns.answer.origin import compile_origins
+from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.answer.zone_check import check_signatures, check_zone
+from aspen.dns.client import PlainDns
+from aspen.dns.dnssec.keys import Role, StoredKey
+from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, original_ttl
+from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
+from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
+from aspen.dns.server.origin_keys import OriginKeys
+from aspen.dns.text.presentation import type_name
+from aspen.dns.wire.message import DS, NS, A
+from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.record_input import SOA_TIMES, NewZone, RecordChange, RecordSet, new_zone_records
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import ZoneSettings, make_rrset
+from aspen.errors import ProposalError, ZoneError
+from aspen.identity import ClusterSecrets
+from aspen.identity.key_encryption import Box
+from aspen.limits import DNSSEC_CLOCKS_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
+from aspen.node.tls import AcmeRecords
+from aspen.state.commands import Command, Result
+from aspen.state.level import CLUSTER_SETTING, LEVEL
+from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.store.environment import Store
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
+from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.dnssec.parent_checks import ServerAnswer, ServersByDns
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.changes import ZoneChanges
+from aspen.zones.edit.signed_changes import Drafts, new_keys
+from aspen.zones.primary.handler import Primary
+from tests.support.dns.answerer import Answerer
+from tests.support.state.one_member import OneMember
+
+ZONE = "example.com"
+APEX = name_from_text(ZONE)
+HOUR_S, DAY_S = 3_600, 86_400
+COOKIE = "a cookie for signing zones, long enough"
+SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCKS_S
+"""Until secondaries that miss NOTIFY have a change."""
+PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
+FILE_HEAD = "@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
+_RECORD = re.compile(r"(\S+)(?: (\d+))?(?: (\S+))?(?: (.*))?")
+LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
+
+
+class ParentZone:
+    """Other servers (`ServersByDns`): those of the parent zone with the DS records that each has, and those
+    of the zone itself."""
+
+    def __init__(self) -> None:
+        self.servers: dict[str, set[bytes]] = {"ns1.parent.": set(), "ns2.parent.": set()}
+        self.ttl_s = 86_400
+        self.failure = ""
+        self.providers: dict[bytes, RRset] = {}
+        """The DNSKEY records that name servers of the zone itself have."""
+        self.serials: dict[str, int] = {}  # what secondaries have, by address; others are up to date
+
+    async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
+        rrsets = {name: make_rrset(DS, self.ttl_s, ds) if ds else None for name, ds in self.servers.items()}
+        return [ServerAnswer(name, rrset, self.failure) for name, rrset in rrsets.items()]
+
+    async def keys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
+        return [ServerAnswer(name_to_text(name), self.providers.get(name)) for name in names]
+
+    async def has(self, apex: bytes, serial: int, server: tuple[str, int]) -> bool:
+        return self.serials.get(server[0], serial) >= serial
+
+    def put(self, *ds: bytes) -> None:
+        """Let all servers have these."""
+        self.servers = {name: set(ds) for name in self.servers}
+
+
+class SignedWorld(OneMember):
+    """One member, and what a node puts around it. `now_s` is its clock. Records are given as
+    `name [TTL] type data [| data]`."""
+
+    def __init__(self, folder: Path, now_s: float | None = None) -> None:
+        super().__init__(Store.open(folder, map_bytes=256 * 1_048_576))
+        self.folder, self.parent, self.commands = folder, ParentZone(), list[Command]()
+        self._settings = LmdbSettings(self.store)
+        self.now_s = time.time() if now_s is None else now_s
+        self.leader_s = 0.0  # how far the leader's clock is ahead
+        self.delay = 0.0  # before a command is applied
+        self.restart()
+        self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
+
+    def restart(self, *origins: str, cookies: Sequence[str] = (COOKIE,)) -> None:
+        compiled = compile_origins(DnsSettings(origins=origins)) if origins else {}
+        self._origins, self._seal = origins, Box(ClusterSecrets.of(cookies))
+        self._made = {name: each.zone for name, each in compiled.items()}
+        self._security = self._node()
+        self._nodes = [self._security.changes, self._node().changes]
+        self._keys, self._author = self._nodes[0].keys, ZoneAuthor(self._nodes[0])
+        self._lead(self._security)
+        self._online = Answerer(0).view.online
+        self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
+
+    def _node(self) -> ZoneSecurity:
+        changes = ZoneChanges(self, self.zones, self._seal, lambda: self.now_s)
+        return ZoneSecurity(changes, self._made, self.parent)
+
+    def lead_anew(self) -> None:
+        """Another node leads, which knows only what is in the state."""
+        self._lead(self._node())
+
+    def _lead(self, security: ZoneSecurity) -> None:
+        self._duties = security.renewal, security.rollovers, security.sealing
+
+    def apply(self, *commands: Command) -> Any:
+        self.commands += commands
+        self.time_ms = int((self.now_s + self.leader_s) * 1_000)
+        return super().apply(*commands)
+
+    async def propose(self, command: Command) -> Result:
+        if self.delay:
+            await asyncio.sleep(self.delay)
+        return await super().propose(command)
+
+    async def submit(self, command: Command, node: int = 0) -> Any:
+        """As one of two nodes does with a client's change."""
+        return await self._nodes[node].make(command)
+
+    def signed_step(self, edit: Command) -> Any:
+        """The command that a node would make of a change."""
+        return Drafts(self.store, self._keys, lambda: self.now_s).update(edit).command
+
+    async def renew(self, after_s: float = 0, times: int = 1, *, seal: bool = False) -> None:
+        """What the leader does from time to time. `unrenewed` and `waiting` count zones, as metrics do."""
+        for _ in range(times):
+            self.now_s += after_s
+            for duty in self._duties[: 3 if seal or self._origins else 2]:
+                with suppress(ProposalError):  # as the housekeeper
+                    await duty.run(int(self.now_s * 1_000), 0)
+        self.unrenewed, self.waiting = self._duties[0].failed, self._duties[1].waiting
+
+    async def create(self, *records: str, zone=ZONE, servers=("ns1",), ns1="192.0.2.53") -> None:
+        fields = [_RECORD.findall(line)[0] for line in (f"ns1 A {ns1}", *records)]
+        sets = tuple(RecordSet(name, rrtype, int(ttl or 300), (data,)) for name, ttl, rrtype, data in fields)
+        await self._author.create(NewZone(zone, servers, records=sets))
+
+    def create_unchecked(self, zone: NewZone, *more: ZoneRecord) -> None:
+        """As a node of an older version, or one whose replica is late."""
+        apex = name_from_text(zone.name)
+        self.apply(ZoneCreate(apex, ZoneSettings(), (*new_zone_records(zone, apex, 1), *more)))
+
+    def configure(self, zone: str = ZONE, **settings: Any) -> None:
+        self.apply(ZoneConfigure(name_from_text(zone), ZoneSettings(**settings)))
+
+    async def delete(self, zone: str = ZONE) -> None:
+        await self._author.delete(name_from_text(zone))
+
+    async def signed(self, *records: str, zone: str = ZONE) -> Any:
+        await self.create(*records, zone=zone)
+        status = await self.secure(zone=zone)
+        assert status.signed
+        return status
+
+    async def change(self, *lines: str, zone: str = ZONE) -> Any:
+        """Each line is `set`, `add` or `delete`, and a record."""
+        changes = []
+        for op, record in (line.split(" ", 1) for line in lines):
+            name, ttl, rrtype, data = _RECORD.findall(record)[0]
+            given = rrtype, data and tuple(data.split(" | ")), ttl and int(ttl)
+            changes.append(RecordChange(op, name, *filter(None, given)))
+        return await self._author.change(name_from_text(zone), changes)
+
+    async def bring_in(self, file: str, zone: str = ZONE, *, presigned: bool = False) -> Any:
+        return await self._author.bring_in(name_from_text(zone), _once(file.encode()), presigned=presigned)
+
+    async def transfer_in(self, records: list[ZoneRecord]) -> Any:
+        return await self._author.transfer(APEX, _once(records), presigned=True)
+
+    async def secure(self, policy: PolicyChange = UNCHANGED, zone: str = ZONE) -> Any:
+        return await self._security.secure(name_from_text(zone), policy)
+
+    async def roll_over(self, role: str = "csk", zone: str = ZONE) -> Any:
+        return await self._security.roll_over(name_from_text(zone), Role[role.upper()])
+
+    async def ds_seen(self) -> Any:
+        return await self._security.ds_seen(APEX)
+
+    async def key_seen(self) -> Any:
+        return await self._security.key_seen(APEX)
+
+    async def unsecure(self, zone: str = ZONE, *, force: bool = False) -> Any:
+        return await self._security.unsecure(name_from_text(zone), force=force)
+
+    async def status(self, zone: str = ZONE) -> Any:
+        return await self._security.status(name_from_text(zone))
+
+    async def import_keys(self, keys: Sequence[Any]) -> Any:
+        return await self._security.import_keys(APEX, keys)
+
+    async def take_keys(self, other: "SignedWorld") -> None:
+        keys = [StoredKey(k.private_key, k.algorithm, Role[k.role.upper()]) for k in other.export_keys()]
+        await self.import_keys(keys)
+
+    def export_keys(self) -> Any:
+        return self._security.list_keys(APEX, private=True)
+
+    def bring_along(self, *roles: str, algorithm: int = 13) -> None:
+        """New keys, as of another server."""
+        ring = KeyRing(new_keys([(Role[role.upper()], algorithm) for role in roles], 0))
+        self.overwrite_keys(self._keys.sealed(self.zone_id(), ring))
+
+    def overwrite_keys(self, sealed: bytes) -> None:
+        self.apply(SettingPut(f"dnssec/key/{self.zone_id()}", sealed))
+
+    def sealed_keys(self) -> list[bytes]:
+        return list(self._settings.under("dnssec/key/").values())
+
+    def keys(self, origin: str = "") -> ZoneKeys:
+        """Of the zone, or of an origin."""
+        return self._security.keys_of(name_from_text(origin)) if origin else self._keys.of(self.zone_id())
+
+    def news_for_workers(self) -> tuple[bytes, ...] | None:
+        """Answer with the origins' present keys. What UDP workers are sent, if they have changed."""
+        return self._origin_keys.messages if self._origin_keys.look() else None
+
+    def under_way(self) -> Any:
+        return self.keys().ring.rollovers if self.is_signed() else ()
+
+    def stages(self) -> set[Stage]:
+        return {each.stage for each in self.under_way()}
+
+    async def told(self, after_s: float = 0, times: int = 1) -> str:
+        """What the operator hears of the next step when this time has passed."""
+        await self.renew(after_s, times)
+        return (await self.status()).next
+
+    def _zone(self, zone: str = ZONE) -> Any:
+        return self.zones.existing(name_from_text(zone))
+
+    def zone_id(self) -> int:
+        return self._zone().zone_id
+
+    def serial(self, zone: str = ZONE) -> int:
+        return self._zone(zone).serial
+
+    def is_signed(self, zone: str = ZONE) -> bool:
+        """In advance, not while answering."""
+        return bool(self._zone(zone).signatures_id)
+
+    def differences(self, serial: int) -> Any:
+        return self._zone().differences(serial)
+
+    def imports(self) -> Any:
+        return self.zones.imports(APEX)
+
+    def made(self, *, anew: bool = False) -> dict[bytes, dict[int, RRset]]:
+        """The DNSSEC records by name; or those that signing the whole zone now would make."""
+        zone = self._zone()
+        if anew:
+            return dict(sign_zone(APEX, zone.walk(), ZoneSigner(APEX, self.keys(), int(self.now_s))))
+        return {owner: dict(node) for owner, _ in zone.walk() if (node := zone.dnssec_node(owner))}
+
+    def node(self, name: str, zone: str = ZONE) -> dict[int, RRset]:
+        return dict(self._zone(zone).node(name_from_text(name)) or {})
+
+    def served(self, apex: str = ZONE) -> list[ZoneRecord]:
+        """All records that a transfer has."""
+        return [
+            ZoneRecord(owner, rrtype, original_ttl(rdata) if rrtype == RRSIG else rrset.ttl, rdata)
+            for owner, node in self._zone(apex).walk_served()
+            for rrtype, rrset in node.items()
+            for rdata in rrset.rdatas
+        ]
+
+    def published(self, rrtype: int, zone: str = ZONE) -> set[bytes]:
+        if rrtype in KEY_TYPES:  # only at the apex, which is quicker
+            return set(self._zone(zone).dnssec_node(name_from_text(zone)).get(rrtype, RRset(0, ())).rdatas)
+        return {record.rdata for record in self.served(zone) if record.rrtype == rrtype}
+
+    def server(self, now_s: float | None = None) -> Answerer:
+        at_s = self.now_s if now_s is None else now_s
+        server = Answerer(at_s, self.zones, online=self._online, origins=self._origins or ("aspen.test",))
+        server.primary = Primary({}, self._nodes[0], lambda: server.view, time.time)
+        return server
+
+    def findings(self, now_s: float) -> list[Any]:
+        """What a check says at that time."""
+        zone = self._zone()
+        of_signatures = check_signatures(zone, int(now_s), renewed=zone.presigned is None)
+        return list(filter(None, (*check_zone(zone), *of_signatures)))
+
+    def verify(self, program: str, *options: str) -> None:
+        """Have a program of another maker verify the whole zone, if it is installed."""
+        (self.folder / "served").write_text(master_file(self.served()))
+        if found(program):
+            run(self.folder, program, *options, "served")
+
+    def check(self) -> None:
+        """The zone is valid at the world's time, for us and for others."""
+        assert not list(filter(None, check_signatures(self._zone(), int(self.now_s), renewed=True)))
+        self.verify("ldns-verify-zone", "-t", time.strftime("%Y%m%d%H%M%S", time.gmtime(self.now_s)))
+        self.verify("kzonecheck", "-d", "on", "-t", str(int(self.now_s)), "-o", ZONE)
+        # It goes by the real time, at which signatures of the last days are valid, too.
+        if -60 < time.time() - self.now_s < DNSSEC_REFRESH_S:
+            self.verify("dnssec-verify", "-z", "-o", ZONE)
+
+
+async def _once(piece: Any) -> AsyncIterator[Any]:
+    yield piece
+
+
+class Asker:
+    """Asks other servers about `zone` as a leader does. They and its resolver, 127.0.0.1, are at `port`."""
+
+    def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
+        self._servers, self._apex = ServersByDns(PlainDns([("127.0.0.1", port)]), port), name_from_text(zone)
+        self.has = partial(self._servers.has, self._apex)
+        self.keys = partial(self._servers.keys, self._apex)
+        self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).lacking
+
+    async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
+        """Of each server the name, the records, and why they aren't known."""
+        return await self._servers.ask(self._apex, servers)
+
+
+class Copy:
+    """A secondary that follows by IXFR (RFC 1995 §4): nothing may be removed that isn't there."""
+
+    def __init__(self, world: SignedWorld) -> None:
+        self._world, self._serial, self._records = world, world.serial(), set(world.served())
+
+    def follow(self) -> None:
+        for step in self._world.differences(self._serial) or ():
+            assert self._records >= set(step.removed)
+            self._records -= set(step.removed)
+            assert self._records.isdisjoint(step.added)
+            self._records |= set(step.added)
+        self._serial = self._world.serial()
+        assert self._records == set(self._world.served())
+
+
+def refused(reason: str | None = None) -> Any:
+    return pytest.raises(ZoneError.RuleBroken, match=reason)
+
+
+def ds_for(dnskey: bytes, zone: str = ZONE) -> bytes:
+    key = dns.rdata.from_wire("IN", "DNSKEY", dnskey, 0, len(dnskey))
+    return dns.dnssec.make_ds(f"{zone}.", key, "SHA256").to_wire()
+
+
+def hosts(count: int, ttl_s: int = 300) -> list[str]:
+    return [f"h{number} {ttl_s} A 192.0.2.1" for number in range(count)]
+
+
+def random_changes(rng: random.Random, apex: str) -> tuple[RecordUpdate, ...]:
+    """Changes of hosts, wildcards and delegations of a zone, at a few names below each other."""
+    changes = []
+    for label in rng.sample(LABELS, rng.randint(1, 3)):
+        owner = name_from_text(f"{label}.{apex}")
+        kind = rng.randrange(6)
+        if kind == 0 and "*" not in label:
+            changes.append(RecordUpdate(ChangeKind.ADD, owner, NS, 300, name_from_text("ns1." + apex)))
+        elif kind < 4:
+            address = bytes((192, 0, 2, rng.randrange(4)))
+            changes.append(RecordUpdate(ChangeKind.ADD, owner, A, rng.choice((60, 300)), address))
+        else:
+            changes.append(RecordUpdate(ChangeKind.DELETE_NAME, owner))
+    return tuple(changes)
+
+
+def master_file(records: Sequence[ZoneRecord]) -> str:
+    """By dnspython, which knows nothing of how we write."""
+    lines = []
+    for owner, rrtype, ttl, rdata in records:
+        data = dns.rdata.from_wire("IN", rrtype, rdata, 0, len(rdata))
+        lines.append(f"{name_to_text(owner)} {ttl} IN {type_name(rrtype)} {data.to_text()}\n")
+    return "".join(lines)
+
+
+def found(program: str) -> str | None:
+    return shutil.which(program, path="/usr/local/sbin:/usr/sbin:/usr/local/bin:/usr/bin")
+
+
+def run(folder: Path, program: str, *arguments: str) -> str:
+    """What a program prints, which must succeed. Without the program, the test is skipped."""
+    command = [found(program) or pytest.skip(f"{program} is not installed"), *arguments]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, f"{command}\n{done.stdout[-3_000:]}\n{done.stderr[-3_000:]}"
+    return done.stdout.strip()

@@ -1,0 +1,146 @@
+"""Parts of a node by themselves, for what a whole one doesn't show: a clock that stands still, terms that
+come and go, and why a transfer of differences was given up."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+from unittest.mock import Mock, patch
+
+from aspen import limits
+from aspen.dns.answer.respond import DnsTransport
+from aspen.dns.answer.transfer import plan_transfer, transfer_steps
+from aspen.dns.wire.message import parse_query
+from aspen.dns.zones.zone import MemoryZone
+from aspen.errors import NoLeader
+from aspen.node.zones import check_followed
+from aspen.state.zones.commands import Author, Way
+from aspen.zones.primary.notify import Notices, Notifier
+from aspen.zones.secondary.admin import FollowedZones
+from aspen.zones.secondary.refresh import ZoneRefresher
+from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
+from tests.support.state.zone_world import World
+
+APEX = b"\4zone\7example\0"
+
+
+async def take(address: str, *keys: Any, since: Any = None, late_s: int = 0) -> tuple[str, list[Any]]:
+    """The form of a transfer, and its records, or its differences since an SOA."""
+    client = TransferClient({key.name: key for key in keys}, lambda: time.time() - late_s)
+    async with client.transfer(APEX, parse_primary(address), since) as transfer:
+        if transfer.reader.form.value == "AXFR":
+            return "AXFR", [record async for batch in transfer.batches() for record in batch]
+        await transfer.finish()
+        return transfer.reader.form.value, transfer.reader.differences
+
+
+def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
+    """The messages of a zone that needn't keep the rules, with room for a signature."""
+    zone = MemoryZone(APEX, records)
+    zone.walk_served = zone.walk
+    _, planned = plan_transfer(zone, None, DnsTransport.TCP)
+    return [*filter(None, transfer_steps(query, parse_query(query), planned, room))]
+
+
+class Leader(World):
+    """It leads in `term`, and follows while that is None."""
+
+    term: int | None = 1
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.looked = asyncio.Event()
+
+    def start(self, part: Any) -> None:
+        self.wake, self.close = part.progressed, part.close
+        part.start()
+
+    def leading_term(self) -> int | None:
+        self.looked.set()
+        return self.term
+
+    async def look(self) -> None:
+        """Have it look for what is due."""
+        self.looked.clear()
+        self.wake()
+        await self.looked.wait()
+
+
+class Announcer(Leader):
+    """It sends NOTIFY."""
+
+    def begin(self, *keys: Any, delay_ms: int = 5, retry_min_ms: int = 60_000) -> None:
+        """Patches the limits until `patch.stopall`."""
+        patch.multiple(limits, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
+        known = {key.name: key for key in keys}
+        self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, None))
+        self.sent_and_answered, self.tasks = lambda: (notifier.sent, notifier.answered), asyncio.all_tasks()
+
+    async def tell(self) -> None:
+        """Have it look at the zones, and wait until all that it began has ended."""
+        async with asyncio.timeout(30):
+            await self.look()
+            while begun := asyncio.all_tasks() - self.tasks:
+                await asyncio.wait(begun)
+
+
+class Follower(Leader):
+    """It refreshes the zones that follow primaries."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.refuses: list[type] = []  # commands that find no leader, once each
+        transfers = Mock(wraps=TransferClient({}, time.time))
+        followed = FollowedZones(self, self.zones, transfers)
+        self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
+        self.unfollow, self.asked = followed.unfollow, transfers.transfer
+        self.notified = Notices(self, self.zones).notified
+        refresher = ZoneRefresher(
+            self.zones,
+            self,
+            transfers,
+            self.leading_term,
+            lambda: self.time_ms,
+            lambda life_ms: self.time_ms - life_ms,
+        )
+        self.results = refresher.results
+        self.start(refresher)
+
+    async def propose(self, command: Any) -> Any:
+        if type(command) in self.refuses:
+            self.refuses.remove(type(command))
+            raise NoLeader("none is known")
+        return await super().propose(command)
+
+    def copy(self) -> Any:
+        return next(zone for zone in self.zones.followed() if zone.apex == APEX)
+
+    def complaint(self, later_ms: int = 0) -> str | None:
+        """Why its health is degraded."""
+        check = check_followed(self.zones, self.time_ms + later_ms)
+        assert (check.name, check.status.name == "DEGRADED") == ("followed", bool(check.reason))
+        return check.reason
+
+    async def until(self, condition: Callable[[], Any]) -> None:
+        """And until the refresh that brought it about is over."""
+        async with asyncio.timeout(30):
+            while not condition():
+                await self.look()
+            await self.look()
+
+    async def gets(self, serial: int) -> None:
+        await self.until(lambda: self.zones.existing(APEX).serial == serial)
+
+    async def fails(self, reason: str) -> None:
+        await self.until(lambda: reason in self.copy().state.error)
+
+    async def asks_after(self, seconds: int) -> bool:
+        """Whether a primary is asked when this time has passed."""
+        refreshes = (task for task in asyncio.all_tasks() if task.get_name() == "refresh of a zone")
+        await asyncio.gather(*refreshes)  # one that ends later would count from the later time
+        asked = self.asked.call_count
+        self.time_ms += seconds * 1_000
+        for _ in range(2):
+            await self.look()
+        return self.asked.call_count > asked

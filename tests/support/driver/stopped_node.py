@@ -1,0 +1,31 @@
+"""What is done with the data directory of a node that doesn't run."""
+
+import json
+
+from typer.testing import CliRunner
+
+from aspen.cli.main import app
+from aspen.cluster.offline import apply_again
+from aspen.state.kv.reader import LmdbKv
+from tests.support.state.stores import opened
+
+
+def _told(data_dir, *command: str) -> dict:
+    """The command's result, or its `error` and `reason`."""
+    done = CliRunner().invoke(app, [*command, "--data-dir", str(data_dir), "--json"], catch_exceptions=False)
+    return json.loads(done.output.splitlines()[-1] if '"reason"' in done.output else done.stdout)
+
+
+def compact(data_dir) -> dict:
+    return _told(data_dir, "node", "compact")
+
+
+def recover(data_dir) -> dict:
+    return _told(data_dir, "cluster", "recover", "--accept-loss")
+
+
+def keys_at_start(data_dir) -> list[int]:
+    """Of the keys k1 to k10, those that a node has after a power cut, before its Raft core runs."""
+    with opened(data_dir) as store:
+        apply_again(store)
+        return [n for n in range(1, 11) if LmdbKv(store).get(b"k%d" % n) is not None]

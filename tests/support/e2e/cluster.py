@@ -1,0 +1,387 @@
+"""Real nodes as real processes: started, killed, restarted, asked.
+
+A `Cluster` is one to a few `NodeProcess`es on loopback, each with its data in a folder of its own.
+Ports are picked below the range the kernel hands to outgoing connections, so that a node that was
+killed finds its own still free. Each node runs in a session of its own: whatever it starts can be found
+and, at the end, ended.
+"""
+
+import json
+import os
+import secrets
+import signal
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from http.client import HTTPException
+from pathlib import Path
+from typing import Any, Self
+
+import dns.exception
+import dns.message
+
+from aspen.identity import Identity
+from aspen.state.store.environment import STATE_TABLES, Store
+from aspen.state.store.logical import LogicalState
+from tests.support.e2e.clients import HOST, Answer, Published, dns_query, http_request, texts
+from tests.support.e2e.forked import ASPEN, ForkedAspen, can_fork, run_aspen
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import (
+    children,
+    dns_workers,
+    end_with_parent,
+    resident_kib,
+    session_members,
+    wait_until,
+)
+
+COOKIE = f"e2e-{secrets.token_hex(8)}-only-for-these-tests"  # others beside us are heard by multicast
+ORIGINS = ("aspen.local", "example.test")
+LOG_TAIL_BYTES = 12_000
+
+
+def without_settings() -> dict[str, str]:
+    """This process's environment."""
+    return {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
+
+
+class NodeProcess:
+    """One `aspen node run`, with its ports, data directory and log. It runs for the length of a `with`."""
+
+    def __init__(
+        self, node_id, data_dir, *, cookie=COOKIE, profile="lan", workers=1, identity=None, host=HOST
+    ):
+        self.node_id, self.host, self.data_dir = node_id, host, data_dir
+        self.cookie, self.profile, self.workers = cookie, profile, workers
+        self.own_session = True
+        """Whether all it starts can be found by its session. On a busy machine that has a price: the kernel
+        schedules each session as a group of its own (sched(7), "autogroup")."""
+        self.dns_port, self.http_port, self.quic_port = free_port(), free_port(), free_port()
+        self.peers: list[str] = []
+        self.init = False
+        self.settings: dict[str, str] = {}
+        """Further settings, as environment variables."""
+        self.tree: Path | None = None
+        """The source tree whose program this node runs, if it isn't this one."""
+        self.enter: Callable[[], None] | None = None
+        """What its process does first, if it is forked."""
+        self.log_path = data_dir.with_name(data_dir.name + ".log")
+        self.process: subprocess.Popen[bytes] | ForkedAspen | None = None
+        data_dir.mkdir(parents=True, exist_ok=True)
+        if identity is not None:
+            identity.save(data_dir / "identity.key")
+        self.identity = identity or Identity.load_or_create(data_dir / "identity.key")
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end_whatever_is_left()
+
+    def __repr__(self) -> str:
+        return f"node {self.node_id}"
+
+    @property
+    def as_peer(self) -> str:
+        return f"{self.node_id}@{self.identity.z32}@{self.host}:{self.quic_port}"
+
+    @property
+    def ports(self) -> dict[str, int]:
+        return {"dns": self.dns_port, "http": self.http_port, "quic": self.quic_port}
+
+    @property
+    def addr(self) -> str:
+        return f"http://{self.host}:{self.http_port}"
+
+    # --- the process --------------------------------------------------------------------------
+
+    def command(self) -> list[str]:
+        arguments = ["node", "run", "--node-id", str(self.node_id), "--data-dir", str(self.data_dir)]
+        arguments += ["--dns-port", str(self.dns_port), "--quic-port", str(self.quic_port)]
+        arguments += ["--host", self.host, "--http-addr", f"{self.host}:{self.http_port}"]
+        return [*ASPEN, *arguments, "--log-format", "json", *(["--init"] if self.init else [])]
+
+    def environment(self) -> dict[str, str]:
+        return without_settings() | {
+            "ASPEN_COOKIE": self.cookie,
+            "ASPEN_PROFILE": self.profile,
+            "ASPEN_PEERS": ",".join(self.peers),
+            "ASPEN_DNS_SERVER_ORIGINS": ",".join(ORIGINS),
+            "ASPEN_DNS_SERVER_WORKERS": str(self.workers),
+            # Clients of these tests are in a hurry, and not all of them come from loopback.
+            "ASPEN_PKARR_PUTS_PER_ADDRESS": "0",
+            "ASPEN_PKARR_GETS_PER_ADDRESS": "0",
+            "ASPEN_PKARR_PUTS_PER_KEY": "0",
+            "ASPEN_PKARR_PUTS_IN_ALL": "0",
+            "PYTHONUNBUFFERED": "1",
+            "PYTHONFAULTHANDLER": "1",
+            **self.settings,
+        }
+
+    def start(self) -> None:
+        assert not self.alive, f"{self} runs already"
+        command, environment = self.command(), self.environment()
+        options = {"start_new_session": self.own_session}
+        if self.tree is None and can_fork(command, environment):
+            options |= {"stdout": self.log_path, "stderr": self.log_path, "enter": self.enter}
+            self.process = ForkedAspen(command[len(ASPEN) :], environment, **options)
+            return
+        if self.tree is not None:
+            environment["PYTHONPATH"] = str(self.tree)
+        with open(self.log_path, "ab") as log:
+            options |= {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, "cwd": self.tree}
+            self.process = subprocess.Popen(command, env=environment, preexec_fn=end_with_parent, **options)
+
+    @property
+    def pid(self) -> int:
+        return self.process.pid
+
+    @property
+    def alive(self) -> bool:
+        return self.process is not None and self.process.poll() is None
+
+    def kill(self) -> None:
+        """kill -9 of the node process; its workers must notice by themselves."""
+        self.process.kill()
+        self.process.wait()
+
+    def stop(self, timeout_s: float = 30.0) -> int:
+        """SIGTERM; returns the exit code."""
+        self.process.terminate()
+        return self.process.wait(timeout_s)
+
+    @contextmanager
+    def paused(self, pid: int = 0) -> Iterator[None]:
+        """The node's own process stands still, or that of one of its workers."""
+        os.kill(pid or self.pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(pid or self.pid, signal.SIGCONT)
+
+    def end_whatever_is_left(self) -> None:
+        if self.process is None:
+            return
+        if self.alive:
+            self.kill()
+        for pid in session_members(self.process.pid):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+    def workers_alive(self) -> set[int]:
+        return dns_workers(self.pid)
+
+    def memory_kib(self) -> int:
+        return sum(resident_kib(pid) for pid in {self.pid, *children(self.pid)})
+
+    def log(self) -> str:
+        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
+
+    def tables(self) -> dict[str, dict[bytes, bytes]]:
+        """The replicated state as it lies in this node's LMDB, read beside the running node."""
+        with closing(Store.open(self.data_dir, read_only=True)) as store, store.read() as txn:
+            state = LogicalState(txn, store.tables)
+            return {name: dict(filter(None, state.pairs(name))) for name in sorted(STATE_TABLES)}
+
+    # --- what it says -------------------------------------------------------------------------
+
+    def request(self, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
+        """A body that is a `dict` is sent as JSON."""
+        body = json.dumps(body).encode() if isinstance(body, dict) else body
+        return http_request(self.http_port, method, path, body, headers, timeout_s, self.host)
+
+    def put(self, packet: Published, timeout_s: float = 10.0) -> Answer:
+        return self.request("PUT", packet.path, packet.payload, timeout_s=timeout_s)
+
+    def stored(self, packet: Published) -> bool:
+        """Whether this node's own replica holds exactly this packet."""
+        answer = self.request("GET", packet.path)
+        return answer.status == 200 and answer.body == packet.payload
+
+    def dig(self, name: str, rtype: str = "TXT", *, tcp: bool = False) -> dns.message.Message:
+        return dns_query(self.dns_port, name, rtype, tcp=tcp, host=self.host)
+
+    def resolves(self, packet: Published) -> bool:
+        """Whether this node's DNS answers with the packet's texts, in two seconds."""
+        try:
+            return texts(self.dig(packet.name())) == list(packet.texts)
+        except dns.exception.Timeout:
+            return False
+
+    def read(self, key: str, consistency: str = "consistent") -> tuple[int, bytes]:
+        """The status, and the key's value."""
+        octets = {"Accept": "application/octet-stream"}
+        answer = self.request("GET", f"/v1/kv/{key}?consistency={consistency}", headers=octets)
+        return answer.status, answer.body
+
+    def told(self, *arguments: str, code: int = 0) -> Any:
+        """The JSON that a command prints which asks this node, and ends with that code."""
+        done = run_aspen(*arguments, "--addr", self.addr, "--json")
+        assert done.returncode == code, done
+        return json.loads(done.stdout or done.stderr)
+
+    def probe(self, path: str) -> Answer:
+        """A GET; the status is 0 while the node doesn't answer."""
+        try:
+            return self.request("GET", path, timeout_s=2.0)
+        except (OSError, HTTPException):
+            return Answer(0, {}, b"")
+
+    def status(self) -> dict[str, Any] | None:
+        """The cluster as this node sees it; `None` while it doesn't answer."""
+        answer = self.probe("/v1/cluster/status")
+        return answer.json if answer.status == 200 else None
+
+    def says(self, field: str, default: Any = None) -> Any:
+        """One field of the status."""
+        return (self.status() or {}).get(field, default)
+
+    def roles(self) -> dict[int, str]:
+        return {member["node_id"]: member["role"] for member in self.says("members", ())}
+
+    def ready(self) -> bool:
+        return self.probe("/readyz").status == 200
+
+    def wait_answers(self, timeout_s: float = 60.0) -> None:
+        """It is up, ready or not."""
+        wait_until(lambda: self.probe("/healthz").status, f"{self} answers", timeout_s)
+
+    def wait_ready(self, timeout_s: float = 60.0) -> None:
+        wait_until(lambda: not self.alive or self.ready(), f"{self} is ready", timeout_s)
+        assert self.alive, f"{self} ended with {self.process and self.process.poll()}:\n{self.log()[-2_000:]}"
+
+    def wait_removed(self, timeout_s: float = 60.0) -> None:
+        wait_until(lambda: self.says("role") == "removed", f"{self} knows that it was removed", timeout_s)
+
+
+def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
+    """The environment of a node with every encrypted listener, on ports of its own."""
+    https, dot, doq = (free_port() for _ in range(3))
+    section = {"port": str(https), "dot_port": str(dot), "doq_port": str(doq), "host": "::", **more}
+    prefix = "ASPEN_DNS_SERVER_HTTPS_CONFIG_"
+    node.settings |= {prefix + name.upper(): value for name, value in section.items()}
+    node.settings["ASPEN_DNS_SERVER_HOST"] = "::"
+    return section
+
+
+class Cluster:
+    """Nodes that know each other. The first one founds the cluster."""
+
+    def __init__(self, base, size, *, own_sessions=True, found=True, settings=None, enter=None, **options):
+        """`options` are those of each `NodeProcess`."""
+        self.nodes = [NodeProcess(i, base / f"node-{i}", **options) for i in range(1, size + 1)]
+        for node in self.nodes:
+            node.own_session, node.settings, node.enter = own_sessions, dict(settings or {}), enter
+            node.peers = [other.as_peer for other in self.nodes if other is not node]
+        self.nodes[0].init = found
+
+    def __iter__(self) -> Iterator[NodeProcess]:
+        return iter(self.nodes)
+
+    def start(self) -> None:
+        for node in self.nodes:
+            node.start()
+        if self.nodes[0].init:
+            self.wait_ready()
+        else:
+            for node in self.nodes:
+                wait_until(node.status, f"{node} runs", 60.0)
+
+    def wait_ready(self, timeout_s: float = 60.0) -> None:
+        """Every node serves, and all agree on a leader that lives."""
+        for node in self.nodes:
+            node.wait_ready(timeout_s)
+        self.leader(timeout_s)
+
+    def restore(self) -> None:
+        """Start whatever is down, and wait until all is well again."""
+        for node in self.nodes:
+            if not node.alive:
+                node.start()
+        self.wait_ready()
+
+    @property
+    def living(self) -> list[NodeProcess]:
+        return [node for node in self.nodes if node.alive]
+
+    def node(self, node_id: int) -> NodeProcess:
+        return next(node for node in self.nodes if node.node_id == node_id)
+
+    def leader(self, timeout_s: float = 30.0) -> NodeProcess:
+        """The living leader that all living nodes agree on."""
+
+        def agreed() -> NodeProcess | None:
+            seen = {node.says("leader_id") for node in self.living}
+            return next((node for node in self.living if seen == {node.node_id}), None)
+
+        return wait_until(agreed, "the living nodes agree on a leader", timeout_s)
+
+    def followers(self) -> list[NodeProcess]:
+        leader = self.leader()
+        return [node for node in self.living if node is not leader]
+
+    def wait_each(self, condition: Callable[[NodeProcess], object], what: str, timeout_s=30.0) -> None:
+        for node in self.living:
+            wait_until(partial(condition, node), f"{node} {what}", timeout_s)
+
+    def wait_caught_up(self, timeout_s: float = 30.0) -> int:
+        """Every living node has applied what is committed now; returns that index."""
+        target = max(node.says("commit_index", 0) for node in self.living)
+        self.wait_each(lambda node: node.says("applied_index", -1) >= target, f"applies {target}", timeout_s)
+        return target
+
+    def wait_stored(self, packets: Sequence[Published], timeout_s: float = 30.0) -> None:
+        """Every living node's replica holds every packet."""
+        for node in self.living:
+            for packet in packets:
+                wait_until(partial(node.stored, packet), f"{node} holds {packet.z32}", timeout_s)
+
+    def wait_same_state(self) -> None:
+        """Until every node's tables are the same, byte for byte. Members write by themselves, too."""
+
+        def are_same() -> bool:
+            first, *others = [node.tables() for node in self.nodes]
+            return all(tables == first for tables in others)
+
+        self.wait_caught_up()
+        wait_until(are_same, "all nodes have the same tables")
+
+    def end(self) -> None:
+        for node in self.living:
+            node.process.terminate()
+        for node in self.nodes:
+            if node.process is not None:
+                with suppress(subprocess.TimeoutExpired):
+                    node.process.wait(5)
+            node.end_whatever_is_left()
+
+
+RUNNING: list[Cluster] = []
+"""What a failing test's report takes its logs from."""
+
+
+@contextmanager
+def running(base: Path, size: int, **options: Any) -> Iterator[Cluster]:
+    """A `Cluster` for the length of a `with`; with `found=False`, nodes that belong to none yet."""
+    cluster = Cluster(base, size, **options)
+    with started(cluster):
+        yield cluster
+
+
+@contextmanager
+def started(cluster: Cluster) -> Iterator[None]:
+    """A cluster's nodes run for the length of a `with`."""
+    RUNNING.append(cluster)
+    try:
+        try:
+            cluster.start()
+        except AssertionError as error:
+            for node in cluster:
+                error.add_note(f"--- log of {node}\n{node.log()[-LOG_TAIL_BYTES:]}")
+            raise
+        yield
+    finally:
+        cluster.end()
+        RUNNING.remove(cluster)

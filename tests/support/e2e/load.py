@@ -1,0 +1,106 @@
+"""Load on nodes: bursts of PUTs that remember what was acknowledged, and clients in the background."""
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from http.client import HTTPException
+
+import aiohttp
+
+from tests.support.e2e.clients import Published, sign
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.processes import wait_until
+
+
+@dataclass
+class Outcome:
+    """What became of a burst of PUTs."""
+
+    acknowledged: list[Published] = field(default_factory=list)
+    refused: list[tuple[int, str]] = field(default_factory=list)
+    """Status and JSON `error` of what was answered, but not with 204."""
+
+
+async def put_all(packets: Sequence[Published], nodes, *, kill_after=None, kill=None) -> Outcome:
+    """PUT every packet at once, spread over the nodes; call `kill` when `kill_after` are acknowledged."""
+    outcome = Outcome()
+
+    async def put(session: aiohttp.ClientSession, packet: Published, node: NodeProcess) -> None:
+        with suppress(aiohttp.ClientError, ConnectionError):  # the node died under it
+            async with session.put(node.addr + packet.path, data=packet.payload) as response:
+                if response.status != 204:
+                    is_json = response.content_type == "application/json"
+                    error = (await response.json())["error"] if is_json else ""
+                    outcome.refused.append((response.status, error))
+                    return
+            outcome.acknowledged.append(packet)
+            if len(outcome.acknowledged) == kill_after:
+                kill()
+
+    connector, timeout = aiohttp.TCPConnector(limit=0), aiohttp.ClientTimeout(total=15)
+    async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
+        await asyncio.gather(*(put(session, each, nodes[i % len(nodes)]) for i, each in enumerate(packets)))
+    return outcome
+
+
+async def missing_at(node: NodeProcess, packets: Sequence[Published]) -> list[Published]:
+    """The packets that this node's own replica does not hold exactly."""
+    found: list[Published] = []
+
+    async def check(session: aiohttp.ClientSession, packet: Published) -> None:
+        async with session.get(node.addr + packet.path) as response:
+            if response.status != 200 or await response.read() != packet.payload:
+                found.append(packet)
+
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=32)) as session:
+        await asyncio.gather(*(check(session, packet) for packet in packets))
+    return found
+
+
+@contextmanager
+def meanwhile(*jobs: Callable[[], object], pause_s: float = 0.0) -> Iterator[None]:
+    """Call each job again and again, in a thread of its own. A node that doesn't answer is no failure."""
+
+    def call(job: Callable[[], object], _number: int) -> None:
+        with suppress(OSError, HTTPException):
+            job()
+
+    with ExitStack() as threads:
+        for job in jobs:
+            threads.enter_context(repeated(partial(call, job), pause_s))
+        yield
+
+
+def publish(node: NodeProcess, acknowledged: list[Published]) -> None:
+    """PUT a packet under a new key."""
+    packet = sign(f"number={len(acknowledged)}")
+    if node.put(packet).status == 204:
+        acknowledged.append(packet)
+
+
+class Results(list):
+    def wait_for_more(self, count: int) -> None:
+        target = len(self) + count
+        wait_until(lambda: len(self) >= target, f"{count} more results")
+
+
+@contextmanager
+def repeated(action: Callable[[int], object], pause_s: float = 0.02):
+    """Calls `action` with 0, 1, 2, … and collects what it returns. What it raises fails the test."""
+    results, ended = Results(), threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(pause_s):
+            results.append(action(len(results)))
+
+    with ThreadPoolExecutor(1) as pool:
+        repeating = pool.submit(repeat)
+        try:
+            yield results
+        finally:
+            ended.set()
+            repeating.result()

@@ -1,0 +1,80 @@
+"""The key-value store's history under faults: every kind of command, judged by the order that a watch tells.
+
+Five clients put, get, compare and swap, delete and transact on the same few keys through all nodes, each
+operation sent once. Meanwhile one watcher follows all changes from node to node; afterwards each node is
+asked for all of them. The tests of whole processes judge likewise (`kv_history`), without a network to cut.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+
+from aspen.client import Changes, Client, NodeClient
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.kv_history import HistoryOfKeys, judge
+from tests.support.faults.checker import Verdicts
+from tests.support.faults.testbed import TOKEN
+
+WATCH_S = 120.0
+PROBLEMS_SHOWN = 5
+
+
+class KeyHistory:
+    """The clients and the watcher. Use on one event loop."""
+
+    def __init__(self, nodes: Iterable[NodeProcess], seed: int, clients: int, **options: str | float) -> None:
+        self._addrs, self._clients = [node.addr for node in nodes], clients
+        self._history = HistoryOfKeys(self._addrs, seed, token=TOKEN, **options)
+        self._until = asyncio.Event()
+        self.told = self._history.told
+        """All operations so far, those under way included."""
+        self.watched: list[Changes] = []
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        async with Client(self._addrs, token=TOKEN, timeout_ms=20_000) as self._cluster:
+            self._first = await self._revision()
+            clients = [self._history.client(n, self._until) for n in range(self._clients)]
+            self._tasks = asyncio.gather(*clients)
+            watching = asyncio.create_task(self._watch(self._cluster, self.watched))
+            try:
+                yield
+            finally:
+                watching.cancel()
+                await asyncio.gather(watching, return_exceptions=True)
+
+    async def _revision(self) -> int:
+        return (await self._cluster.kv_scan(count_only=True, limit=None)).revision
+
+    async def _watch(self, client: Client | NodeClient, found: list[Changes], end: int = 2**63) -> None:
+        async for told in client.kv_watch(start=self._first + 1):
+            if told.changes:
+                found.append(told)
+            if told.revision >= end:
+                return
+
+    async def stop(self) -> None:
+        """Let every client finish what it has begun."""
+        self._until.set()
+        await self._tasks
+
+    async def verdicts(self) -> Verdicts:
+        """Once all nodes are level: what is wrong with what clients and watchers were told."""
+        end, stories = await self._revision(), {addr: [] for addr in self._addrs}
+        if end == self._first:
+            return {"writes got through": "no key was ever written"}
+        try:
+            async with asyncio.timeout(WATCH_S):
+                while not self.watched or self.watched[-1].revision < end:  # noqa: ASYNC110  as it comes
+                    await asyncio.sleep(0.02)
+                for addr, story in stories.items():
+                    async with NodeClient(addr, token=TOKEN) as node:
+                        await self._watch(node, story, end)
+        except TimeoutError:
+            return {"watches end": f"a watch has not come to revision {end} in {WATCH_S:g} s"}
+        problems = judge(self.told, self.watched, self._first)
+        alike = all(story == self.watched for story in stories.values())
+        return {
+            "one history of all keys": "; ".join(problems[:PROBLEMS_SHOWN]) or None,
+            "all who watch see the same": None if alike else "one watch tells other changes than another",
+        }

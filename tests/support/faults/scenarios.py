@@ -1,0 +1,179 @@
+"""Faults told as stories, each with what must be seen at each step; a random run asks less, but of more."""
+
+import json
+import time
+from contextlib import suppress
+from http.client import HTTPException
+
+from tests.support.e2e.clients import Answer, sign
+from tests.support.e2e.processes import wait_until
+from tests.support.faults.switch import Conditions
+from tests.support.faults.testbed import FailingSyncs, FaultyNode, Testbed
+
+FILLER = b"x" * 50_000
+TTL_S, LATE_S, STEP_S = 2.0, 5.0, 3_600.0
+
+
+def _write(node: FaultyNode, key: str, value: bytes) -> tuple[int, str]:
+    """Status, and what the error is called."""
+    answer = node.request("PUT", f"/v1/kv/{key}", value)
+    return answer.status, "" if answer.status == 200 else answer.json["error"]
+
+
+def full_disk(bed: Testbed) -> None:
+    """A leader whose disk is full hands over, says why, answers reads, and comes back when there is room."""
+    full, others = bed.leader(), bed.followers()
+    known = sign("known=before")
+    assert full.put(known).status == 204
+    assert _write(full, "before", b"v") == (200, "")
+    full.disk.fill()
+
+    def refused() -> bool:
+        status, error = _write(full, "filler", FILLER)
+        assert status in (200, 503), status
+        assert error in ("", "no_room", "outcome_unknown"), error
+        return error == "no_room"
+
+    wait_until(refused, "the leader says that it has no room")
+    wait_until(lambda: others[0].says("leader_id", 0) not in (0, full.node_id), "another leads")
+    wait_until(lambda: full.says("role") == "follower", "it has stepped down")
+    assert all(_write(node, f"by-{node.node_id}", b"w") == (200, "") for node in others)
+    assert not full.ready()
+    assert full.alive
+    assert full.read("before", "stale") == (200, b"v")
+    assert full.resolves(known)
+    assert full.stored(known)
+    assert _write(full, "during", b"v") == (503, "no_room")
+    assert full.put(sign("during=it")).status == 503
+
+    full.kill()
+    full.start()  # on a full disk: it serves what it has, as before
+    wait_until(full.status, "it has started")
+    assert full.read("before", "stale") == (200, b"v")
+    wait_until(lambda: full.probe("/readyz?for=dns").status == 200, "its UDP worker has started")
+    assert full.resolves(known)
+
+    full.disk.make_room()
+    wait_until(full.ready, "it serves again")
+    wait_until(lambda: full.read(f"by-{others[1].node_id}", "stale") == (200, b"w"), "it has caught up")
+    wait_until(lambda: _write(full, "after", b"v") == (200, ""), "it takes writes")
+    assert others[0].read("during")[0] == 404
+    bed.wait_ready()
+    bed.wait_same_state()
+
+
+def _halts(bed: Testbed, failing: FailingSyncs) -> None:
+    victim, other, key = bed.leader(), bed.followers()[0], f"sync-{failing.name.lower()}"
+    assert _write(victim, key, b"before") == (200, "")
+    victim.fail_syncs(failing)
+
+    def has_halted() -> bool:
+        with suppress(OSError, HTTPException, ValueError):  # it was gone before it could answer
+            status, _ = _write(victim, key, b"during")
+            assert status != 200 or failing is FailingSyncs.STATE  # the log has it
+        return not victim.alive
+
+    wait_until(has_halted, "it halts")
+    assert victim.process.returncode not in (0, -9, -11), victim.process.returncode
+    wait_until(lambda: _write(other, key, b"after") == (200, ""), "the others take writes")
+    victim.fail_syncs(FailingSyncs.NONE)
+    bed.restore()
+    assert victim.read(key) == (200, b"after")
+    bed.wait_same_state()
+
+
+def failing_fsync(bed: Testbed) -> None:
+    """A leader whose fsync fails halts. It acknowledges nothing that its log doesn't have."""
+    for failing in (FailingSyncs.ALL, FailingSyncs.STATE):
+        _halts(bed, failing)
+
+
+def one_way_link(bed: Testbed) -> None:
+    """A follower that the leader can't reach, but that reaches everyone, does not depose it."""
+    leader, deaf = bed.leader(), bed.followers()[0]
+    term, until = leader.says("term"), time.monotonic() + 3.0
+    bed.switch.set({(leader.node_id, deaf.node_id): Conditions(cut=True)})
+    while time.monotonic() < until:
+        value = b"%d" % time.monotonic_ns()
+        assert _write(leader, "one-way", value) == (200, "")
+        time.sleep(0.01)
+    assert leader.says("term") == term, "there was an election"
+    bed.switch.set({})
+    wait_until(deaf.ready, "it hears the leader again")
+    wait_until(lambda: deaf.read("one-way") == (200, value), "it has caught up")
+
+
+class Leased:
+    """A key under a lease of its own."""
+
+    def __init__(self, node: FaultyNode, key: str) -> None:
+        self._node, self._key = node, key
+        self._lease = self._ask("/v1/leases", json.dumps({"ttl_ms": int(TTL_S * 1_000)}).encode())["lease"]
+        assert _write(node, f"{key}?lease={self._lease}", b"held") == (200, "")
+
+    def _ask(self, path: str, body: bytes) -> dict[str, int]:
+        def answered() -> Answer | None:
+            self._asked = time.monotonic()
+            answer = self._node.request("POST", path, body)
+            return None if answer.status == 503 else answer  # as while the leader hands over
+
+        answer = wait_until(answered, "a leader takes the request")
+        self._answered = time.monotonic()
+        assert answer.status in (200, 201), answer.body
+        return answer.json
+
+    def renew(self) -> None:
+        self._ask(f"/v1/leases/{self._lease}", b"")
+
+    def is_gone(self) -> bool:
+        """It must not be so early, nor be there late."""
+        late_s = time.monotonic() - self._answered
+        status, _ = self._node.read(self._key, "stale")
+        if status == 200:
+            assert late_s <= TTL_S + LATE_S, f"{self._key} was there {late_s:.3f} s after its last renewal"
+            return False
+        lived_s = time.monotonic() - self._asked
+        assert status == 404, status
+        assert lived_s >= TTL_S, f"{self._key} ended {lived_s:.3f} s after its last renewal"
+        return True
+
+
+def _skew_s(node: FaultyNode) -> float:
+    """How far the node says that its clock is ahead of the majority's."""
+    lines = node.request("GET", "/metrics").body.decode().splitlines()
+    return next(float(line.split()[-1]) for line in lines if line.startswith("aspen_clock_skew_seconds"))
+
+
+def _step_under_leases(bed: Testbed, victim: FaultyNode, offset_s: float) -> None:
+    key = f"clock-{victim.node_id}-{offset_s:g}"
+    left = Leased(bed.leader(), f"{key}-left")
+    kept = Leased(bed.leader(), f"{key}-kept")
+    victim.step_clock(offset_s)
+    time.sleep(TTL_S / 10)
+    kept.renew()
+    wait_until(lambda: sum(leased.is_gone() for leased in (left, kept)) == 2, "the leases end")
+    wait_until(lambda: round(_skew_s(victim) / offset_s) == 1, f"{victim} notices the step")
+    wait_until(lambda: bed.leader() is not victim, "a node with the right time leads")
+    victim.step_clock(0)
+    wait_until(lambda: _skew_s(victim) == 0, f"{victim} notices the correction")
+
+
+def stepping_clocks(bed: Testbed) -> None:
+    """An hour's step of a clock ends no lease early and keeps none alive. A leader with it hands over."""
+    term = bed.leader().says("term")
+    _step_under_leases(bed, bed.followers()[0], STEP_S)
+    assert bed.leader().says("term") == term, "there was an election"
+    for offset_s in (STEP_S, -STEP_S):
+        _step_under_leases(bed, bed.leader(), offset_s)
+    bed.wait_caught_up()
+    for node in bed:
+        assert not node.request("GET", "/v1/kv?prefix=clock-&consistency=stale").json["entries"]
+
+
+STORIES = {
+    "full_disk": (full_disk, "disk"),
+    "failing_fsync": (failing_fsync, "fsync"),
+    "stepping_clocks": (stepping_clocks, "clock"),
+    "one_way_link": (one_way_link, "partition"),
+}
+"""Name → the story, and the fault that it needs."""

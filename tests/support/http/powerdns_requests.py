@@ -1,0 +1,173 @@
+"""What clients of PowerDNS send, in one table, and what each relies on in the answer.
+
+Send the rows in order, to any nodes of a cluster: `for row in ROWS: check(row, ask(url, key, row))`.
+The cluster must have its level. They need no default name servers, and delete the zones that they create.
+"""
+
+import json
+import re
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+import requests
+
+from tests.support.state.real_node import level_raised, node_in_thread, url_of
+
+TOKEN = "a-token-for-the-operators-of-this-test"
+SERVER = "/api/v1/servers/localhost"
+NAME, NS = "pdns.test.", "ns.example.net."
+ZONES, ZONE = f"{SERVER}/zones", f"{SERVER}/zones/{NAME}"
+REVERSE, SOA = "0/26.2.0.192.in-addr.arpa.", f"{NS} hostmaster.{NAME} 7 7200 900 1209600 60"
+
+
+class Row(NamedTuple):
+    why: str
+    """The client, and what it relies on."""
+    request: str
+    status: int = 200
+    body: Any = None
+    has: Any = None
+    """A part of the answer's JSON, or an expression that its text matches."""
+    accept: str = "*/*"
+
+
+def rrset(name: str, kind: str, *contents: str, **more: Any) -> dict[str, Any]:
+    records = [{"content": content, "disabled": False} for content in contents]
+    return {"name": f"{name}.{NAME}".lstrip("."), "type": kind, "ttl": 300, "records": records, **more}
+
+
+def patch(why: str, *rrsets: dict[str, Any], status: int = 204, has: Any = None, **more: Any) -> Row:
+    body = {"rrsets": [{"changetype": "REPLACE", **each} for each in rrsets], **more}
+    return Row(why, f"PATCH {ZONE}", status, body, has)
+
+
+def refused(why: str, *rrsets: dict[str, Any], has: str) -> Row:
+    return patch(why, rrset("never", "A", "192.0.2.9"), *rrsets, status=422, has=has)
+
+
+def holds(why: str, name: str, *rrsets: dict[str, Any]) -> Row:
+    shown = [{**each, "comments": []} for each in rrsets]
+    return Row(why, f"GET {ZONE}?rrset_name={name}.{NAME}", has={"rrsets": shown})
+
+
+FORMS = [  # in the order of their types' numbers
+    rrset("forms", "MX", "10 mail.example.com."),
+    rrset("forms", "TXT", r'"v=DMARC1; \"a\" \\" "b"'),
+    rrset("forms", "AAAA", "2001:db8::1"),
+    rrset("forms", "LOC", "52 22 23.000 N 4 53 32.000 E -2.00m 1.00m 10000.00m 10.00m"),
+    rrset("forms", "SRV", "0 5 443 host.example.com."),
+    rrset("forms", "NAPTR", '100 10 "S" "SIP+D2U" "" _sip._udp.example.com.'),
+    rrset("forms", "SSHFP", "4 2 " + "ab" * 32),
+    rrset("forms", "TLSA", "3 1 1 " + "cd" * 32),
+    rrset("forms", "HTTPS", "1 . alpn=h2,h3 port=8443 ipv4hint=192.0.2.1"),
+    rrset("forms", "URI", '10 1 "https://example.com/"'),
+    rrset("forms", "CAA", '0 issue "letsencrypt.org"'),
+]
+NEW = {"name": NAME, "kind": "Native", "nameservers": [NS], "soa_edit_api": "", "dnsssec": False}
+LISTED = {"id": NAME, "name": NAME, "url": ZONE, "kind": "Native", "masters": [], "dnssec": False}
+CHALLENGE, WWW = rrset("_acme-challenge", "TXT", '"one"', '"two"'), rrset("www", "A", "192.0.2.1")
+CNAME, ALIAS = rrset("www", "CNAME", "example.net."), rrset("app", "ALIAS", f"forms.{NAME}")
+DELETE, KEY = {"changetype": "DELETE"}, {"keytype": "csk", "active": True, "published": True}
+LEGO = {"kind": "Master", "records": [{"content": '"one"', "name": "x", "type": "TXT", "ttl": 1}]}
+COMMENTED = {"comments": [{"content": "x", "account": ""}]}
+DISABLED = {"records": [{"content": "192.0.2.1", "disabled": True}]}
+SUBNET = {"name": REVERSE, "kind": "master", "rrsets": [rrset("", "NS", NS, ttl=3600) | {"name": REVERSE}]}
+SUBNET_ID, TEXT = REVERSE.replace("/", "=2F"), f"{NAME} 300 IN SOA {SOA}\n{NAME} 300 IN NS {NS}\n"
+WHOLE = [rrset("", "SOA", SOA), rrset("", "NS", NS), WWW]
+
+ROWS = [
+    Row("lego takes the highest version", "GET /api", has=[{"url": "/api/v1", "version": 1}]),
+    Row("Terraform reads the version", "GET /api/v1/servers", has=[{"id": "localhost", "url": SERVER}]),
+    Row("Proxmox tests it; octoDNS needs 4.5", f"GET {SERVER}", has=r'"version": ?"4\.[5-9]\.\d'),
+    Row("there is one server", "GET /api/v1/servers/other/zones", 404),
+    Row("octoDNS looks for LUA", f"GET {SERVER}/config", has=r"^\["),
+    Row("PowerDNS-Admin shows the uptime", f"GET {SERVER}/statistics", has='"uptime"'),
+    Row("dnscontrol creates a zone after 404", f"GET {ZONE}", 404),
+    Row("octoDNS too, whatever it has sent", f"PATCH {ZONE}", 404, {"rrsets": 1}),
+    Row("Terraform needs 201, and misspells a field", f"POST {ZONES}", 201, NEW, LISTED),
+    Row("PowerDNS-Admin knows 409", f"POST {ZONES}", 409, NEW),
+    Row("a zone needs a kind", f"POST {ZONES}", 422, {"name": "other.test."}),
+    Row("Caddy needs exactly one", f"GET {ZONES}?zone={NAME}", has=[LISTED]),
+    Row("Caddy tries the names above", f"GET {ZONES}?zone=www.{NAME}", has=[]),
+    Row("acme.sh finds its zone by text", f"GET {ZONES}?unknown=1", has=f'"name": ?"{NAME}"'),
+    Row("Proxmox leaves out the dot", f"GET {ZONES}/PDNS.test?rrsets=false", has=LISTED),
+    patch("lego adds fields", CHALLENGE | LEGO),
+    patch("acme.sh adds a second challenge", CHALLENGE),
+    Row("acme.sh reads up to the first ]", f"GET {ZONE}", has=r'"name": ?"_acme-chall[^]]*one[^]]*two'),
+    Row("acme.sh always notifies", f"PUT {ZONE}/notify", has={"result": "Notification queued"}),
+    patch("Caddy sends all, and null", WWW | {"comments": None}, name="", type="Zone", nameservers=[]),
+    Row("Terraform reads one RRset", f"GET {ZONE}?rrset_name=www.{NAME}&rrset_type=A", has={"rrsets": [WWW]}),
+    patch("dnscontrol sends all at once", *FORMS),
+    holds("dnscontrol and octoDNS cut the texts at blanks", "forms", *FORMS),
+    patch("external-dns replaces A by CNAME; octoDNS sends the old records", WWW | DELETE, CNAME),
+    holds("PowerDNS-Admin compares whole RRsets", "www", CNAME),
+    patch("external-dns writes ALIAS with other records", ALIAS, CHALLENGE | {"records": []}),
+    holds("external-dns must not see its addresses", "app", ALIAS),
+    holds("no records are no RRset", "_acme-challenge"),
+    patch("Proxmox deletes what isn't there", rrset("gone", "A", changetype="delete")),
+    refused("CNAME is alone", WWW, has="www"),
+    refused("an RRset comes once", CNAME, CNAME, has="www"),
+    refused("a name is in the zone", WWW | {"name": "example.org."}, has="example.org"),
+    refused("a name is absolute", WWW | {"name": "www"}, has="www"),
+    refused("a name in data too", rrset("mx", "MX", "10 mail"), has="10 mail"),
+    refused("lego shows the text", rrset("bad", "A", "192.0.2"), has="192.0.2"),
+    refused("no client extends", CNAME | {"changetype": "EXTEND"}, has="(?i)changetype"),
+    holds("all or none", "never"),
+    Row("changes are a list", f"PATCH {ZONE}", 422, {}),
+    Row("PowerDNS-Admin finds records", f"GET {SERVER}/search-data?q=WW?.pdns.*", has=[{"type": "CNAME"}]),
+    Row("and data", f"GET {SERVER}/search-data?q=2001:db8::1&max=1", has=[{"zone_id": NAME}]),
+    Row("and zones", f"GET {SERVER}/search-data?q=pdns.test&object_type=zone", has=[{"name": NAME}]),
+    Row("PowerDNS-Admin exports", f"GET {ZONE}/export", has=f"www.{NAME}\t300\tIN\tCNAME\texample.net.\n"),
+    Row("as JSON too", f"GET {ZONE}/export", has=r'^{"zone": ?".*\\tMX\\t10 mail', accept="application/json"),
+    Row("only a copy is retrieved", f"PUT {ZONE}/axfr-retrieve", 422),
+    Row("Terraform needs 204", f"PUT {ZONE}", 204, {"kind": "Native", "account": "", "api_rectify": False}),
+    Row("dnscontrol looks for keys", f"GET {ZONE}/cryptokeys", has=[]),
+    Row("dnscontrol signs", f"POST {ZONE}/cryptokeys", 201, KEY, KEY | {"flags": 257, "bits": 256}),
+    Row("and reads the DS", f"GET {ZONE}/cryptokeys", has=r'"ds": ?\[.*"\d+ 13 2 [0-9a-f]{64}"'),
+    Row("PowerDNS-Admin rectifies", f"PUT {ZONE}/rectify", has={"result": "Rectified"}),
+    Row("what signing adds isn't shown", f"GET {ZONE}", has=r"\A(?!.*(RRSIG|NSEC|DNSKEY|CDS)).*SOA"),
+    Row("a key is unknown", f"GET {ZONE}/cryptokeys/65536", 404),
+    refused("PowerDNS-Admin knows these words", CNAME | COMMENTED, has="editing comments"),
+    refused("records can't be disabled", rrset("off", "A") | DISABLED, has="disabled"),
+    Row("Terraform needs 204 here, too", f"DELETE {ZONE}", 204),
+    Row("and then 404", f"DELETE {ZONE}", 404),
+    Row("octoDNS sends RRsets", f"POST {ZONES}", 201, SUBNET | {"soa_edit_api": ""}, {"id": SUBNET_ID}),
+    Row("and escapes the slash", f"DELETE {ZONES}/{SUBNET_ID}", 204),
+    Row("a master file", f"POST {ZONES}", 201, NEW | {"nameservers": [], "zone": TEXT}, {"serial": 7}),
+    Row("deleted again", f"DELETE {ZONE}", 204),
+    Row("with its own SOA", f"POST {ZONES}", 201, NEW | {"nameservers": [], "rrsets": WHOLE}, {"serial": 7}),
+    Row("nothing is left", f"DELETE {ZONE}", 204),
+]
+
+
+@contextmanager
+def one_node(folder):
+    """The URL of a node that has `TOKEN`."""
+    with node_in_thread(folder, admin_token=TOKEN) as beside:
+        beside.run(level_raised(beside.node))
+        yield url_of(beside.node)
+
+
+def ask(url: str, key: str, row: Row) -> requests.Response:
+    method, path = row.request.split()
+    headers = {"X-API-Key": key, "Accept": row.accept}
+    return requests.request(method, url + path, json=row.body, headers=headers, timeout=60)
+
+
+def check(row: Row, answer: requests.Response) -> None:
+    assert answer.status_code == row.status, (row.why, answer.text)
+    if row.status == 204:
+        assert not answer.content, row.why
+    elif not row.request.endswith("/export"):
+        assert answer.headers["Content-Type"] == "application/json", row.why  # Caddy compares all of it
+        assert row.status < 400 or {"error"} <= set(answer.json()) <= {"error", "errors"}, row.why
+    if isinstance(row.has, str):
+        assert re.search(row.has, answer.text), (row.why, answer.text)
+    elif row.has is not None:
+        assert _part(json.loads(answer.text), row.has) == row.has, (row.why, answer.text)
+
+
+def _part(whole: Any, like: Any) -> Any:
+    if isinstance(like, dict):
+        return {name: _part(whole[name], like[name]) for name in like if name in whole}
+    return [*map(_part, whole, like), *whole[len(like) :]] if isinstance(like, list) else whole

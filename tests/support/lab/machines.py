@@ -1,0 +1,130 @@
+"""Machines as the documentation has them: a host of the lab whose /etc and /var are its own, too.
+
+There, commands run as they stand: with the ports, addresses and folders that a page names. What they write
+into /etc and /var is in memory, and gone with the machine; they are run in a folder of its own, `home`.
+"""
+
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+from tests.support.e2e.processes import end_with_parent, session_members, wait_until
+from tests.support.lab.lab import Host, Lab, NotGranted
+
+BIN = Path(sys.executable).parent
+_ITS_OWN = """
+set -e
+mkdir -p "$1/memory"
+mount -t tmpfs tmpfs "$1/memory"
+for folder in etc var; do
+  own="$1/memory/$folder"
+  mkdir -p "$own/upper" "$own/work"
+  mount -t overlay overlay -o "lowerdir=/$folder,upperdir=$own/upper,workdir=$own/work" "/$folder"
+done
+for name in hosts resolv.conf; do
+  rm -f "/etc/$name"
+  touch "/etc/$name"
+  mount --bind "$1/$name" "/etc/$name"
+done
+rm -rf /var/lib/aspen /etc/aspen
+mkdir -p /var/lib/aspen /etc/aspen /var/backups
+echo up
+exec cat
+"""
+"""Waits at its end until this process lets go of it."""
+
+
+class Running:
+    """A command that goes on until it is told to end."""
+
+    def __init__(self, process: subprocess.Popen[bytes], log_path: Path) -> None:
+        self.process = process
+        self._log_path = log_path
+
+    def log(self) -> str:
+        return self._log_path.read_text("utf-8", errors="replace")
+
+    def wait_says(self, text: str, timeout_s: float = 120) -> None:
+        try:
+            wait_until(lambda: text in self.log() or self.process.poll() is not None, text, timeout_s, 0.05)
+        finally:
+            assert text in self.log(), f"“{text}” is not said:\n{self.log()[-4_000:]}"
+
+    def stop(self, timeout_s: float = 30) -> None:
+        """Ctrl-C: it must end well. (Make ends as one that was interrupted, whatever its command does.)"""
+        os.killpg(self.process.pid, signal.SIGINT)
+        assert self.process.wait(timeout_s) in (0, -signal.SIGINT), self.log()[-4_000:]
+
+    def kill(self) -> None:
+        for pid in {self.process.pid, *session_members(self.process.pid)}:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        self.process.wait()
+
+
+class Machine:
+    """A host to type commands at. Close it before its lab."""
+
+    def __init__(self, host: Host, **environment: str) -> None:
+        self.host = host
+        self.home = host.folder / "home"
+        self.home.mkdir()
+        self.environment = environment
+        self._running: list[Running] = []
+        own_mounts = ["unshare", "--mount", "--propagation", "private", "sh", "-c", _ITS_OWN, "sh"]
+        command = ["nsenter", f"--net={host.path}", *own_mounts, str(host.folder)]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        self._holder = subprocess.Popen(command, **pipes, preexec_fn=end_with_parent)
+        if self._holder.stdout.readline() != b"up\n":
+            said = self._holder.stderr.read().decode(errors="replace").strip()
+            self.close()
+            raise NotGranted(f"no machine with an /etc and /var of its own: {said}")
+
+    def _there(self, script: str, more: dict[str, str]) -> dict:
+        """The arguments for a process that runs the script there."""
+        enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount", "env", f"--chdir={self.home}"]
+        ours = ("ASPEN_", "PYTEST_", "MAKE", "ARGS")  # `make test ARGS=…` passes its own on
+        environment = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
+        environment |= {"PATH": f"{BIN}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"}
+        environment |= self.environment | more
+        command = [*enter, "bash", "-euo", "pipefail", "-c", script]
+        return {"args": command, "env": environment, "stdin": subprocess.DEVNULL}
+
+    def run(self, script: str, *, code: int = 0, **environment: str) -> str:
+        """Run a block to its end, which must have this exit code; what it printed."""
+        done = subprocess.run(**self._there(script, environment), capture_output=True, text=True, timeout=240)
+        assert done.returncode == code, f"exit code {done.returncode}: {script}\n{done.stdout}\n{done.stderr}"
+        return done.stdout
+
+    def start(self, script: str, until: str, **environment: str) -> Running:
+        """A command that goes on, once it has said that it is there."""
+        log_path = self.home / f"{len(self._running)}.log"
+        with log_path.open("wb") as log:
+            own = {"stdout": log, "stderr": log, "start_new_session": True, "preexec_fn": end_with_parent}
+            process = subprocess.Popen(**self._there(script, environment), **own)
+        self._running.append(Running(process, log_path))
+        self._running[-1].wait_says(until)
+        return self._running[-1]
+
+    def write(self, path: str, text: str) -> None:
+        """A file there, its owner's alone."""
+        self.run(f"umask 077 && printf %s {shlex.quote(text)} > {shlex.quote(path)}")
+
+    def close(self) -> None:
+        for running in self._running:
+            running.kill()
+        self._holder.communicate()
+
+
+@contextmanager
+def on_one_lan(folder: Path, count: int, **environment: str) -> Iterator[list[Machine]]:
+    """Machines from 192.0.2.1 on, in a lab of their own."""
+    with closing(Lab(folder)) as lab, ExitStack() as stack:
+        lan = lab.network("lan")
+        hosts = [lab.host(f"host-{i}").plug(lan, f"192.0.2.{i}/24") for i in range(1, count + 1)]
+        yield [stack.enter_context(closing(Machine(host, **environment))) for host in hosts]

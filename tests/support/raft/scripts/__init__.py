@@ -1,0 +1,1 @@
+"""Runs Raft scripts in the data-driven format of etcd-raft."""

@@ -1,0 +1,154 @@
+"""The operator of a world whose members have keys: changes go the way they go in production.
+
+Any member plans a change (`aspen.raft.core.admission`) and proposes it by its driver, and the leader admits
+or refuses it. What the member is told must be true. Learners lose their logs and are filled again; voters
+lose their disks and are replaced.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from aspen.errors import ControlPlaneError, OutcomeUnknown, ProposalError
+from aspen.raft.core import admission
+from aspen.raft.core.admission import AddLearner, ChangeRefusal, ChangeVoters, Plan, Promote, Remove
+from aspen.raft.core.ports import MARKER
+from tests.support.sim.disk import Disk
+from tests.support.sim.kernel import TICK, Violation
+from tests.support.sim.operator import FEWEST_VOTERS, MOST_MEMBERS, Operator
+
+if TYPE_CHECKING:
+    from tests.support.sim.node import Node
+    from tests.support.sim.world import World
+
+
+class Change:
+    """A membership change that a member has proposed, and where its driver expects an `asyncio.Future`."""
+
+    def __init__(self, node: Node, plan: Plan) -> None:
+        """Raises `ControlPlaneError` if the member's roster doesn't allow the plan."""
+        self._world, self._plan = node.world, plan
+        self._version = node.process.driver.roster.version
+        self.change = plan.change(node.process.driver.roster)
+        self.outcome: bool | ChangeRefusal | Exception | None = None if self.change else True
+        """True if it was made; None while it is under way."""
+        if self.change is not None:
+            node.world.count("configuration changes proposed")
+            node.world.trace("--- {} is to propose {}", node.node_id, self.change)
+            try:
+                node.process.driver.propose(MARKER, self, change=self.change)
+            except ProposalError as error:
+                self.outcome = error
+
+    def done(self) -> bool:
+        return self.outcome is not None
+
+    def cancelled(self) -> bool:
+        return False
+
+    def set_result(self, result: Any) -> None:
+        self.outcome = True if result is True else admission.read_marker(result)
+        self._world.count("changes made" if result is True else f"changes refused: {self.outcome.code.name}")
+        later = [each for each in self._world.invariants.rosters.values() if each.version > self._version]
+        if result is True and not any(map(self._is_reached, later)):
+            raise Violation("a change that is reported was made", repr(self.change))
+
+    def _is_reached(self, roster: Any) -> bool:
+        try:
+            return self._plan.change(roster) is None
+        except ControlPlaneError:
+            return False
+
+    def set_exception(self, error: Exception) -> None:
+        self.outcome = error
+        is_unknown = isinstance(error, OutcomeUnknown)
+        self._world.count("changes of unknown outcome" if is_unknown else "changes failed")
+
+
+class Administrator(Operator):
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._given_votes = set(world.founders)
+        """Who is, was, or may become a voter. These must never come back without their logs (§5.1)."""
+        self._asked: list[Change] = []
+
+    def _hand_over(self, asked: Node, to: int) -> None:
+        asked.process.driver.transfer_leader(to)
+
+    def _change_members(self, leader: Node) -> None:
+        world, chance = self._world, self._random.random()
+        learners = sorted(leader.raft.configuration.learners - self._given_votes)
+        if chance < 0.2 and learners:
+            self._take_away(world.nodes[self._random.choice(learners)])
+        elif chance > 0.8 and self._can_do_without_one(leader):
+            world.count("voters' disks lost")
+            world.retire(self._random.choice(sorted(leader.raft.configuration.voters)))
+        else:
+            up = [node for node in world.members_up() if not node.paused]
+            self.ask(leader if self._random.random() < 0.6 or not up else self._random.choice(up), None)
+
+    def ask(self, node: Node, plan: Plan | None) -> Change | None:
+        """None if the plan doesn't fit the membership that the node knows."""
+        roster = node.process.driver.roster
+        if roster.version < self._profile.size:  # it has yet to learn who the founders are
+            return None
+        try:
+            asked = Change(node, plan or self._next_plan(node))
+        except ControlPlaneError:
+            return None
+        if asked.change is not None:
+            self._asked.append(asked)
+            self._given_votes |= admission.voters_after(roster, asked.change)
+        return asked
+
+    def _next_plan(self, node: Node) -> Plan:
+        world, pick = self._world, self._random.choice
+        conf = node.process.driver.roster.conf_state
+        voters, learners = sorted(conf.voters), sorted(conf.learners)
+        lost = [node_id for node_id in voters if world.nodes[node_id].unusable]
+        spare = world.spare()
+        plans: list[Plan] = []
+        if len(voters) + len(learners) < MOST_MEMBERS:
+            plans += [AddLearner(spare.node_id, spare.key, ())] * (1 if learners else 3)
+        if learners:
+            stay = set(voters) - {pick(lost or voters)}
+            plans += [Promote(pick(learners)), ChangeVoters({*stay, pick(learners)}), Remove(pick(learners))]
+        if len(voters) > FEWEST_VOTERS:
+            plans.append(Remove(pick(lost or voters)))
+        return pick(plans)
+
+    def _can_do_without_one(self, leader: Node) -> bool:
+        """Not while a change may be under way, or is unknown to a member: either may need the voter."""
+        world = self._world
+        return (
+            super()._can_do_without_one(leader)
+            and all(world.nodes[each].disk.conf_state == world.conf_state() for each in world.members())
+            and not any(world.nodes[voter].retired for voter in leader.raft.configuration.voters)
+            and all(each.done() for each in self._asked)
+        )
+
+    # --- a learner loses its log --------------------------------------------------------------
+
+    def _take_away(self, learner: Node) -> None:
+        """Its connections break, as the transport tells each member, and what was under way is lost."""
+        world = self._world
+        if learner.up and not any(node.paused for node in world.nodes.values()):
+            world.held_down |= {learner.node_id}
+            learner.crash()
+            world.network.disconnect(learner.node_id)
+            world.kernel.schedule(self._random.randrange(2 * TICK, 10 * TICK), self._bring_back, learner)
+
+    def _bring_back(self, learner: Node, _: object) -> None:
+        world, node_id = self._world, learner.node_id
+        if not self._active:
+            return
+        world.held_down -= {node_id}
+        up = [node for node in world.nodes.values() if node.up]
+        unsent = any(each.to == node_id for node in up for each in node.raft.messages)
+        if not (unsent or learner.up or learner.retired or node_id in self._given_votes):
+            world.count("learners' logs lost")
+            world.trace("--- {} has lost its log", node_id)
+            world.network.disconnect(node_id)
+            learner.disk = Disk(node_id)
+            learner.durable_term = learner.durable_commit = learner.durable_applied = 0
+        world.restart_later(learner, 0)

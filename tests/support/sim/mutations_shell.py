@@ -1,0 +1,179 @@
+"""Seeded bugs in what runs the core: the writer, the disk, the driver's bookkeeping."""
+
+import dataclasses
+from collections.abc import Sequence
+
+from aspen.errors import NoLeader
+from aspen.raft.core.driver import Lease
+from aspen.raft.core.messages import Entry, EntryKind, HardState
+from aspen.raft.core.pending import Batch, PendingProposals, PendingReads
+from aspen.raft.core.ports import AppendJob
+from aspen.raft.core.rawnode import RawNode
+from aspen.raft.node import log_files as production
+from tests.support.sim import config
+from tests.support.sim.disk import Compaction, Disk
+from tests.support.sim.mutation import Patch, mutation, replaces, wraps
+from tests.support.sim.process import Process
+from tests.support.sim.writer import Job, Writer
+
+
+def _answer_early(process: Process, job: Job) -> None:
+    """What a job's storing allows to say is said before."""
+    if isinstance(job, Compaction):
+        return
+    responses, job.responses = job.responses, ()
+    for message in responses:
+        if message.to == process.node.node_id:
+            process.raw.step(message)
+    process.send([message for message in responses if message.to != process.node.node_id])
+
+
+@wraps(Writer, "on_commit", "openraft #1964")
+def fsyncs_complete_out_of_order(original, self, _=None, __=None):
+    """Of two transactions under way, the later one is reported first."""
+    process = self._process
+    if process.alive and not process.paused and self.committing > 1:
+        _answer_early(process, self.in_flight[self.committing - 1])
+    original(self)
+
+
+@mutation("etcd #20418")
+def read_context_is_reused(patch: Patch) -> None:
+    """All rounds of ReadIndex of a node have the same context."""
+    patch.attribute(PendingReads, "_next_context", lambda self: b"context!")
+
+
+@mutation("etcd #22442")
+def replay_resurrects_truncated_entries(patch: Patch) -> None:
+    """Entries that were overwritten by a shorter log come back with a restart."""
+    original_append, original_restart = Disk.append, Disk.restart
+    tails: dict[int, list[Entry]] = {}
+
+    def append(self: Disk, entries: Sequence[Entry]) -> None:
+        old = list(self.log)
+        original_append(self, entries)
+        if old and old[-1].index > self.last_index():
+            tails[id(self)] = old
+
+    def restart(self: Disk) -> None:
+        self.log += [entry for entry in tails.pop(id(self), []) if entry.index > self.last_index()]
+        original_restart(self)
+
+    patch.attribute(Disk, "append", append)
+    patch.attribute(Disk, "restart", restart)
+
+
+@wraps(config, "raft_config", "etcd #11038")
+def removed_leader_goes_on(original, node):
+    """A leader that was removed goes on sending heartbeats."""
+    return dataclasses.replace(original(node), step_down_on_removal=False)
+
+
+@wraps(Process, "store", "TiKV #8381")
+def uninitialised_peer_forgets_vote(original, self, job):
+    """A node without a log doesn't write down whom it votes for."""
+    disk = self.node.disk
+    if isinstance(job, AppendJob) and not (disk.log or disk.before[0] or job.entries or job.snapshot):
+        job.hard_state = None
+    original(self, job)
+
+
+@wraps(PendingProposals, "_fail", "redisraft #23")
+def unknown_outcome_is_failure(original, self, request_id, error):
+    """A client is told that its write failed when nobody knows."""
+    original(self, request_id, NoLeader("it failed"))
+
+
+@mutation("never retried silently")
+def lost_write_is_retried(patch: Patch) -> None:
+    """A write whose leader is gone is proposed again, as if it could not have happened."""
+    original = PendingProposals.proposed
+    commands: dict[bytes, bytes] = {}
+
+    def proposed(self: PendingProposals, batch: Batch, term: int, now_s: float) -> None:
+        commands.update(batch)
+        original(self, batch, term, now_s)
+
+    def term_applied(self: PendingProposals, term: int) -> None:
+        if term <= self._newest_term:
+            return
+        self._newest_term = term
+        for request_id, proposal in self._pending.items():
+            if 0 < proposal.term < term:
+                proposal.term = 0
+                self.waiting[request_id] = commands[request_id]
+
+    patch.attribute(PendingProposals, "proposed", proposed)
+    patch.attribute(PendingProposals, "term_applied", term_applied)
+
+
+@wraps(Process, "store", "figure 2: persistent state")
+def forgets_vote(original, self, job):
+    """The hard state is written without the vote."""
+    if isinstance(job, AppendJob) and job.hard_state is not None:
+        job.hard_state = HardState(job.hard_state.term, 0, job.hard_state.commit)
+    original(self, job)
+
+
+@wraps(Writer, "submit", "figure 2: persist, then answer")
+def answers_before_persist(original, self, job):
+    """Responses leave when the work is handed to the disk, not when it is done."""
+    _answer_early(self._process, job)
+    original(self, job)
+
+
+@wraps(Disk, "_apply", "one transaction for log and state")
+def applied_index_lags_state(original, self, job, on_applied):
+    """The state is durable before the index that says how far it has come."""
+    before = self.applied, self.applied_term
+    original(self, job, on_applied)
+    if len(job.committed) > 1:
+        self.applied, self.applied_term = before
+
+
+@replaces(production, "decode_entry", "a flipped bit is found")
+def serves_damaged_entries(index, value):
+    """Log entries are read without a look at their checksum."""
+    term, kind, _ = production.ENTRY_HEAD.unpack_from(value)
+    return Entry(term, index, EntryKind(kind % 3), value[production.ENTRY_HEAD.size :])
+
+
+@replaces(Writer, "_commit_failed", "a failed fsync halts the node")
+def ignores_failed_fsync(self):
+    """After EIO the transaction counts as done."""
+    self._node.eio_next = False
+    jobs = [self.in_flight.popleft() for _ in range(self.committing)]
+    self.committing = 0
+    self._report(jobs)
+
+
+@wraps(Disk, "_apply", "the configuration is part of the state")
+def configuration_is_not_stored(original, self, job, on_applied):
+    """A changed configuration takes effect, but is not written down."""
+    conf_state = self.conf_state
+    original(self, job, on_applied)
+    self.conf_state = conf_state
+
+
+@wraps(RawNode, "tick", "thesis §6.4.1: clocks go on while a process sleeps")
+def missed_ticks_are_not_told(original, self, passed=1):
+    """A tick after a pause counts as one, however many were missed."""
+    original(self)
+
+
+@mutation("thesis §6.4.1: a read may be the first thing after a pause")
+def reads_before_the_time_is_told(patch: Patch) -> None:
+    """The lease is looked at as it was at the last tick."""
+    patch.attribute(Lease, "read_index", lambda self: self._raw.lease_read_index())
+
+
+@wraps(PendingReads, "confirmed", "reads wait until the index is applied")
+def reads_before_applied(original, self, context, index, applied_index):
+    """A read is served as soon as its index is confirmed, applied here or not."""
+    original(self, context, 0, applied_index)
+
+
+@mutation("an offered snapshot expires")
+def lost_snapshot_is_final(patch: Patch) -> None:
+    """A leader whose snapshot was not fetched waits for it for good."""
+    patch.attribute(RawNode, "report_snapshot", lambda self, node_id, failed: None)

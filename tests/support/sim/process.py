@@ -1,0 +1,353 @@
+"""One process of a simulated node: the driver that production runs, and what the world does to it.
+
+For its driver a process is the `aspen.raft.core.ports.Shell`: it has the clock, the network, the disk and the
+state machine of the simulation. It checks the invariants after everything that the core is asked to do, and
+before everything that leaves the driver.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from aspen.errors import OutcomeUnknown, ProposalError
+from aspen.raft.core.driver import Driver
+from aspen.raft.core.messages import ConfChange, ConfChangeV2, Entry, EntryKind, Message, MessageType
+from aspen.raft.core.ports import NO_LOG, AppendJob, WriteJob
+from aspen.raft.core.rawnode import ProposalDropped, RaftConfig, RawNode, Role
+from tests.support.sim.conduct import Before, check_step
+from tests.support.sim.config import raft_config
+from tests.support.sim.disk import Compaction
+from tests.support.sim.history import Kind, Operation, Outcome, ReadMode
+from tests.support.sim.invariants import PROMISES
+from tests.support.sim.kernel import TICK, TICK_S, Handler
+from tests.support.sim.profile import Lease
+from tests.support.sim.snapshots import Snapshots
+from tests.support.sim.trace import TraceLog, describe_message
+from tests.support.sim.writer import Writer
+
+if TYPE_CHECKING:
+    from tests.support.sim.node import Node
+
+APPENDS_IN_FLIGHT: Final = 8
+_TICK: Final = Message(MessageType.HUP)
+CLUSTER_ID: Final = b"a simulated one."
+
+
+class ObservedNode(RawNode):
+    """The core, with a look at the invariants after everything that it is asked to do."""
+
+    def __init__(self, config: RaftConfig, process: Process) -> None:
+        super().__init__(config)
+        self._process = process
+
+    def step(self, message: Message) -> None:
+        before = Before.of(self.raft, message.sender)
+        super().step(message)
+        check_step(self._process.world.profile, self.raft, message, before)
+        self._process.observe()
+        if message.type is MessageType.PROP:
+            self._process.took_proposal(len(message.entries))
+
+    def tick(self, passed: int = 1) -> None:
+        before = Before.of(self.raft, 0)
+        super().tick(passed)
+        check_step(self._process.world.profile, self.raft, _TICK, before)
+        self._process.observe()
+
+    def _propose(self, entries: tuple[Entry, ...]) -> None:
+        super()._propose(entries)
+        self._process.observe()
+        self._process.took_proposal(len(entries))
+
+
+def _observed(name: str) -> Callable[..., Any]:
+    def method(self: ObservedNode, *arguments: Any, **named: Any) -> Any:
+        result = getattr(RawNode, name)(self, *arguments, **named)
+        self._process.observe()
+        return result
+
+    return method
+
+
+for _name in ("apply_conf_change", "bootstrap", "campaign", "forget_leader", "read_index", "step_down"):
+    setattr(ObservedNode, _name, _observed(_name))
+for _name in ("report_snapshot", "report_unreachable", "transfer_leader"):
+    setattr(ObservedNode, _name, _observed(_name))
+
+
+class Answer:
+    """Where the driver expects an `asyncio.Future`: tells a client the outcome of its operation."""
+
+    def __init__(self, process: Process, operation: Operation) -> None:
+        self._process = process
+        self._operation = operation
+        self._done = False
+
+    def done(self) -> bool:
+        return self._done
+
+    def cancelled(self) -> bool:
+        return False
+
+    def set_result(self, result: Any) -> None:
+        """Of a write, what the register held before; of a read None, as it may be served now."""
+        self._done = True
+        if self._operation.kind is Kind.READ:
+            self._process.serve(self._operation)
+        else:
+            self._process.world.ended(self._operation, Outcome.OK, result)
+
+    def set_exception(self, error: Exception) -> None:
+        self._done = True
+        outcome = Outcome.UNKNOWN if isinstance(error, OutcomeUnknown) else Outcome.REFUSED
+        self._process.world.ended(self._operation, outcome, 0)
+
+
+class Process:
+    """From a start to the crash or stop that ends it. Raises `DiskError` if it can't start."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.world = world = node.world
+        self.log = TraceLog(node) if world.tracing else NO_LOG
+        self.raw = ObservedNode(raft_config(node), self)
+        self.raft = self.raw.raft
+        self.alive = True
+        self.paused = False
+        self.writer = Writer(self)
+        self.snapshots = Snapshots(self)
+        self.now_s = self.boot_s = node.clock_s
+        self.driver = Driver(
+            self.raw,
+            self,
+            endpoint_id=node.key,
+            roster=world.roster_at(node.disk.applied, node.disk.conf_state),
+            tick_s=TICK_S,
+            incarnation=node.node_id.to_bytes(4, "big") + node.incarnation.to_bytes(4, "big"),
+        )
+        self.driver.appends_in_flight_max = APPENDS_IN_FLIGHT
+        self._backlog: list[tuple[Handler, Any, Any]] = []
+        """What came in while the process was paused."""
+        self._wake_scheduled = False
+        self._missed_tick_s: float | None = None
+        """When the tick was due that the pause has delayed."""
+        self._ticks_to_skip = 0
+
+    def begin(self) -> None:
+        """Start ticking; found the cluster, or stand at once, if that is for this node to do."""
+        node, world, raft = self.node, self.world, self.raft
+        self._schedule_tick(self.now_s() + node.random.random() * TICK_S)
+        blank = not raft.term and not raft.log.last_index
+        if blank and node.node_id in world.bootstrapping and world.profile.keyed:
+            self.driver.found([(each, each.to_bytes(2, "big"), ()) for each in world.founders], CLUSTER_ID)
+        elif blank and node.node_id in world.bootstrapping:
+            self.raw.bootstrap([(node_id, b"") for node_id in world.founders])
+            self.driver.campaign_once_applied(len(world.founders))
+            self.wake()
+        elif node.disk.conf_state.voters == (node.node_id,):
+            self.driver.campaign_once_applied(raft.log.committed)
+
+    def end(self) -> None:
+        """Requests that wait for this process fail."""
+        self.alive = False
+        for _, item, _ in self._backlog:
+            if isinstance(item, Operation):
+                self.world.ended(item, Outcome.UNKNOWN, 0)
+        self.driver.fail_requests()
+
+    # --- time ---------------------------------------------------------------------------------
+
+    def defers(self, handler: Handler, first: object = None, second: object = None) -> bool:
+        """Whether the process is paused, and the event has to wait."""
+        if self.paused:
+            self._backlog.append((handler, first, second))
+        return self.paused
+
+    def resume(self, _: object = None, __: object = None) -> None:
+        """What came in meanwhile is dealt with now; what clients asked and what others said in any order."""
+        if not self.alive or not self.paused:
+            return
+        self.world.trace("{} resumes", self.node.node_id)
+        self.paused = False
+        if self.world.profile.lease is Lease.LEASE_BASED:  # the core will rely on its lease unasked
+            self.raw.skip_ticks(self.driver.lease.ticks_passed())
+        if self.node.random.random() < 0.5:
+            self._late_tick()
+        if self.node.random.random() < 0.5:
+            self._backlog.sort(key=lambda item: not isinstance(item[1], Operation))
+        while self._backlog:
+            handler, first, second = self._backlog.pop(0)
+            handler(first, second)
+        self._late_tick()
+
+    def _late_tick(self) -> None:
+        if (due_s := self._missed_tick_s) is not None:
+            self._missed_tick_s = None
+            self.on_tick(due_s)
+
+    def step_clock(self, ticks: int) -> None:
+        """The clock jumps forward, or stands still until time has caught up with it."""
+        if ticks < 0:
+            self._ticks_to_skip = -ticks
+            return
+        for _ in range(ticks):
+            self.raw.tick()
+        self.wake()
+
+    def heal(self) -> None:
+        """The clock is right again, and nothing holds the process up."""
+        self._ticks_to_skip = 0
+        self.resume()
+
+    def _schedule_tick(self, due_s: float) -> None:
+        self.world.kernel.schedule(self.node.units_until(due_s), self.on_tick, due_s)
+
+    def on_tick(self, due_s: float, _: object = None) -> None:
+        if not self.alive:
+            return
+        if self.paused:
+            self._missed_tick_s = due_s
+        elif self._ticks_to_skip:
+            self._ticks_to_skip -= 1
+            self.driver.lease.ticks_passed()  # its clock has stood still: nothing knows of them
+            self._schedule_tick(due_s + TICK_S)
+        else:
+            self._schedule_tick(self.driver.tick(due_s))
+
+    # --- messages -----------------------------------------------------------------------------
+
+    def receive(self, message: Message, peer: int) -> None:
+        if self.defers(self.receive, message, peer) or not self.alive:
+            return
+        if message.sender != peer and message.type is not MessageType.TRANSFER_LEADER:
+            return  # passed on in another's name: the transport refuses that
+        if self.world.tracing:
+            self.world.trace("{} <- {}", self.node.node_id, describe_message(message))
+        is_change = not message.term and any(entry.kind is not EntryKind.NORMAL for entry in message.entries)
+        if is_change and not self.world.profile.keyed:
+            self._propose_to_core(self.raw.step, message)
+        else:
+            self.driver.receive(message)
+
+    # --- requests -----------------------------------------------------------------------------
+
+    def propose(self, operation: Operation, data: bytes) -> None:
+        if not self.defers(self.propose, operation, data):
+            try:
+                self.driver.propose(data, Answer(self, operation))
+            except ProposalError:
+                self.world.ended(operation, Outcome.REFUSED, 0)
+
+    def read(self, operation: Operation, _: object = None) -> None:
+        if self.defers(self.read, operation):
+            return
+        try:
+            if operation.mode is ReadMode.LEADER and self.driver.may_read_now():
+                self.serve(operation)
+            else:
+                self.driver.read(Answer(self, operation))
+        except ProposalError:
+            self.world.ended(operation, Outcome.REFUSED, 0)
+
+    def serve(self, operation: Operation) -> None:
+        self.world.ended(operation, Outcome.OK, self.node.disk.machine.registers.get(operation.key, 0))
+
+    def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
+        self._propose_to_core(self.raw.propose_conf_change, change)
+
+    def _propose_to_core(self, propose: Callable[[Any], None], proposal: Any) -> None:
+        """The operator's changes of the membership go past the driver, whose leader would refuse many: the
+        core has to stay safe by itself."""
+        try:
+            propose(proposal)
+        except ProposalDropped:
+            return
+        self.wake()
+
+    def transfer_leader(self, to: int) -> None:
+        self.raw.transfer_leader(to)
+        self.wake()
+
+    def campaign(self) -> None:
+        self.raw.campaign()
+        self.wake()
+
+    def forget_leader(self) -> None:
+        self.raw.forget_leader()
+        self.wake()
+
+    def compact(self, index: int) -> None:
+        """Drop the log up to `index`."""
+        self.writer.submit(Compaction(index))
+
+    # --- the invariants -----------------------------------------------------------------------
+
+    def observe(self) -> None:
+        """Called after everything the core was asked to do."""
+        raft, node = self.raft, self.node
+        if raft.log.committed != node.seen_commit:
+            self.world.invariants.commit_moved(node)
+        if raft.term != node.seen_term or raft.vote != node.seen_vote:
+            self.world.invariants.term_moved(node)
+        if raft.role is Role.LEADER and node.led_term != raft.term:
+            self.world.invariants.elected(node)
+
+    def took_proposal(self, count: int) -> None:
+        if self.raft.role is Role.LEADER:
+            self.node.batch_size = count
+            self.world.invariants.uncommitted(self.node)
+
+    # --- the driver's shell -------------------------------------------------------------------
+
+    def wall_ms(self) -> int:
+        return self.world.kernel.now // TICK
+
+    def wake(self) -> None:
+        turn = self.world.profile.turn
+        if not turn:
+            self.driver.run()
+        elif not self._wake_scheduled:
+            self._wake_scheduled = True
+            self.world.kernel.schedule(self.node.random.randrange(turn), self._on_wake)
+
+    def _on_wake(self, _: object = None, __: object = None) -> None:
+        if self.alive and not self.defers(self._on_wake):
+            self._wake_scheduled = False
+            self.driver.run()
+
+    def send(self, messages: Sequence[Message]) -> None:
+        world, node = self.world, self.node
+        if self.raft.role is Role.LEADER:
+            world.invariants.limits(node)
+        for message in messages:
+            if message.type in PROMISES:
+                world.invariants.promised(node, message)
+            node.crash_point()
+            if message.type is MessageType.SNAP:
+                self.snapshots.offered(message)
+            world.network.send(node.node_id, message)
+        node.crash_point()
+
+    def store(self, job: WriteJob) -> None:
+        invariants = self.world.invariants
+        if isinstance(job, AppendJob):
+            if job.entries:
+                invariants.appended(self.node, job.entries)
+            if job.snapshot is not None:
+                invariants.restored(self.node, job.snapshot.metadata)
+        else:
+            for index, roster in job.rosters:
+                invariants.conf_applied(self.node, index, roster.conf_state)
+                if self.world.profile.keyed:
+                    invariants.roster_applied(self.node, index, roster)
+        self.writer.submit(job)
+
+    def fetch(self, message: Message) -> None:
+        self.snapshots.fetch(message)
+
+    def refuses(self, command: bytes) -> str | None:
+        """The registers take every command."""
+
+    def progressed(self) -> None:
+        """Nobody is told."""

@@ -1,0 +1,141 @@
+"""The writer of one simulated process: makes jobs durable and reports them.
+
+The rules are production's (`aspen.raft.node.writer`): all appends that are queued share one sync, then all
+that was queued to be applied shares one transaction; nothing is reported before it is durable; a snapshot
+waits for all jobs before it. A power cut may undo the last transactions. A failed fsync ends the process, a
+full disk does not.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from aspen.errors import StorageFull
+from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob
+from tests.support.sim.disk import Compaction
+from tests.support.sim.kernel import TICK
+
+if TYPE_CHECKING:
+    from tests.support.sim.process import Process
+
+ROOM_RETRY: Final = TICK
+_POWER_CUTS: Final = 0.4
+"""How many crashes are power cuts."""
+
+Job = WriteJob | Compaction
+
+
+def _is_snapshot(job: Job) -> bool:
+    return isinstance(job, AppendJob) and job.snapshot is not None
+
+
+class Writer:
+    """Owns what is under way to the disk."""
+
+    def __init__(self, process: Process) -> None:
+        self.in_flight: deque[Job] = deque()
+        """Handed over and not durable; the first `committing` of them are being synced."""
+        self.committing = 0
+        self._then = 0
+        """How many of those after them are to be applied next."""
+        self._process = process
+        self._node = process.node
+        self._world = process.world
+
+    def submit(self, job: Job) -> None:
+        self._node.crash_point()
+        self.in_flight.append(job)
+        if not self.committing:
+            self._begin_commit()
+        self._node.crash_point()
+
+    def _begin_commit(self) -> None:
+        """Append what is queued before the next snapshot, then apply what was queued then."""
+        self.committing, self._then = self._then, 0
+        if not self.committing:
+            queued = list(self.in_flight)
+            snapshots = [place for place, job in enumerate(queued) if place and _is_snapshot(job)]
+            end = snapshots[0] if snapshots else len(queued)
+            now, later = queued[:end], queued[end:]
+            appends = [job for job in now if not isinstance(job, ApplyJob)]
+            applies = [job for job in now if isinstance(job, ApplyJob)]
+            self.in_flight = deque([*appends, *applies, *later])
+            self.committing, self._then = (len(appends), len(applies)) if appends else (len(applies), 0)
+        profile, node = self._world.profile, self._node
+        duration = profile.fsync_min + int(node.random.random() * profile.fsync_spread)
+        self._world.kernel.schedule(duration * node.fsync_slowness, self.on_commit)
+
+    def on_commit(self, _: object = None, __: object = None) -> None:
+        """The fsync returns."""
+        process, node = self._process, self._node
+        if not process.alive or process.defers(self.on_commit):
+            return
+        node.crash_point()
+        if node.disk_full:
+            self._no_room()
+            return
+        if node.eio_next:
+            self._commit_failed()
+            return
+        jobs = [self.in_flight.popleft() for _ in range(self.committing)]
+        self.committing = 0
+        self._world.count("syncs")
+        node.disk.begin(self._world.kernel.now)
+        for job in jobs:
+            self._make_durable(job)
+        node.crash_point()
+        if self.in_flight:
+            self._begin_commit()
+        self._report(jobs)
+
+    def _report(self, jobs: list[Job]) -> None:
+        driver, first = self._process.driver, jobs[0]
+        if isinstance(first, AppendJob) and first.snapshot is not None:
+            metadata = first.snapshot.metadata
+            self._process.snapshots.installed()
+            roster = self._world.roster_at(metadata.index, metadata.conf_state)
+            driver.installed(metadata.index, metadata.term, roster)
+        driver.stored([job for job in jobs if not isinstance(job, Compaction)])
+
+    def _no_room(self) -> None:
+        """Nothing has happened, and nothing is promised until there is room: try again later."""
+        self._world.count("commits without room")
+        if self._process.driver.disk.full is None:
+            self._process.driver.storage_full(StorageFull("no room"))
+        self._world.kernel.schedule(ROOM_RETRY, self.on_commit)
+
+    def _commit_failed(self) -> None:
+        """What an fsync that failed has left on the disk can't be known: the process must end."""
+        self._world.count("commits failed")
+        self._world.trace("{}: EIO", self._node.node_id)
+        self._node.eio_next = False
+        self._world.crash(self._node)
+
+    def finish(self) -> None:
+        """The process ends in order: all that is queued gets to the disk."""
+        for job in self.in_flight:
+            self._make_durable(job)
+
+    def abandon(self) -> None:
+        """The process is gone: of what is under way, some prefix gets to the disk."""
+        count = len(self.in_flight)
+        kept = self._node.random.randrange(count + 1) if count else 0
+        self._world.trace("{}: {} of {} jobs in flight are durable", self._node.node_id, kept, count)
+        for position in range(kept):
+            self._make_durable(self.in_flight[position])
+        if self._node.random.random() < _POWER_CUTS and self._node.disk.undo():
+            self._world.count("transactions undone")
+            disk, self._node.durable_applied = self._node.disk, self._node.disk.applied
+            self._node.durable_commit = disk.hard_state.commit
+
+    def _make_durable(self, job: Job) -> None:
+        node = self._node
+        disk = node.disk
+        disk.commit(job, partial(self._world.invariants.applied, node))
+        if isinstance(job, AppendJob) and job.snapshot is not None:
+            self._world.count("snapshots installed")
+            self._world.invariants.installed(node, job.snapshot.metadata)
+        node.durable_term, node.durable_commit = disk.hard_state.term, disk.hard_state.commit
+        node.durable_applied = disk.applied

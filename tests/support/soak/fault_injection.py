@@ -1,0 +1,168 @@
+"""What happens to the cluster meanwhile: nodes die and come back, others lead, a fourth comes and goes.
+
+Node 1 is left alone, so that its processes live through the whole run and show what grows. All others are
+killed (-9) or told to end in turn, now and then their UDP worker alone; some stay away long enough to need a
+snapshot. A fourth node, wiped each time, becomes a learner, a voter, and is removed.
+"""
+
+import itertools
+import json
+import os
+import random
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from http.client import HTTPException
+from typing import Any
+
+from aspen.limits import RAFT_COMPACT_ENTRIES
+from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings
+from tests.support.e2e.processes import wait_until
+from tests.support.soak.shared import Shared
+
+LEVEL_S = 300.0
+"""A machine may have other things to do as well: what takes longer than this has gone wrong."""
+CONTROL_MS, CONTROL_TRIES = 60_000, 6
+FOURTH = 4
+ACTS = ("kill", "membership", "end", "kill_leader", "kill_worker", "long_absence", "lead", "cut_log")
+
+
+class Upheaval:
+    """It waits for processes: run it in a thread beside the clients."""
+
+    def __init__(self, cluster: Cluster, shared: Shared, gap_s: float) -> None:
+        self._cluster, self._first, self._shared = cluster, cluster.nodes[0], shared
+        self._gap_s, self._rng = gap_s, random.Random(shared.rng.random())
+        self.log: list[dict[str, Any]] = []
+        """When each act began, how long it took until all were level again, and what it was."""
+        self.failures: list[str] = []
+        """Acts that the cluster did not get over."""
+
+    def run(self, seconds: float) -> None:
+        """One act after the other, with a pause between, until the time is over: each once at least."""
+        start = time.monotonic()
+        for number, act in enumerate(itertools.cycle(ACTS)):
+            self._pause(self._gap_s)
+            began_s, name = time.monotonic() - start, act.replace("_", " ")
+            if self._shared.ending or (number >= len(ACTS) and began_s >= seconds):
+                return
+            try:
+                what = getattr(self, act)()
+                self._cluster.wait_ready(LEVEL_S)
+            except (AssertionError, OSError, HTTPException) as error:
+                self.failures.append(f"after {began_s:.0f} s, {name}: {str(error).partition(chr(10))[0]}")
+                what = "failed"
+            took_s = time.monotonic() - start - began_s
+            times = {"at_s": round(began_s, 1), "took_s": round(took_s, 1)}
+            self.log.append(times | {"what": f"{name}: {what}"})
+
+    def _pause(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
+        wait_until(lambda: self._shared.ending or time.monotonic() >= end, "a pause", seconds + LEVEL_S)
+
+    def _hold(self, shortest_s: float, longest_s: float) -> None:
+        """Short runs hold shorter."""
+        self._pause(min(self._rng.uniform(shortest_s, longest_s), max(0.5, self._gap_s)))
+
+    def _mortal(self) -> NodeProcess:
+        return self._rng.choice(self._cluster.nodes[1:3])
+
+    @contextmanager
+    def _down(self, node: NodeProcess) -> Iterator[NodeProcess]:
+        """While it is down; it is started again whatever happens, lest the rest of the run be about that."""
+        try:
+            yield node
+            self._hold(0.5, 3.0)
+        finally:
+            if not node.alive:
+                node.start()
+
+    def _control(self, node: NodeProcess, action: str, **request: Any) -> dict[str, Any]:
+        """Asked again of the same node while no leader is known; a change that was made is made."""
+        body = json.dumps({**request, "timeout_ms": CONTROL_MS} if request else {}).encode()
+        for _ in range(CONTROL_TRIES):
+            answer = node.request("POST", f"/v1/cluster/{action}", body, timeout_s=LEVEL_S)
+            if answer.status == 200 or answer.json["error"] not in (
+                "no_leader",
+                "not_leader",
+                "outcome_unknown",
+            ):
+                break
+            self._shared.failed("membership", answer.json["error"])
+            time.sleep(0.5)
+        assert answer.status == 200, f"{action} at {node}: {answer.body!r}"
+        return answer.json
+
+    def kill(self, node: NodeProcess | None = None) -> str:
+        with self._down(node or self._mortal()) as node:
+            node.kill()
+        return f"-9, {node}"
+
+    def kill_leader(self) -> str:
+        """After another than node 1 was made to lead."""
+        self._control(self._first, "transfer-leader", node_id=self._mortal().node_id)
+        leader = self._cluster.leader(LEVEL_S)
+        return "node 1 leads again: left alone" if leader is self._first else self.kill(leader)
+
+    def end(self) -> str:
+        with self._down(self._mortal()) as node:
+            code = node.stop(LEVEL_S)
+            assert code == 0, f"{node} ended with {code} when it was asked to end"
+        return f"SIGTERM, {node}"
+
+    def long_absence(self) -> str:
+        """Until the others have cut their logs beyond what the node has."""
+        wanted = int(self._first.settings["ASPEN_LOG_KEEP_ENTRIES"]) + 2 * RAFT_COMPACT_ENTRIES
+        with self._down(self._mortal()) as node:
+            node.kill()
+            goal = wait_until(self._first.status, "node 1 answers", LEVEL_S)["applied_index"] + wanted
+            wait_until(lambda: self._first.says("applied_index", 0) > goal, f"{wanted} more entries", LEVEL_S)
+            for other in self._cluster.living:
+                self._control(other, "snapshot")
+        return f"-9, {node} for {wanted} entries"
+
+    def kill_worker(self) -> str:
+        node = self._mortal()
+        workers = node.workers_alive()
+        for pid in workers:
+            os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: node.workers_alive() - workers, f"{node} has another UDP worker", LEVEL_S)
+        return f"{node}'s"
+
+    def lead(self) -> str:
+        leader = self._cluster.leader(LEVEL_S)
+        wanted = self._mortal() if leader is self._first else self._first
+        self._control(leader, "transfer-leader", node_id=wanted.node_id)
+        return f"{leader} hands over to {wanted}"
+
+    def cut_log(self) -> str:
+        node = self._rng.choice(self._cluster.nodes)
+        return f"{node} to {self._control(node, 'snapshot')['first_index']}"
+
+    def membership(self) -> str:
+        """A new node: learner, voter, serving; then gone."""
+        node = NodeProcess(FOURTH, self._first.data_dir.with_name(f"node-{FOURTH}"))
+        node.settings = dict(self._first.settings)
+        https_settings(node, host=node.host)
+        node.start()
+        with ExitStack() as at_last:
+            at_last.callback(shutil.rmtree, node.data_dir)
+            at_last.callback(node.end_whatever_is_left)
+            at_last.callback(self._remove, node)
+            wait_until(node.status, f"{node} runs", LEVEL_S)
+            key, address = node.identity.endpoint_id.hex(), f"{node.host}:{node.quic_port}"
+            self._control(self._first, "add-learner", node_id=FOURTH, endpoint_id=key, addresses=[address])
+            self._control(self._first, "promote", node_id=FOURTH)
+            node.wait_ready(LEVEL_S)
+            self._shared.nodes = [*self._cluster, node]
+            self._hold(2.0, 5.0)
+        return "node 4 came, voted, served and went"
+
+    def _remove(self, node: NodeProcess) -> None:
+        """Whatever went wrong: a voter that is gone for good would count towards every majority."""
+        self._shared.nodes = list(self._cluster)
+        if FOURTH in self._first.roles():
+            self._control(self._first, "remove", node_id=FOURTH)
+            node.wait_removed(LEVEL_S)

@@ -1,0 +1,82 @@
+"""Whether what a process holds grows: a line through noisy samples that single outliers don't move.
+
+The slope is Theil and Sen's, the median of the slopes through all pairs of samples: up to 29 % of them may
+be anything. Growth is that slope over an hour, in parts of what the process held to begin with.
+"""
+
+import os
+import re
+import statistics
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import combinations
+
+from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.processes import open_files, resident_kib
+
+MOST_SAMPLES = 240
+"""More are thinned out: pairs grow with the square."""
+SPAN_S = 1_800.0
+"""Growth over less time than this says nothing of an hour: caches fill, and the allocator's arenas settle,
+over the first hundred thousand operations or so."""
+GROWTH = 0.05
+"""The most that is allowed in an hour."""
+JUDGED = {"memory": "memory does not grow", "files": "open files do not grow"}
+Series = Sequence[tuple[float, float]]
+"""Moments in seconds, and the values then."""
+
+
+def growth_per_hour(series: Series) -> float | None:
+    """As a part of what there was at first (the median of the first tenth); `None` if that can't be said."""
+    if not series or series[-1][0] - series[0][0] < SPAN_S:
+        return None
+    pairs = combinations(series[:: -(-len(series) // MOST_SAMPLES)], 2)
+    slope = statistics.median((later - value) / (later_s - at_s) for (at_s, value), (later_s, later) in pairs)
+    first = statistics.median(value for _, value in series[: max(1, len(series) // 10)])
+    return slope * 3_600 / first if first > 0 else None
+
+
+class Samples:
+    """What the kernel knows of a node's processes (Linux /proc), looked at every few seconds.
+
+    Memory is the KiB that are a process's own: not what is mapped of the store, which grows with its data.
+    """
+
+    def __init__(self) -> None:
+        self._began = time.monotonic()
+        self.series: dict[str, dict[str, list]] = defaultdict(lambda: defaultdict(list))
+        """Process → what is looked at → its `Series`."""
+
+    def take(self, node: NodeProcess) -> None:
+        used = re.search(rb"^aspen_store_used_bytes (\S+)$", node.probe("/metrics").body, re.MULTILINE)
+        names = {node.pid: str(node)} | {pid: f"UDP worker {pid}" for pid in node.workers_alive()}
+        for pid, name in names.items():
+            with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+                found = {"memory": resident_kib(pid), "files": open_files(pid)}
+                found["threads"] = len(os.listdir(f"/proc/{pid}/task"))
+                found["store"] = float(used[1]) // 1_024 if used else 0
+                for what, value in found.items():
+                    self.series[name][what].append((time.monotonic() - self._began, value))
+
+    def figures(self, after_s: float) -> list[dict]:
+        """Of each process: the medians and growths from some moment on."""
+        rows = []
+        for name, all_series in self.series.items():
+            rows.append(row := {"process": name})
+            for what, whole in all_series.items():
+                series = [sample for sample in whole if sample[0] >= after_s] or whole[-1:]
+                row["seconds"] = round(series[-1][0] - series[0][0])
+                row[what] = statistics.median(value for _, value in series)
+                row[f"{what}_growth_per_hour"] = growth_per_hour(series)
+        return rows
+
+
+def growth_verdicts(rows: list[dict]) -> dict[str, str | None]:
+    def grown(what: str) -> str | None:
+        growths = {row["process"]: row[f"{what}_growth_per_hour"] or 0 for row in rows}
+        grown = [f"{name} by {part:.1%} an hour" for name, part in growths.items() if part > GROWTH]
+        return "; ".join(grown) or None
+
+    return {name: grown(what) for what, name in JUDGED.items()}

@@ -1,0 +1,83 @@
+"""One member's packets as DNS, the relay, watchers and the leader read them, by a clock that is set."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from aspen.cluster.duties import PacketExpiry
+from aspen.dns.answer.packet_answers import Outcome, find_answer
+from aspen.dns.wire.name import name_from_text
+from aspen.state.commands import Command
+from aspen.state.packets.commands import PacketOutcome, PacketResult
+from aspen.state.packets.events import LmdbPacketEvents
+from aspen.state.packets.overdue import OverduePackets
+from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, PacketLife, SnapshotRecords
+from tests.support.state.one_member import OneMember
+from tests.support.state.signed_packets import KEY
+
+
+class State(OneMember):
+    """`life` stands for `retention_ms` and `strict_ttl`. What takes no key is about Alice's."""
+
+    def __init__(self, store: Any = None) -> None:
+        super().__init__(store)
+        self.now_ms = self.reads = 0
+        self.packets = LmdbPackets(self.store)
+        self.is_overdue = OverduePackets(SimpleNamespace(get=self._alices), lambda: self.now_ms).is_due
+        """Takes Alice's packet for that of any key, and counts its `reads`."""
+
+    def _alices(self, _key: bytes) -> Any:
+        self.reads += 1
+        return self.packets.get(KEY)
+
+    def _cutoff_ms(self, lifetime_ms: int) -> int:
+        return max(0, self.now_ms - lifetime_ms)
+
+    def _clock(self, **life: Any) -> PacketClock:
+        return PacketClock(lambda: self.now_ms, lambda: self._cutoff_ms(PacketLife(**life).retention_ms))
+
+    def do(self, command: Command, time_ms: int = 0) -> Any:
+        self.time_ms = time_ms
+        return self.apply(command)
+
+    def expect(self, command: Command, outcome: str, timestamp_us: int, *, seen: bool | None = None) -> None:
+        """Its result, and whether DNS has changed by it."""
+        assert self.do(command) == PacketResult(PacketOutcome[outcome], timestamp_us)
+        assert seen in (None, bool(self.dns_changed))
+
+    def answers(self, **life: Any) -> bytes | None:
+        """What DNS has for the key. The relay must agree on whether it is over."""
+        clock = self._clock(**life)
+        answers = LmdbRecords(self.store, clock, strict_ttl=PacketLife(**life).strict_ttl).packet_answers(KEY)
+        if (stored := self.packets.get(KEY)) is not None and not stored.tombstone:
+            assert PacketLife(**life).is_over(stored, clock) is (answers is None)
+        return answers
+
+    def has_address(self, name: str, **life: Any) -> bool:
+        answers, relative = self.answers(**life), name_from_text(name)[:-1] if name else b""
+        return answers is not None and find_answer(answers, relative, 1).outcome is Outcome.SUCCESS
+
+    def moment(self, **life: Any) -> Any:
+        """The reader of a UDP worker."""
+        return SnapshotRecords(self.store, self._clock(**life))
+
+    def renewed_after_ms(self, **life: Any) -> int:
+        return PacketLife(**life).renew_ms(self.packets.get(KEY))
+
+    def expiry(self, packets_ms: int, tombstones_ms: int) -> Any:
+        """The leader's duty."""
+        return PacketExpiry(self, self.packets, self._cutoff_ms, packets_ms, tombstones_ms)
+
+    def page(self, from_index: int, limit: int) -> tuple[list[tuple[Any, ...]], bool] | None:
+        """Index, kind, timestamp and keys of changes, and whether there are more. None if some are lost."""
+        page = LmdbPacketEvents(self.store).page(from_index, limit)
+        return page and ([(at, kind.name, us, *keys) for at, kind, us, keys in page.events], page.more)
+
+    def told(self, from_index: int = 0) -> list[tuple[Any, ...]]:
+        return [(index, kind, *keys) for index, kind, _, *keys in self.page(from_index, 99)[0]]
+
+    def count(self) -> int:
+        """Of packets, each of which has one age."""
+        with self.store.read() as txn:
+            ages = txn.stat(self.store.tables["packets_by_age"])["entries"]
+        assert ages == self.packets.count()
+        return ages

@@ -1,0 +1,84 @@
+"""A whole node in this process, as a cluster of one. It starts in 30 ms.
+
+Tests reach it by `aspen.api`, or by HTTP and DNS on loopback.
+"""
+
+import asyncio
+import sys
+import threading
+from collections.abc import AsyncIterator, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Any
+
+from aspen.api import KvClient
+from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
+from aspen.node import Node, bootstrap_node
+from aspen.state.level import LEVEL, cluster_level
+from tests.support.http.http_fakes import within
+
+COOKIE = "7c1d-only-for-the-tests-of-aspen"
+HOST = "127.0.0.1"
+
+
+def config_of(folder: Path, dns: dict[str, Any] | None = None, **settings: Any) -> ClusterBootstrapConfig:
+    """`dns` has the settings of the section `dns_server`."""
+    usual = {"host": HOST, "http_addr": f"{HOST}:0", "quic_port": 0, "profile": "lan"}
+    usual |= {"iroh": IrohConfig(enable_mdns=False)}
+    usual |= {"dns_server": DnsServerConfig(**{"dns_port": 0, **(dns or {})})}
+    return ClusterBootstrapConfig(data_dir=folder, **usual | settings)
+
+
+@asynccontextmanager
+async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
+    """It leads when the block begins. Start it with the same folder for a restart."""
+    config = config_of(folder, **{"node_id": 1, "cookie": COOKIE, "init": True, **settings})
+    async with await bootstrap_node(config) as node:
+        await KvClient(node).scan("")
+        yield node
+
+
+async def level_raised(node: Node) -> None:
+    """A new cluster takes all commands a moment after its start."""
+    await within(30, lambda: cluster_level(node.settings) == LEVEL)
+    await KvClient(node).scan("")  # the store has the entry a moment before the node counts it as applied
+
+
+def url_of(node: Node) -> str:
+    return "http://{}:{}".format(*node.http.address)
+
+
+def set_limit(monkeypatch: Any, name: str, value: float) -> None:
+    """A constant of `aspen.limits`, also in the modules that have imported it."""
+    for module in [each for path, each in sys.modules.items() if path.startswith("aspen.")]:
+        if name in vars(module):
+            monkeypatch.setattr(module, name, value)
+
+
+class InThread:
+    """A node beside a test that has no event loop, as those of commands."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.node: Node
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)
+
+
+@contextmanager
+def node_in_thread(folder: Path, **settings: Any) -> Iterator[InThread]:
+    beside, started = InThread(), real_node(folder, **settings)
+    thread = threading.Thread(target=beside.loop.run_forever, daemon=True)
+    thread.start()
+    try:
+        beside.node = beside.run(started.__aenter__())
+        try:
+            yield beside
+        finally:
+            beside.run(started.__aexit__(None, None, None))
+    finally:
+        beside.run(beside.loop.shutdown_default_executor())
+        beside.loop.call_soon_threadsafe(beside.loop.stop)
+        thread.join()
+        beside.loop.close()

@@ -1,0 +1,179 @@
+"""A whole node for tests of zones: its HTTP and DNS, and a watch on what it proposes."""
+
+import asyncio
+import itertools
+from base64 import b64encode
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager, suppress
+from json import dumps
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
+
+import dns.asyncquery
+import dns.message
+import dns.tsig
+
+from aspen.api import ZoneClient
+from aspen.base.tasks import Pace
+from aspen.errors import LevelTooLow
+from aspen.node import Node
+from aspen.state.level import LEVEL, LEVELS
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.commands import Author, Way, ZoneBy
+from aspen.state.zones.history import ZoneHistory
+from aspen.zones.edit.aliases import AliasDuty, Aliases
+from aspen.zones.edit.author import ZoneAuthor
+from aspen.zones.edit.history_expiry import HistoryExpiry
+from aspen.zones.primary.catalog import CatalogDuty
+from tests.support.http.http_fakes import Answer, Client
+from tests.support.state.real_node import level_raised, real_node
+
+ZONE = "/v1/zones/example.com"
+NS1 = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
+KEYRING = dns.tsig.Key("transfer.example.", bytes(range(32)))
+OPEN = {"transfer_acl": ("127.0.0.0/8",), "update_acl": ("127.0.0.0/8",)}
+HEAD = "$TTL 300\n@ SOA ns1 h {} 3600 600 86400 300\n@ NS ns1\n@ NS ns2.elsewhere.example.\nns1 A 192.0.2.1\n"
+
+
+class ZoneNode:
+    """It does the periodic work of a leader only when it is asked to."""
+
+    level = LEVEL
+    instead: Any = None
+    """What is called with the commands in place of `propose`."""
+
+    def __init__(self, node: Node) -> None:
+        self.node, self.zones, self.address = node, ZoneClient(node), node.dns_address
+        self.at = "{}:{}".format(*self.address)
+        self.loop, self.commands, self.propose = asyncio.get_running_loop(), [], node.proposer.propose
+        node.proposer.propose = self._watched
+        node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
+        aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)
+        self.author = ZoneAuthor(node.zone_changes, Author("a test", Way.PYTHON))
+        self.aliases = AliasDuty(aliases, ZoneAuthor(node.zone_changes))
+
+    async def _watched(self, command: Any) -> Any:
+        if not type(command).__name__.startswith("Zone"):
+            return await self.propose(command)
+        if LEVELS.get(type(command), 1) > self.level:
+            raise LevelTooLow(f"the cluster is at {self.level}")
+        result = await (self.instead or self.propose)(command)
+        self.commands.append(command.command if isinstance(command, ZoneBy) else command)
+        return result
+
+    def before_next(self, kind: type, *changes: dict[str, Any]) -> None:
+        """Somebody else makes these changes just before the next command of this kind is proposed."""
+
+        async def overtaken(command: Any) -> Any:
+            if isinstance(command, kind):
+                self.instead = None
+                await self.change(*changes)
+            return await self.propose(command)
+
+        self.instead = overtaken
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """From another thread."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)
+
+    async def send(self, method: str, path: str, body: Any = None, **headers: str) -> Answer:
+        client = Client(self.node.http.address)
+        try:
+            sent = dumps(body).encode() if type(body) is dict else body
+            return await client.request(method, path, sent, **headers)
+        finally:
+            await client.close()
+
+    async def get(self, path: str) -> Any:
+        return (await self.send("GET", path)).json
+
+    async def create(self, name: str = "example.com", **more: Any) -> Answer:
+        new = {"name": name, "nameservers": ["ns1"], "records": [NS1], **more}
+        return await self.send("POST", "/v1/zones", new)
+
+    async def change(self, *changes: dict[str, Any], zone: str = ZONE) -> Answer:
+        return await self.send("POST", zone + "/records", {"changes": changes})
+
+    async def load(self, text: str = "", serial: int = 1, zone: str = "zone.example.", **given: Any) -> None:
+        """A zone of `HEAD` and a text. Without settings it is open to loopback."""
+        await self.zones.import_zone(zone, (HEAD.format(serial) + text).encode())
+        await self.zones.configure(zone, **given or OPEN)
+        self.commands.clear()
+
+    async def add_key(self, name: str = "transfer.example", **more: Any) -> Answer:
+        key = {"secret": b64encode(KEYRING.secret).decode(), **more}
+        return await self.send("PUT", f"/v1/tsig-keys/{name}?replace=true", key)
+
+    async def knows(self, name: str, secret: bytes | str, algorithm: str = "hmac-sha256") -> bool:
+        """Whether a query that is signed with this key is answered signed."""
+        query = dns.message.make_query(".", "SOA")
+        query.use_tsig(dns.tsig.Key(name, secret, algorithm))
+        with suppress(dns.tsig.PeerError):
+            return (await dns.asyncquery.tcp(query, self.address[0], 30, self.address[1])).had_tsig
+        return False
+
+    async def datagram(self, wire: bytes, client: tuple[str, int] = ("127.0.0.1", 1)) -> bytes | None:
+        """The reply to an UPDATE, NOTIFY, IXFR or signed message from any address. None if there is none."""
+        return await self.node.dns.primary.datagram(wire, client)
+
+    def connections(self) -> int:
+        """Of DNS over TCP."""
+        return len(self.node.dns.tcp.connections)
+
+    async def follow_aliases(self) -> int:
+        """How many commands it took."""
+        before = len(self.commands)
+        assert not await self.aliases.run(0, 0)
+        return len(self.commands) - before
+
+    def history(self, apex: bytes) -> ZoneHistory:
+        return ZoneHistory(self.node.zones.store, apex)
+
+    async def expire_history(self, days: float = 0) -> None:
+        """As the leader would, so many days from now."""
+        now_ms = self.node.clock.wall_ms() + int(days * 86_400_000)
+        duty = HistoryExpiry(self.node.proposer, self.node.zones.store, lambda life_ms: now_ms - life_ms)
+        await duty.run(now_ms, 0)
+
+    async def update_catalog(self) -> None:
+        await CatalogDuty(self.node.zone_changes, lambda: ()).run(0, 0)
+
+
+async def watched(node: Node) -> ZoneNode:
+    await node.housekeeper.stop()
+    await level_raised(node)
+    return ZoneNode(node)
+
+
+@asynccontextmanager
+async def zone_node(folder: Path, **settings: Any) -> AsyncIterator[ZoneNode]:
+    async with real_node(folder, **settings) as node:
+        yield await watched(node)
+
+
+def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more: Any) -> dict[str, Any]:
+    """One change of records."""
+    return {"op": operation, "name": name, **({"type": rrtype} if rrtype else {}), "data": data, **more}
+
+
+def rests_of_transfers(monkeypatch: Any) -> AsyncMock:
+    """It is awaited wherever a transfer that goes out would let others have their turn."""
+    rest = AsyncMock()
+    monkeypatch.setattr("aspen.zones.primary.handler.Pace", lambda: Pace(itertools.count().__next__, rest))
+    return rest
+
+
+def without_dry_runs(monkeypatch: Any) -> None:
+    """Nodes that start from now on lack them, as released ones do."""
+    monkeypatch.setattr("aspen.node.zones.add_dry_runs", lambda *_: None)
+
+
+def break_exports(monkeypatch: Any) -> None:
+    """They fail after a thousand lines."""
+
+    def breaks(*_: object) -> Any:
+        yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
+        raise RuntimeError("the disk is gone")
+
+    monkeypatch.setattr("aspen.zones.routes.routes.write_master_file", breaks)

@@ -1,0 +1,80 @@
+"""A leader's duty to have a certificate, over settings in memory and at the times it is told."""
+
+import ssl
+import time
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from aspen.config import HttpsConfig
+from aspen.errors import NoRoom
+from aspen.identity import ClusterSecret, ClusterSecrets
+from aspen.identity.key_encryption import Box
+from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.tls.acme import AcmeDuty
+from aspen.tls.certificates import Bundle, make_self_signed, opened
+from aspen.tls.order_selection import wanted_by
+from tests.support.state.one_member import OneMember
+from tests.support.state.real_node import COOKIE
+
+CERTIFICATE, ACCOUNT, CHALLENGE = "tls/certificate", "tls/acme-account/", "tls/acme-challenge/"
+"""Names of stored settings."""
+
+
+class Cluster(OneMember):
+    """Its leader."""
+
+    def __init__(self, cookie: str = COOKIE) -> None:
+        super().__init__()
+        self.settings, self.cookies = LmdbSettings(self.store), ClusterSecrets(ClusterSecret(cookie))
+        self.box = Box(self.cookies)
+        self.under, self.seal, self.unseal = self.settings.under, self.box.seal, self.box.open
+        self.unstorable: set[str] = set()
+        """Settings for which there is no room."""
+        self.is_behind = False
+        """Whether it knows nothing until it asks for a barrier, as another member may."""
+
+    async def propose(self, command):
+        if command.name in self.unstorable:
+            raise NoRoom("no room")
+        return await super().propose(command)
+
+    async def barrier(self, consistency) -> None:
+        assert consistency == "consistent"
+        self.is_behind = False
+
+    def get(self, name: str) -> bytes | None:
+        return None if self.is_behind else self.settings.get(name)
+
+    def put(self, name: str, value: bytes) -> None:
+        self.apply(SettingPut(name, value))
+
+    @property
+    def served(self):
+        """The stored certificate."""
+        return opened(self.box, self.get(CERTIFICATE))
+
+
+def duty(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeDuty:
+    """`others` are the settings of the other members."""
+    ca_file = getattr(authority, "ca_file", None)
+    settings |= {"acme_directory": authority.url, "acme_ca_file": ca_file and str(ca_file)}
+    https = HttpsConfig(cert_mode="lets_encrypt", domains=list(domains) or ["localhost"], **settings)
+    requests = [wanted_by(each) for each in (https, *others)]
+    return AcmeDuty(https, cluster, cluster, cluster.box, cluster, lambda: requests)
+
+
+def made(*names: str, key=None) -> Bundle:
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    return Bundle((make_self_signed(key, names or ["localhost"], time.time()),), key)
+
+
+def client_context(*alpn: str) -> ssl.SSLContext:
+    """It trusts any certificate."""
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_alpn_protocols(alpn)
+    return context
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000

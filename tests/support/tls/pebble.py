@@ -1,0 +1,68 @@
+"""Pebble, Let's Encrypt's own small ACME server, for tests (Debian: pebble)."""
+
+import json
+import os
+import shutil
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from ssl import create_default_context
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
+from tests.support.tls.acme_cluster import made
+
+needs_pebble = pytest.mark.skipif(shutil.which("pebble") is None, reason="pebble is not installed")
+
+
+class Pebble(NamedTuple):
+    url: str  # of its directory
+    ca_file: Path  # whom to trust when speaking to it
+    log_file: Path
+
+    @property
+    def log(self) -> str:
+        return self.log_file.read_text(errors="replace")
+
+
+@contextmanager
+def running_pebble(folder: Path, http_port=1, dns_port=None, *, tls_port=1, accounts=()) -> Iterator[Pebble]:
+    """An authority that comes asking at `http_port` or `tls_port`, and resolves names by the server at
+    `dns_port`. With `accounts`, key ids with their HMAC keys, it wants external account binding."""
+    port = free_port()
+    bundle = made("localhost", "127.0.0.1")
+    certificate_file, key_file = folder / "pebble.pem", folder / "pebble.key"
+    certificate_file.write_bytes(bundle.chain_pem)
+    key_file.write_bytes(bundle.key_pem)
+    settings = {"listenAddress": f"127.0.0.1:{port}", "managementListenAddress": "127.0.0.1:0"}
+    settings |= {"certificate": str(certificate_file), "privateKey": str(key_file), "ocspResponderURL": ""}
+    settings |= {"httpPort": http_port, "tlsPort": tls_port, "externalAccountMACKeys": dict(accounts)}
+    settings["externalAccountBindingRequired"] = bool(accounts)
+    config_file, log_file = folder / "pebble.json", folder / "pebble.log"
+    config_file.write_text(json.dumps({"pebble": settings}))
+    command = ["pebble", "-config", str(config_file)]
+    if dns_port is not None:
+        command += ["-dnsserver", f"127.0.0.1:{dns_port}"]
+    environment = os.environ | {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
+    with open(log_file, "wb") as log:
+        process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+    pebble = Pebble(f"https://127.0.0.1:{port}/dir", certificate_file, log_file)
+    context = create_default_context(cafile=certificate_file)
+
+    def answers() -> bool:
+        assert process.poll() is None, pebble.log
+        with suppress(OSError), urllib.request.urlopen(pebble.url, context=context, timeout=2):
+            return True
+        return False
+
+    try:
+        wait_until(answers, "Pebble answers")
+        yield pebble
+    finally:
+        process.terminate()
+        process.wait(10)
