@@ -122,7 +122,7 @@ clean:
 
 venv: $(VENV)/.installed
 
-# On this machine, for systemd: docs/operating.md, and the settings at the head of the script.
+# On this machine, for systemd: docs/how-to/install.md, and the settings at the head of the script.
 export DESTDIR PREFIX UNITDIR SYSUSERSDIR TMPFILESDIR
 install:
 	PYTHON="$(PYTHON)" deploy/install.sh install

@@ -42,28 +42,28 @@ validation:
 
 nav:
   - index.md
-  - start.md
-  - dashboard.md
+  - tutorials/getting-started.md
+  - how-to/dashboard.md
   - Run it:
-      - operating.md
-      - backup.md
-      - cluster.md
-      - configuration.md
-      - security.md
-      - metrics.md
-      - performance.md
+      - how-to/install.md
+      - how-to/backup.md
+      - how-to/membership.md
+      - reference/configuration.md
+      - explanation/security.md
+      - reference/metrics.md
+      - explanation/performance.md
   - What it serves:
-      - zones.md
-      - powerdns-api.md
-      - powerdns-clients.md
-      - dnssec.md
-      - dns.md
-      - pkarr.md
-      - kv.md
-      - migrating.md
+      - how-to/zones.md
+      - reference/powerdns-api.md
+      - how-to/powerdns-clients.md
+      - how-to/dnssec.md
+      - reference/dns.md
+      - how-to/pkarr.md
+      - how-to/kv.md
+      - how-to/migrate.md
   - Reference:
-      - cli.md
-      - http-api.md
+      - reference/cli.md
+      - reference/http-api.md
   - The code:
-      - architecture.md
-      - hacking.md
+      - explanation/architecture.md
+      - contributing.md

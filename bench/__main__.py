@@ -68,7 +68,7 @@ def main() -> int:
 
 
 def modules() -> str:
-    """Whether Aspen's compiled modules run (docs/hacking.md), or their source."""
+    """Whether Aspen's compiled modules run (docs/contributing.md), or their source."""
     found = importlib.util.find_spec("aspen.base.z32")
     return "plain Python" if found is None or str(found.origin).endswith(".py") else "compiled modules"
 

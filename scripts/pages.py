@@ -1,5 +1,5 @@
-"""Writes what is made from the code: docs/cli.md, docs/http-api.md, the tables of docs/configuration.md, and
-aspen/client/sync.pyi.
+"""Writes what is made from the code: docs/reference/cli.md, docs/reference/http-api.md, the tables of
+docs/reference/configuration.md, and aspen/client/sync.pyi.
 
     python scripts/pages.py
 
@@ -49,9 +49,9 @@ from aspen.node import bootstrap_node
 from aspen.operations import kv_types
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
-CLI_PAGE: Final = DOCS / "cli.md"
-HTTP_PAGE: Final = DOCS / "http-api.md"
-SETTINGS_PAGE: Final = DOCS / "configuration.md"
+CLI_PAGE: Final = DOCS / "reference/cli.md"
+HTTP_PAGE: Final = DOCS / "reference/http-api.md"
+SETTINGS_PAGE: Final = DOCS / "reference/configuration.md"
 SYNC_TYPES: Final = Path(sync.__file__).with_suffix(".pyi")
 COLUMNS: Final = 100
 TAGS: Final = {
@@ -77,7 +77,8 @@ bodies as well; `python scripts/pages.py` writes this page anew.
 
 **Admin routes** are served on a loopback listener, or to those who send the token:
 `Authorization: Bearer <admin_token>`. The others are open to anyone. What GET has, HEAD has too, without the
-body. Not described here: `/relay`, where nodes speak with a [relay](cluster.md#relays) over WebSocket.
+body. Not described here: `/relay`, where nodes speak with a
+[relay](../how-to/membership.md#relays) over WebSocket.
 
 Errors are JSON: `{"error": code, "reason": text}`. Further statuses that any route may answer with are 400
 (a request that can't be read), 404, 405, 413, 414, 431, 500 and 503 (`no_leader`, `not_ready`, `overloaded`,

@@ -1,9 +1,10 @@
-"""Draws the figures of `make bench` and writes them into docs/performance.md.
+"""Draws the figures of `make bench` and writes them into docs/explanation/performance.md.
 
     python scripts/plots.py bench.json
 
-The file is kept as docs/performance.json; docs/performance.svg and the page's tables are made of it. Of
-benchmarks that are not in the file, the figures there are stay, and the page says where they were measured.
+The file is kept as docs/explanation/performance.json; docs/explanation/performance.svg and the page's tables
+are made of it. Of benchmarks that are not in the file, the figures there are stay, and the page says where
+they were measured.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-DOCS: Final = Path(__file__).parents[1] / "docs"
+DOCS: Final = Path(__file__).parents[1] / "docs" / "explanation"
 FIGURES: Final = DOCS / "performance.json"
 PLOT: Final = DOCS / "performance.svg"
 PAGE: Final = DOCS / "performance.md"

@@ -82,7 +82,7 @@ _IGNORED: Final = frozenset({"create_revision", "mod_revision", "version", "leas
 
 _FORM: Final = (
     'a line is one key, {"key": "a", "value": "1"}, or key_base64 and value_base64, and a ttl if it ends '
-    "(docs/migrating.md has the way from Consul and etcd)"
+    "(docs/how-to/migrate.md has the way from Consul and etcd)"
 )
 
 

@@ -1,8 +1,8 @@
 """The health of this node, from the checks of all parts. Those of Raft and of the machine are here.
 
-Each check is a small function that returns what is wrong, with figures. docs/operating.md lists them with
-remedies. HTTP, `aspen health` and the service manager's watchdog (`vital`) use them. Changes that no other
-log message reports are logged.
+Each check is a small function that returns what is wrong, with figures. docs/how-to/install.md lists them
+with remedies. HTTP, `aspen health` and the service manager's watchdog (`vital`) use them. Changes that no
+other log message reports are logged.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """A node's Prometheus metrics, read from the counters of its parts at each request. Those of Raft
 and of the store are here.
 
-The names follow Prometheus' conventions: base units, and `_total` for counters. docs/metrics.md lists them.
+The names follow Prometheus' conventions: base units, and `_total` for counters. docs/reference/metrics.md
+lists them.
 """
 
 from __future__ import annotations

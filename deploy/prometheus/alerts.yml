@@ -1,4 +1,4 @@
-# When to be told of an Aspen cluster (docs/metrics.md has the metrics). One cluster in one job called aspen; with
+# When to be told of an Aspen cluster (docs/reference/metrics.md has the metrics). One cluster in one job called aspen; with
 # several, give each a label in the scrape configuration, and sum by it.
 #
 # critical: somebody should look now. warning: today.

@@ -137,7 +137,7 @@ def test_the_plot_shows_who_is_better():
 
 def test_the_performance_page_and_the_readme_show_the_figures_there_are():
     said, page = json.loads(plots.FIGURES.read_text("utf-8")), plots.PAGE.read_text("utf-8")
-    assert plots.written(page, said) == page, "run python scripts/plots.py docs/performance.json"
+    assert plots.written(page, said) == page, "run python scripts/plots.py docs/explanation/performance.json"
     assert plots.PLOT.read_text("utf-8") == plots.svg(said)
     named = {each["name"]: [each["aspen"], each.get("peer")] for each in said["figures"]}
     readme = (ROOT / "README.md").read_text("utf-8")

@@ -87,7 +87,14 @@ def test_other_blocks_parse():
 
 def test_the_commands_of_the_pages_exist_with_their_options():
     """Also where the tests that run them are skipped."""
-    pages = ("configuration.md", "security.md", "operating.md", "backup.md", "cluster.md", "pkarr.md")
+    pages = (
+        "reference/configuration.md",
+        "explanation/security.md",
+        "how-to/install.md",
+        "how-to/backup.md",
+        "how-to/membership.md",
+        "how-to/pkarr.md",
+    )
     script = "".join(block.code for block in ALL if block.language == "sh" and block.name in pages)
     lines = re.findall(r"^aspen ([^#\n]*)", script.replace("\\\n", " "), re.M)
     root = typer.main.get_command(app)

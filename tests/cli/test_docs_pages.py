@@ -16,7 +16,7 @@ sys.path.append(str(ROOT / "scripts"))
 
 import pages
 
-DOCS = {page: page.read_text("utf-8") for page in PAGES if page.parent.name == "docs"}
+DOCS = {page: page.read_text("utf-8") for page in PAGES if page.is_relative_to(ROOT / "docs")}
 
 
 def test_the_page_of_commands_is_fresh():
@@ -50,7 +50,7 @@ def test_links_lead_somewhere_and_do_not_leave_the_site():
         for target in re.findall(r"\]\((?!\w+://)([^)#]+)", page.read_text("utf-8")):
             linked = (page.parent / target).resolve()
             assert linked.exists(), (page, target)
-            assert page not in DOCS or linked.is_relative_to(page.parent), (page, target)
+            assert page not in DOCS or linked.is_relative_to(ROOT / "docs"), (page, target)
 
 
 def test_every_module_and_setting_that_a_page_names_exists():

@@ -130,7 +130,7 @@ def test_every_command_line_works_or_has_a_word_instead(refusal_of):
     lines = [" ".join(line.partition("#")[0].split()) for line in lines]
     lines = [line for line in lines if line and not line.startswith(("for ", "echo ", "done"))]
     assert len(lines) >= 12
-    page = (ROOT / "docs" / "configuration.md").read_text("utf-8")
+    page = (ROOT / "docs" / "reference/configuration.md").read_text("utf-8")
     instead = re.findall(r"^\| `(.+?)` \|", page.partition("have an equivalent:")[2], re.M)
     for line in lines:
         if line.startswith("aspen-node"):

@@ -12,7 +12,7 @@ from tests.support.cli.runner import aspen
 @pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
 def test_five_minutes_to_a_working_cluster(request, tmp_path):
     with running_cluster(tmp_path, ports := own_ports()):
-        shown = [run(block, tmp_path, ports) for block in blocks_for(request)["start.md"]]
+        shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]
     look, zone, publish, plain_http, kv, kill = shown
     assert "2 peers" in look
     assert zone.count("192.0.2.2") == 1
@@ -26,7 +26,7 @@ def test_five_minutes_to_a_working_cluster(request, tmp_path):
 
 @pytest.mark.usefixtures("fill_disk")
 def test_the_configuration_file_is_one(request, tmp_path, monkeypatch):
-    (settings,) = blocks_for(request)["operating.md"]
+    (settings,) = blocks_for(request)["how-to/install.md"]
     (tmp_path / "FILE").write_text(settings, "utf-8")
     monkeypatch.setenv("ASPEN_COOKIE", "a secret of the README's own")
     shown = aspen("config", "check", str(tmp_path / "FILE")).stdout

@@ -65,7 +65,7 @@ def sh(one, monkeypatch):
 
 
 def test_what_the_documentation_shows_works(request, sh):
-    lines = [line for block in blocks_for(request)["zones.md"] for line in block.splitlines()]
+    lines = [line for block in blocks_for(request)["how-to/zones.md"] for line in block.splitlines()]
     assert len(lines) > 15
     for line in lines:
         sh(line.removeprefix("aspen "))

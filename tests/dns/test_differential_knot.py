@@ -22,6 +22,6 @@ def test_answers_are_knots_section_by_section(tmp_path):
 
 
 def test_every_exception_beside_knot_is_documented():
-    document = (Path(__file__).parents[2] / "docs" / "dns.md").read_text("utf-8")
+    document = (Path(__file__).parents[2] / "docs" / "reference/dns.md").read_text("utf-8")
     documented = re.findall(r"^\| `([a-z-]+)` \|", document.split("## Differences from Knot")[1], re.M)
     assert set(re.findall(r'(?:return|add\()\s*"([a-z-]+)"', inspect.getsource(excused))) == set(documented)

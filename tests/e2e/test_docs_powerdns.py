@@ -1,4 +1,4 @@
-"""What docs/migrating.md tells users of PowerDNS."""
+"""What docs/how-to/migrate.md tells users of PowerDNS."""
 
 import sqlite3
 from contextlib import closing
@@ -20,7 +20,9 @@ def test_zones_and_keys_come_from_powerdns(request, single, tmp_path):
     (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=db\ngsqlite3-dnssec=yes\n")
     with closing(sqlite3.connect(tmp_path / "db")) as database:
         database.executescript(CatalogPowerDns.schema.read_text())
-    script = "".join([BEFORE, *blocks_for(request)["migrating.md"], "pdnsutil export-zone-ds example.com"])
+    script = "".join(
+        [BEFORE, *blocks_for(request)["how-to/migrate.md"], "pdnsutil export-zone-ds example.com"]
+    )
     printed = run(script, tmp_path, single.leader().ports)
     digest = printed.partition(" ; ( SHA256")[0].split()[-1]
     assert digest.upper() in str(single.leader().told("zone", "dnssec", "example.com"))

@@ -1,4 +1,4 @@
-"""docs/zones.md as it stands: its commands run, and its configurations are good to who reads them."""
+"""docs/how-to/zones.md as it stands: its commands run, and its configurations are good to who reads them."""
 
 import os
 import re
@@ -9,14 +9,14 @@ import pytest
 from tests.support.cli.documented import BIN, ROOT, blocks_for
 from tests.support.e2e.secondaries import run
 
-PAGE = (ROOT / "docs" / "zones.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "how-to/zones.md").read_text("utf-8")
 
 
 @pytest.mark.skipif(not (shutil.which("nsupdate") and shutil.which("dig")), reason="no nsupdate and dig")
 def test_the_commands_of_the_page_do_what_it_says(request, single, tmp_path):
     leader, said = single.leader(), []
     environment = {**os.environ, "ASPEN_ADDR": leader.addr, "PATH": f"{BIN}:{os.environ['PATH']}"}
-    for block in blocks_for(request)["zones.md"]:
+    for block in blocks_for(request)["how-to/zones.md"]:
         text = re.sub(r"(-p|127\.0\.0\.1) 5300", rf"\1 {leader.dns_port}", block)
         # The node is its own primary.
         text = text.replace("192.0.2.9", f"127.0.0.1:{leader.dns_port}")

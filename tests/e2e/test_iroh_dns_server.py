@@ -1,4 +1,5 @@
-"""Packets move from the real iroh-dns-server by the command in docs/migrating.md, and are answered alike."""
+"""Packets move from the real iroh-dns-server by the command in docs/how-to/migrate.md, and are answered
+alike."""
 
 import os
 import re
@@ -11,7 +12,7 @@ from bench import peers
 from tests.support.e2e.clients import dns_query, http_request, sign
 from tests.support.e2e.cluster import running
 
-PAGE = Path(__file__).parents[2] / "docs" / "migrating.md"
+PAGE = Path(__file__).parents[2] / "docs" / "how-to/migrate.md"
 ORIGIN = "dns.example"
 
 

@@ -28,7 +28,7 @@ ALERTS, ALERT_TESTS = ROOT / "deploy/prometheus/alerts.yml", Path(__file__).with
 RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
 DASHBOARD = ROOT / "deploy/grafana/aspen.json"
 ROW = re.compile(r"^\| `((?:aspen|process)_[a-z_]+)` \| (\w+) \| ([^|]*) \| [^|]+ \|$", re.MULTILINE)
-ROWS = ROW.findall((ROOT / "docs/metrics.md").read_text())
+ROWS = ROW.findall((ROOT / "docs/reference/metrics.md").read_text())
 DOCUMENTED = {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, labels in ROWS}
 
 

@@ -1,4 +1,4 @@
-"""The commands of docs/pkarr.md, run as they stand against a node."""
+"""The commands of docs/how-to/pkarr.md, run as they stand against a node."""
 
 import re
 import shutil
@@ -9,7 +9,7 @@ import pytest
 from aspen.config import setting_types
 from tests.support.cli.documented import ROOT, blocks_for, run
 
-DOCUMENT = (ROOT / "docs" / "pkarr.md").read_text("utf-8")
+DOCUMENT = (ROOT / "docs" / "how-to/pkarr.md").read_text("utf-8")
 
 
 def blocks(kind: str) -> list[str]:
@@ -19,7 +19,7 @@ def blocks(kind: str) -> list[str]:
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 def test_the_commands_do_what_the_page_says(request, node, tmp_path):
-    printed = [run(block, tmp_path, node.ports) for block in blocks_for(request)["pkarr.md"]]
+    printed = [run(block, tmp_path, node.ports) for block in blocks_for(request)["how-to/pkarr.md"]]
     assert "signature verified" in printed[0]
     assert "answer 1 of 1: " in printed[1]
     assert "has no records any more" in printed[2]

@@ -1,4 +1,4 @@
-"""Programs of others that use the PowerDNS API, run as docs/powerdns-clients.md tells their users.
+"""Programs of others that use the PowerDNS API, run as docs/how-to/powerdns-clients.md tells their users.
 
 Each speaks to the leader of three nodes, and after that was killed, to another node.
 """

@@ -127,7 +127,7 @@ def default(tmp_path_factory):
 @pytest.fixture(scope="module")
 def behind(tmp_path_factory):
     """A node with the manual's settings."""
-    text = (ROOT / "docs" / "security.md").read_text("utf-8")
+    text = (ROOT / "docs" / "explanation/security.md").read_text("utf-8")
     block = text.partition("## Behind a proxy")[2].partition("```toml\n")[2].partition("```")[0]
     settings = tomllib.loads(block)
     assert settings.keys() == {"http_addr", "admin_addr", "trusted_proxies"}
@@ -252,7 +252,7 @@ def documented(certificates):
 
     def start(name: str, node_port: int, backup_port: int = 0) -> int:
         if name == "caddy":
-            text = (ROOT / "docs" / "security.md").read_text("utf-8")
+            text = (ROOT / "docs" / "explanation/security.md").read_text("utf-8")
             block = text.partition("### Caddy")[2].partition("```text\n")[2].partition("```")[0]
             site = CADDY + block.replace("8080", "NODE")
             port = stack.enter_context(proxy(name, "caddy", node_port, site))
@@ -284,7 +284,7 @@ def documented(certificates):
 
 
 def test_manual_shows_the_shipped_files(request):
-    _, nginx, haproxy, _ = blocks_for(request)["security.md"]
+    _, nginx, haproxy, _ = blocks_for(request)["explanation/security.md"]
     assert nginx == SHIPPED["nginx"].read_text("utf-8")
     assert haproxy == SHIPPED["haproxy"].read_text("utf-8")
 

@@ -89,7 +89,7 @@ async def test_without_a_token_it_is_at_loopback_alone_and_browsers_are_led_to_i
 
 
 def test_every_metric_that_the_dashboard_reads_is_one_a_node_exports():
-    told = (Path(__file__).parents[2] / "docs" / "metrics.md").read_text()
+    told = (Path(__file__).parents[2] / "docs" / "reference/metrics.md").read_text()
     text = "\n".join((FOLDER / name).read_text() for name in NAMES)
     read = {re.sub(r"_(count|bucket)$", "", name) for name in re.findall(r"aspen_[a-z_]+", text)}
     assert len(read) > 8

@@ -34,10 +34,10 @@ def test_a_cluster_s_life(request, tmp_path):
 
 def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine) -> None:
     """Founded, grown, shrunk, given a new key, backed up, lost, recovered, lost again, restored."""
-    keygen, node_run, grow, shrink = pages["cluster.md"]
-    (rotate,) = pages["security.md"]
-    (doctor,) = pages["operating.md"]
-    nightly, restore, look, recover = pages["backup.md"]
+    keygen, node_run, grow, shrink = pages["how-to/membership.md"]
+    (rotate,) = pages["explanation/security.md"]
+    (doctor,) = pages["how-to/install.md"]
+    nightly, restore, look, recover = pages["how-to/backup.md"]
 
     ids = [each.run(keygen).strip() for each in (one, two, three)]
     nodes = [one.start(filled_in(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=COOKIE)]

@@ -41,7 +41,8 @@ def alone(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def node(alone):
-    """A node with all defaults, but for HTTPS, as docs/dns.md configures it. curl trusts its certificate."""
+    """A node with all defaults, but for HTTPS, as docs/reference/dns.md configures it. curl trusts its
+    certificate."""
     alone.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
         "-addext subjectAltName=DNS:dns.example.com,DNS:old.example -keyout privkey.pem -out fullchain.pem"
@@ -50,7 +51,7 @@ def node(alone):
     alone.environment["CURL_CA_BUNDLE"] = str(alone.home / "fullchain.pem")
     settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
     settings += 'data_dir = "/var/lib/aspen"\niroh.enable_mdns = false\n'
-    alone.write("/etc/aspen/aspen.toml", f'{settings}\n{toml_of("dns.md")}host = "192.0.2.1"\n')
+    alone.write("/etc/aspen/aspen.toml", f'{settings}\n{toml_of("reference/dns.md")}host = "192.0.2.1"\n')
     alone.start("aspen node run --config /etc/aspen/aspen.toml", "node started", ASPEN_COOKIE=COOKIE)
     return alone
 
@@ -66,7 +67,7 @@ def only_block(request: pytest.FixtureRequest) -> str:
 def test_a_file_is_checked(request, alone):
     """The one that the page shows further down."""
     alone.write("/etc/aspen/cookie", COOKIE)
-    (alone.home / "aspen.toml").write_text(toml_of("configuration.md"))
+    (alone.home / "aspen.toml").write_text(toml_of("reference/configuration.md"))
     shown = alone.run(only_block(request))
     assert "The configuration is valid." in shown
     assert re.search(r"data_dir +/var/lib/aspen +aspen.toml", shown)
@@ -124,7 +125,7 @@ def test_packets_come_from_another_pkarr_server(request, node):
 
 def test_a_server_for_iroh_moves(request, tmp_path):
     """Others publish by HTTPS and ask by DNS; only the certificate isn't that of an authority."""
-    settings, zone = blocks_for(request)["migrating.md"]
+    settings, zone = blocks_for(request)["how-to/migrate.md"]
     settings = re.sub("^(letsencrypt|acme).*\n", "", settings, flags=re.MULTILINE)
     with on_one_lan(tmp_path, 2) as (one, client):
         one.write("/etc/aspen/aspen.toml", settings.replace("lets_encrypt", "self_signed"))
@@ -171,7 +172,7 @@ def consuls_form(node: Machine) -> Running:
 @needs("jq")
 @pytest.mark.parametrize("start", [consuls_form, pytest.param(real_consul, marks=needs("consul"))])
 def test_keys_come_from_consul(request, node, start):
-    from_server, from_file = blocks_for(request)["migrating.md"]
+    from_server, from_file = blocks_for(request)["how-to/migrate.md"]
     consul = start(node)
     try:
         assert "imported 3 keys" in node.run(from_server)

@@ -61,7 +61,7 @@ def test_one_node_from_a_checkout(request, checkout):
 
 def test_three_nodes_from_a_checkout(request, checkout):
     """By `make`, and by the command that it stands for; and a fourth beside them."""
-    make, one_more = blocks_for(request)["start.md"]
+    make, one_more = blocks_for(request)["tutorials/getting-started.md"]
     assert "aspen dev --nodes 3" in checkout.run(f"make --dry-run {make.split()[1]}")
     cluster = checkout.start(make, READY)
     assert f"{READY}: 3 nodes," in cluster.log()
@@ -73,14 +73,14 @@ def test_three_nodes_from_a_checkout(request, checkout):
 
 def test_what_contributors_make(request, checkout):
     """But for `make cluster`, which is run elsewhere."""
-    targets, one_scenario = blocks_for(request)["hacking.md"]
+    targets, one_scenario = blocks_for(request)["contributing.md"]
     said = {command: do(checkout, command) for command in lines(targets) if command != "make cluster"}
     assert "bench: net_round_trips aspen=" in said["make bench"]
     assert "1 passed" in do(checkout, one_scenario)
 
 
 def test_what_judges_the_core(request, checkout):
-    (targets,) = blocks_for(request)["hacking.md"]
+    (targets,) = blocks_for(request)["contributing.md"]
     test, scripts, sim, mutants, faults = (do(checkout, command) for command in lines(targets))
     assert " passed" in test
     assert "scripts: T1 " in scripts

@@ -1,4 +1,5 @@
-"""Machines on one LAN, as docs/cluster.md has them: how they find each other, also after they have moved."""
+"""Machines on one LAN, as docs/how-to/membership.md has them: how they find each other, also after they have
+moved."""
 
 import socket
 

@@ -146,10 +146,10 @@ def test_encrypted_listeners_by_their_sockets(node, request):
 
 def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed, tmp_path):
     """And again after all three have lost their data: one restores a backup, the others start empty."""
-    page = REPOSITORY / "docs" / "operating.md"
+    page = REPOSITORY / "docs" / "how-to/install.md"
     settings = next(block.code for block in blocks(page) if block.language == "toml")
-    start, check = blocks_for(request)["operating.md"]
-    (restore,) = blocks_for(request)["backup.md"]
+    start, check = blocks_for(request)["how-to/install.md"]
+    (restore,) = blocks_for(request)["how-to/backup.md"]
     lab = Lab(tmp_path / "lab")
     lan = lab.network("lan")
     with ExitStack() as stack:

@@ -122,7 +122,7 @@ def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
 
 def metrics() -> Found:
     """From the page that tests/e2e/test_metrics.py compares with nodes."""
-    page = (SOURCE.parent / "docs/metrics.md").read_text("utf-8")
+    page = (SOURCE.parent / "docs/reference/metrics.md").read_text("utf-8")
     for name, kind, labels in re.findall(r"^\| `([a-z_]+)` \| ([a-z]+) \| ([^|]*) \| [^|]+ \|$", page, re.M):
         yield f"metric {name}", [kind, *re.findall(r"`(\w+)`", labels)]
 

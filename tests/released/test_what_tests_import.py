@@ -12,7 +12,8 @@ ALLOWED = {
         cli.main node pkarr.client""",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
         nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network""",
-    "the Raft core, and the order of its writes and messages": """raft.core.* telemetry.tracing raft.node.writer
+    "the Raft core, and the order of its writes and messages": """raft.core.* telemetry.tracing
+        raft.node.writer
         raft.node.commit_notices raft.node.transport""",
     "the rules by which members agree on the time": "cluster.clock",
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records

@@ -93,7 +93,7 @@ def _configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorF
         return loaded, [problem(topic, part, correct) for part in error.problems]
     except AspenError as error:  # of the unit's environment files
         return None, [skipped(topic, str(error))]
-    said = [warning(topic, text, "see docs/configuration.md") for text in (*warnings, *overruled)]
+    said = [warning(topic, text, "see docs/reference/configuration.md") for text in (*warnings, *overruled)]
     read = str(file or "from the environment") if unit is None else f"{file}, as {unit.name} reads it"
     return loaded, said or [ok(topic, read)]
 
@@ -206,7 +206,7 @@ _HEALTH: Final = {
     "disk": "free some space: a node without space accepts no writes; `aspen node compact` shrinks its store",
     "map": "store less data, or move the data directory to a file system that allows larger files",
     "files": "raise the limit (systemd: LimitNOFILE=), or find out which clients hold so many connections",
-    "certificate": "read in the node's log why it was not renewed; docs/dns.md, “Certificates”",
+    "certificate": "read in the node's log why it was not renewed; docs/reference/dns.md, “Certificates”",
     "clock": "let NTP set the clock (timedatectl set-ntp true)",
 }
 _OF_MEMBERS: Final = frozenset({"membership", "members", "leader", "replica"})
@@ -220,7 +220,7 @@ _REFUSALS: Final[_Advice] = {
     ),
     "wrong_key": (
         "a node with another identity key answers at a peer's address",
-        "correct `peers` or the address; if you changed a key, see docs/security.md",
+        "correct `peers` or the address; if you changed a key, see docs/explanation/security.md",
     ),
     "node_id_claimed": (
         "a node uses the node id of another node",

@@ -1,6 +1,7 @@
 """The DNS settings of a node.
 
-They have a module of their own because subclasses of `msgspec.Struct` can't be compiled (docs/hacking.md).
+They have a module of their own because subclasses of `msgspec.Struct` can't be compiled
+(docs/contributing.md).
 """
 
 from __future__ import annotations

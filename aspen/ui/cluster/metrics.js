@@ -1,4 +1,4 @@
-// Rates and quantiles: differences between two answers of /metrics (docs/metrics.md has the names).
+// Rates and quantiles: differences between two answers of /metrics (docs/reference/metrics.md has the names).
 
 import { EVERY_MS, live, value } from "../live.js";
 

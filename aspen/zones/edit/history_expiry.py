@@ -1,4 +1,5 @@
-"""Keeps the history of zones within its bounds. docs/zones.md, "What the history keeps", states the rules."""
+"""Keeps the history of zones within its bounds. docs/how-to/zones.md, "What the history keeps", states the
+rules."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The HTTP API of PowerDNS, as far as Aspen has what it names (docs/powerdns-api.md)."""
+"""The HTTP API of PowerDNS, as far as Aspen has what it names (docs/reference/powerdns-api.md)."""

@@ -22,7 +22,7 @@ DOCUMENTED = {"dns": 5300, "http": 8080, "quic": 7300}
 
 PAGES = [
     *(ROOT / name / "README.md" for name in (".", "deploy", "examples")),
-    *sorted((ROOT / "docs").glob("*.md")),
+    *sorted((ROOT / "docs").rglob("*.md")),
 ]
 _BLOCK = re.compile(
     r"^(?: *<!-- (?P<how>not run|run by): (?P<what>[^>]+) -->\n)?"

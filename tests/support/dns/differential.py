@@ -2,7 +2,7 @@
 
     python tests/support/dns/differential.py --zones 2000 --questions 40 --seed 1
 
-docs/dns.md lists where the two differ on purpose; `excused` recognises exactly these.
+docs/reference/dns.md lists where the two differ on purpose; `excused` recognises exactly these.
 """
 
 import tempfile

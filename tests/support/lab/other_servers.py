@@ -1,4 +1,4 @@
-"""Servers that people come from, as far as docs/migrating.md asks them.
+"""Servers that people come from, as far as docs/how-to/migrate.md asks them.
 
 `python other_servers.py consul FILE` lists keys at `/v1/kv/?recurse`; the file has them as Consul's HTTP API
 describes them. `… pkarr FILE CERTIFICATE` answers `/pkarr/<key>` over HTTPS, as an
