@@ -42,7 +42,7 @@ def test_the_menu_and_the_readme_have_every_page():
     readme = (ROOT / "README.md").read_text("utf-8")
     assert sorted(re.findall(r"[\w-]+\.md", str(site["nav"]))) == sorted(page.name for page in DOCS)
     assert site["theme"]["font"] is False  # else readers' browsers ask another host
-    assert [page.name for page in DOCS if f"(docs/{page.name})" not in readme] == []
+    assert [page.name for page in DOCS if f"({page.relative_to(ROOT)})" not in readme] == []
 
 
 def test_links_lead_somewhere_and_do_not_leave_the_site():

@@ -34,6 +34,8 @@ INTERFACES = {
     "aspen.errors": "(Client|ControlPlane|KeyValueStore|Zone)[A-Za-z]*Error",
 }
 IMPORT = re.compile(r"^ *from (aspen[\w.]*) import (\([^)]*\)|.*)", re.M)
+EVENT_NAME = re.compile(r"[a-z0-9_]+")
+"""Programs match these events. An event that is a sentence is for people, and its wording may change."""
 LOG_METHODS = {"debug", "info", "warning", "error", "exception", "critical"}
 
 Found = Iterator[tuple[str, Iterable[str]]]
@@ -105,7 +107,7 @@ def in_source() -> Found:
                 ):
                     parts = [level.replace("exception", "error"), *(k.arg for k in node.keywords if k.arg)]
                     texts = [part.value for part in ast.walk(event) if isinstance(part, ast.Constant)]
-                    yield from ((f"log {text}", parts) for text in texts)
+                    yield from ((f"log {text}", parts) for text in texts if EVENT_NAME.fullmatch(str(text)))
 
 
 def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
