@@ -70,7 +70,7 @@ class IdentityRotation(Part):
         consensus = self.node.consensus
         if self.node.config.iroh.secret_key is not None:
             raise ControlPlaneError.InvalidRequest(
-                "this node's key is given by iroh.secret_key: docs/explanation/security.md says how to change such a key"
+                "this node's key is set by iroh.secret_key; to change it, see docs/how-to/rotate-secrets.md"
             )
         member = consensus.roster.member(consensus.node_id)
         if member is None:
