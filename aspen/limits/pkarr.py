@@ -16,13 +16,19 @@ PKARR_VERIFIER_PAUSE_MS: Final = 10_000  # before another one is started
 PKARR_EXPIRE_MIN_MS: Final = 100  # between two checks for expired packets
 PKARR_EXPIRE_MAX_MS: Final = 60_000
 PKARR_MAX_PACKETS: Final = 10_000_000  # the default of `max_packets`
-PKARR_MAX_MIB: Final = 8_192  # the default of `max_mib`; with its headroom, under a fifth of `LMDB_MAP_BYTES`
-# While the leader evicts, the store may exceed `max_packets` by a tenth and `max_mib` by half, or by these
-# minima if they are larger.
+PKARR_MAX_MIB: Final = 8_192  # the default of `max_mib`; with its headroom, under half of `LMDB_MAP_BYTES`
+# While the leader evicts, the store may exceed `max_packets` by a tenth and `max_mib` by twice its value,
+# or by these minima if they are larger. Pages that were two thirds full can split until they are a quarter
+# full, so gaps alone can make the table 2.7 times as large.
 PKARR_HEADROOM_PART: Final = 10
-PKARR_HEADROOM_BYTES_PART: Final = 2
+PKARR_HEADROOM_BYTES_FACTOR: Final = 2
 PKARR_HEADROOM_MIN_PACKETS: Final = 4_096
 PKARR_HEADROOM_MIN_BYTES: Final = 2 * 1024**2
+PKARR_HEADROOM_GAP_SHARE: Final = 7 / 8  # Gaps in pages may take this share of the headroom of `max_mib`.
+PKARR_OVERSIZE_FACTOR: Final = 1.25  # Above this multiple of `max_mib`, the leader estimates the live bytes.
+PKARR_PAGE_FILL: Final = 2 / 3  # It then evicts until they are at most this share of `max_mib`.
+PKARR_SAMPLED_PACKETS: Final = 4_096  # The estimate reads this many packets, or up to twice as many.
+PKARR_RESAMPLE_PART: Final = 100  # It is repeated when the table has changed by a hundredth.
 # Rate per second and burst of the new keys that a node admits from one source while the store is full.
 PKARR_HEADROOM_ADDRESS_RATE: Final = (10, 100)
 PKARR_HEADROOM_NETWORK_RATE: Final = (40, 400)

@@ -15,12 +15,19 @@ of its network.
 
 Renewals play no part: a flood can renew its keys, and an honest user may publish rarely. Everything is
 derived from replicated state, so a new leader makes the same choice.
+
+`max_bytes` bounds pages, and those include *gaps*: a large packet splits a page, and LMDB merges pages only
+when they are less than a quarter full. A flood of large packets can therefore more than double the size of
+the table without keeping a single key in it. Other users must not be evicted for that, so the size of the
+table alone evicts only near the end of the headroom, which gaps between packets that fitted don't reach.
+Below that, the *live bytes* decide: the size of the packets themselves, estimated from a sample.
 """
 
 from __future__ import annotations
 
 import heapq
 import mmap
+import secrets
 import time
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -104,6 +111,13 @@ def _totals_by_tag() -> memoryview[float]:
     return memoryview(mmap.mmap(-1, _FLOAT_BYTES * _TAGS, flags=mmap.MAP_PRIVATE)).cast("f")
 
 
+def _packets_beyond(packets: int, total_bytes: int, bound_bytes: int) -> int:
+    """How many packets of the average size `total_bytes` is above the bound."""
+    if total_bytes <= bound_bytes:
+        return 0
+    return packets * (total_bytes - bound_bytes) // total_bytes
+
+
 class PacketEviction:
     """A `Duty`."""
 
@@ -123,7 +137,9 @@ class PacketEviction:
         self._capacity = capacity
         self._allowed_keys = allowed_keys
         self._fitting: int | None = None
-        """The number of packets when they last took no more than `max_bytes`, as far as this leader knows."""
+        """The number of packets to hold steady while the table is above `max_bytes`, but not oversized."""
+        self._sampled_at = PacketUsage(0, 0)
+        """The usage when the live bytes were last estimated."""
         self._led_for_ms = 0
         self._next_scan_s = 0.0
         self._next_log_s = 0.0
@@ -138,42 +154,76 @@ class PacketEviction:
         usage = self._packets.usage()
         is_far = self._capacity.is_far(usage)
         self.interval_ms = limits.PKARR_CAPACITY_FAR_MS if is_far else limits.PKARR_CAPACITY_NEAR_MS
-        if self._fitting is None or usage.disk_bytes <= self._capacity.max_bytes:
+        fits = usage.disk_bytes <= self._capacity.max_bytes
+        if self._fitting is None or fits or self._capacity.is_oversized(usage):
             self._fitting = usage.packets
-        excess = self._excess(usage)
         began_s = time.monotonic()
-        if not excess or began_s < self._next_scan_s:
+        if began_s < self._next_scan_s or not (self._excess(usage, 0) or self._needs_sample(usage)):
             return False
-        victims = await self._choose(min(excess, limits.PKARR_EVICTED_PER_SCAN), usage.packets - excess)
+        self._sampled_at = usage
+        rows, sample = await self._survey(usage)
+        live_bytes = usage.packets * sum(sample) // max(len(sample), 1)
+        excess = self._excess(usage, live_bytes)
+        victims: list[bytes] = []
+        if excess:
+            victims = await self._choose(
+                rows, min(excess, limits.PKARR_EVICTED_PER_SCAN), usage.packets - excess
+            )
         if excess <= limits.PKARR_EVICTED_PER_SCAN or not victims:
             now_s = time.monotonic()
             self._next_scan_s = now_s + (now_s - began_s) * limits.PKARR_EVICTION_IDLE_FACTOR
-        await self._evict(victims)
+        await self._evict(victims, live_bytes)
         return False
 
-    def _excess(self, usage: PacketUsage) -> int:
+    def _needs_sample(self, usage: PacketUsage) -> bool:
+        """Whether the table is oversized, and has changed enough since the last sample to take a new one."""
+        if not self._capacity.is_oversized(usage):
+            return False
+        pairs = zip(usage, self._sampled_at, strict=True)
+        return any(abs(now - then) > now // limits.PKARR_RESAMPLE_PART for now, then in pairs)
+
+    def _excess(self, usage: PacketUsage, live_bytes: int) -> int:
         """How many packets to evict.
 
-        LMDB frees a page only when it is nearly empty, so evicting until the size is back at `max_bytes`
-        could take more than half of all packets. New keys fill the gaps instead, and it is enough to hold the
-        number of packets steady. Only if the size still grows to the middle of the headroom, more must go.
+        Evicting until the size is back at `max_bytes` could take more than half of all packets. New keys fill
+        the gaps instead, and it is usually enough to hold the number of packets steady. If the table becomes
+        oversized nevertheless, either packets have grown or gaps have, and the live bytes tell which.
         """
         capacity = self._capacity
         excess = 0
         if capacity.max_packets:
             excess = max(excess, usage.packets - capacity.max_packets)
-        if capacity.max_bytes and usage.disk_bytes > capacity.max_bytes and self._fitting is not None:
-            beyond_bytes = usage.disk_bytes - capacity.max_bytes - capacity.headroom_bytes // 2
+        if capacity.is_oversized(usage):
+            excess = max(excess, _packets_beyond(usage.packets, live_bytes, capacity.max_live_bytes))
+            excess = max(excess, _packets_beyond(usage.packets, usage.disk_bytes, capacity.ceiling_bytes))
+        elif 0 < capacity.max_bytes < usage.disk_bytes and self._fitting is not None:
             excess = max(excess, usage.packets - self._fitting)
-            excess = max(excess, usage.packets * beyond_bytes // usage.disk_bytes)
         return excess
 
-    async def _choose(self, wanted: int, staying: int) -> list[bytes]:
-        """Up to `wanted` keys to evict, in order. `staying` is the number of packets that fit."""
-        pace = Pace()
+    async def _survey(self, usage: PacketUsage) -> tuple[int, list[int]]:
+        """The number of rows in the admission list and, if the table is oversized, the sizes of a random
+        sample of their packets."""
         rows = 0
-        async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
+        sample: list[int] = []
+        is_sampling = self._capacity.is_oversized(usage)
+        stride = max(usage.packets // limits.PKARR_SAMPLED_PACKETS, 1)
+        # One row is drawn from each stride, so that a flood can't tell which of its keys will be measured.
+        drawn = secrets.randbelow(stride)
+        async for (page,) in Pace().batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
+            while is_sampling and drawn < rows + len(page):
+                sample.append(self._size(page[drawn - rows][PKARR_SOURCE_BYTES:]))
+                drawn = len(sample) * stride + secrets.randbelow(stride)
             rows += len(page)
+        return rows, sample
+
+    def _size(self, public_key: bytes) -> int:
+        """The live bytes of one key."""
+        record = self._packets.get(public_key)
+        return 0 if record is None else len(record.payload) + len(record.answers)
+
+    async def _choose(self, rows: int, wanted: int, staying: int) -> list[bytes]:
+        """Up to `wanted` of the first `rows` keys to evict, in order. `staying` packets fit."""
+        pace = Pace()
         newcomers = staying // limits.PKARR_NEWCOMER_PART
         ranking = Ranking(rows, newcomers, wanted, self._allowed_keys())
         async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
@@ -183,13 +233,13 @@ class PacketEviction:
             victims += keys
         return victims[::-1]
 
-    async def _evict(self, victims: list[bytes]) -> None:
+    async def _evict(self, victims: list[bytes], live_bytes: int) -> None:
         """Evict from the start of `victims` until the store is within its bounds."""
         position = 0
         evicted_before = self.evicted
         while position < len(victims):
             usage = self._packets.usage()
-            count = min(self._excess(usage), limits.PKARR_EXPIRE_BATCH)
+            count = min(self._excess(usage, live_bytes), limits.PKARR_EXPIRE_BATCH)
             if 0 < self._capacity.max_bytes < usage.disk_bytes:
                 # The victims may be far larger than the average, so take small steps.
                 count = min(count, 1 + usage.packets // limits.PKARR_EVICTION_STEP_PART)
@@ -199,6 +249,8 @@ class PacketEviction:
             keys = tuple(key for key in victims[position : position + count] if key not in allowed)
             position += count
             if keys:
+                if live_bytes > 0:
+                    live_bytes -= sum(map(self._size, keys))
                 result = await self._proposer.propose(PacketsEvict(keys))
                 if not isinstance(result, EvictResult):
                     raise InvariantViolation("the result is that of another command")

@@ -221,6 +221,40 @@ async def test_max_mib_evicts_packets_that_grow(start_relay, monkeypatch):
     assert relay.client.node.packets.usage().disk_bytes < 1.3 * 2**20
 
 
+async def fill_with_users(relay: Relay, disk_bytes: float) -> list[Identity]:
+    users = []
+    while relay.client.node.packets.usage().disk_bytes < disk_bytes:
+        users += await relay.add_in_bulk(50, b"%03d" % (len(users) // 50) * 2)
+    return users
+
+
+async def flood_with_large_packets(relay: Relay) -> None:
+    large = packet(A, *(f"n{number} TXT {'x' * 190}" for number in range(4))).payload
+    for _ in range(40):
+        put = PacketsPut(tuple((relay.new_owner().endpoint_id, large) for _ in range(50)))
+        await relay.evict()
+        await relay.client.write(PacketsFrom(put, (b"floods",) * 50))
+    await relay.evict()
+
+
+async def test_gaps_left_by_large_packets_evict_no_user(start_relay):
+    relay = await start_relay(max_packets=0, max_mib=1)
+    users = await fill_with_users(relay, 0.8 * 2**20)
+    await flood_with_large_packets(relay)
+    users += await relay.add_users(20)
+    await relay.evict()
+    assert relay.lost(users) == 0
+    assert relay.client.node.packets.usage().disk_bytes < 2.75 * 2**20
+
+
+async def test_gaps_evict_at_the_end_of_the_headroom(start_relay, monkeypatch):
+    set_limit(monkeypatch, "PKARR_HEADROOM_GAP_SHARE", 0.2)
+    relay = await start_relay(max_packets=0, max_mib=1)
+    await fill_with_users(relay, 0.8 * 2**20)
+    await flood_with_large_packets(relay)
+    assert relay.client.node.packets.usage().disk_bytes < 1.5 * 2**20
+
+
 async def test_full_store_slows_down_only_the_flooding_address(start_relay, monkeypatch):
     set_limit(monkeypatch, "PKARR_HEADROOM_ADDRESS_RATE", (0.001, 2))
     relay = await start_relay()

@@ -55,7 +55,21 @@ class Capacity:
     @property
     def headroom_bytes(self) -> int:
         """This is a larger share than that of packets, because eviction leaves pages partly empty."""
-        return max(self.max_bytes // limits.PKARR_HEADROOM_BYTES_PART, limits.PKARR_HEADROOM_MIN_BYTES)
+        return max(self.max_bytes * limits.PKARR_HEADROOM_BYTES_FACTOR, limits.PKARR_HEADROOM_MIN_BYTES)
+
+    @property
+    def ceiling_bytes(self) -> int:
+        """Above this size of the table, packets are evicted even if most of it is gaps."""
+        return self.max_bytes + int(self.headroom_bytes * limits.PKARR_HEADROOM_GAP_SHARE)
+
+    @property
+    def max_live_bytes(self) -> int:
+        """The size of the packets that fit into `max_bytes` of normally filled pages."""
+        return int(self.max_bytes * limits.PKARR_PAGE_FILL)
+
+    def is_oversized(self, usage: PacketUsage) -> bool:
+        """Whether the table is larger than replacing packets with others of the same size would make it."""
+        return 0 < self.max_bytes * limits.PKARR_OVERSIZE_FACTOR < usage.disk_bytes
 
     def reached(self, usage: PacketUsage, more_packets: int = 0, more_bytes: int = 0) -> str | None:
         """The bound that `usage` has reached, in words, if the bounds are moved by these amounts."""
