@@ -136,6 +136,19 @@ def test_the_verifying_process_may_end_while_it_is_idle(tmp_path, monkeypatch):
     assert uvloop.run(publish_twice()) == [204] * 10
 
 
+@pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
+async def test_output_of_the_verifying_process_is_no_verdict(start, monkeypatch, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("print('instrumentation loaded', flush=True)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    client = await start(dns={"workers": 1})
+    with capture_logs() as logged:
+        await client.together(*map(put_of, range(10)))
+        await within(30, lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
+    forged = put(edited(71, b"\1"))
+    answers = await client.together(*[forged] * 10)
+    assert {answer.status for answer in answers} == {400}
+
+
 async def test_more_of_the_longest_packets_than_an_entry_takes(client):
     before, text = client.entries, "@ TXT " + " ".join(["a" * 250] * 3)
     answers = await client.together(*(put_of(number, text) for number in range(2 * PKARR_PUT_BATCH)))

@@ -2,7 +2,8 @@
 
 The signature takes nearly half of a PUT's time. A thread would gain little, because it needs the
 interpreter's lock after each one. The process gets keys and payloads on its standard input, and answers one
-byte for each. It only saves time: what it refuses, and all that it has when it fails, is verified in place.
+byte for each on the same socket. It only saves time: what it refuses, and all that it has when it fails, is
+verified in place.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, cast
+from typing import BinaryIO, Final, cast
 
 import structlog
 
@@ -57,6 +58,7 @@ class Verifier:
             channel.send(batch, then)
 
     async def close(self) -> None:
+        self._may_start = False
         await self._tasks.stop()
 
     async def _keep_running(self) -> None:
@@ -80,8 +82,10 @@ class Verifier:
             with theirs:
                 # With -P, it imports nothing from the working directory.
                 command = (sys.executable, "-P", "-m", __name__)
-                descriptor = theirs.fileno()
-                process = await asyncio.create_subprocess_exec(*command, stdin=descriptor, stdout=descriptor)
+                # Its output must not be the socket: what a library prints would pass for verdicts.
+                process = await asyncio.create_subprocess_exec(
+                    *command, stdin=theirs.fileno(), stdout=asyncio.subprocess.DEVNULL
+                )
             self._channel = channel
             await channel.wait_until_failed()
         finally:
@@ -164,7 +168,11 @@ def main() -> None:
     """The process. It ends with its input."""
     for number in signal.SIGTERM, signal.SIGINT:  # they go to all processes, and the node still answers
         signal.signal(number, signal.SIG_IGN)
-    source, verdicts = sys.stdin.buffer, sys.stdout.buffer
+    with suppress(ConnectionError), open(sys.stdin.fileno(), "wb", closefd=False) as verdicts:
+        _serve(sys.stdin.buffer, verdicts)
+
+
+def _serve(source: BinaryIO, verdicts: BinaryIO) -> None:
     verdicts.write(b"\1")
     verdicts.flush()
     batch = bytearray()
