@@ -237,7 +237,8 @@ async def flood_with_large_packets(relay: Relay) -> None:
     await relay.evict()
 
 
-async def test_gaps_left_by_large_packets_evict_no_user(start_relay):
+async def test_gaps_left_by_large_packets_evict_no_user(start_relay, monkeypatch):
+    set_limit(monkeypatch, "PKARR_HEADROOM_MIN_BYTES", 0)
     relay = await start_relay(max_packets=0, max_mib=1)
     users = await fill_with_users(relay, 0.8 * 2**20)
     await flood_with_large_packets(relay)
