@@ -28,9 +28,10 @@ class ClusterProposer:
         self.consensus = consensus
         self.settings = LmdbSettings(consensus.store)
         self._has_data = has_data
+        self._check = ProposalCheck(consensus.store).check
 
     async def propose(self, command: Command) -> Result:
-        check_proposal(self.consensus.store, self.settings, command)
+        self._check(command)
         result = await self.consensus.propose(encode_command(command))
         if isinstance(result, bytes):
             raise _refusal(result)
@@ -41,7 +42,7 @@ class ClusterProposer:
     def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
         """See `aspen.pkarr.relay.intake.Submitter`."""
         try:
-            check_proposal(self.consensus.store, self.settings, command)
+            self._check(command)
             self.consensus.driver.propose(encode_command(command), _Callback(then), trace=trace)
         except Exception as error:
             then(error)
@@ -86,13 +87,24 @@ def _refusal(marker: bytes) -> CommandError:
     return CommandError(f"the leader refused the command: {read_marker(marker).reason}")
 
 
-def check_proposal(store: TableStore, settings: LmdbSettings, command: Command) -> None:
-    """Raises what `Proposer.propose` does for a command that may not be proposed."""
-    validate_command(command)
-    check_work(store, command)
-    needed = required_level(command)
-    if needed > FIRST_LEVEL and needed > (level := cluster_level(settings)):
-        raise LevelTooLow(
-            f"this needs commands of level {needed}, and the cluster is at {level}: "
-            "not every member runs a version that knows them"
-        )
+class ProposalCheck:
+    """Rejects a command that is invalid, too expensive, or above the cluster's feature level."""
+
+    def __init__(self, store: TableStore) -> None:
+        self._store = store
+        self._settings = LmdbSettings(store)
+        # The feature level never falls, so it is read again only for a command that needs a higher one.
+        self._level = FIRST_LEVEL
+
+    def check(self, command: Command) -> None:
+        """Raise the error that `Proposer.propose` raises if `command` may not be proposed."""
+        validate_command(command)
+        check_work(self._store, command)
+        needed = required_level(command)
+        if needed > self._level:
+            self._level = cluster_level(self._settings)
+        if needed > self._level:
+            raise LevelTooLow(
+                f"this needs commands of level {needed}, and the cluster is at {self._level}: "
+                "not every member runs a version that knows them"
+            )

@@ -13,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.cluster.duties import ConditionalDuty, Duty, ZoneCollection
-from aspen.cluster.proposer import check_proposal
+from aspen.cluster.proposer import ProposalCheck
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
@@ -89,7 +89,7 @@ class Zones(Part):
 
     def _begin_trial(self) -> tuple[Trial, Router]:
         node, router = self.node, Router()
-        check = partial(check_proposal, node.store, node.settings)
+        check = ProposalCheck(node.store).check
         trial = Trial(node.store, node.proposer, check, node.clock.wall_ms)
         store, zones = trial.store, LmdbZones(trial.store)
         changes = ZoneChanges(trial, zones, Box(node.cookies), node.now_s)
