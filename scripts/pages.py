@@ -35,6 +35,7 @@ from aspen.client import Client, NodeClient, Session, sync
 from aspen.client.calls import KvCalls
 from aspen.config import (
     FROM_PROFILE,
+    RENAMED_SETTINGS,
     SECRET_SETTINGS,
     ClusterBootstrapConfig,
     DnsServerConfig,
@@ -173,7 +174,7 @@ def _operation(path: str, method: str, operation: dict[str, Any], schemas: dict[
         named = [_named(what.get("schema"), schemas) for what in body["content"].values()]
         for schema in filter(None, named):
             needs = schema.get("required", ())
-            fields = [_field(*field, schemas, needs) for field in schema["properties"].items()]
+            fields = [_field(*field, schemas, needs) for field in _current_fields(schema).items()]
             yield "\n".join(["| field | | if it isn't given |", "|---|---|---|", *fields])
     answers = [
         f"- {status}: {_line(answer['description'])}{f' ({media})' if (media := _media(answer)) else ''}"
@@ -181,6 +182,12 @@ def _operation(path: str, method: str, operation: dict[str, Any], schemas: dict[
         if status.startswith("2") or "content" not in answer or status in ("304", "409", "410", "412")
     ]
     yield "\n".join(answers)
+
+
+def _current_fields(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return the properties of an object schema, without the deprecated ones."""
+    properties = schema.get("properties", {})
+    return {name: field for name, field in properties.items() if not field.get("deprecated")}
 
 
 def _parameter(parameter: dict[str, Any]) -> str:
@@ -198,14 +205,15 @@ def _field(name: str, schema: dict[str, Any], schemas: dict[str, Any], needs: Se
 def _kind(schema: dict[str, Any], schemas: dict[str, Any]) -> str:
     """What a field takes, in few words."""
     if found := _named(schema, schemas):
-        return "{" + ", ".join(f"`{name}`" for name in found.get("properties", ())) + "}"
+        return "{" + ", ".join(f"`{name}`" for name in _current_fields(found)) + "}"
     if choices := schema.get("anyOf"):
         return " or ".join(_kind(one, schemas) for one in choices if one.get("type") != "null")
     if schema.get("type") == "array":
         kind = _kind(schema["items"], schemas)
         return f"list of {kind}{'s' if kind.isalpha() else ''}"
     if values := schema.get("enum"):
-        return ", ".join(f"`{value}`" for value in values)
+        deprecated = schema.get("x-deprecated-values", ())
+        return ", ".join(f"`{value}`" for value in values if value not in deprecated)
     return schema.get("contentEncoding") or str(schema.get("type", "any"))
 
 
@@ -235,7 +243,7 @@ async def document() -> dict[str, Any]:
         config = ClusterBootstrapConfig(
             node_id=1,
             data_dir=folder,
-            cookie="only to write the documentation",
+            cluster_secret="only to write the documentation",  # noqa: S106
             init=True,
             host="127.0.0.1",
             dns_port=0,
@@ -246,7 +254,7 @@ async def document() -> dict[str, Any]:
         async with await bootstrap_node(config) as node:
             address = node.http.address
             async with NodeClient(f"http://{address[0]}:{address[1]}") as client:
-                return (await client.ask("GET", "/openapi.json")).read(dict[str, Any])
+                return (await client.request("GET", "/openapi.json")).read(dict[str, Any])
 
 
 # --- the configuration ------------------------------------------------------------------------
@@ -284,7 +292,7 @@ def _tables() -> Iterator[str]:
         types = types_of(struct, f"{prefix}." if prefix else "")
         for field in msgspec.structs.fields(struct):
             path = f"{prefix}.{field.name}" if prefix else field.name
-            if path in types:
+            if path in types and path not in RENAMED_SETTINGS:
                 cells = (
                     f"`{field.name}`",
                     expected(types[path]),
@@ -335,7 +343,10 @@ def _default(path: str, field: Any) -> str:
 
 SYNC_HIDDEN: Final = {
     sync.SyncClient: ("pause", "perform"),
-    sync.Session: ("changed", "gone", "leave", "living", "patiently", "run", "scan", "take"),
+    sync.Session: (
+        *("leave", "retry", "run", "scan", "take", "wait_changed", "wait_deleted", "while_alive"),
+        *("changed", "gone", "living", "patiently"),  # old names
+    ),
 }
 """Methods that only the package itself needs."""
 

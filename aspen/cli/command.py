@@ -12,17 +12,26 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
 from aspen.cli.failures import EXIT_CODES, reported
+from aspen.errors import InputError
 
 _PLAIN: Final[dict[str, Any]] = {
     "rich_markup_mode": None,  # plain help: square brackets stay, and rich isn't loaded for it
     "pretty_exceptions_enable": False,  # a traceback with local variables could show a secret
 }
+
+RENAMED_OPTIONS: Final = {
+    "cookie_file": "cluster_secret_file",
+    "look": "check_parent",
+    "once": "idempotency_key",
+}
+"""Maps the old name of an option to its current name. A command with the current option also accepts the old
+one, which --help doesn't show."""
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -120,8 +129,12 @@ def _with_options(function: Callable[..., object]) -> Callable[..., None]:
         else:
             own.append(parameter)
 
+    old_options = _old_options(signature.parameters)
+
     def command(**given: Any) -> None:
         with reported(as_json=given.get("as_json", False)):
+            for old_option in old_options:
+                _merge_old_option(given, old_option.name)
             made = {
                 name: signature.parameters[name].annotation(**{each: given.pop(each) for each in options})
                 for name, options in shared.items()
@@ -131,12 +144,41 @@ def _with_options(function: Callable[..., object]) -> Callable[..., None]:
 
                 finish(call)
 
-    parameters = [*own, *(each for options in shared.values() for each in options.values())]
+    parameters = [*own, *old_options, *(each for options in shared.values() for each in options.values())]
     keyword = inspect.Parameter.KEYWORD_ONLY
     command.__signature__ = signature.replace(parameters=[each.replace(kind=keyword) for each in parameters])  # type: ignore[attr-defined]
     command.__annotations__ = {each.name: each.annotation for each in parameters}
     command.__name__, command.__doc__ = function.__name__, function.__doc__
     return command
+
+
+def _old_options(parameters: Mapping[str, inspect.Parameter]) -> list[inspect.Parameter]:
+    """Return a hidden parameter for the old name of each renamed option among `parameters`."""
+    hidden = []
+    for old, new in RENAMED_OPTIONS.items():
+        if new in parameters and old not in parameters:
+            value_type = get_args(parameters[new].annotation)[0]
+            annotation = Annotated[value_type, option(_flag(old), hidden=True)]  # type: ignore[valid-type]
+            hidden.append(parameters[new].replace(name=old, annotation=annotation))
+    return hidden
+
+
+def _merge_old_option(values: dict[str, Any], old: str) -> None:
+    """Move the value of an old option to its current name. Raises `InputError` if the two disagree."""
+    new = RENAMED_OPTIONS[old]
+    value = values.pop(old)
+    if value is None or value is False:
+        return
+    if isinstance(value, list):
+        values[new] = [*(values[new] or ()), *value]
+    elif values[new] in (None, False, value):
+        values[new] = value
+    else:
+        raise InputError(f"{_flag(old)} is the old name of {_flag(new)}, but they have different values")
+
+
+def _flag(parameter_name: str) -> str:
+    return "--" + parameter_name.replace("_", "-")
 
 
 # --- values ----------------------------------------------------------------------------------------

@@ -23,9 +23,9 @@ app = Group(
 )
 
 # Settings that are often given only when a node is started.
-_GIVEN_AT_START: Final = {"node_id": 1, "cookie": "stands in for the real one"}
+_GIVEN_AT_START: Final = {"node_id": 1, "cluster_secret": "stands in for the real one"}
 # … and the settings with which the node receives them when it joins its cluster.
-_TOLD_BY: Final = {"node_id": ("ticket", "auto_cluster", "init"), "cookie": ("ticket",)}
+_TOLD_BY: Final = {"node_id": ("ticket", "auto_cluster", "init"), "cluster_secret": ("ticket",)}
 
 _INSTALLED: Final = Path("/etc/aspen/aspen.toml")
 _NAME: Final = re.compile(r"[a-z_]+")
@@ -56,7 +56,9 @@ def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
     warnings = [*warnings, *overruled]
     rows = _rows(loaded, everything=origin)
     if output.as_json:
-        told = {"valid": True, "settings": _document(rows), "still_needed": missing, "warnings": warnings}
+        # Scripts compare these values, so the cluster secret keeps its released name here.
+        needed = ["cookie" if name == "cluster_secret" else name for name in missing]
+        told = {"valid": True, "settings": _document(rows), "still_needed": needed, "warnings": warnings}
         print_json({**told, "security": security, "unit": unit.name if unit else None})
         return
     if unit is not None:
@@ -143,12 +145,14 @@ def checked(loaded: LoadedConfig, problems: Problems) -> tuple[list[str], list[s
 
 def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str]]:
     """Name, value and origin of what was given, or of every setting."""
-    from aspen.config import SECRET_SETTINGS, settings
+    from aspen.config import RENAMED_SETTINGS, SECRET_SETTINGS, settings
     from aspen.config.sources import OTHER_SPELLINGS
 
     rows = []
     for path, value, _default in sorted(settings(loaded.config), key=lambda setting: setting[0]):
-        given = path in loaded.sources
+        if path in RENAMED_SETTINGS and path not in loaded.old_names:
+            continue
+        given = RENAMED_SETTINGS.get(path, path) in loaded.sources
         if not given and (not everything or path in OTHER_SPELLINGS):
             continue
         shown = value if value is None or isinstance(value, bool | int | float | list) else str(value)
@@ -159,7 +163,14 @@ def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str
 
 
 def _document(rows: list[tuple[str, Any, str]]) -> dict[str, Any]:
-    return {name: {"value": value, "source": source} for name, value, source in rows}
+    """Return the rows as JSON. A renamed setting appears under both names, because scripts read either."""
+    from aspen.config import RENAMED_SETTINGS
+
+    document = {name: {"value": value, "source": source} for name, value, source in rows}
+    for old, new in RENAMED_SETTINGS.items():
+        if new in document:
+            document[old] = document[new]
+    return document
 
 
 def _print_settings(rows: list[tuple[str, Any, str]], *, with_origin: bool) -> None:

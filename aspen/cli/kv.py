@@ -151,7 +151,7 @@ app = Group("The replicated key-value store.", also={"ls": ["scan"]})
 
 Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
 Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB; - reads standard input.")]
-Once = Annotated[
+IdempotencyKey = Annotated[
     str | None, option("ID", "Idempotency key: sent twice within ten minutes, the write is done once.")
 ]
 IfRevision = Annotated[
@@ -197,12 +197,17 @@ async def put(
         ),
     ] = 0,
     if_revision: IfRevision = None,
-    once: Once = None,
+    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Set KEY to VALUE; returns once a quorum has it on disk."""
     data, ttl_ms = input_bytes(value), round(ttl * 1_000)
     written = await nodes.kv.kv_put(
-        os.fsencode(key), data, lease=lease, ttl_ms=ttl_ms, if_mod_revision=if_revision, once=once
+        os.fsencode(key),
+        data,
+        lease=lease,
+        ttl_ms=ttl_ms,
+        if_mod_revision=if_revision,
+        idempotency_key=idempotency_key,
     )
     _show_write(nodes, key, f"stored at revision {written.revision}", revision=written.revision)
 
@@ -213,14 +218,16 @@ async def cas(
     key: Key,
     expected: Annotated[str, argument("EXPECTED", "The value that must be there.")],
     value: Value,
-    once: Once = None,
+    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Set KEY to VALUE if its value is EXPECTED. Exits 6 if it isn't.
 
     For a key that must not exist yet, use `put --if-revision 0`.
     """
     data = input_bytes(value)
-    written = await nodes.kv.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected), once=once)
+    written = await nodes.kv.kv_put(
+        os.fsencode(key), data, if_value=os.fsencode(expected), idempotency_key=idempotency_key
+    )
     _show_write(nodes, key, f"swapped at revision {written.revision}", revision=written.revision)
 
 
@@ -229,10 +236,10 @@ async def incr(
     nodes: Nodes,
     key: Key,
     delta: Annotated[int, argument("DELTA", "What to add; write -1 as -- -1.")] = 1,
-    once: Once = None,
+    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Add to the number that KEY holds, and print the sum. A key that doesn't exist counts as 0."""
-    sum_ = await nodes.kv.kv_increment(os.fsencode(key), delta, once=once)
+    sum_ = await nodes.kv.kv_increment(os.fsencode(key), delta, idempotency_key=idempotency_key)
     _show_write(nodes, key, str(sum_.value), value=sum_.value, revision=sum_.revision)
 
 
@@ -243,20 +250,22 @@ async def delete(
     prefix: Annotated[bool, option("--prefix", "Delete every key that begins with KEY.")] = False,
     if_revision: IfRevision = None,
     every: Annotated[bool, option("--all", "With --prefix and an empty KEY: every key.")] = False,
-    once: Once = None,
+    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Delete KEY. Exits 3 if there was none."""
     octets = os.fsencode(key)
     if prefix and not octets and not every:
         raise InputError("every key begins with an empty prefix: add --all to delete all keys")
-    if prefix and once is not None:
-        raise InputError("--once is for one key: a prefix may need several commands")
+    if prefix and idempotency_key is not None:
+        raise InputError("--idempotency-key is for one key: a prefix may need several commands")
     if prefix and if_revision is not None:
         raise InputError("--if-revision is for one key: the keys of a prefix have no common revision")
     if prefix:
         written = await nodes.kv.kv_delete_prefix(octets)
     else:
-        written = await nodes.kv.kv_delete(octets, if_mod_revision=if_revision, once=once)
+        written = await nodes.kv.kv_delete(
+            octets, if_mod_revision=if_revision, idempotency_key=idempotency_key
+        )
     what = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
     _show_write(nodes, key, f"{what} {written.revision}", revision=written.revision, deleted=written.changed)
 
@@ -335,7 +344,7 @@ File = Annotated[str, argument("FILE|-", "A file of JSON lines; - is the standar
 async def txn(
     nodes: Nodes,
     file: Annotated[str, argument("FILE|-", "The transaction as JSON; - reads standard input.")] = "-",
-    once: Annotated[str | None, option("ID", "Idempotency key.")] = None,
+    idempotency_key: Annotated[str | None, option("ID", "Idempotency key.")] = None,
 ) -> None:
     """Compare keys, then run one of two lists of operations. Exits 6 if the comparison failed.
 
@@ -347,7 +356,7 @@ async def txn(
     Keys and values are text here, or key_base64 and value_base64; numbers are compared as in
     {"key": "a", "is": ">", "version": 3}, existence as in {"key": "a", "exists": false}.
     """
-    result = await nodes.kv.kv_txn(*_read_txn(file), once=once)
+    result = await nodes.kv.kv_txn(*_read_txn(file), idempotency_key=idempotency_key)
     shown: list[dict[str, Any]] = []
     lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
@@ -510,10 +519,10 @@ Id = Annotated[int, argument("LEASE", "The lease.", min=1)]
 async def grant(
     nodes: Nodes,
     ttl: Annotated[float, argument("SECONDS", "Its time to live.", min=1, max=31_536_000)],
-    once: Annotated[str | None, option("ID", "Idempotency key.")] = None,
+    idempotency_key: Annotated[str | None, option("ID", "Idempotency key.")] = None,
 ) -> None:
     """Make a lease and print its number."""
-    granted = await nodes.kv.lease_grant(round(ttl * 1_000), once=once)
+    granted = await nodes.kv.lease_grant(round(ttl * 1_000), idempotency_key=idempotency_key)
     nodes.show({"lease": granted.lease, "ttl_ms": granted.ttl_ms}, granted.lease)
 
 

@@ -13,7 +13,8 @@ from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 if TYPE_CHECKING:
     from aspen.nat_relay.core import RelayAccess
 
-_COOKIE_VARIABLE = "ASPEN_COOKIE"
+_SECRET_VARIABLE = "ASPEN_CLUSTER_SECRET"  # noqa: S105  its name
+_OLD_SECRET_VARIABLE = "ASPEN_COOKIE"  # noqa: S105  its name
 _TOKEN_VARIABLE = "ASPEN_ADMIN_TOKEN"  # noqa: S105  its name
 _DEFAULT_LISTEN = "127.0.0.1:3340"
 
@@ -22,7 +23,7 @@ def relay(
     listen: Annotated[str, option("HOST:PORT", "Address to listen on.")] = _DEFAULT_LISTEN,
     tls_cert: Annotated[Path | None, option("FILE", "Certificate chain (PEM), to listen with HTTPS.")] = None,
     tls_key: Annotated[Path | None, option("FILE", "Its private key (PEM).")] = None,
-    cookie_file: Annotated[
+    cluster_secret_file: Annotated[
         list[Path] | None,
         option("FILE", "Accept nodes that know a cluster secret in this file, one per line. Repeatable."),
     ] = None,
@@ -56,8 +57,8 @@ def relay(
 ) -> None:
     """Run a relay until Ctrl-C. It forwards encrypted datagrams and stores nothing.
 
-    You must say who may use it: nodes that know the cluster secret (ASPEN_COOKIE or --cookie-file), nodes
-    named by --allow, or with --open all nodes.
+    You must say who may use it: nodes that know the cluster secret (ASPEN_CLUSTER_SECRET or
+    --cluster-secret-file), nodes named by --allow, or with --open all nodes.
     """
     import asyncio
 
@@ -73,7 +74,7 @@ def relay(
     from aspen.telemetry import logs
     from aspen.telemetry.descriptors import raise_file_limit
 
-    access = _access(cookie_file, allow, open_, name)
+    access = _access(cluster_secret_file, allow, open_, name)
     token = os.environ.get(_TOKEN_VARIABLE, "").strip()
     tokens = [token] if token else []
     if admin_token_file is not None:
@@ -117,7 +118,7 @@ def relay(
 
 
 def _access(
-    cookie_files: list[Path] | None, allow: list[str] | None, open_: bool, names: list[str] | None
+    secret_files: list[Path] | None, allow: list[str] | None, open_: bool, names: list[str] | None
 ) -> RelayAccess:
     """Raises `ConfigError`."""
     from aspen.config.sources import read_secrets
@@ -125,9 +126,13 @@ def _access(
     from aspen.nat_relay.core import COOKIE_CONTEXT, RelayAccess
     from aspen.telemetry.logs import never_show
 
-    texts = [text for path in cookie_files or () for text in read_secrets("--cookie-file", path)]
-    if os.environ.get(_COOKIE_VARIABLE):
-        texts.append(os.environ[_COOKIE_VARIABLE])
+    texts = [text for path in secret_files or () for text in read_secrets("--cluster-secret-file", path)]
+    from_environment = {os.environ.get(name, "") for name in (_SECRET_VARIABLE, _OLD_SECRET_VARIABLE)} - {""}
+    if len(from_environment) > 1:
+        raise ConfigError(
+            f"{_OLD_SECRET_VARIABLE} is the old name of {_SECRET_VARIABLE}, but they have different values"
+        )
+    texts += from_environment
     never_show(texts)
     authenticators = ClusterSecrets.of(texts).authenticators(COOKIE_CONTEXT) if texts else ()
     try:
@@ -136,7 +141,7 @@ def _access(
         raise ConfigError(f"--allow: {error}") from None
     if not (texts or endpoint_ids or open_):
         raise ConfigError(
-            f"say who may use this relay: {_COOKIE_VARIABLE} or --cookie-file for the nodes of a cluster, "
-            "--allow for single nodes, --open for all"
+            f"say who may use this relay: {_SECRET_VARIABLE} or --cluster-secret-file for the nodes of a "
+            "cluster, --allow for single nodes, --open for all"
         )
     return RelayAccess(open_, endpoint_ids, authenticators, names or ())

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from aspen import errors
+from aspen.base.aliases import renamed_keyword
 from aspen.base.files import UNDECODABLE
 from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_ASK_MS
 from aspen.operations import Operation, admin, kv, kv_types, pkarr, zones
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Query = Mapping[str, str | bytes]
 Json = dict[str, Any]
+
+accepts_once: Final = renamed_keyword("once", "idempotency_key")
 
 DEFAULT_ADDR: Final = "http://127.0.0.1:8080"
 
@@ -207,7 +210,8 @@ def op_delete(key: bytes) -> dict[str, Any]:
 
 
 class KvCalls:
-    """The calls. `once` is an idempotency key: a write that is sent again with the same key is done once."""
+    """The calls. `idempotency_key` is an idempotency key: a write that is sent again with the same key is
+    done once."""
 
     async def call(
         self,
@@ -224,6 +228,7 @@ class KvCalls:
         that the request may be carried out twice: without an answer, another node may be asked."""
         raise NotImplementedError
 
+    @accepts_once
     async def perform(
         self,
         operation: Operation,
@@ -231,7 +236,7 @@ class KvCalls:
         *names: str | bytes | int,
         body: Any = None,
         headers: Mapping[str, str] | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
         timeout_ms: int | None = None,
         **query: object,
     ) -> T:
@@ -244,7 +249,9 @@ class KvCalls:
             path_of(operation, *names),
             query_of(operation, **query),
             body=body,
-            headers=headers if once is None else {**(headers or {}), kv.ONCE.name: once},
+            headers=headers
+            if idempotency_key is None
+            else {**(headers or {}), kv.ONCE.name: idempotency_key},
             repeat=operation.repeatable,
             timeout_ms=timeout_ms,
         )
@@ -263,6 +270,7 @@ class KvCalls:
         """Raises `ClientNotFound` if there is no such key."""
         return await self.perform(kv.GET, kv_types.KvEntry, key, consistency=consistency, revision=revision)
 
+    @accepts_once
     async def kv_put(
         self,
         key: bytes,
@@ -272,36 +280,47 @@ class KvCalls:
         ttl_ms: int = 0,
         if_value: bytes | None = None,
         if_mod_revision: int | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
         """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
         `ClientCompareFailed` if it is not as expected."""
         query: Json = {"if_value": if_value, "if_mod_revision": if_mod_revision}
         query |= {"lease": lease or None, "ttl_ms": ttl_ms or None}
-        return await self.perform(kv.PUT, kv_types.KvWritten, key, body=value, once=once, **query)
+        return await self.perform(
+            kv.PUT, kv_types.KvWritten, key, body=value, idempotency_key=idempotency_key, **query
+        )
 
+    @accepts_once
     async def kv_delete(
         self,
         key: bytes,
         *,
         if_value: bytes | None = None,
         if_mod_revision: int | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
         """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
         written = await self.perform(
-            kv.DELETE, kv_types.KvWritten, key, once=once, if_value=if_value, if_mod_revision=if_mod_revision
+            kv.DELETE,
+            kv_types.KvWritten,
+            key,
+            idempotency_key=idempotency_key,
+            if_value=if_value,
+            if_mod_revision=if_mod_revision,
         )
         if not written.changed:
             raise errors.ClientNotFound(200, "not_found", "there was no such key")
         return written
 
+    @accepts_once
     async def kv_increment(
-        self, key: bytes, delta: int = 1, *, once: str | None = None
+        self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None
     ) -> kv_types.KvIncremented:
         """Add to the decimal integer that the value is."""
         body = kv_types.IncrementBody(delta)
-        return await self.perform(kv.INCREMENT, kv_types.KvIncremented, key, body=body, once=once)
+        return await self.perform(
+            kv.INCREMENT, kv_types.KvIncremented, key, body=body, idempotency_key=idempotency_key
+        )
 
     # --- several ------------------------------------------------------------------------------
 
@@ -336,6 +355,7 @@ class KvCalls:
             kv.SCAN, kv_types.KvScan, consistency=consistency, limit=limit, cursor=cursor, **query
         )
 
+    @accepts_once
     async def kv_batch(
         self,
         pairs: Iterable[tuple[bytes, bytes]] = (),
@@ -343,13 +363,13 @@ class KvCalls:
         *,
         lease: int = 0,
         ttl_ms: int = 0,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
         """Set and delete keys, all or none."""
         body = kv_types.BatchBody(
             [kv_types.PairBody(key, value) for key, value in pairs], list(deletes), lease, ttl_ms
         )
-        return await self.perform(kv.BATCH, kv_types.KvWritten, body=body, once=once)
+        return await self.perform(kv.BATCH, kv_types.KvWritten, body=body, idempotency_key=idempotency_key)
 
     async def kv_delete_prefix(self, prefix: bytes) -> kv_types.KvWritten:
         """Delete every key under the prefix, in as many commands as it takes; `changed` counts them all."""
@@ -360,22 +380,26 @@ class KvCalls:
             if not written.more:
                 return kv_types.KvWritten(written.revision, changed)
 
+    @accepts_once
     async def kv_txn(
         self,
         compares: Sequence[Mapping[str, Any]],
         success: Sequence[Mapping[str, Any]],
         failure: Sequence[Mapping[str, Any]] = (),
         *,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> kv_types.TxnResult:
         """If all comparisons hold, run `success`, else `failure`; see `compare` and `op_…`."""
         request = {"compare": list(compares), "success": list(success), "failure": list(failure)}
-        return await self.perform(kv.TXN, kv_types.TxnResult, body=request, once=once)
+        return await self.perform(kv.TXN, kv_types.TxnResult, body=request, idempotency_key=idempotency_key)
 
     # --- leases -------------------------------------------------------------------------------
 
-    async def lease_grant(self, ttl_ms: int, *, once: str | None = None) -> kv_types.LeaseInfo:
-        return await self.perform(kv.GRANT, kv_types.LeaseInfo, body=kv_types.LeaseBody(ttl_ms), once=once)
+    @accepts_once
+    async def lease_grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> kv_types.LeaseInfo:
+        return await self.perform(
+            kv.GRANT, kv_types.LeaseInfo, body=kv_types.LeaseBody(ttl_ms), idempotency_key=idempotency_key
+        )
 
     async def lease_keep_alive(self, lease: int, *, timeout_ms: int | None = None) -> kv_types.LeaseInfo:
         """Raises `ClientError` with code `lease_not_found` if it has ended."""
@@ -420,7 +444,7 @@ class NodeCalls(KvCalls):
         """Send a request once. Returns the answer's status, its body and the header Aspen-Revision."""
         raise NotImplementedError
 
-    async def ask(
+    async def request(
         self,
         method: str,
         path: str,
@@ -446,6 +470,8 @@ class NodeCalls(KvCalls):
         self.has_written |= writes
         return HttpAnswer(answer, int(revision) if revision.isdigit() else 0)
 
+    ask = request  # the old name
+
     def parts(self, path: str, query: Query | None = None) -> AsyncGenerator[bytes, None]:
         """The bytes of an answer of any length, as they arrive. Raises a kind of `ClientError`."""
         raise NotImplementedError
@@ -464,7 +490,7 @@ class NodeCalls(KvCalls):
         repeat: bool = False,  # there is no other node to ask
         timeout_ms: int | None = None,
     ) -> HttpAnswer:
-        return await self.ask(method, path, query, body=body, headers=headers, timeout_ms=timeout_ms)
+        return await self.request(method, path, query, body=body, headers=headers, timeout_ms=timeout_ms)
 
     async def status(self) -> dict[str, Any]:
         return await self.perform(admin.STATUS, Json)
@@ -494,14 +520,14 @@ class NodeCalls(KvCalls):
     async def ready(self) -> bool:
         """Whether the node serves reads and knows a leader."""
         try:
-            await self.ask("GET", admin.READYZ.path)
+            await self.request("GET", admin.READYZ.path)
         except errors.ClientError:
             return False
         return True
 
     async def health(self) -> dict[str, Any]:
         """`GET /health`, of an unhealthy node too."""
-        return (await self.ask("GET", admin.HEALTH.path, accept=(503,))).read(dict[str, Any])
+        return (await self.request("GET", admin.HEALTH.path, accept=(503,))).read(dict[str, Any])
 
     async def tsig_keys(self) -> list[dict[str, Any]]:
         """Names and algorithms of the TSIG keys."""
@@ -548,11 +574,11 @@ class NodeCalls(KvCalls):
 
     async def pkarr_put(self, z32: str, payload: bytes) -> None:
         """Publish a signed packet. Raises `ClientError` with status 409 if a more recent one is stored."""
-        await self.ask("PUT", path_of(pkarr.PUT, z32), body=payload)
+        await self.request("PUT", path_of(pkarr.PUT, z32), body=payload)
 
     async def pkarr_get(self, z32: str) -> bytes:
         """The relay payload stored under a key. It is not verified: `SignedPacket.parse` does that."""
-        return (await self.ask("GET", path_of(pkarr.GET, z32))).body
+        return (await self.request("GET", path_of(pkarr.GET, z32))).body
 
     async def json(
         self,
@@ -564,5 +590,5 @@ class NodeCalls(KvCalls):
         timeout_ms: int | None = None,
     ) -> dict[str, Any]:
         body = None if value is None else msgspec.json.encode(value)
-        answer = await self.ask(method, path, query, body=body, timeout_ms=timeout_ms)
+        answer = await self.request(method, path, query, body=body, timeout_ms=timeout_ms)
         return answer.read(dict[str, Any])

@@ -22,7 +22,7 @@ from typing import Any, Final, Self, TypeVar
 
 from aspen import errors
 from aspen.base.tasks import Tasks
-from aspen.client.calls import HttpAnswer, KvCalls, compare, op_delete, op_get, op_put
+from aspen.client.calls import HttpAnswer, KvCalls, accepts_once, compare, op_delete, op_get, op_put
 from aspen.limits import CLIENT_REQUEST_MS
 from aspen.operations.kv_types import KvEntry
 
@@ -110,7 +110,7 @@ class Session:
     # --- for the recipes ----------------------------------------------------------------------
 
     @asynccontextmanager
-    async def living(self) -> AsyncIterator[None]:
+    async def while_alive(self) -> AsyncIterator[None]:
         """Ends the block with `ClientUnavailable`, code `lease_not_found`, when the session is lost."""
         if not self.lease:
             raise RuntimeError("use the session as an async context manager")
@@ -154,7 +154,7 @@ class Session:
         place.owner = None
         return self._tasks.start(self._leave(place))
 
-    async def patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
+    async def retry(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Repeat `ask` until a node answers."""
         while True:
             try:
@@ -174,15 +174,15 @@ class Session:
         places = [entry for entry in entries if _is_place(entry, len(queue))]
         return sorted(places, key=lambda entry: entry.create_revision), page.revision
 
-    async def gone(self, key: bytes, revision: int) -> None:
+    async def wait_deleted(self, key: bytes, revision: int) -> None:
         """Return when a place that existed at that revision is deleted, or may be."""
         place = self.places.get(key)
         if place is not None:
             await place.gone.wait()  # tasks of one session need no watch
         else:
-            await self.changed(revision + 1, key=key)
+            await self.wait_changed(revision + 1, key=key)
 
-    async def changed(self, start: int, prefix: bytes = b"", *, key: bytes | None = None) -> None:
+    async def wait_changed(self, start: int, prefix: bytes = b"", *, key: bytes | None = None) -> None:
         """Return when there is a change from revision `start` on, or may be."""
         try:
             async with aclosing(self.client.kv_watch(prefix, key=key, start=start)) as watch:
@@ -193,6 +193,12 @@ class Session:
             return
         except errors.ClientUnavailable:
             await self._pause()
+
+    # The old names.
+    patiently = retry
+    living = while_alive
+    gone = wait_deleted
+    changed = wait_changed
 
     # --- in the background --------------------------------------------------------------------
 
@@ -288,11 +294,11 @@ class _Queue:
         """Wait in the queue; return the revision of this task's place when it is the first."""
         self._asked = True
         session = self._session
-        async with session.living():
+        async with session.while_alive():
             place = await session.take(self._prefix, self, value)
             try:
                 while (before := await self._before(place)) is not None:
-                    await session.gone(*before)
+                    await session.wait_deleted(*before)
                 if not session.valid:
                     raise session_lost()
             except BaseException:
@@ -319,7 +325,7 @@ class _Queue:
 
     async def _before(self, own: Place) -> tuple[bytes, int] | None:
         """The key before this one in the queue, and the revision at which that was so."""
-        queue, revision = await self._session.patiently(lambda: self._session.scan(self._prefix))
+        queue, revision = await self._session.retry(lambda: self._session.scan(self._prefix))
         if all(entry.create_revision != own.revision for entry in queue):
             raise session_lost()
         earlier = [entry.key for entry in queue if entry.create_revision < own.revision]
@@ -382,9 +388,11 @@ class Counter:
         self._client = client
         self._key = key
 
-    async def add(self, delta: int = 1, *, once: str | None = None) -> int:
-        """Return the sum. After `ClientOutcomeUnknown` without `once`, `delta` may or may not be in it."""
-        return (await self._client.kv_increment(self._key, delta, once=once)).value
+    @accepts_once
+    async def add(self, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+        """Return the sum. After `ClientOutcomeUnknown` without an idempotency key, `delta` may or may not be
+        in it."""
+        return (await self._client.kv_increment(self._key, delta, idempotency_key=idempotency_key)).value
 
     async def value(self) -> int:
         try:
@@ -407,11 +415,11 @@ class Barrier:
     async def wait(self) -> None:
         """Return when enough parties wait. Raises as `Lock.acquire` does."""
         session = self._session
-        async with session.living():
+        async with session.while_alive():
             place = await session.take(self._prefix + b"at/", self)
             try:
-                while (seen := await session.patiently(lambda: self._closed_at(place))) is not None:
-                    await session.changed(seen + 1, self._prefix)
+                while (seen := await session.retry(lambda: self._closed_at(place))) is not None:
+                    await session.wait_changed(seen + 1, self._prefix)
             finally:
                 session.leave(place)
 

@@ -15,6 +15,7 @@ from threading import Thread
 from typing import Any, Self, TypeVar
 
 import aspen.client.coordination
+from aspen.client.calls import accepts_once
 from aspen.client.cluster import Client
 from aspen.operations.kv_types import Changes
 
@@ -103,8 +104,9 @@ class SyncClient(_Sync, kind=Client):
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
 
-    def increment(self, key: bytes, delta: int = 1, *, once: str | None = None) -> int:
-        return self.kv_increment(key, delta, once=once).value
+    @accepts_once
+    def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+        return self.kv_increment(key, delta, idempotency_key=idempotency_key).value
 
     def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
         """Every change under the prefix, for ever. Close the iterator, or the client, to end it."""

@@ -51,12 +51,12 @@ class SyncClient:
         *,
         if_value: bytes | None = None,
         if_mod_revision: int | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> KvWritten:
         """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
     def get(self, key: bytes, consistency: str = "consistent", *, revision: int | None = None) -> KvEntry:
         """Raises `ClientNotFound` if there is no such key."""
-    def increment(self, key: bytes, delta: int = 1, *, once: str | None = None) -> int: ...
+    def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int: ...
     def kv_batch(
         self,
         pairs: Iterable[tuple[bytes, bytes]] = (),
@@ -64,7 +64,7 @@ class SyncClient:
         *,
         lease: int = 0,
         ttl_ms: int = 0,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> KvWritten:
         """Set and delete keys, all or none."""
     def kv_delete(
@@ -73,14 +73,16 @@ class SyncClient:
         *,
         if_value: bytes | None = None,
         if_mod_revision: int | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> KvWritten:
         """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
     def kv_delete_prefix(self, prefix: bytes) -> KvWritten:
         """Delete every key under the prefix, in as many commands as it takes; `changed` counts them all."""
     def kv_get(self, key: bytes, consistency: str = "consistent", *, revision: int | None = None) -> KvEntry:
         """Raises `ClientNotFound` if there is no such key."""
-    def kv_increment(self, key: bytes, delta: int = 1, *, once: str | None = None) -> KvIncremented:
+    def kv_increment(
+        self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None
+    ) -> KvIncremented:
         """Add to the decimal integer that the value is."""
     def kv_put(
         self,
@@ -91,7 +93,7 @@ class SyncClient:
         ttl_ms: int = 0,
         if_value: bytes | None = None,
         if_mod_revision: int | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> KvWritten:
         """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
         `ClientCompareFailed` if it is not as expected."""
@@ -120,7 +122,7 @@ class SyncClient:
         success: Sequence[Mapping[str, Any]],
         failure: Sequence[Mapping[str, Any]] = (),
         *,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> TxnResult:
         """If all comparisons hold, run `success`, else `failure`; see `compare` and `op_…`."""
     def kv_watch(
@@ -130,7 +132,7 @@ class SyncClient:
         with `ClientCompacted` if the nodes don't have its revision (any more), or when no node answers for
         `timeout_ms`."""
     def lease_get(self, lease: int, consistency: str = "consistent") -> LeaseInfo: ...
-    def lease_grant(self, ttl_ms: int, *, once: str | None = None) -> LeaseInfo: ...
+    def lease_grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> LeaseInfo: ...
     def lease_keep_alive(self, lease: int, *, timeout_ms: int | None = None) -> LeaseInfo:
         """Raises `ClientError` with code `lease_not_found` if it has ended."""
     def lease_revoke(self, lease: int) -> KvWritten: ...
@@ -144,7 +146,7 @@ class SyncClient:
         ttl_ms: int = 0,
         if_value: bytes | None = None,
         if_mod_revision: int | None = None,
-        once: str | None = None,
+        idempotency_key: str | None = None,
     ) -> KvWritten:
         """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
         `ClientCompareFailed` if it is not as expected."""
@@ -222,8 +224,9 @@ class Election:
 class Counter:
     """A number that many clients add to."""
     def __init__(self, client: SyncClient, key: bytes) -> None: ...
-    def add(self, delta: int = 1, *, once: str | None = None) -> int:
-        """Return the sum. After `ClientOutcomeUnknown` without `once`, `delta` may or may not be in it."""
+    def add(self, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+        """Return the sum. After `ClientOutcomeUnknown` without an idempotency key, `delta` may or may not be
+        in it."""
     def value(self) -> int: ...
 
 class Barrier:

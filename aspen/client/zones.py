@@ -35,7 +35,7 @@ class NodeZones:
         async for page in self._pages(zones.LIST, "zones", after=after, consistency=consistency):
             yield page
 
-    async def of(self, name: str, consistency: str = "consistent") -> str:
+    async def find_zone(self, name: str, consistency: str = "consistent") -> str:
         """The zone that an absolute name is in. Raises `ClientNotFound`."""
         page = await self._call(zones.LIST, for_=name, consistency=consistency)
         if not page["zones"]:
@@ -83,9 +83,11 @@ class NodeZones:
             yield page
 
     async def change(self, zone: str, changes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-        return await self._call(zones.CHANGE, zone, body={"changes": list(changes)})
+        return await self._call(
+            zones.CHANGE, zone, body={"changes": [_with_old_field_name(change) for change in changes]}
+        )
 
-    async def bring_in(
+    async def import_zone(
         self,
         zone: str,
         pieces: AsyncIterable[bytes],
@@ -127,13 +129,15 @@ class NodeZones:
         drop_dnssec: bool = False,
         presigned: bool = False,
     ) -> dict[str, Any]:
-        """As `bring_in`, but the node transfers the zone from another server: `ADDRESS:PORT#KEY`."""
+        """As `import_zone`, but the node transfers the zone from another server: `ADDRESS:PORT#KEY`."""
         query = query_of(
             zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, from_=primary
         )
         return await self._import(zones.IMPORT, zone, query, None, lambda: 0)
 
-    async def follow(self, zone: str, primaries: Iterable[str], *, replace: bool = False) -> dict[str, Any]:
+    async def make_secondary(
+        self, zone: str, primaries: Iterable[str], *, replace: bool = False
+    ) -> dict[str, Any]:
         """Follow these servers. Returns when the zone is transferred, if it followed none before."""
         body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
         return await self._import(zones.FOLLOW, zone, {}, body, lambda: 0)
@@ -142,7 +146,7 @@ class NodeZones:
         """Create the zone that lists all others for secondaries."""
         return await self._call(zones.CATALOG, zone, body={"settings": settings})
 
-    async def unfollow(self, zone: str) -> dict[str, Any]:
+    async def promote(self, zone: str) -> dict[str, Any]:
         """Make it a zone that is edited here."""
         return await self._call(zones.UNFOLLOW, zone)
 
@@ -158,7 +162,7 @@ class NodeZones:
 
         path = path_of(operation, zone)
         sending = asyncio.ensure_future(
-            self._client.ask(operation.method, path, query, body=body, timeout_ms=0)
+            self._client.request(operation.method, path, query, body=body, timeout_ms=0)
         )
         before: tuple[int, list[Any]] | None = None
         try:
@@ -226,8 +230,9 @@ class NodeZones:
         """Begin to exchange the keys of a role (`ksk`, `zsk`), or all."""
         return await self._signing(zones.SECURE, zone, body={"step": "rollover", "role": role})
 
-    async def look(self, zone: str) -> dict[str, Any]:
+    async def check_parent(self, zone: str) -> dict[str, Any]:
         """Ask the parent zone now."""
+        # Every version knows this step by its old name.
         return await self._signing(zones.SECURE, zone, body={"step": "look"})
 
     async def ds_seen(self, zone: str) -> dict[str, Any]:
@@ -251,6 +256,13 @@ class NodeZones:
         answer = await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
         return list(answer["keys"])
 
+    # The old names.
+    of = find_zone
+    bring_in = import_zone
+    follow = make_secondary
+    unfollow = promote
+    look = check_parent
+
     async def _signing(self, operation: Operation, zone: str, **options: Any) -> dict[str, Any]:
         return await self._call(operation, zone, timeout_ms=DNSSEC_SIGN_MS + CLIENT_REQUEST_MS, **options)
 
@@ -263,6 +275,13 @@ class NodeZones:
             if not (page["more"] and page[what]):
                 return
             after = page[what][-1]["name"]
+
+
+def _with_old_field_name(change: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the change with `expected` renamed to `was`, which older nodes understand too."""
+    if "expected" not in change or "was" in change:
+        return change  # if it has both, the node checks that they agree
+    return {"was" if name == "expected" else name: value for name, value in change.items()}
 
 
 class DryZones(NodeZones):

@@ -58,7 +58,8 @@ def planned(
         says = f"node {plan.node_id} has a {disk_faults[plan.node_id]} disk: {by}, unless it recovers"
     else:
         says = f"node {plan.node_id} is silent: {by}, unless it returns"
-    return msgspec.structs.replace(plan, says=with_names(says, names))
+    message = with_names(says, names)
+    return msgspec.structs.replace(plan, message=message, says=message)
 
 
 @dataclass(slots=True)

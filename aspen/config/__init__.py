@@ -12,6 +12,7 @@ from aspen.config.sections import DnsServerConfig as DnsServerConfig
 from aspen.config.sections import HttpsConfig as HttpsConfig
 from aspen.config.sections import IrohConfig as IrohConfig
 from aspen.config.sections import RelayMode as RelayMode
+from aspen.config.values import RENAMED_SETTINGS as RENAMED_SETTINGS
 from aspen.config.values import SECRET_SETTINGS as SECRET_SETTINGS
 from aspen.config.values import ControlBackend as ControlBackend
 from aspen.config.values import LogFormat as LogFormat

@@ -26,6 +26,7 @@ from aspen import limits
 from aspen.base.z32 import decode_key
 from aspen.config import sections
 from aspen.config.values import (
+    RENAMED_SETTINGS,
     SECRET_SETTINGS,
     ControlBackend,
     LogFormat,
@@ -80,13 +81,13 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     host: str = NOT_GIVEN
     """Address that DNS and QUIC bind. By default DNS binds 127.0.0.1, and QUIC all addresses: there, other
     nodes must prove that they know the cluster secret."""
-    cookie: str = ""
+    cluster_secret: str = ""
     """The cluster secret. It must be the same on every node; there is no default."""
-    cookie_file: str | None = None
+    cluster_secret_file: str | None = None
     """File with the cluster secret in its first line. Each further line is a secret that is accepted too.
     SIGHUP makes the node read the file again."""
-    cookie_accepted: list[str] = []
-    """Secrets that are accepted from other nodes besides `cookie`, while you change it."""
+    cluster_secret_accepted: list[str] = []
+    """Secrets that are accepted from other nodes besides `cluster_secret`, while you change it."""
     dns_port: sections.Port = DEFAULT_DNS_PORT
     """UDP and TCP port of DNS; 0 means any free port. The registered port is 53."""
     http_addr: str = DEFAULT_HTTP_ADDR
@@ -170,7 +171,14 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     dns_server: sections.DnsServerConfig = msgspec.field(default_factory=sections.DnsServerConfig)
     pkarr: sections.PkarrConfig = msgspec.field(default_factory=sections.PkarrConfig)
 
+    # The old names in `RENAMED_SETTINGS`. They are fields so that the constructor accepts them.
+    cookie: str = ""
+    cookie_file: str | None = None
+    cookie_accepted: list[str] = []
+
     def __post_init__(self) -> None:
+        for old, new in RENAMED_SETTINGS.items():
+            setattr(self, new, _merge_renamed(old, getattr(self, old), getattr(self, new)))
         self.profile = Profile(self.profile)  # in Python, plain strings will do
         self.control_backend = ControlBackend(self.control_backend)
         self.log_format, self.log_level = LogFormat(self.log_format), LogLevel(self.log_level)
@@ -185,11 +193,15 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         if self.ticket is None:
             self.ticket = self.iroh.gossip_ticket
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        for spelling in _both_names(name):
+            msgspec.Struct.__setattr__(self, spelling, value)
+
     def __repr__(self) -> str:
         shown = (
             f"{path}={'…' if path in SECRET_SETTINGS and value else repr(value)}"
             for path, value, default in settings(self)
-            if value != default
+            if value != default and path not in RENAMED_SETTINGS
         )
         return f"ClusterBootstrapConfig({', '.join(shown)})"
 
@@ -203,9 +215,11 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         return tuple(ip_network(text.strip()) for text in self.trusted_proxies)
 
     @property
-    def all_cookies(self) -> tuple[str, ...]:
+    def all_cluster_secrets(self) -> tuple[str, ...]:
         """The cluster secret, then those that are accepted too."""
-        return tuple(dict.fromkeys([self.cookie, *self.cookie_accepted]))
+        return tuple(dict.fromkeys([self.cluster_secret, *self.cluster_secret_accepted]))
+
+    all_cookies = all_cluster_secrets  # the old name
 
     @property
     def admin_tokens(self) -> tuple[str, ...]:
@@ -261,6 +275,13 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         return check(self)
 
     def replace(self, **changes: Any) -> Self:
+        for old, new in RENAMED_SETTINGS.items():
+            if old in changes and new in changes:
+                changes[new] = _merge_renamed(old, changes[old], changes[new])
+            elif old in changes:
+                changes[new] = changes[old]
+            if new in changes:
+                changes[old] = changes[new]
         return msgspec.structs.replace(self, **changes)
 
 
@@ -268,6 +289,23 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
 def setting_types() -> dict[str, Any]:
     """Dotted name → type of every setting."""
     return types_of(ClusterBootstrapConfig)
+
+
+def _both_names(setting: str) -> tuple[str, ...]:
+    """Return the old and the new name of a renamed setting, or the only name of any other setting."""
+    for names in RENAMED_SETTINGS.items():
+        if setting in names:
+            return names
+    return (setting,)
+
+
+def _merge_renamed(old: str, old_value: Any, new_value: Any) -> Any:
+    """Return the value of a renamed setting. Raises `ConfigError` if its two names disagree."""
+    if old_value and new_value and old_value != new_value:
+        raise ConfigError(f"{old} is the old name of {RENAMED_SETTINGS[old]}, but they have different values")
+    if new_value or old_value is None:
+        return new_value
+    return old_value
 
 
 def _one(setting: str, value: Any, default: Any, *other_spellings: Any) -> Any:
@@ -299,6 +337,8 @@ def check(config: ClusterBootstrapConfig, given: frozenset[str] = frozenset()) -
 def _type_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     types = setting_types()
     for path, value, _default in settings(config):
+        if path in RENAMED_SETTINGS:
+            continue
         plain = os.fspath(value) if isinstance(value, Path) else value
         try:
             msgspec.convert(plain, types.get(path), strict=True)  # an absent section is None
@@ -392,13 +432,13 @@ def _relay_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 
 def _secret_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    if config.cookie or not config.ticket:  # who shows a signed ticket is told the cookie
-        yield from _refusal("cookie: ", ClusterSecret, config.cookie)
-    for setting in ("cookie_accepted", "admin_token_accepted"):
+    if config.cluster_secret or not config.ticket:  # who shows a signed ticket is told the cluster_secret
+        yield from _refusal("cluster_secret: ", ClusterSecret, config.cluster_secret)
+    for setting in ("cluster_secret_accepted", "admin_token_accepted"):
         if len(getattr(config, setting)) > limits.SECRETS_ACCEPTED:
             yield f"{setting}: more than {limits.SECRETS_ACCEPTED}: remove those that are no longer used"
-    for number, cookie in enumerate(config.cookie_accepted, 1):
-        yield from _refusal(f"cookie_accepted, number {number}: ", ClusterSecret, cookie)
+    for number, cluster_secret in enumerate(config.cluster_secret_accepted, 1):
+        yield from _refusal(f"cluster_secret_accepted, number {number}: ", ClusterSecret, cluster_secret)
     if config.admin_token is not None and not config.admin_token.strip():
         yield "admin_token is empty"
     if config.admin_token_accepted and not config.admin_token:
@@ -544,7 +584,7 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield f"admin_token is shorter than {TOKEN_SHORT_CHARS} characters"
     if any(len(token) < TOKEN_SHORT_CHARS for token in config.admin_token_accepted):
         yield f"admin_token_accepted is shorter than {TOKEN_SHORT_CHARS} characters"
-    for setting in ("cookie_file", "admin_token_file"):
+    for setting in ("cluster_secret_file", "admin_token_file"):
         file = getattr(config, setting)
         if file is not None and (command := against_readers(Path(file), config.data_path)):
             yield f"{setting}: others on this machine may read {file}: {command}"

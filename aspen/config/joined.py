@@ -21,7 +21,7 @@ from aspen.errors import ConfigError
 
 JOINED_FILE: Final = "joined.toml"
 _CLUSTER_ID: Final = re.compile("[0-9a-f]{32}")
-LEARNT: Final = ("node_id", "cookie", "peers", "learner", "init")
+LEARNT: Final = ("node_id", "cluster_secret", "peers", "learner", "init")
 """The settings that the file can contain."""
 _HEADER: Final = (
     "# Written by Aspen when this node joined its cluster. It contains the cluster secret: keep it private.\n"
@@ -79,7 +79,7 @@ def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
     known = {parse_peer(text).node_id for text in given}
     return config.replace(
         node_id=joined.node_id,
-        cookie=config.cookie or joined.cookie,
+        cluster_secret=config.cluster_secret or joined.cookie,
         data_dir=config.data_path,
         peers=[*given, *(text for text in joined.peers if parse_peer(text).node_id not in known)],
         learner=config.learner or joined.learner,

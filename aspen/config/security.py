@@ -49,16 +49,17 @@ def _peers(config: ClusterBootstrapConfig) -> str:
 
 
 def _trust(config: ClusterBootstrapConfig, origin: Origin) -> str:
-    if not config.cookie:
-        source = "the signed ticket contains it" if config.ticket else "set ASPEN_COOKIE"
+    if not config.cluster_secret:
+        source = "the signed ticket contains it" if config.ticket else "set ASPEN_CLUSTER_SECRET"
         return f"no cluster secret yet: {source}"
-    if config.cookie_file is not None:
-        source = f"in the file {config.cookie_file}"
-    elif "flag" in origin("cookie"):
-        source = "given by --cookie, which every process on this machine can see"
+    if config.cluster_secret_file is not None:
+        source = f"in the file {config.cluster_secret_file}"
+    elif "flag" in origin("cluster_secret"):
+        flag = origin("cluster_secret").removeprefix("flag ")
+        source = f"given by {flag}, which every process on this machine can see"
     else:
-        source = f"from {origin('cookie')}"
-    also = len(config.all_cookies) - 1
+        source = f"from {origin('cluster_secret')}"
+    also = len(config.all_cluster_secrets) - 1
     return f"cluster secret {source}" + (f"; {also} more accepted from other nodes" if also else "")
 
 

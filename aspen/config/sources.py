@@ -21,7 +21,7 @@ from aspen.base.files import read_bounded, reason
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, LEARNT, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
-from aspen.config.values import TomlError, read_toml, shortened, wrong_type
+from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_LIKE_NAMED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 
@@ -43,7 +43,7 @@ OTHER_SPELLINGS: Final = frozenset(other for _usual, *others in _NAMES for other
 
 # Two settings for each secret. A source can have only one of them, and it replaces the other.
 _SECRET_FILES: Final = {
-    "cookie": ("cookie_file", "cookie_accepted"),
+    "cluster_secret": ("cluster_secret_file", "cluster_secret_accepted"),
     "admin_token": ("admin_token_file", "admin_token_accepted"),
 }
 
@@ -87,9 +87,12 @@ class LoadedConfig:
 
     config: ClusterBootstrapConfig
     sources: dict[str, str]
+    old_names: frozenset[str] = frozenset()
+    """The old names of settings that any source used. `sources` has only their current names."""
 
     def origin(self, path: str) -> str:
         """The source of a setting's value, or what the value follows from."""
+        path = RENAMED_SETTINGS.get(path, path)
         if path in self.sources:
             return self.sources[path]
         for spellings in _SPELLINGS:
@@ -127,12 +130,15 @@ def load_config(
     if config_file is None and environment.get(CONFIG_VARIABLE):
         config_file = Path(environment[CONFIG_VARIABLE])
     merged: Layer = {}
+    old_names: set[str] = set()
     for layer in (
         {name: (value, "default") for name, value in (defaults or {}).items()},
         _read_environment(environment, wrong),
         _read_toml(config_file, wrong) if config_file is not None else {},
         _read_flags(flags, wrong),
     ):
+        old_names |= RENAMED_SETTINGS.keys() & layer.keys()
+        _rename_old_settings(layer, wrong)
         for secret, (file, accepted) in _SECRET_FILES.items():
             if secret in layer and file in layer:
                 wrong.append((secret, f"{layer[file][1]}: give {secret} or {file}, not both"))
@@ -155,11 +161,27 @@ def load_config(
     for name in LEARNT:
         if getattr(joined, name) != getattr(config, name):
             sources[name] = str(joined.data_path / JOINED_FILE)
-    return LoadedConfig(joined, sources)
+    return LoadedConfig(joined, sources, frozenset(old_names))
+
+
+def _rename_old_settings(layer: Layer, wrong: Problems) -> None:
+    """Move values from old setting names to the current ones, and report names that disagree.
+
+    An empty value doesn't conflict with the other name, because the packaged environment file has an empty
+    line for the cluster secret.
+    """
+    for old, new in RENAMED_SETTINGS.items():
+        if old not in layer:
+            continue
+        old_value, source = layer.pop(old)
+        if new not in layer or not layer[new][0]:
+            layer[new] = (old_value, source)
+        elif old_value and old_value != layer[new][0]:
+            wrong.append((new, f"{source}: {old} is the old name of {new}, but they have different values"))
 
 
 def with_secret_files(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
-    """The configuration with the present secrets from `cookie_file` and `admin_token_file`. Raises
+    """The configuration with the present secrets from `cluster_secret_file` and `admin_token_file`. Raises
     `ConfigError`."""
     changes: dict[str, Any] = {}
     for secret, (file_setting, accepted) in _SECRET_FILES.items():
@@ -327,5 +349,6 @@ def _suggestion(name: str, known: Mapping[str, Any]) -> str:
 
     if len(name) > CONFIG_SHOWN_CHARS:
         return ""
-    close = difflib.get_close_matches(name, known, n=1)
+    old_names = {*RENAMED_SETTINGS, *map(variable_of, RENAMED_SETTINGS)}
+    close = difflib.get_close_matches(name, known.keys() - old_names, n=1)
     return f" (did you mean {close[0]}?)" if close else ""

@@ -46,8 +46,17 @@ def by_setting(problems: Iterable[str]) -> Iterator[str]:
             yield f"{setting}: {len(of_setting) - limits.CONFIG_LIKE_NAMED} more problems like these"
 
 
+RENAMED_SETTINGS: Final = {
+    "cookie": "cluster_secret",
+    "cookie_file": "cluster_secret_file",
+    "cookie_accepted": "cluster_secret_accepted",
+}
+"""Maps the old name of a setting to its current name. Both work everywhere and always have the same value."""
+
 SECRET_SETTINGS: Final = frozenset(
     {
+        "cluster_secret",
+        "cluster_secret_accepted",
         "cookie",
         "cookie_accepted",
         "admin_token",

@@ -1,9 +1,9 @@
 """A node's identity and the cluster secret.
 
 The identity is an Ed25519 key pair (RFC 8032). Its public key is the node's *endpoint id*, written in
-z-base-32. The cluster secret (the setting `cookie`) is shared by all nodes. Each use derives its own key from
-it, with BLAKE3's `derive_key` and a context string. So what one use reveals (a gossip topic, for instance)
-tells nothing about another (the handshake).
+z-base-32. The cluster secret (the setting `cluster_secret`) is shared by all nodes. Each use derives its own
+key from it, with BLAKE3's `derive_key` and a context string. So what one use reveals (a gossip topic, for
+instance) tells nothing about another (the handshake).
 """
 
 from __future__ import annotations
@@ -155,7 +155,9 @@ class ClusterSecret:
         """Raises `ConfigError` if the secret is empty, short or from an example."""
         cleaned = text.strip()
         if not cleaned:
-            raise ConfigError("the cluster secret is empty: set ASPEN_COOKIE to the same text on every node")
+            raise ConfigError(
+                "the cluster secret is empty: set ASPEN_CLUSTER_SECRET to the same text on every node"
+            )
         if cleaned.lower() in EXAMPLE_COOKIES:
             raise ConfigError("the cluster secret is an example from the documentation: choose another one")
         if len(cleaned) < COOKIE_MIN_CHARS:

@@ -130,7 +130,7 @@ class NodeBase:
         self.settings = ground.settings
         self.kv, self.packets, self.zones = LmdbKv(store), LmdbPackets(store), LmdbZones(store)
         self.tsig_keys = TsigKeys(self.settings)
-        self.cookies = ClusterSecrets.of(config.all_cookies)
+        self.cookies = ClusterSecrets.of(config.all_cluster_secrets)
         self.address_book = AddressBook()
         system = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
         self.cluster_clock = load_clock(system, config.data_path, store)

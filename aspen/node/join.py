@@ -54,7 +54,7 @@ async def one_service(
 
     Raises `ConfigError` if it can't be bound.
     """
-    cookies = ClusterSecrets.of(config.all_cookies) if config.cookie else None
+    cookies = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
     relays = RelayPool(identity, () if cookies is None else cookies.authenticators(COOKIE_CONTEXT))
     async with AsyncExitStack() as opened:
         opened.push_async_callback(relays.stop)
@@ -90,7 +90,7 @@ def without_repeats(report: Report) -> Report:
 
 
 def topics_of(config: ClusterBootstrapConfig) -> list[bytes]:
-    return [ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cookies]
+    return [ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cluster_secrets]
 
 
 def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
@@ -146,13 +146,13 @@ class JoinClient:
         try:
             read = protocol.parse_ticket(text_untrusted)
             ticket = read.ticket if isinstance(read, SignedTicket) else read
-            if config.cookie:
+            if config.cluster_secret:
                 if ticket.topic not in topics_of(config):
                     raise TicketError("foreign", "it is of a cluster with another secret than this node's")
                 return ticket, ""
             if not isinstance(read, SignedTicket):
                 raise ConfigError(
-                    "a plain ticket only tells where the cluster is: set the cluster secret (ASPEN_COOKIE), "
+                    "a plain ticket only tells where the cluster is: set ASPEN_CLUSTER_SECRET, "
                     "or use a signed ticket (aspen cluster ticket --signed)"
                 )
             read.check(verify, int(time.time()))
@@ -219,7 +219,7 @@ class JoinClient:
             stream = await channel.open_stream(node)
         except ConnectionError as error:
             if self._in_the_way.get(node) == "wrong_cookie":
-                reason = "the cluster has another secret than this node (ASPEN_COOKIE)"
+                reason = "the cluster has another secret than this node (ASPEN_CLUSTER_SECRET)"
                 raise JoinError("wrong_cookie", reason) from None
             self._in_the_way.setdefault(node, str(error))
             return None

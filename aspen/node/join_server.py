@@ -236,7 +236,7 @@ class JoinServer(Part):
             join.JoinMember(m.node_id, m.endpoint_id, tuple(book.addresses(m.endpoint_id)) or m.addresses)
             for m in roster.members
         )
-        cookie = self.node.config.cookie if by_ticket else ""
+        cookie = self.node.config.cluster_secret if by_ticket else ""
         return join.Admitted(roster.cluster_id, node_id, cookie, members)
 
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Self
 
 from aspen.base.systemd import NO_SOCKETS, GivenSockets
 from aspen.cluster.early_start import Groundwork
-from aspen.config import ClusterBootstrapConfig, ControlBackend, settings
+from aspen.config import RENAMED_SETTINGS, ClusterBootstrapConfig, ControlBackend, settings
 from aspen.config.joined import with_joined
 from aspen.config.security import apply_security_defaults
 from aspen.config.sources import with_secret_files
@@ -173,7 +173,9 @@ class _InMemory(Node):
         self.dns = self.certificates = None
 
 
-_IN_PLACE: Final = frozenset({"cookie", "cookie_accepted", "admin_token", "admin_token_accepted"})
+_IN_PLACE: Final = frozenset(
+    {"cluster_secret", "cluster_secret_accepted", "admin_token", "admin_token_accepted"}
+)
 
 
 class Reloaded(NamedTuple):
@@ -191,10 +193,10 @@ def reload(node: Node, config: ClusterBootstrapConfig) -> Reloaded:
     warnings = config.validate()
     before = {path: value for path, value, _default in settings(node.config)}
     after = {path: value for path, value, _default in settings(config)}
-    changed = [path for path in after if after[path] != before.get(path)]
-    cookies = [ClusterSecret(text) for text in config.all_cookies]
+    changed = [path for path in after if after[path] != before.get(path) and path not in RENAMED_SETTINGS]
+    cookies = [ClusterSecret(text) for text in config.all_cluster_secrets]
     node.http.guard.accept(config.admin_tokens)
-    if "cookie" in changed or "cookie_accepted" in changed:
+    if "cluster_secret" in changed or "cluster_secret_accepted" in changed:
         node.cookies.change(*cookies)
         node.discovery.gossip.announce_soon()
     taken_over = [path for path in changed if path in _IN_PLACE]

@@ -134,11 +134,11 @@ class NodeView(Part):
             members=tuple(self._member(member, reach, heard) for member in roster.members),
             dns=None if dns is None else DnsStatus(dns.settings.origins, dns.address[1], dns.address[0]),
             refusals=dict(sorted(self._network.endpoint.refusals.items())),
-            voters_heard=reach.voters_heard,
-            losses_borne=reach.spare,
-            outlook=reach.outlook,
+            voters_reachable=reach.voters_heard,
+            failure_tolerance=reach.spare,
+            quorum_summary=reach.outlook,
             replacement=planned(self._settings, roster, reach.names, reach.disk_faults),
-            former_data=str(former_data(consensus.store.data_dir) or ""),
+            old_data_dir=str(former_data(consensus.store.data_dir) or ""),
         )
 
     def _member(self, member: Member, reach: Reach, heard: set[tuple[EndpointId, str]]) -> MemberStatus:
@@ -152,7 +152,7 @@ class NodeView(Part):
             endpoint_id=encode_key(member.endpoint_id),
             role="voter" if voter else "learner",
             addresses=tuple(map(format_address, member.addresses)),
-            heard=not is_silent,
+            reachable=not is_silent,
             dashboard=dashboard_url(listener, [host for host, _port in member.addresses]),
             name=process.name,
             version=process.version if is_current else "",

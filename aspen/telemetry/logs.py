@@ -54,7 +54,7 @@ _WORD: Final = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])")
 _IN_TEXT: Final = re.compile(
     r"""(?ix)
     \b( bearer\s+ (?!token\b)
-      | (?<!without\ a\ )(?:admin_token|token|cookie|secret_key|secret|password) ["']?\s*
+      | (?<!without\ a\ )(?:admin_token|token|cluster_secret|cookie|secret_key|secret|password) ["']?\s*
         (?: = \s* | : \s* (?!(?-i:[A-Za-z]+(?:'[a-z]+)?\ [a-z]+\b)) )
     )
     ( "[^"]*" | '[^']*' | [^\s,;)}\]]+ )

@@ -13,10 +13,11 @@ import time
 from collections import Counter
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
+from aspen.base.aliases import DEPRECATED
 from aspen.limits import PROFILE_FRAMES, PROFILE_INTERVAL_MS, PROFILE_STACKS
 
 # The first match in a frame's file name decides to which part the sample belongs.
@@ -47,7 +48,7 @@ class FunctionShare(msgspec.Struct, frozen=True):
 
 class Profile(msgspec.Struct, frozen=True):
     seconds: float
-    looks: int
+    looks: Annotated[int, DEPRECATED]
     samples: int
     """Stacks counted. At each look several threads may work, or none."""
     parts: dict[str, int]
@@ -58,6 +59,9 @@ class Profile(msgspec.Struct, frozen=True):
     """Samples by stack: its functions, the outermost first, with semicolons between them."""
     cpu: dict[str, float]
     """Processor seconds of each process meanwhile."""
+    # Nodes also send this struct to each other, in a format that has only `looks`. UNSET is not encoded.
+    sampling_rounds: int | msgspec.UnsetType = msgspec.UNSET
+    """How many times the threads were sampled."""
 
 
 def is_waiting(frame: FrameType) -> bool:

@@ -44,7 +44,7 @@ def spelt_out(text: str) -> str:
 def load(toml: str | bytes = "", environment: dict[str, str] | None = None, **flags: object) -> LoadedConfig:
     """What a node needs is in the environment already."""
     FILE.write_bytes(spelt_out(toml).encode() if isinstance(toml, str) else toml)
-    needed = {"ASPEN_NODE_ID": "1", "ASPEN_COOKIE": COOKIE, "ASPEN_DATA_DIR": os.path.abspath("n")}
+    needed = {"ASPEN_NODE_ID": "1", "ASPEN_CLUSTER_SECRET": COOKIE, "ASPEN_DATA_DIR": os.path.abspath("n")}
     return load_config(config_file=FILE, environment=needed | (environment or {}), flags=flags)
 
 
@@ -174,8 +174,8 @@ UNREADABLE = {
     "iroh = 3": "iroh is a section, not a value",
     "[server]\nx = 1": "no such setting: server",
     "node_id = ": "not TOML: Invalid value (at end of document)",
-    "cookie = 7391445": "cookie: not a text",
-    'cookie = "correct horse battery"\ncookie_file = "x"': "give cookie or cookie_file, not both",
+    "cluster_secret = 7391445": "cluster_secret: not a text",
+    'cluster_secret = "correct horse battery"\ncookie_file = "x"': "give cluster_secret or cluster_secret_file, not both",
     "election_timeout_max_ms = 3600001": "election_timeout_max_ms: 3600001 is not a whole number from 0 to 3600000",
     'control_backend = "paxos"': "control_backend: 'paxos' is not one of raft, deterministic",
     'profile = "wan"': "profile: 'wan' is not one of default, lan",
@@ -199,13 +199,13 @@ INVALID = {
     "learner = true\nauto_cluster = 3": "learner and auto_cluster can't be combined: a learner can't found a cluster, it needs a ticket",
     "replace_after_secs = 3600": "replace_after_secs needs auto_cluster: with it, new nodes wait for a vote",
     "auto_cluster = 3\nreplace_after_secs = 29": "replace_after_secs must be 0 or at least 30: a node that starts again needs time",
-    'cookie = ""': "cookie: the cluster secret is empty: set ASPEN_COOKIE to the same text on every node",
-    'cookie = "   "': "cookie: the cluster secret is empty: set ASPEN_COOKIE to the same text on every node",
-    'cookie = "production-cluster-secret"': "cookie: the cluster secret is an example from the documentation: choose another one",
-    'cookie = "short"': "cookie: the cluster secret is shorter than 8 characters",
-    'cookie_file = "/no/such/file"': "cookie_file: can't read /no/such/file: No such file or directory",
-    'cookie_accepted = ["short"]': "cookie_accepted, number 1: the cluster secret is shorter than 8 characters",
-    'cookie_accepted = ["aaaaaaaa1","aaaaaaaa2","aaaaaaaa3","aaaaaaaa4","aaaaaaaa5"]': "cookie_accepted: more than 4: remove those that are no longer used",
+    'cluster_secret = ""': "cluster_secret: the cluster secret is empty: set ASPEN_CLUSTER_SECRET to the same text on every node",
+    'cluster_secret = "   "': "cluster_secret: the cluster secret is empty: set ASPEN_CLUSTER_SECRET to the same text on every node",
+    'cluster_secret = "production-cluster-secret"': "cluster_secret: the cluster secret is an example from the documentation: choose another one",
+    'cluster_secret = "short"': "cluster_secret: the cluster secret is shorter than 8 characters",
+    'cluster_secret_file = "/no/such/file"': "cluster_secret_file: can't read /no/such/file: No such file or directory",
+    'cluster_secret_accepted = ["short"]': "cluster_secret_accepted, number 1: the cluster secret is shorter than 8 characters",
+    'cluster_secret_accepted = ["aaaaaaaa1","aaaaaaaa2","aaaaaaaa3","aaaaaaaa4","aaaaaaaa5"]': "cluster_secret_accepted: more than 4: remove those that are no longer used",
     'admin_token = " "': "admin_token is empty",
     'admin_token_accepted = ["a-token-of-its-own"]': "admin_token_accepted needs an admin_token",
     "heartbeat_interval_ms = 0": "heartbeat_interval_ms must be greater than 0",
@@ -324,7 +324,7 @@ def test_mistakes_in_variables_and_flags_are_told_with_their_names():
 
 
 def test_what_a_program_makes_is_checked_too():
-    all_three = "(?=.*node_id)(?=.*cookie)(?=.*heartbeat_interval_ms)"
+    all_three = "(?=.*node_id)(?=.*cluster_secret)(?=.*heartbeat_interval_ms)"
     for config, says in (
         (made(node_id="1"), "node_id"),
         (made(control_backend="deterministic"), "control_backend"),
@@ -387,8 +387,8 @@ def test_authentication_can_not_be_switched_off():
 @pytest.mark.parametrize(
     ("toml", "environment", "topic", "says"),
     [
-        ("", {}, "trust", "cluster secret from environment variable ASPEN_COOKIE"),
-        ('cookie_file = "DIR/cookie"', {}, "trust", "cluster secret in the file DIR/cookie; 1 more accepted from other nodes"),
+        ("", {}, "trust", "cluster secret from environment variable ASPEN_CLUSTER_SECRET"),
+        ('cluster_secret_file = "DIR/cookie"', {}, "trust", "cluster secret in the file DIR/cookie; 1 more accepted from other nodes"),
         ("", {}, "admin", "this machine at 127.0.0.1:8080, without a token: root, the node's user, members of sudo and wheel"),
         (f'admin_token = "{TOKEN}"', {}, "admin", "this machine at 127.0.0.1:8080, with the token"),
         ('http_addr = "0.0.0.0:8080"', {}, "admin", "not served: http_addr is open to the network, and there is no admin_token"),
@@ -397,9 +397,9 @@ def test_authentication_can_not_be_switched_off():
         ("[iroh]\nenable_pkarr = true", {}, "peers", "at 0.0.0.0:7300, authenticated by identity key and cluster secret, encrypted by QUIC (required by iroh.enable_pkarr)"),
         ("[iroh]\nenable_mdns = false\nenable_gossip = false", {}, "announced", "nowhere"),
         ("[dns_server]\nenable = false", {}, "dns", "off"),
-        ("", {"ASPEN_COOKIE": ""}, "trust", "no cluster secret yet: set ASPEN_COOKIE"),
+        ("", {"ASPEN_CLUSTER_SECRET": ""}, "trust", "no cluster secret yet: set ASPEN_CLUSTER_SECRET"),
         ("", {}, "identity", "DIR/n/identity.key, which will be created, readable only by its owner"),
-        ('ticket = "aspensigned…"', {"ASPEN_COOKIE": ""}, "trust", "no cluster secret yet: the signed ticket contains it"),
+        ('ticket = "aspensigned…"', {"ASPEN_CLUSTER_SECRET": ""}, "trust", "no cluster secret yet: the signed ticket contains it"),
         ("[iroh]\nrelay_server = true", {}, "relays", "for nodes that know the cluster secret, at /relay"),
         ("[dns_server.https_config]", {}, "encrypted", "HTTP and DNS are not encrypted (no https_config)"),
         ("[dns_server.https_config]\nport = 8443", {}, "encrypted", "HTTPS, DoT, DoQ; certificate self_signed"),
@@ -415,8 +415,8 @@ def test_the_report_says_who_may_do_what(toml, environment, topic, says):
 
 
 def test_a_cookie_on_the_command_line_replaces_a_file_and_is_told_of():
-    loaded = load('cookie_file = "/no/such/file"', cookie="of the command line")
-    assert loaded.config.all_cookies == ("of the command line",)
+    loaded = load('cluster_secret_file = "/no/such/file"', cluster_secret="of the command line")
+    assert loaded.config.all_cluster_secrets == ("of the command line",)
     assert "every process on this machine can see" in security_report(loaded.config, loaded.origin)["trust"]
 
 
@@ -429,11 +429,11 @@ def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
     for name in ("cookie", "token"):
         Path(name).touch(0o600)
         Path(name).write_text(f"  the {name} of now  \n\nthe {name} of old\n")
-    toml = 'cookie_file = "DIR/cookie"\nadmin_token_file = "DIR/token"'
+    toml = 'cluster_secret_file = "DIR/cookie"\nadmin_token_file = "DIR/token"'
     loaded, file = load(toml), Path("cookie").absolute()  # the file's cookie, not the environment's
-    assert loaded.config.all_cookies == ("the cookie of now", "the cookie of old")
+    assert loaded.config.all_cluster_secrets == ("the cookie of now", "the cookie of old")
     assert loaded.config.admin_tokens == ("the token of now", "the token of old")
-    assert (loaded.origin("cookie"), loaded.validate()) == (f"cookie_file {file}", [])
+    assert (loaded.origin("cookie"), loaded.validate()) == (f"cluster_secret_file {file}", [])
     file.chmod(0o644)
     assert "others on this machine may read" in str(loaded.validate())
     file.write_bytes("the cookie of now".encode("utf-8-sig"))
@@ -441,7 +441,7 @@ def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
     wrong = {b" \n": "is empty", b"\xff\xfe": "is not UTF-8", b"x" * 5_000: "is longer than"}
     for content, says in wrong.items():
         file.write_bytes(content)
-        with pytest.raises(ConfigError, match=f"^cookie_file: .*{says}"):
+        with pytest.raises(ConfigError, match=f"^cluster_secret_file: .*{says}"):
             load(toml)
 
 
@@ -518,7 +518,7 @@ def test_json_is_json_where_the_locale_has_ascii_alone():
 
 def test_a_node_that_cannot_be_configured_does_not_start():
     told = aspen("node", "run", "--data-dir", "n", code=2, says="node_id")
-    assert "cookie" in told.stderr
+    assert "cluster_secret" in told.stderr
     assert not Path("n").exists()
 
 
@@ -530,7 +530,7 @@ def unit_file(tmp_path, monkeypatch):
     """Of a node whose unit, as systemctl shows it, gives it a cookie and a data directory."""
     file, secrets, systemctl = tmp_path / "two.toml", tmp_path / "two.env", tmp_path / "systemctl"
     file.write_text("node_id = 2\n")
-    secrets.write_text("# the cluster's secret\nASPEN_COOKIE='0123456789abcdef0123456789abcdef'\n\n")
+    secrets.write_text("# the cluster's secret\nASPEN_CLUSTER_SECRET='0123456789abcdef0123456789abcdef'\n\n")
     argv = f"/bin/aspen node run --config {file} --data-dir {tmp_path}/state --dns-port 53 --disable-mdns"
     told = (
         f"ExecStart={{ path=/usr/local/bin/aspen ; argv[]={argv} ; ignore_errors=no ; pid=0 }}\n"
@@ -550,7 +550,13 @@ def test_a_unit_s_environment_and_flags_count(unit_file, monkeypatch):
     assert (told["unit"], told["still_needed"]) == ("aspen@two.service", [])
     of_flags = {"data_dir": os.path.abspath("state"), "dns_port": 53, "iroh.enable_mdns": False}
     values = {name: each["value"] for name, each in told["settings"].items()}
-    assert values == {"node_id": 2, "cookie": "(secret)", "host": "127.0.0.1", **of_flags}
+    assert values == {
+        "node_id": 2,
+        "cluster_secret": "(secret)",
+        "cookie": "(secret)",
+        "host": "127.0.0.1",
+        **of_flags,
+    }
     shown = aspen("config", "check", str(unit_file)).stdout
     assert "Read as aspen@two.service does" in shown
     assert "still needed" not in shown

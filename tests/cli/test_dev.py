@@ -108,7 +108,7 @@ def test_a_dead_node_is_reported_and_a_signal_ends_all(number, one_dies, stand_i
             pids = [int(file.read_text()) for file in files]
             if one_dies:
                 os.kill(pids[1], signal.SIGKILL)
-                report = shown_with("node 2", "killed by signal 9", "start it again", "ASPEN_COOKIE")
+                report = shown_with("node 2", "killed by signal 9", "start it again", "ASPEN_CLUSTER_SECRET")
                 assert (tmp_path / "cookie").read_text().strip() not in report
                 assert [file.exists() for file in files] == [True, False]
             return pids

@@ -33,7 +33,7 @@ def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPa
             action()
             return await ask(self, *arguments, **options)
 
-        monkeypatch.setattr(client, "ask", asked)
+        monkeypatch.setattr(client, "request", asked)
 
 
 @pytest.mark.parametrize("command", LISTS)

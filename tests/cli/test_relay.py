@@ -20,7 +20,7 @@ from tests.support.net.peers import until
         ("", "--open --tls-cert x.pem", "--tls-cert and --tls-key must be given together"),
         ("", "--open --tls-cert absent.pem --tls-key absent.key", "absent.pem"),
         ("", "--open --listen 3340", "--listen: '3340' is not host:port"),
-        ("", "--cookie-file absent", "--cookie-file: can't read absent"),
+        ("", "--cluster-secret-file absent", "--cluster-secret-file: can't read absent"),
         ("my-cluster-secret", "", "from the documentation"),
     ],
 )

@@ -90,6 +90,9 @@ def of_command(path: str, command: Any) -> Found:
     yield path, parts
     for name in command.list_commands(None) if hasattr(command, "list_commands") else ():
         yield from of_command(f"{path} {name}", command.get_command(None, name))
+    for alias, (name, *arguments) in getattr(command, "also", {}).items():
+        if not arguments:
+            yield from of_command(f"{path} {alias}", command.get_command(None, name))
 
 
 def in_source() -> Found:
@@ -187,6 +190,7 @@ def parameters(function: Any) -> Iterator[str]:
         signature = inspect.signature(function)
     except (TypeError, ValueError):  # a constant, or an error without a constructor of its own
         return
+    yield from (f"{name}=" for name in getattr(function, "old_keywords", ()))
     for place, each in enumerate(() if isinstance(function, EnumType) else signature.parameters.values()):
         if each.name != "self" and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
             written = each.name if each.kind is each.KEYWORD_ONLY else f"{place} {each.name}"

@@ -348,8 +348,9 @@ def restore(
         "pairs": done.header.pairs_total,
         "start": start_line(node_id, data_dir, addresses),
     }
-    hint = " (ASPEN_COOKIE must hold a cluster secret; only the old one opens the keys of signed zones)"
-    if any(variable_of(setting) in os.environ for setting in ("cookie", "cookie_file")):
+    hint = " (set ASPEN_CLUSTER_SECRET; only the old secret decrypts the keys of signed zones)"
+    secret_settings = ("cluster_secret", "cluster_secret_file", "cookie", "cookie_file")
+    if any(variable_of(setting) in os.environ for setting in secret_settings):
         hint = ""
     output.show(
         made,

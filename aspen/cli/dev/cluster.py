@@ -166,7 +166,7 @@ def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str])
     # JSON's spelling of strings, numbers, booleans and lists of strings is TOML's too.
     lines = "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
     return (
-        "# Written by `aspen dev` at every start. The cluster secret comes from ASPEN_COOKIE.\n"
+        "# Written by `aspen dev` at every start. The cluster secret comes from ASPEN_CLUSTER_SECRET.\n"
         f"{lines}\n[iroh]\n# `peers` has all nodes already.\nenable_mdns = false\n"
     )
 
@@ -245,7 +245,8 @@ class DevCluster:
     def __init__(self, nodes: Sequence[DevNode], data_dir: Path, cookie: str, *, prefix: bool) -> None:
         self._nodes = nodes
         self._data_dir = data_dir
-        self._environment = {**os.environ, "ASPEN_COOKIE": cookie, PARENT_VARIABLE: str(os.getpid())}
+        self._environment = {**os.environ, "ASPEN_CLUSTER_SECRET": cookie, PARENT_VARIABLE: str(os.getpid())}
+        self._environment.pop("ASPEN_COOKIE", None)  # the old name would conflict with the new one
         self._prefix = prefix
         self._processes: list[Process] = []
         self._stopping = asyncio.Event()
@@ -297,7 +298,7 @@ class DevCluster:
             how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
             _say(f"node {node.node_id} (process {process.pid}) {how}; to start it again:")
             cookie_file = shlex.quote(str((self._data_dir / "cookie").resolve()))
-            _say(f'  ASPEN_COOKIE="$(cat {cookie_file})" {shlex.join(node.command)}')
+            _say(f'  ASPEN_CLUSTER_SECRET="$(cat {cookie_file})" {shlex.join(node.command)}')
 
     async def _copy_log(self, node: DevNode, process: Process) -> None:
         colour = _COLOURS[(node.node_id - 1) % len(_COLOURS)]

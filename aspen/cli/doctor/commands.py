@@ -38,7 +38,18 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
 
     findings = asyncio.run(_examine(file.path, nodes.given, nodes.token))
     problems = sum(finding.level == "problem" for finding in findings)
-    told = [{"topic": f.topic, "level": f.level, "says": f.says, "do": f.do or None} for f in findings]
+    told = [
+        {
+            "topic": finding.topic,
+            "level": finding.level,
+            "message": finding.says,
+            "hint": finding.do or None,
+            # The old names of `message` and `hint`.
+            "says": finding.says,
+            "do": finding.do or None,
+        }
+        for finding in findings
+    ]
     nodes.show({"problems": problems, "findings": told}, lambda: _print(findings))
     if problems:
         raise SystemExit(Exit.FAILED)

@@ -96,7 +96,11 @@ async def relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:
     there = await web("relay", address, 'iroh.relay_mode, by "disabled"')
     if there.level != "ok":
         return there
-    cookies = ClusterSecrets.of(config.all_cookies).authenticators(COOKIE_CONTEXT) if config.cookie else ()
+    cookies = (
+        ClusterSecrets.of(config.all_cluster_secrets).authenticators(COOKIE_CONTEXT)
+        if config.cluster_secret
+        else ()
+    )
     try:
         await check_access(parsed, cookies)
     except RelayError as error:

@@ -51,13 +51,16 @@ def run(
     host: Annotated[
         str | None, option(help="Address that DNS and QUIC bind. [DNS: 127.0.0.1, QUIC: all]")
     ] = None,
-    cookie: Annotated[
-        str | None, option(help="The cluster secret. ASPEN_COOKIE keeps it out of the process list.")
+    cluster_secret: Annotated[
+        str | None, option(help="The cluster secret. ASPEN_CLUSTER_SECRET keeps it out of the process list.")
     ] = None,
-    cookie_file: Annotated[
+    cluster_secret_file: Annotated[
         Path | None,
         option("FILE", "File with the cluster secret. Further lines are secrets that are accepted too."),
     ] = None,
+    # Old names of settings, which `load_config` merges with the current ones.
+    cookie: Annotated[str | None, option(hidden=True)] = None,
+    cookie_file: Annotated[Path | None, option(hidden=True)] = None,
     dns_port: Annotated[int | None, option(help="DNS port, UDP and TCP. [5300]")] = None,
     http_addr: Annotated[
         str | None, option("HOST:PORT", "Address of the HTTP listener. [127.0.0.1:8080]")

@@ -15,14 +15,14 @@ from aspen.cli.failures import Exit
 from aspen.cli.findings import MARKS, counted, is_open, of_change, warn
 from aspen.cli.names import mailbox_argument, name_argument, new_records
 from aspen.cli.zone import dnssec, history, tsig
-from aspen.cli.zone.importing import follow, import_zone, standing, unfollow
+from aspen.cli.zone.importing import import_zone, promote, secondary, standing
 from aspen.cli.zone.options import Name, ZoneSettings
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
 
-app = Group("Authored zones.", also={"add": ["create"]})
+app = Group("Authored zones.", also={"add": ["create"], "follow": ["secondary"], "unfollow": ["promote"]})
 
 _RECORD_HELP = "A record to begin with, as in a master file: 'www 300 A 192.0.2.1'."
 
@@ -152,8 +152,8 @@ def delete(nodes: Changing, name: Name) -> None:
 
 
 app.command(name="import")(import_zone)
-app.command()(follow)
-app.command()(unfollow)
+app.command()(secondary)
+app.command()(promote)
 app.command()(history.log)
 app.command()(history.undo)
 

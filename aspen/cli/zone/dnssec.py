@@ -80,10 +80,12 @@ def key_seen(nodes: Nodes, name: Name) -> None:
 def dnssec(
     nodes: Nodes,
     name: Name,
-    look: Annotated[bool, option("--look", "Ask the parent zone first.")] = False,
+    check_parent: Annotated[bool, option("--check-parent", "Ask the parent zone first.")] = False,
 ) -> None:
     """Say how the signing of a zone stands: what happens next, when, and what it waits for."""
-    _show(nodes, nodes.ask_zones(lambda zones: zones.look(name) if look else zones.dnssec(name)))
+    _show(
+        nodes, nodes.ask_zones(lambda zones: zones.check_parent(name) if check_parent else zones.dnssec(name))
+    )
 
 
 def ds(nodes: Nodes, name: Name) -> None:

@@ -1,5 +1,5 @@
 """`aspen zone import` sends a master file, and the files that it includes, to a node, or asks the node to
-transfer the zone from another server; `follow` and `unfollow` are for replicated copies of such zones."""
+transfer the zone from another server; `secondary` and `promote` are for replicated copies of such zones."""
 
 from __future__ import annotations
 
@@ -192,7 +192,7 @@ async def _watched(
         return {"mistakes": error.mistakes, "error": error.code, "reason": str(error)}
 
 
-def follow(
+def secondary(
     nodes: Changing,
     name: Name,
     primary: Annotated[
@@ -210,14 +210,16 @@ def follow(
     The cluster transfers it when a primary sends NOTIFY, and at the intervals in the SOA. If the zone follows
     servers already, it follows these instead.
     """
-    done = nodes.talk_zones(lambda zones: _watched(zones, name, zones.follow(name, primary, replace=replace)))
+    done = nodes.talk_zones(
+        lambda zones: _watched(zones, name, zones.make_secondary(name, primary, replace=replace))
+    )
     _end_if_refused(done, nodes.as_json)
     nodes.show(done, f"{done['name']} follows {', '.join(primary)}, serial {done['serial']}")
 
 
-def unfollow(nodes: Nodes, name: Name) -> None:
+def promote(nodes: Nodes, name: Name) -> None:
     """Make a zone that follows other servers an ordinary one, with the records it has."""
-    done = nodes.ask_zones(lambda zones: zones.unfollow(name))
+    done = nodes.ask_zones(lambda zones: zones.promote(name))
     nodes.show(done, f"{done['name']} follows no other server any more, serial {done['serial']}")
 
 

@@ -16,6 +16,7 @@ import structlog
 from aiohttp import web
 
 from aspen import errors, limits
+from aspen.base.aliases import DEPRECATED, fill_old_fields
 from aspen.http.server.admin_access import host_of
 from aspen.http.server.connection import exchange_of, streaming
 from aspen.http.server.request import bad_query
@@ -44,7 +45,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """`voter` or `learner`."""
     addresses: tuple[str, ...]
     """`host:port` of its QUIC endpoint."""
-    heard: bool = True
+    reachable: bool = True
     """Whether the node asked receives messages from it."""
     dashboard: str = ""
     """URL of its dashboard; empty if only its own machine can reach it."""
@@ -56,6 +57,10 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """`full` or `stalled` while it reports that it can't write to its disk; otherwise empty."""
     diverged: bool = False
     """Whether its data differed from that of the majority in the latest state hash check."""
+    heard: Annotated[bool, DEPRECATED] = True
+
+    def __post_init__(self) -> None:
+        fill_old_fields(self, heard="reachable")
 
 
 class DnsStatus(msgspec.Struct, frozen=True):
@@ -74,8 +79,10 @@ class Replacement(msgspec.Struct, frozen=True):
     """The learner that gets its vote; 0 while none waits for one."""
     at_s: int
     """Unix time."""
-    says: str = ""
-    """The same in words."""
+    says: Annotated[str, DEPRECATED] = ""
+    # This struct is also stored in a setting, whose format has no `message`. UNSET is not encoded.
+    message: str | msgspec.UnsetType = msgspec.UNSET
+    """The plan as a sentence."""
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
@@ -100,16 +107,29 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     """Peers this node refused since it started, by reason."""
     dns: DnsStatus | None = None
     """None if DNS is switched off."""
-    voters_heard: int = 0
+    voters_reachable: int = 0
     """Voters that the node asked receives messages from, itself included."""
-    losses_borne: int = 0
+    failure_tolerance: int = 0
     """Failure tolerance: how many more voters may fail before writes stop; if negative, how many are missing
     for writes. Voters with a disk fault count as failed."""
-    outlook: str = ""
+    quorum_summary: str = ""
     """The same in words."""
     replacement: Replacement | None = None
-    former_data: str = ""
+    old_data_dir: str = ""
     """Folder with the data that this node had before it was removed and joined anew; empty without one."""
+    voters_heard: Annotated[int, DEPRECATED] = 0
+    losses_borne: Annotated[int, DEPRECATED] = 0
+    outlook: Annotated[str, DEPRECATED] = ""
+    former_data: Annotated[str, DEPRECATED] = ""
+
+    def __post_init__(self) -> None:
+        fill_old_fields(
+            self,
+            voters_heard="voters_reachable",
+            losses_borne="failure_tolerance",
+            outlook="quorum_summary",
+            former_data="old_data_dir",
+        )
 
 
 def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
@@ -146,9 +166,13 @@ class CheckReport(msgspec.Struct, frozen=True):
     """The hashes of the members' states at one log index."""
 
     index: int
-    alike: bool
+    consistent: bool
     """Whether all members answered with the same hash."""
     members: tuple[MemberCheck, ...]
+    alike: Annotated[bool, DEPRECATED] = False
+
+    def __post_init__(self) -> None:
+        fill_old_fields(self, alike="consistent")
 
 
 class ClusterControl(Protocol):
@@ -292,9 +316,14 @@ class Rotated(msgspec.Struct, frozen=True):
     """The members accept the node's next key. The node now restarts with it."""
 
     node_id: int
-    was: str
+    old_endpoint_id: str
     """z-base-32."""
-    becomes: str
+    new_endpoint_id: str
+    was: Annotated[str, DEPRECATED] = ""
+    becomes: Annotated[str, DEPRECATED] = ""
+
+    def __post_init__(self) -> None:
+        fill_old_fields(self, was="old_endpoint_id", becomes="new_endpoint_id")
 
 
 class _Rotate(msgspec.Struct, forbid_unknown_fields=True):
@@ -410,7 +439,8 @@ def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable
 
     async def post(call: Call, wanted: Wanted) -> Profile:
         with streaming(call.request, StreamSignal()):
-            return await profile(wanted.node_id, wanted.seconds)
+            result = await profile(wanted.node_id, wanted.seconds)
+        return msgspec.structs.replace(result, sampling_rounds=result.looks)
 
     router.add({declared.PROFILE: post})
 

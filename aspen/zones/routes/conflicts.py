@@ -20,11 +20,11 @@ from aspen.zones.routes.types import Change, Seen
 
 
 async def serial_as_seen(zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]) -> int:
-    """The serial at which this replica has each RRset as it `was`. Else raises `HttpError` 409."""
+    """The serial at which this replica has each RRset as `expected`. Else raises `HttpError` 409."""
     found: dict[tuple[bytes, str], dict[str, object]] = {}
     with zones.existing(apex) as zone:
         serial, within = zone.serial, aliases.within(apex)
-        seen = ((each.name, each.type or "", each.was) for each in changes if each.was)
+        seen = ((each.name, each.type or "", each.expected) for each in changes if each.expected)
         async for [(name, kind, was)] in Pace().batches(seen, 1):
             owner = owner_from_text(name, apex)
             kind = ALIAS if kind.upper() == ALIAS else type_name(read_type(kind))

@@ -9,6 +9,7 @@ from typing import Annotated
 import msgspec
 
 from aspen import limits
+from aspen.base.aliases import DEPRECATED, fill_old_fields
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
@@ -34,7 +35,7 @@ class ChangeView(msgspec.Struct, frozen=True):
     serial: int
     at_ms: int
     by: str
-    way: Way
+    source: Way
     kind: Kind
     records: int
     """How many the zone had afterwards, or when it was deleted."""
@@ -42,6 +43,10 @@ class ChangeView(msgspec.Struct, frozen=True):
     added: tuple[RecordSetView, ...]
     complete: bool
     """Whether `removed` and `added` have all records of the change."""
+    way: Annotated[Way, DEPRECATED] = Way.HTTP
+
+    def __post_init__(self) -> None:
+        fill_old_fields(self, way="source")
 
 
 class ChangeList(msgspec.Struct, frozen=True):

@@ -201,7 +201,7 @@ class ZoneRoutes:
 
         async def attempt() -> ZoneResult:
             serial = None
-            if any(each.was for each in body.changes):
+            if any(each.expected for each in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial = await serial_as_seen(self._zones, self._aliases, apex, body.changes)
             author = self._author.by(_author(call), call.caller.need_records)
@@ -290,7 +290,7 @@ class ZoneRoutes:
     async def secure(self, call: Call, apex: bytes, wanted: types.SigningStep) -> SigningStatus:
         if wanted.step == "rollover":
             return await self._security.roll_over(apex, Role[wanted.role.upper()])
-        if wanted.step == "look":
+        if wanted.step in ("check-parent", "look"):
             return await self._security.look(apex)
         if wanted.step == "ds-seen":
             return await self._security.ds_seen(apex)

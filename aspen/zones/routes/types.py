@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from aspen.base.aliases import DEPRECATED, accept_old_fields, fill_old_fields
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata, type_name
@@ -45,7 +46,7 @@ class ZoneView(msgspec.Struct, frozen=True):
     """TSIG keys that the settings name but that don't exist: no client can sign with them."""
     signed: bool = False
     """With DNSSEC."""
-    follows: FollowView | None = None
+    secondary: FollowView | None = None
     """Null for a zone that is edited here."""
     presigned: bool = False
     """Another server has signed it, so its records can't be changed one by one."""
@@ -53,6 +54,10 @@ class ZoneView(msgspec.Struct, frozen=True):
     """It is the catalog zone. Changing it needs the right to write all zones."""
     warnings: tuple[AclWarning, ...] = ()
     """Settings that allow more than was probably meant, such as unsigned updates from everywhere."""
+    follows: Annotated[FollowView | None, DEPRECATED] = None
+
+    def __post_init__(self) -> None:
+        fill_old_fields(self, follows="secondary")
 
 
 class ZoneList(msgspec.Struct, frozen=True):
@@ -148,8 +153,12 @@ class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Change(RecordChange, frozen=True):
-    was: Seen | None = None
+    expected: Seen | None = None
     """Make the changes only if the RRset of this name and type is still so."""
+    was: Annotated[Seen | None, DEPRECATED] = None
+
+    def __post_init__(self) -> None:
+        accept_old_fields(self, was="expected")
 
 
 class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -159,7 +168,10 @@ class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    step: Literal["secure", "rollover", "look", "ds-seen", "key-seen"] = "secure"
+    step: Annotated[
+        Literal["secure", "rollover", "check-parent", "ds-seen", "key-seen", "look"],
+        msgspec.Meta(extra_json_schema={"x-deprecated-values": ["look"]}),  # the old name of `check-parent`
+    ] = "secure"
     policy: PolicyChange = PolicyChange()
     """For `secure`: the kind of keys and their lifetimes. A signed zone exchanges its keys for such ones."""
     role: Literal["csk", "ksk", "zsk"] = "csk"
