@@ -64,9 +64,10 @@ def sh(one, monkeypatch):
     return Shell()
 
 
-def test_what_the_documentation_shows_works(request, sh):
-    lines = [line for block in blocks_for(request)["how-to/zones.md"] for line in block.splitlines()]
-    assert len(lines) > 15
+@pytest.mark.parametrize("page", ["how-to/zones.md", "how-to/zone-history.md"])
+def test_documented_commands_succeed(request, sh, page):
+    lines = [line for block in blocks_for(request)[page] for line in block.splitlines()]
+    assert len(lines) > 5
     for line in lines:
         sh(line.removeprefix("aspen "))
 

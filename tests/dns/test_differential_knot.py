@@ -23,5 +23,5 @@ def test_answers_are_knots_section_by_section(tmp_path):
 
 def test_every_exception_beside_knot_is_documented():
     document = (Path(__file__).parents[2] / "docs" / "reference/dns.md").read_text("utf-8")
-    documented = re.findall(r"^\| `([a-z-]+)` \|", document.split("## Differences from Knot")[1], re.M)
+    documented = re.findall(r"<!-- ([a-z-]+) -->", document.split("## Differences from Knot")[1])
     assert set(re.findall(r'(?:return|add\()\s*"([a-z-]+)"', inspect.getsource(excused))) == set(documented)

@@ -1,5 +1,5 @@
-"""ddclient and inadyn with the settings of docs/how-to/zones.md, and tokens with rules on an earlier
-version."""
+"""ddclient and inadyn with the settings of docs/how-to/dynamic-updates.md, and tokens with rules on an
+earlier version."""
 
 import re
 import shutil

@@ -1,4 +1,4 @@
-"""Programs of others that change a zone by DNS, run as docs/how-to/zones.md tells their users."""
+"""Programs of others that change a zone by DNS, run as docs/how-to/dynamic-updates.md tells their users."""
 
 import json
 import os

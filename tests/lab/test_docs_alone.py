@@ -41,7 +41,7 @@ def alone(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def node(alone):
-    """A node with all defaults, but for HTTPS, as docs/reference/dns.md configures it. curl trusts its
+    """A node with all defaults, but for HTTPS, as docs/how-to/encrypted-dns.md configures it. curl trusts its
     certificate."""
     alone.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
@@ -51,7 +51,9 @@ def node(alone):
     alone.environment["CURL_CA_BUNDLE"] = str(alone.home / "fullchain.pem")
     settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
     settings += 'data_dir = "/var/lib/aspen"\niroh.enable_mdns = false\n'
-    alone.write("/etc/aspen/aspen.toml", f'{settings}\n{toml_of("reference/dns.md")}host = "192.0.2.1"\n')
+    alone.write(
+        "/etc/aspen/aspen.toml", f'{settings}\n{toml_of("how-to/encrypted-dns.md")}host = "192.0.2.1"\n'
+    )
     alone.start("aspen node run --config /etc/aspen/aspen.toml", "node started", ASPEN_COOKIE=COOKIE)
     return alone
 

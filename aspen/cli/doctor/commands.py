@@ -217,7 +217,7 @@ _HEALTH: Final = {
     "disk": "free some space: a node without space accepts no writes; `aspen node compact` shrinks its store",
     "map": "store less data, or move the data directory to a file system that allows larger files",
     "files": "raise the limit (systemd: LimitNOFILE=), or find out which clients hold so many connections",
-    "certificate": "read in the node's log why it was not renewed; docs/reference/dns.md, “Certificates”",
+    "certificate": "read in the node's log why it was not renewed; docs/how-to/encrypted-dns.md",
     "clock": "let NTP set the clock (timedatectl set-ntp true)",
 }
 _OF_MEMBERS: Final = frozenset({"membership", "members", "leader", "replica"})
