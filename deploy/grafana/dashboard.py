@@ -1,6 +1,6 @@
-"""Writes aspen.json, the Grafana dashboard: python deploy/grafana/dashboard.py
+"""Generates aspen.json, the Grafana dashboard. Run it with `python deploy/grafana/dashboard.py`.
 
-The dashboard is a table of panels here, and long JSON there; a test sees to it that one follows the other.
+To change the dashboard, edit `ROWS` and run this script. A test checks that the JSON file is up to date.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 FILE: Final = Path(__file__).with_name("aspen.json")
-WIDTH: Final = 24
-HEIGHT: Final = 8
+GRID_WIDTH: Final = 24
+GRAPH_HEIGHT: Final = 8
+STAT_HEIGHT: Final = 4
 ALL: Final = 'job="$job", instance=~"$instance"'
-SOURCE: Final = {"type": "prometheus", "uid": "${datasource}"}
+"""The label matchers for the job and instances that the user has selected."""
+DATASOURCE: Final = {"type": "prometheus", "uid": "${datasource}"}
 
 
 class Query(NamedTuple):
@@ -27,10 +29,11 @@ class Panel(NamedTuple):
     unit: str = "short"
     kind: str = "timeseries"
     width: int = 8
-    meaning: str = ""
+    description: str = ""
 
 
-def one(expression: str, legend: str = "{{instance}}") -> tuple[Query, ...]:
+def series(expression: str, legend: str = "{{instance}}") -> tuple[Query, ...]:
+    """Return a single query, with `ALL` in the expression replaced by the label matchers."""
     return (Query(expression.replace("ALL", ALL), legend),)
 
 
@@ -39,184 +42,192 @@ def rate(name: str, by: str) -> str:
 
 
 def quantiles(name: str, by: str = "instance") -> tuple[Query, ...]:
-    """The median and the 99th percentile of a histogram."""
+    """Return the queries for the median and the 99th percentile of a histogram."""
     buckets = f"sum by (le, {by}) (rate({name}_bucket{{{ALL}}}[$__rate_interval]))"
     return tuple(
-        Query(f"histogram_quantile({share}, {buckets})", f"{{{{{by}}}}} p{text}")
-        for share, text in ((0.5, "50"), (0.99, "99"))
+        Query(f"histogram_quantile({quantile}, {buckets})", f"{{{{{by}}}}} p{percentile}")
+        for quantile, percentile in ((0.5, "50"), (0.99, "99"))
     )
 
 
 ROWS: Final[dict[str, tuple[Panel, ...]]] = {
-    "The cluster": (
-        Panel("Nodes up", one('sum(up{job="$job"})'), kind="stat", width=4),
+    "Cluster": (
+        Panel("Nodes up", series('sum(up{job="$job"})'), kind="stat", width=4),
         Panel(
-            "Leader", one("max(aspen_raft_leader_id{ALL})"), kind="stat", width=4, meaning="Node id; 0: none."
+            "Leader",
+            series("max(aspen_raft_leader_id{ALL})"),
+            kind="stat",
+            width=4,
+            description="The leader's node ID, or 0 if there is no leader.",
         ),
-        Panel("Members", one("max(aspen_raft_members{ALL})"), kind="stat", width=4),
-        Panel("Packets", one("max(aspen_packets{ALL})"), kind="stat", width=4),
-        Panel("Zones", one("max(aspen_zones{ALL})"), kind="stat", width=4),
+        Panel("Members", series("max(aspen_raft_members{ALL})"), kind="stat", width=4),
+        Panel("Packets", series("max(aspen_packets{ALL})"), kind="stat", width=4),
+        Panel("Zones", series("max(aspen_zones{ALL})"), kind="stat", width=4),
         Panel(
-            "Certificate ends in",
-            one("min(aspen_tls_certificate_not_after_timestamp_seconds{ALL}) - time()"),
+            "Certificate expires in",
+            series("min(aspen_tls_certificate_not_after_timestamp_seconds{ALL}) - time()"),
             unit="s",
             kind="stat",
             width=4,
         ),
-        Panel("Queries a second", one(rate("aspen_dns_queries_total", "instance")), unit="reqps"),
-        Panel("PUTs a second", one(rate("aspen_pkarr_puts_total", "outcome"), "{{outcome}}"), unit="reqps"),
+        Panel("DNS queries per second", series(rate("aspen_dns_queries_total", "instance")), unit="reqps"),
         Panel(
-            "Since a leader was heard",
-            one("aspen_raft_last_contact_seconds{ALL}"),
+            "pkarr PUTs per second",
+            series(rate("aspen_pkarr_puts_total", "outcome"), "{{outcome}}"),
+            unit="reqps",
+        ),
+        Panel(
+            "Time since last leader contact",
+            series("aspen_raft_last_contact_seconds{ALL}"),
             unit="s",
-            meaning="0 on the leader, -1: never.",
+            description="This is 0 on the leader, and -1 on a node that has never had contact.",
         ),
     ),
     "DNS": (
         Panel(
             "Queries by transport",
-            one(rate("aspen_dns_queries_total", "transport"), "{{transport}}"),
+            series(rate("aspen_dns_queries_total", "transport"), "{{transport}}"),
             unit="reqps",
         ),
         Panel(
             "Queries by response code",
-            one(rate("aspen_dns_queries_total", "rcode"), "{{rcode}}"),
+            series(rate("aspen_dns_queries_total", "rcode"), "{{rcode}}"),
             unit="reqps",
         ),
-        Panel("Time to answer", quantiles("aspen_dns_response_seconds", "transport"), unit="s"),
+        Panel("Response latency", quantiles("aspen_dns_response_seconds", "transport"), unit="s"),
         Panel(
-            "Answered from ready replies",
-            one(
+            "UDP response cache hit ratio",
+            series(
                 "sum by (instance) (rate(aspen_dns_udp_ready_replies_total{ALL}[$__rate_interval])) / "
                 'sum by (instance) (rate(aspen_dns_queries_total{ALL, transport="udp"}[$__rate_interval]))'
             ),
             unit="percentunit",
         ),
         Panel(
-            "Held back and truncated",
+            "Rate-limited and truncated responses",
             (
-                *one(rate("aspen_dns_udp_limited_total", "instance"), "{{instance}} limited"),
-                *one(rate("aspen_dns_udp_slipped_total", "instance"), "{{instance}} slipped"),
-                *one(rate("aspen_dns_udp_truncated_total", "instance"), "{{instance}} truncated"),
+                *series(rate("aspen_dns_udp_limited_total", "instance"), "{{instance}} limited"),
+                *series(rate("aspen_dns_udp_slipped_total", "instance"), "{{instance}} slipped"),
+                *series(rate("aspen_dns_udp_truncated_total", "instance"), "{{instance}} truncated"),
             ),
             unit="reqps",
         ),
         Panel(
             "Queries by zone",
-            one(f"topk(10, {rate('aspen_dns_zone_queries_total', 'zone')})", "{{zone}}"),
+            series(f"topk(10, {rate('aspen_dns_zone_queries_total', 'zone')})", "{{zone}}"),
             unit="reqps",
-            meaning="The ten with most; estimated, and only with query_log_every.",
+            description="The ten busiest zones, estimated from samples. Requires query_log_every.",
         ),
-        Panel("UDP workers started again", one("increase(aspen_dns_worker_restarts_total{ALL}[1h])")),
+        Panel("UDP worker restarts", series("increase(aspen_dns_worker_restarts_total{ALL}[1h])")),
     ),
     "Writes": (
-        Panel("Stages of a PUT", quantiles("aspen_pkarr_put_stage_seconds", "stage"), unit="s"),
-        Panel("A write, as its client sees it", quantiles("aspen_raft_proposal_seconds"), unit="s"),
+        Panel("pkarr PUT latency by stage", quantiles("aspen_pkarr_put_stage_seconds", "stage"), unit="s"),
+        Panel("Write latency", quantiles("aspen_raft_proposal_seconds"), unit="s"),
         Panel(
-            "Writes that failed",
-            one(rate("aspen_raft_proposal_failures_total", "instance, reason"), "{{instance}} {{reason}}"),
+            "Failed writes",
+            series(rate("aspen_raft_proposal_failures_total", "instance, reason"), "{{instance}} {{reason}}"),
             unit="reqps",
         ),
-        Panel("From append to commit, on the leader", quantiles("aspen_raft_commit_seconds"), unit="s"),
-        Panel("Applying a transaction", quantiles("aspen_raft_apply_seconds"), unit="s"),
-        Panel("Making it durable (fsync)", quantiles("aspen_raft_fsync_seconds"), unit="s"),
-        Panel("Writes that wait", one("aspen_raft_proposals_pending{ALL}")),
+        Panel("Commit latency on the leader", quantiles("aspen_raft_commit_seconds"), unit="s"),
+        Panel("Apply latency", quantiles("aspen_raft_apply_seconds"), unit="s"),
+        Panel("fsync latency", quantiles("aspen_raft_fsync_seconds"), unit="s"),
+        Panel("Pending writes", series("aspen_raft_proposals_pending{ALL}")),
         Panel(
-            "Requests over a limit",
-            one(rate("aspen_pkarr_rate_limited_total", "limit"), "{{limit}}"),
+            "Rate-limited pkarr requests",
+            series(rate("aspen_pkarr_rate_limited_total", "limit"), "{{limit}}"),
             unit="reqps",
         ),
-        Panel("Revision of the key-value store", one("aspen_kv_revision{ALL}")),
+        Panel("Key-value store revision", series("aspen_kv_revision{ALL}")),
     ),
     "Raft": (
         Panel(
-            "Log",
+            "Log indexes",
             (
-                *one("aspen_raft_last_index{ALL}", "{{instance}} last"),
-                *one("aspen_raft_commit_index{ALL}", "{{instance}} committed"),
-                *one("aspen_raft_applied_index{ALL}", "{{instance}} applied"),
+                *series("aspen_raft_last_index{ALL}", "{{instance}} last"),
+                *series("aspen_raft_commit_index{ALL}", "{{instance}} committed"),
+                *series("aspen_raft_applied_index{ALL}", "{{instance}} applied"),
             ),
         ),
-        Panel("What members lack", one("aspen_raft_peer_lag_entries{ALL}", "node {{peer}}")),
-        Panel("On the way to members", one("aspen_raft_peer_inflight_messages{ALL}", "node {{peer}}")),
-        Panel("What members have", one("aspen_raft_peer_match_index{ALL}", "node {{peer}}")),
+        Panel("Replication lag (entries)", series("aspen_raft_peer_lag_entries{ALL}", "node {{peer}}")),
+        Panel("Messages in flight", series("aspen_raft_peer_inflight_messages{ALL}", "node {{peer}}")),
+        Panel("Match index", series("aspen_raft_peer_match_index{ALL}", "node {{peer}}")),
         Panel(
-            "Elections and leaders",
+            "Elections and leader changes",
             (
-                *one("increase(aspen_raft_elections_total{ALL}[10m])", "{{instance}} elections"),
-                *one("increase(aspen_raft_leader_changes_total{ALL}[10m])", "{{instance}} leaders"),
+                *series("increase(aspen_raft_elections_total{ALL}[10m])", "{{instance}} elections"),
+                *series("increase(aspen_raft_leader_changes_total{ALL}[10m])", "{{instance}} leader changes"),
             ),
         ),
-        Panel("Term", one("aspen_raft_term{ALL}")),
+        Panel("Term", series("aspen_raft_term{ALL}")),
         Panel(
-            "Without a leader",
-            one("rate(aspen_raft_leaderless_seconds_sum{ALL}[10m])"),
+            "Time without a leader",
+            series("rate(aspen_raft_leaderless_seconds_sum{ALL}[10m])"),
             unit="percentunit",
-            meaning="The share of the time in which the node knew of no leader.",
+            description="The fraction of time during which the node had no leader.",
         ),
     ),
-    "Between nodes": (
+    "Cluster network": (
         Panel(
             "Connections",
-            one("sum by (instance, protocol) (aspen_quic_connections{ALL})", "{{instance}} {{protocol}}"),
+            series("sum by (instance, protocol) (aspen_quic_connections{ALL})", "{{instance}} {{protocol}}"),
         ),
         Panel(
-            "Peers refused",
-            one(rate("aspen_quic_refusals_total", "instance, reason"), "{{instance}} {{reason}}"),
+            "Rejected peers",
+            series(rate("aspen_quic_refusals_total", "instance, reason"), "{{instance}} {{reason}}"),
         ),
         Panel(
             "Gossip",
             (
-                *one("aspen_gossip_known_nodes{ALL}", "{{instance}} known"),
-                *one("aspen_gossip_neighbours{ALL}", "{{instance}} neighbours"),
-                *one(rate("aspen_gossip_sent_total", "instance"), "{{instance}} sent"),
-                *one(rate("aspen_gossip_received_total", "instance"), "{{instance}} received"),
-                *one(
+                *series("aspen_gossip_known_nodes{ALL}", "{{instance}} known"),
+                *series("aspen_gossip_neighbours{ALL}", "{{instance}} neighbours"),
+                *series(rate("aspen_gossip_sent_total", "instance"), "{{instance}} sent"),
+                *series(rate("aspen_gossip_received_total", "instance"), "{{instance}} received"),
+                *series(
                     rate("aspen_gossip_refused_total", "instance, reason"), "{{instance}} refused: {{reason}}"
                 ),
             ),
         ),
     ),
-    "Relays, of all jobs": (
+    "NAT relays (all jobs)": (
         Panel(
-            "Nodes connected",
-            one("sum by (instance) (aspen_relay_clients) > 0"),
-            meaning="Those of nodes (relay_server), and those by themselves (aspen relay).",
+            "Connected clients",
+            series("sum by (instance) (aspen_relay_clients) > 0"),
+            description="Includes both embedded relays (relay_server) and standalone relays (aspen relay).",
         ),
         Panel(
-            "Passed on",
-            one("sum by (instance) (rate(aspen_relay_forwarded_bytes_total[$__rate_interval])) > 0"),
+            "Forwarded traffic",
+            series("sum by (instance) (rate(aspen_relay_forwarded_bytes_total[$__rate_interval])) > 0"),
             unit="Bps",
         ),
         Panel(
-            "Dropped and refused",
+            "Dropped datagrams and rejected clients",
             (
-                *one(
+                *series(
                     "sum by (instance, reason) (rate(aspen_relay_dropped_datagrams_total[$__rate_interval]))",
                     "{{instance}} dropped: {{reason}}",
                 ),
-                *one(
+                *series(
                     "sum by (instance, reason) (rate(aspen_relay_refused_total[$__rate_interval]))",
                     "{{instance}} refused: {{reason}}",
                 ),
             ),
         ),
     ),
-    "The machines": (
+    "Resources": (
         Panel(
             "Memory",
             (
-                *one("process_resident_memory_bytes{ALL}"),
-                *one("aspen_dns_worker_resident_memory_bytes{ALL}", "{{instance}} worker {{worker}}"),
+                *series("process_resident_memory_bytes{ALL}"),
+                *series("aspen_dns_worker_resident_memory_bytes{ALL}", "{{instance}} worker {{worker}}"),
             ),
             unit="bytes",
-            meaning="What is mapped of the store's file counts, and can be taken back by the system.",
+            description="Includes the memory-mapped store, which the kernel can reclaim.",
         ),
         Panel(
-            "Processor",
+            "CPU",
             (
-                *one("rate(process_cpu_seconds_total{ALL}[$__rate_interval])"),
-                *one(
+                *series("rate(process_cpu_seconds_total{ALL}[$__rate_interval])"),
+                *series(
                     "rate(aspen_dns_worker_cpu_seconds_total{ALL}[$__rate_interval])",
                     "{{instance}} worker {{worker}}",
                 ),
@@ -224,47 +235,52 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
             unit="percentunit",
         ),
         Panel(
-            "Files open",
+            "Open files",
             (
-                *one("process_open_fds{ALL}"),
-                *one("aspen_dns_worker_open_fds{ALL}", "{{instance}} worker {{worker}}"),
+                *series("process_open_fds{ALL}"),
+                *series("aspen_dns_worker_open_fds{ALL}", "{{instance}} worker {{worker}}"),
             ),
         ),
         Panel(
-            "Store",
+            "Store size",
             (
-                *one("aspen_store_used_bytes{ALL}", "{{instance}} file"),
-                *one("aspen_store_free_bytes{ALL}", "{{instance}} free in it"),
+                *series("aspen_store_used_bytes{ALL}", "{{instance}} file"),
+                *series("aspen_store_free_bytes{ALL}", "{{instance}} reusable"),
             ),
             unit="bytes",
         ),
         Panel(
-            "Tables",
-            one("max by (table) (aspen_store_table_bytes{ALL})", "{{table}}"),
+            "Table sizes",
+            series("max by (table) (aspen_store_table_bytes{ALL})", "{{table}}"),
             unit="bytes",
         ),
         Panel(
-            "Disk free",
-            one("aspen_store_disk_free_bytes{ALL} / aspen_store_disk_bytes{ALL}"),
+            "Free disk space",
+            series("aspen_store_disk_free_bytes{ALL} / aspen_store_disk_bytes{ALL}"),
             unit="percentunit",
         ),
     ),
 }
 
 
-def made() -> dict[str, Any]:
+def build_dashboard() -> dict[str, Any]:
     panels: list[dict[str, Any]] = []
     y = 0
-    for row, members in ROWS.items():
+    for row, row_panels in ROWS.items():
         panels.append(_row(row, y, len(panels) + 1))
-        x, y, tallest = 0, y + 1, 0
-        for panel in members:
-            height = 4 if panel.kind == "stat" else HEIGHT
-            if x + panel.width > WIDTH:
-                x, y, tallest = 0, y + tallest, 0
+        x = 0
+        y += 1
+        line_height = 0
+        for panel in row_panels:
+            height = STAT_HEIGHT if panel.kind == "stat" else GRAPH_HEIGHT
+            if x + panel.width > GRID_WIDTH:
+                x = 0
+                y += line_height
+                line_height = 0
             panels.append(_panel(panel, {"x": x, "y": y, "w": panel.width, "h": height}, len(panels) + 1))
-            x, tallest = x + panel.width, max(tallest, height)
-        y += tallest
+            x += panel.width
+            line_height = max(line_height, height)
+        y += line_height
     return {
         "uid": "aspen",
         "title": "Aspen",
@@ -278,56 +294,65 @@ def made() -> dict[str, Any]:
     }
 
 
-def _row(title: str, y: int, number: int) -> dict[str, Any]:
-    place = {"x": 0, "y": y, "w": WIDTH, "h": 1}
-    return {"id": number, "type": "row", "title": title, "gridPos": place, "collapsed": False, "panels": []}
+def _row(title: str, y: int, panel_id: int) -> dict[str, Any]:
+    position = {"x": 0, "y": y, "w": GRID_WIDTH, "h": 1}
+    return {
+        "id": panel_id,
+        "type": "row",
+        "title": title,
+        "gridPos": position,
+        "collapsed": False,
+        "panels": [],
+    }
 
 
-def _panel(panel: Panel, place: dict[str, int], number: int) -> dict[str, Any]:
+def _panel(panel: Panel, position: dict[str, int], panel_id: int) -> dict[str, Any]:
     targets = [
         {
             "refId": chr(ord("A") + i),
             "expr": query.expression,
             "legendFormat": query.legend,
-            "datasource": SOURCE,
+            "datasource": DATASOURCE,
         }
         for i, query in enumerate(panel.queries)
     ]
     return {
-        "id": number,
+        "id": panel_id,
         "type": panel.kind,
         "title": panel.title,
-        "description": panel.meaning,
-        "datasource": SOURCE,
-        "gridPos": place,
+        "description": panel.description,
+        "datasource": DATASOURCE,
+        "gridPos": position,
         "fieldConfig": {"defaults": {"unit": panel.unit}, "overrides": []},
         "targets": targets,
     }
 
 
 def _variables() -> list[dict[str, Any]]:
-    def of_label(name: str, query: str, *, several: bool) -> dict[str, Any]:
+    def label_variable(name: str, query: str, *, allow_multiple: bool) -> dict[str, Any]:
         return {
             "name": name,
             "type": "query",
-            "datasource": SOURCE,
+            "datasource": DATASOURCE,
             "query": query,
             "refresh": 2,
-            "multi": several,
-            "includeAll": several,
-            "current": {"text": "All", "value": "$__all"} if several else {},
+            "multi": allow_multiple,
+            "includeAll": allow_multiple,
+            "current": {"text": "All", "value": "$__all"} if allow_multiple else {},
         }
 
     return [
         {"name": "datasource", "type": "datasource", "query": "prometheus"},
-        of_label("job", "label_values(aspen_node_info, job)", several=False),
-        of_label("instance", 'label_values(aspen_node_info{job="$job"}, instance)', several=True),
+        label_variable("job", "label_values(aspen_node_info, job)", allow_multiple=False),
+        label_variable(
+            "instance", 'label_values(aspen_node_info{job="$job"}, instance)', allow_multiple=True
+        ),
     ]
 
 
-def text() -> str:
-    return json.dumps(made(), indent=2) + "\n"
+def render() -> str:
+    return json.dumps(build_dashboard(), indent=2) + "\n"
 
 
 if __name__ == "__main__":
-    FILE.write_text(text())
+    FILE.write_text(render())

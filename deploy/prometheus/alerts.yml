@@ -1,7 +1,8 @@
-# When to be told of an Aspen cluster (docs/reference/metrics.md has the metrics). One cluster in one job called aspen; with
-# several, give each a label in the scrape configuration, and sum by it.
+# Alerting rules for an Aspen cluster. docs/reference/metrics.md describes the metrics.
+# The rules assume a single cluster, scraped by a job named aspen. To monitor several clusters, give each one a label in
+# the scrape configuration and aggregate by that label.
 #
-# critical: somebody should look now. warning: today.
+# Critical alerts need immediate attention. Warnings should be handled the same day.
 groups:
   - name: aspen-cluster
     rules:
@@ -11,8 +12,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
-          description: A majority of the members must be up. See its log, and /healthz.
+          summary: "{{ $labels.instance }} is down."
+          description: Check the node's log and /healthz. The cluster needs a majority of its voters to accept writes.
 
       - alert: AspenNoLeader
         expr: (sum by (job) (aspen_raft_role{job="aspen", role="leader"}) or sum by (job) (up{job="aspen"} * 0)) < 1
@@ -21,7 +22,7 @@ groups:
           severity: critical
         annotations:
           summary: The cluster has no leader.
-          description: Nothing can be written. Nodes go on answering DNS from their copies, which grow old.
+          description: All writes fail. The nodes still answer DNS queries from their local data. Start a majority of the voters.
 
       - alert: AspenNodeWithoutLeader
         expr: aspen_raft_leader_id{job="aspen"} == 0
@@ -29,8 +30,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} knows no leader."
-          description: It is cut off from the others, or removed (aspen cluster status).
+          summary: "{{ $labels.instance }} has no contact with a leader."
+          description: The node is partitioned from the cluster or was removed. Check aspen cluster status.
 
       - alert: AspenElections
         expr: sum by (job) (increase(aspen_raft_elections_total{job="aspen"}[10m])) > 5
@@ -39,7 +40,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | printf \"%.0f\" }} elections in ten minutes."
-          description: Nodes or the network between them are too slow for the election timeout (profile, election_timeout_min_ms), or a node is restarted again and again.
+          description: Either a node keeps restarting, or the nodes or the network are too slow for the election timeout. Check profile and election_timeout_min_ms.
 
       - alert: AspenMemberDiskFault
         expr: max by (job, peer) (aspen_raft_member_disk_fault{job="aspen"}) > 0
@@ -56,8 +57,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.peer }} lacks {{ $value | printf \"%.0f\" }} entries of the log."
-          description: It is down, cut off, or too slow to keep up.
+          summary: "Node {{ $labels.peer }} is {{ $value | printf \"%.0f\" }} log entries behind the leader."
+          description: The node is down, partitioned, or too slow to keep up.
 
       - alert: AspenApplyLags
         expr: aspen_raft_commit_index{job="aspen"} - aspen_raft_applied_index{job="aspen"} > 1000
@@ -66,15 +67,15 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | printf \"%.0f\" }} committed entries to apply."
-          description: Its disk or its processor is too slow; aspen_raft_fsync_seconds and aspen_raft_apply_seconds tell which.
+          description: The node's disk or CPU is too slow. Compare aspen_raft_fsync_seconds with aspen_raft_apply_seconds.
 
       - alert: AspenStateDiverged
         expr: max by (job, member) (aspen_state_diverged{job="aspen"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: "The data of node {{ $labels.member }} differs from that of the majority."
-          description: It may serve wrong answers. Save its data directory, remove the member, and join it anew.
+          summary: "Node {{ $labels.member }} has diverged from the majority."
+          description: The node may serve wrong answers. Save its data directory, remove it, and add it as a new member (docs/how-to/troubleshoot.md).
 
       - alert: AspenStateSplit
         expr: max by (job) (aspen_state_split{job="aspen"}) > 0
@@ -91,8 +92,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Writes to {{ $labels.instance }} fail: {{ $labels.reason }}."
-          description: no_leader and overloaded were not done; of outcome_unknown it is not known; no_room is a full disk.
+          summary: "Writes to {{ $labels.instance }} are failing with {{ $labels.reason }}."
+          description: With no_leader or overloaded, nothing was written. With outcome_unknown, the write may still take effect. no_room means that the disk is full.
 
   - name: aspen-dns
     rules:
@@ -102,8 +103,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} answers DNS from an old copy."
-          description: It has not heard from a leader for a minute (-1 is never), and marks or refuses its answers (stale_answers).
+          summary: "{{ $labels.instance }} is answering DNS queries from stale data."
+          description: The node has had no contact with a leader for over a minute, or never if the value is -1. It marks or refuses its answers, depending on stale_answers.
 
       - alert: AspenDnsFails
         expr: |
@@ -114,7 +115,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} answers {{ $value | humanizePercentage }} of all queries with SERVFAIL."
-          description: Its copy can't be read, is too old, or a zone's read barrier finds no leader.
+          description: The node's replica is unreadable or stale, or a zone requires consistent reads and there is no leader.
 
       - alert: AspenDnsSlow
         expr: histogram_quantile(0.99, sum by (le, instance, transport) (rate(aspen_dns_response_seconds_bucket{job="aspen"}[5m]))) > 0.1
@@ -122,16 +123,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} for answers over {{ $labels.transport }} (99th percentile)."
-          description: Look-ups in the DHT and zones with read barriers take long by themselves; else the machine is overloaded.
+          summary: "The 99th percentile DNS latency of {{ $labels.instance }} over {{ $labels.transport }} is {{ $value | humanizeDuration }}."
+          description: DHT lookups and zones with consistent reads are expected to be slow. If you use neither, the machine is overloaded.
 
       - alert: AspenWorkerRestarts
         expr: increase(aspen_dns_worker_restarts_total{job="aspen"}[15m]) > 2
         labels:
           severity: warning
         annotations:
-          summary: "UDP workers of {{ $labels.instance }} end again and again."
-          description: Its log says why each of them ended.
+          summary: "The UDP workers of {{ $labels.instance }} keep restarting."
+          description: The node's log shows why each worker exited.
 
       - alert: AspenRateLimited
         expr: |
@@ -140,8 +141,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} refuses {{ $value | printf \"%.0f\" }} requests a second ({{ $labels.limit }})."
-          description: A client publishes or asks too often, or the limit is too low for those you have ([pkarr]).
+          summary: "{{ $labels.instance }} is rate limiting {{ $value | printf \"%.0f\" }} pkarr requests per second ({{ $labels.limit }})."
+          description: Either a client is sending too many requests, or the limits in the [pkarr] section are too low for your traffic.
 
       - alert: AspenResponsesLimited
         expr: sum by (instance) (rate(aspen_dns_udp_limited_total{job="aspen"}[5m])) > 100
@@ -149,8 +150,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} holds back {{ $value | printf \"%.0f\" }} DNS answers a second."
-          description: Somebody sends it queries under forged addresses (response rate limiting, rrl_rate).
+          summary: "{{ $labels.instance }} is rate limiting {{ $value | printf \"%.0f\" }} DNS responses per second."
+          description: The node may be receiving queries with spoofed source addresses. The limit is set by rrl_rate.
 
   - name: aspen-machine
     rules:
@@ -160,8 +161,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to make a write durable (99th percentile)."
-          description: Every write waits for the faster half of the members' disks.
+          summary: "The 99th percentile fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          description: Every write waits for an fsync on a majority of the voters. Check the disk.
 
       - alert: AspenClockWrong
         expr: >-
@@ -171,8 +172,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} sees clocks that differ by {{ $value | humanizeDuration }}."
-          description: Check NTP on the members. `aspen health` on this one says which clock is wrong.
+          summary: "{{ $labels.instance }} reports a clock skew of {{ $value | humanizeDuration }}."
+          description: Check NTP on all members. Run aspen health on this node to see which clock is wrong.
 
       - alert: AspenDiskNearlyFull
         expr: aspen_store_disk_free_bytes{job="aspen"} / aspen_store_disk_bytes{job="aspen"} < 0.1
@@ -180,8 +181,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free."
-          description: Without room a node answers, but promises nothing, and another must lead.
+          summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} of its disk space left."
+          description: A node with a full disk still answers queries, but can't acknowledge writes or be the leader. Free some space.
 
       - alert: AspenStoreNearlyFull
         expr: (aspen_store_used_bytes{job="aspen"} - aspen_store_free_bytes{job="aspen"}) / aspen_store_map_bytes{job="aspen"} > 0.9
@@ -189,16 +190,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The store of {{ $labels.instance }} has reached {{ $value | humanizePercentage }} of what it can grow to."
-          description: At its full size no write succeeds. aspen_store_table_bytes tells what takes the room.
+          summary: "The store of {{ $labels.instance }} has reached {{ $value | humanizePercentage }} of its maximum size."
+          description: Writes fail once the store is full. aspen_store_table_bytes shows which tables use the space.
 
       - alert: AspenPacketsEvicted
         expr: increase(aspen_pkarr_evicted_total{job="aspen"}[15m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "The packet store is full, and {{ $labels.instance }} evicts packets."
-          description: A flood of new keys loses its own packets. If these are real users, raise max_packets or max_mib.
+          summary: "{{ $labels.instance }} is evicting pkarr packets because the packet store is full."
+          description: Eviction targets the networks that add the most keys. If the traffic is legitimate, raise max_packets or max_mib.
 
       - alert: AspenDhtRepublishLate
         expr: aspen_dht_republish_interval_seconds{job="aspen"} > 7200
@@ -207,7 +208,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} reports that republishing to the DHT takes {{ $value | humanizeDuration }}."
-          description: The DHT drops packets after two hours. Check that the leader reaches it, or raise dht_publish_per_sec.
+          description: The DHT drops packets after two hours. Check that the leader can reach the DHT, or raise dht_publish_per_sec.
 
       - alert: AspenFilesNearlyAllOpen
         expr: process_open_fds{job="aspen"} / process_max_fds{job="aspen"} > 0.8
@@ -215,7 +216,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the files open that it may."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its open file limit."
           description: Raise LimitNOFILE.
 
       - alert: AspenCertificateExpires
@@ -229,8 +230,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
-          description: ACME and self-signed certificates should have been renewed by now. The log says why they weren't.
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: Renew the certificate. If it is an ACME or self-signed certificate, check the log to see why automatic renewal failed.
 
       - alert: AspenAcmeOrderFails
         expr: aspen_acme_last_order_failed{job="aspen"} == 1
@@ -239,7 +240,7 @@ groups:
           severity: warning
         annotations:
           summary: "The cluster of {{ $labels.instance }} can't get a certificate from its CA."
-          description: The leader logs the reason as "no certificate".
+          description: Check the leader's log for the reason why the order failed.
 
       - alert: AspenCertificateLacksNames
         expr: aspen_acme_uncovered_names{job="aspen"} > 0
@@ -248,7 +249,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has no certificate from the CA for {{ $value }} of its names."
-          description: Clients reject it. Run aspen health, and check that the leader has the same ACME settings.
+          description: Clients reject the certificate for these names. Run aspen health, and check that the leader has the same ACME settings.
 
       - alert: AspenSignaturesExpire
         expr: aspen_zones_presigned_not_after_timestamp_seconds{job="aspen"} - time() < 3 * 86400
@@ -256,8 +257,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Signatures of a presigned zone end in {{ $value | humanizeDuration }}."
-          description: Import the zone again as its signer has signed it anew. aspen health names it.
+          summary: "The signatures of a presigned zone expire in {{ $value | humanizeDuration }}."
+          description: Run aspen health to identify the zone. Re-sign it with your external signer and import it again.
 
       - alert: AspenSignaturesNotRenewed
         expr: aspen_zones_not_renewed{job="aspen"} > 0
@@ -266,7 +267,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} can't renew the signatures of {{ $value }} zones."
-          description: Its log says why. Resolvers refuse the zones when the signatures have expired, ten days later.
+          description: Check the node's log for the reason. The signatures start to expire after ten days, and validating resolvers then reject the zones.
 
   - name: aspen-relay
     rules:
@@ -276,8 +277,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The relay {{ $labels.instance }} does not answer."
-          description: Nodes that reach each other through no other relay, and not directly, are cut off.
+          summary: "The NAT relay {{ $labels.instance }} is down."
+          description: Nodes that have neither a direct path nor another relay can't reach each other.
 
       - alert: AspenRelayFull
         expr: max by (job, instance) (aspen_relay_clients) >= 0.9 * max by (job, instance) (aspen_relay_max_clients)
@@ -285,5 +286,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | printf \"%.0f\" }} clients, nearly all that it takes."
-          description: Nodes beyond that are refused (full). Raise --clients, or give the nodes another relay.
+          summary: "{{ $labels.instance }} has {{ $value | printf \"%.0f\" }} clients and is close to its limit."
+          description: The relay rejects clients beyond its limit. Raise --clients, or add another relay.

@@ -1,5 +1,5 @@
-# A Prometheus that watches the members of an Aspen cluster. Name two or three of your nodes: they tell it all members.
-# The rules expect the job to be called aspen, and that of relays by themselves aspen-relay.
+# Scrapes all members of an Aspen cluster. List two or three nodes below, and Prometheus discovers the rest from them.
+# The alerting rules expect the job names aspen for members and aspen-relay for standalone NAT relays.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -9,7 +9,7 @@ rule_files:
 
 scrape_configs:
   - job_name: aspen
-    # From aspen token create prometheus --read cluster
+    # Create this token with: aspen token create prometheus --read cluster
     authorization:
       credentials_file: /etc/prometheus/aspen-token
     http_sd_configs:
@@ -20,7 +20,7 @@ scrape_configs:
         authorization:
           credentials_file: /etc/prometheus/aspen-token
 
-  # Relays by themselves (aspen relay --admin-addr …, with a token where that isn't loopback).
+  # Standalone NAT relays (aspen relay --admin-addr …). A relay requires a token unless that address is loopback.
   - job_name: aspen-relay
     authorization:
       credentials_file: /etc/prometheus/aspen-token

@@ -195,8 +195,8 @@ def test_alerts_and_dashboard_ask_for_series_and_labels_that_there_are():
 
 def test_the_dashboard_is_what_its_script_makes_and_no_panel_lies_on_another():
     script = runpy.run_path(str(DASHBOARD.with_name("dashboard.py")))
-    assert DASHBOARD.read_text() == script["text"](), "run python deploy/grafana/dashboard.py"
-    places = [panel["gridPos"] for panel in script["made"]()["panels"]]
+    assert DASHBOARD.read_text() == script["render"](), "run python deploy/grafana/dashboard.py"
+    places = [panel["gridPos"] for panel in script["build_dashboard"]()["panels"]]
     squares = [(p["x"] + x, p["y"] + y) for p in places for x in range(p["w"]) for y in range(p["h"])]
     assert len(squares) == len(set(squares))
 
