@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Installs Aspen on a machine with systemd, or takes it away again: `make install`, `make uninstall`. `files` is all
-# but the program, for packages that bring it otherwise.
+# Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script.
+# The `files` command installs everything except the program, for packages that provide it separately.
 #
-#   PREFIX    where it goes                                            [/usr/local]
-#   DESTDIR   a folder that stands for /, when a package is built      [none]
-#   PYTHON    the interpreter that will run it, 3.11 or newer          [python3]
-#   EXTRAS    optional parts to install with it, separated by commas   [acme]
-#   PIP_ARGS  more arguments for pip, as --no-index --find-links=… where there is no network
-#   UNITDIR, SYSUSERSDIR, TMPFILESDIR: where systemd looks, if not below PREFIX
+#   PREFIX    installation prefix                                      [/usr/local]
+#   DESTDIR   staging directory, for building a package                [none]
+#   PYTHON    Python interpreter, version 3.11 or newer                [python3]
+#   EXTRAS    optional dependencies, separated by commas               [acme]
+#   PIP_ARGS  extra arguments for pip, such as --no-index --find-links=… for an offline installation
+#   UNITDIR, SYSUSERSDIR, TMPFILESDIR: systemd's directories, if they are not under PREFIX
 #
-# What is there already of /etc/aspen and /var/lib/aspen is never touched.
+# Existing files in /etc/aspen and /var/lib/aspen are never overwritten or deleted.
 set -euo pipefail
 
 source_dir="$(cd "$(dirname "$0")/.." && pwd)"
@@ -32,24 +32,24 @@ install_program() {
   mkdir -p "$destdir$prefix/lib" "$destdir$prefix/bin"
   case "$("$python" -c 'import os, sys; print(os.path.realpath(sys.base_prefix))')" in
     /root/* | /home/*)
-      echo "The service sees nothing of /root and /home, where $python lives: set PYTHON=/usr/bin/python3, say." >&2
+      echo "The service can't access $python, which is under /root or /home. Try PYTHON=/usr/bin/python3." >&2
       exit 1
       ;;
   esac
   rm -rf "$destdir$home.new"
-  # Aside, and into its place at the end: what runs meanwhile goes on with the old one.
+  # Build in a temporary directory and move it into place at the end, so that a running node is not disturbed.
   "$python" -m venv "$destdir$home.new"
   PIP_CONSTRAINT="$source_dir/constraints.txt" PIP_BUILD_CONSTRAINT="$source_dir/constraints.txt" \
     "$destdir$home.new/bin/pip" install --quiet --disable-pip-version-check --no-warn-script-location \
     --no-compile ${PIP_ARGS:-} "$source_dir${extras:+[$extras]}"
   "$destdir$home.new/bin/python" -IB -c "import aspen.build; print(aspen.build.describe())"
-  # A service installs nothing: what did it here goes, and where that was from is nobody's concern.
+  # The service doesn't need pip or setuptools. Also remove the record of the source directory's path.
   "$destdir$home.new/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check setuptools pip 2>/dev/null
   rm -f "$destdir$home.new"/lib/python*/site-packages/aspen*.dist-info/direct_url.json
-  # The paths that will hold where it runs.
+  # Replace the temporary path with the final one.
   grep -rlIF "$destdir$home.new" "$destdir$home.new/bin" "$destdir$home.new/pyvenv.cfg" |
     xargs -r sed -i "s#$destdir$home.new#$home#g"
-  # The service may not write here: what it would compile at each start is compiled now.
+  # Compile the bytecode now, because the service can't write to this directory.
   "$python" -m compileall -q -j 0 -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
   rm -rf "$destdir$home.old"
   [[ ! -e "$destdir$home" ]] || mv "$destdir$home" "$destdir$home.old"
@@ -69,7 +69,7 @@ install_files() {
   install -m 0644 "$source_dir/deploy/systemd/aspen.sysusers.conf" "$destdir$sysusersdir/aspen.conf"
   install -m 0644 "$source_dir/deploy/systemd/aspen.tmpfiles.conf" "$destdir$tmpfilesdir/aspen.conf"
   install -m 0644 "$source_dir/LICENSE" "$destdir$doc"
-  # Pages, and the pictures in them.
+  # Install the manual and its images.
   (cd "$source_dir/docs" && find . -type f \( -name '*.md' -o -name '*.svg' -o -name '*.png' \) \
     -exec install -D -m 0644 {} "$destdir$doc/{}" \;)
   for file in aspen.toml aspen.env; do
@@ -78,7 +78,7 @@ install_files() {
   done
 }
 
-tell_systemd() {
+update_systemd() {
   [[ -z "$destdir" && -d /run/systemd/system ]] || return 0
   if [[ "$1" == install ]]; then
     systemd-sysusers "$sysusersdir/aspen.conf"
@@ -91,11 +91,12 @@ case "${1:-}" in
   install)
     install_program
     install_files
-    tell_systemd install
+    update_systemd install
     if [[ -n "$destdir" ]]; then
-      echo "Aspen is in $destdir, to be packed; it will run from $home."
+      echo "Aspen is staged in $destdir for packaging. It will run from $home."
     else
-      echo "Aspen is in $home. Next: write a cluster secret into /etc/aspen/aspen.env, the settings into /etc/aspen/aspen.toml, then"
+      echo "Aspen is installed in $home."
+      echo "Set the cluster secret in /etc/aspen/aspen.env, edit /etc/aspen/aspen.toml, and then run:"
       echo "  systemctl enable --now aspen.service"
     fi
     ;;
@@ -110,8 +111,8 @@ case "${1:-}" in
     rm -f "$destdir$sysusersdir/aspen.conf" "$destdir$tmpfilesdir/aspen.conf"
     rm -f "$destdir$prefix/bin/aspen" "$destdir$prefix/bin/aspen-node"
     rm -rf "${destdir}$home" "${destdir}$doc"
-    tell_systemd uninstall
-    echo "Aspen is gone. Its settings in /etc/aspen and its data in /var/lib/aspen are still there."
+    update_systemd uninstall
+    echo "Aspen has been uninstalled. Its settings in /etc/aspen and its data in /var/lib/aspen were kept."
     ;;
   *)
     echo "usage: $0 install|files|uninstall" >&2

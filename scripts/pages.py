@@ -79,7 +79,7 @@ bodies as well; `python scripts/pages.py` writes this page anew.
 **Admin routes** are served on a loopback listener, or to those who send the token:
 `Authorization: Bearer <admin_token>`. The others are open to anyone. What GET has, HEAD has too, without the
 body. Not described here: `/relay`, where nodes speak with a
-[relay](../how-to/membership.md#relays) over WebSocket.
+[relay](../how-to/discovery.md#nat-relays) over WebSocket.
 
 Errors are JSON: `{"error": code, "reason": text}`. Further statuses that any route may answer with are 400
 (a request that can't be read), 404, 405, 413, 414, 431, 500 and 503 (`no_leader`, `not_ready`, `overloaded`,

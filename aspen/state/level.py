@@ -88,7 +88,7 @@ def check_level(settings: LmdbSettings, own: int = LEVEL) -> None:
     if needed > own:
         raise StorageError(
             f"this cluster has moved on to commands of level {needed}, and this version of Aspen knows "
-            f"level {own}: start the newer version again (docs/how-to/install.md, “Upgrade”)"
+            f"level {own}: start the newer version again (docs/how-to/upgrade.md)"
         )
 
 

@@ -17,7 +17,7 @@ from aspen.state.settings import SettingCommand, SettingResult
 
 
 class Consistency(StrEnum):
-    """How fresh a read must be (docs/tutorials/getting-started.md, "Reads")."""
+    """How fresh a read must be (docs/explanation/consistency.md)."""
 
     STALE = "stale"
     """The local replica as it is: fastest, works in a minority."""

@@ -1,8 +1,8 @@
-# One Aspen node. From the repository:
+# Image for an Aspen node. Build it from the root of the repository:
 #   docker build --file deploy/docker/Dockerfile --build-arg VERSION=$(python3 aspen/build.py) --tag aspen .
-# State is in /var/lib/aspen: give it a volume. Settings are ASPEN_* variables or a file (--config).
+# Mount a volume at /var/lib/aspen. Configure the node with ASPEN_* variables or a file (--config).
 
-# With a C compiler, which the slim image lacks.
+# Build in the full image, because the slim image has no C compiler.
 FROM python:3.11-bookworm AS build
 WORKDIR /src
 ENV PIP_NO_CACHE_DIR=1 \
@@ -25,7 +25,7 @@ RUN ln -s /usr/local/lib/aspen/bin/aspen /usr/local/lib/aspen/bin/aspen-node /us
     && install --directory --owner aspen --group aspen --mode 0700 /var/lib/aspen
 USER 10001:10001
 WORKDIR /var/lib/aspen
-# The admin routes stay inside the container, where `docker exec … aspen cluster status` finds them.
+# The admin routes are reachable only inside the container. Use `docker exec … aspen cluster status`.
 ENV ASPEN_DATA_DIR=/var/lib/aspen \
     ASPEN_HOST=0.0.0.0 \
     ASPEN_HTTP_ADDR=0.0.0.0:8080 \
@@ -33,7 +33,7 @@ ENV ASPEN_DATA_DIR=/var/lib/aspen \
     ASPEN_LOG_FORMAT=json \
     ASPEN_ADDR=http://127.0.0.1:8081
 VOLUME /var/lib/aspen
-# DNS, the other members (QUIC), HTTP
+# DNS, cluster traffic and HTTP
 EXPOSE 5300/udp 5300/tcp 7300/udp 7300/tcp 8080/tcp
 HEALTHCHECK --interval=30s --timeout=5s --start-period=60s --retries=3 \
     CMD ["python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8080/healthz', timeout=4)"]

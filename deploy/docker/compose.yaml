@@ -1,9 +1,9 @@
-# Three nodes that find each other and found a cluster by themselves. From this folder:
-#   export ASPEN_COOKIE=$(openssl rand -hex 32)
+# Three nodes that discover each other and bootstrap a cluster. Run these commands in this directory:
+#   export ASPEN_CLUSTER_SECRET=$(openssl rand -hex 32)
 #   docker compose up --build --wait
 #   docker compose exec aspen-1 aspen cluster status
 #   dig @127.0.0.1 -p 5301 version.bind CH TXT
-# Keep the cookie: every command of compose asks for it, and the nodes need it whenever they are created anew.
+# Save the secret. Every compose command needs it, and it must stay the same when you recreate the containers.
 name: aspen
 
 x-node: &node
@@ -22,8 +22,8 @@ x-node: &node
   ulimits:
     nofile: 65536
   environment:
-    ASPEN_COOKIE: ${ASPEN_COOKIE:?the cluster's secret, say of openssl rand -hex 32}
-    # Whichever three meet first found the cluster; a node that comes later joins it.
+    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:?set it to the cluster secret (formerly ASPEN_COOKIE)}
+    # The first three nodes bootstrap the cluster. Any further nodes join it.
     ASPEN_AUTO_CLUSTER: "3"
     ASPEN_IROH_BOOTSTRAP_NODES: aspen-1:7300,aspen-2:7300,aspen-3:7300
     ASPEN_IROH_ENABLE_MDNS: "false"

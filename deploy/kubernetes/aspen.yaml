@@ -1,4 +1,4 @@
-# Three Aspen nodes as a StatefulSet: they find each other by the headless service, and found a cluster by themselves.
+# A StatefulSet of three Aspen nodes, which discover each other through a headless Service and bootstrap a cluster.
 #   kubectl create secret generic aspen --from-literal=cookie="$(openssl rand -hex 32)"
 #   kubectl apply --filename aspen.yaml
 #   kubectl rollout status statefulset/aspen
@@ -10,7 +10,7 @@ metadata:
   name: aspen-peers
   labels: {app.kubernetes.io/name: aspen}
 spec:
-  # Only names, one address a pod; also of pods that aren't ready: they must meet to become it.
+  # The headless Service resolves to every pod. It includes unready pods, which must find each other to become ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: aspen}
@@ -35,7 +35,7 @@ metadata:
   name: aspen
   labels: {app.kubernetes.io/name: aspen}
 spec:
-  # Of three members, two must be there.
+  # A quorum requires two of the three members.
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: aspen}
@@ -48,9 +48,9 @@ metadata:
 spec:
   serviceName: aspen-peers
   replicas: 3
-  # The first three found the cluster together: none waits for another to be ready.
+  # Start all pods at once, because none becomes ready until the three have bootstrapped the cluster.
   podManagementPolicy: Parallel
-  # An upgrade takes one pod after another, and gives each time to catch up.
+  # A rolling update gives each pod time to catch up before it replaces the next one.
   minReadySeconds: 30
   updateStrategy: {type: RollingUpdate}
   selector:
@@ -59,10 +59,10 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: aspen}
     spec:
-      # For preStop, then up to a minute for the node.
+      # 15 seconds for the preStop hook, plus up to a minute for the node to shut down.
       terminationGracePeriodSeconds: 75
       automountServiceAccountToken: false
-      # Variables of the services' addresses would begin with ASPEN_, as settings do.
+      # Service links would inject variables such as ASPEN_PORT, which Aspen rejects as unknown settings.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -81,7 +81,7 @@ spec:
         - name: aspen
           image: aspen:latest
           env:
-            - name: ASPEN_COOKIE
+            - name: ASPEN_CLUSTER_SECRET
               valueFrom:
                 secretKeyRef: {name: aspen, key: cookie}
             - {name: ASPEN_AUTO_CLUSTER, value: "3"}
@@ -93,11 +93,11 @@ spec:
             - {name: quic, containerPort: 7300, protocol: UDP}
             - {name: raft, containerPort: 7300, protocol: TCP}
             - {name: http, containerPort: 8080, protocol: TCP}
-          # Clients are sent to a pod for some seconds after its end was decided: until then it answers. Load balancers
-          # that look less often need more.
+          # Keep serving while Kubernetes removes the terminating pod from its endpoints. Increase the delay if your
+          # load balancer checks its backends less often.
           lifecycle:
             preStop: {exec: {command: [sleep, "15"]}}
-          # A large state takes its time to open; until then nobody is asked whether the node lives.
+          # A large store can take a while to open. The liveness probe starts only after this probe has passed.
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 5
@@ -107,7 +107,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
-          # DNS is answered from the local copy, with a leader or without.
+          # A node answers DNS queries from its local replica, so it stays ready even without a leader.
           readinessProbe:
             httpGet: {path: "/readyz?for=dns", port: http}
             periodSeconds: 5

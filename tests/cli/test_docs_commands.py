@@ -89,7 +89,13 @@ def test_the_commands_of_the_pages_exist_with_their_options():
     """Also where the tests that run them are skipped."""
     pages = (
         "reference/configuration.md",
-        "explanation/security.md",
+        "reference/data-directory.md",
+        "tutorials/public-domain.md",
+        "how-to/access-control.md",
+        "how-to/discovery.md",
+        "how-to/rotate-secrets.md",
+        "how-to/troubleshoot.md",
+        "how-to/upgrade.md",
         "how-to/install.md",
         "how-to/backup.md",
         "how-to/membership.md",

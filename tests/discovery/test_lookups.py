@@ -85,7 +85,7 @@ def test_addresses_of_members_outlive_a_restart_in_a_file_that_nothing_depends_o
 
 
 def test_the_settings_in_the_page_on_clusters_load_as_they_stand_and_all_have_an_effect(tmp_path):
-    page = (Path(__file__).parents[2] / "docs" / "how-to/membership.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "how-to/discovery.md").read_text("utf-8")
     blocks = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
     assert len(blocks) >= 4
     flags = {"node_id": 1, "cookie": "only-for-this-test-4711", "data_dir": str(tmp_path / "node")}

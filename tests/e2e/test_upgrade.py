@@ -1,4 +1,4 @@
-"""A cluster is upgraded node by node, as docs/how-to/install.md says, while clients write."""
+"""A cluster is upgraded node by node, as docs/how-to/upgrade.md says, while clients write."""
 
 from contextlib import closing, contextmanager
 from functools import partial
@@ -147,4 +147,4 @@ def test_a_version_that_is_too_old_says_so_and_does_not_start(tmp_path):
         node.start()
         assert node.process.wait(30) == 1
         assert f"commands of level {LEVEL + 1}, and this version of Aspen knows level {LEVEL}" in node.log()
-        assert "docs/how-to/install.md" in node.log()
+        assert "docs/how-to/upgrade.md" in node.log()

@@ -127,8 +127,8 @@ def default(tmp_path_factory):
 @pytest.fixture(scope="module")
 def behind(tmp_path_factory):
     """A node with the manual's settings."""
-    text = (ROOT / "docs" / "explanation/security.md").read_text("utf-8")
-    block = text.partition("## Behind a proxy")[2].partition("```toml\n")[2].partition("```")[0]
+    text = (ROOT / "docs" / "how-to/reverse-proxy.md").read_text("utf-8")
+    block = text.partition("## Configure the node")[2].partition("```toml\n")[2].partition("```")[0]
     settings = tomllib.loads(block)
     assert settings.keys() == {"http_addr", "admin_addr", "trusted_proxies"}
     limits = {"LIMIT_LOOPBACK": "true", "PUTS_PER_ADDRESS": "0.001", "PUTS_PER_ADDRESS_BURST": "1"}
@@ -252,8 +252,8 @@ def documented(certificates):
 
     def start(name: str, node_port: int, backup_port: int = 0) -> int:
         if name == "caddy":
-            text = (ROOT / "docs" / "explanation/security.md").read_text("utf-8")
-            block = text.partition("### Caddy")[2].partition("```text\n")[2].partition("```")[0]
+            text = (ROOT / "docs" / "how-to/reverse-proxy.md").read_text("utf-8")
+            block = text.partition("## Caddy")[2].partition("```text\n")[2].partition("```")[0]
             site = CADDY + block.replace("8080", "NODE")
             port = stack.enter_context(proxy(name, "caddy", node_port, site))
         else:
@@ -284,7 +284,7 @@ def documented(certificates):
 
 
 def test_manual_shows_the_shipped_files(request):
-    _, nginx, haproxy, _ = blocks_for(request)["explanation/security.md"]
+    _, nginx, haproxy, _ = blocks_for(request)["how-to/reverse-proxy.md"]
     assert nginx == SHIPPED["nginx"].read_text("utf-8")
     assert haproxy == SHIPPED["haproxy"].read_text("utf-8")
 

@@ -34,9 +34,9 @@ def test_a_cluster_s_life(request, tmp_path):
 
 def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine) -> None:
     """Founded, grown, shrunk, given a new key, backed up, lost, recovered, lost again, restored."""
-    keygen, node_run, grow, shrink = pages["how-to/membership.md"]
-    (rotate,) = pages["explanation/security.md"]
-    (doctor,) = pages["how-to/install.md"]
+    grow, shrink, keygen, node_run = pages["how-to/membership.md"]
+    (rotate,) = pages["how-to/rotate-secrets.md"]
+    (doctor,) = pages["how-to/troubleshoot.md"]
     nightly, restore, look, recover = pages["how-to/backup.md"]
 
     ids = [each.run(keygen).strip() for each in (one, two, three)]
@@ -94,9 +94,9 @@ def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine
 
 
 def test_five_machines_found_a_cluster(request, tmp_path):
-    ((together,),) = blocks_for(request).values()
+    (together,) = blocks_for(request)["how-to/membership.md"]
     with on_one_lan(tmp_path, 5, **QUICKLY) as machines:
-        script = filled_in(together, a_secret_of_your_own=shlex.quote(COOKIE))
+        script = filled_in(together, your_secret=shlex.quote(COOKIE))
         for each in machines:
             each.start(script, "nodes are here")
         wait_until(lambda: len(voters(machines[0])) == 5, "the five are a cluster", 60, 0.2)

@@ -1,4 +1,4 @@
-"""Machines on one LAN, as docs/how-to/membership.md has them: how they find each other, also after they have
+"""Machines on one LAN, as docs/how-to/discovery.md has them: how they find each other, also after they have
 moved."""
 
 import socket

@@ -102,7 +102,7 @@ def test_a_public_node_is_the_relay_of_two_behind_nats_who_were_told_nothing_of_
 
 
 def test_multi_region_by_the_dns_and_the_relays_of_one_node_that_has_a_name(lab, internet):
-    """As in docs/how-to/membership.md. Node 1 is public: DNS server, pkarr relay and relay in one."""
+    """As in docs/how-to/discovery.md. Node 1 is public: DNS server, pkarr relay and relay in one."""
     public, url = lab.host("public").plug(internet, "203.0.113.1/24"), "http://dns-node.example.com:8080"
     settings = NO_MDNS | {
         "ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true",

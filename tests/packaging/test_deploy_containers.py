@@ -34,7 +34,7 @@ INSTRUCTIONS = re.findall(r"^([A-Z]+) (.*)", re.sub(r"\\\n\s*", " ", DOCKERFILE.
 IMAGE = dict(INSTRUCTIONS)
 IMAGE_VARIABLES = dict(part.split("=", 1) for part in shlex.split(IMAGE["ENV"]))
 SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]
-COMPOSE_VARIABLES = [{**one["environment"], "ASPEN_COOKIE": SECRET} for one in SERVICES.values()]
+COMPOSE_VARIABLES = [{**one["environment"], "ASPEN_CLUSTER_SECRET": SECRET} for one in SERVICES.values()]
 OBJECTS = list(yaml.safe_load_all(KUBERNETES.read_text()))
 SPECS = {(one["kind"], one["metadata"]["name"]): one["spec"] for one in OBJECTS}
 STATEFUL = SPECS["StatefulSet", "aspen"]
@@ -146,7 +146,7 @@ class Contained(NodeProcess):
 
 
 def type_in(block: str, node: Contained, state: Path) -> str:
-    """A block of docs/how-to/install.md, with stand-ins for the engines; it asks this node in the end."""
+    """A block of docs/how-to/containers.md, with stand-ins for the engines; it asks this node in the end."""
     (published,) = (port.split(":")[1] for port in SERVICES["aspen-1"]["ports"] if "/udp" in port)
     engines = shlex.join([sys.executable, str(SUPPORT / "packaging/engines.py")])
     script = "".join(f'{name}() {{ {engines} {name} "$@"; }}\n' for name in ("docker", "kubectl"))
@@ -177,7 +177,7 @@ def test_three_nodes_with_compose_s_variables_are_a_cluster(request, tmp_path):
     for port, code in ((nodes[0].public_port, 0), (free_port(), 1)):
         assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")]) == code
     if shutil.which("dig") and shutil.which("openssl"):
-        blocks = blocks_for(request)["how-to/install.md"]
+        blocks = blocks_for(request)["how-to/containers.md"]
         shown = [type_in(block, nodes[0], tmp_path / "state") for block in blocks]
         assert '"Aspen"' in shown[0]
         assert [len(re.findall(r"\bvoter\b", each)) for each in shown] == [3, 3]  # docker, kubectl

@@ -132,4 +132,4 @@ def test_a_python_that_the_service_could_not_read_is_refused(tmp_path):
     python.write_text(f"#!/bin/sh\n{script}\n")
     done = make("install", f"DESTDIR={tmp_path}", f"PYTHON={python}")
     assert done.returncode == 2
-    assert "sees nothing of /root and /home" in done.stderr
+    assert "which is under /root or /home" in done.stderr

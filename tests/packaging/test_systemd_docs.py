@@ -17,7 +17,7 @@ from tests.support.packaging.booted import (
 )
 
 SERVICE = "aspen.service"
-COOKIE = "ASPEN_COOKIE=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"
+COOKIE = "ASPEN_CLUSTER_SECRET=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"
 SETTINGS = "/etc/aspen/aspen.toml"
 
 
@@ -39,7 +39,7 @@ def test_installing_as_the_page_says(request, bare):
     install, enable, sockets = blocks_for(request)["how-to/install.md"]
     told = machine.block(install, **environment)
     assert "Without compiled modules" in told
-    assert "Aspen is in /usr/local/lib/aspen" in told
+    assert "Aspen is installed in /usr/local/lib/aspen" in told
     program = "/usr/local/lib/aspen"
     assert machine.run("sh", "-c", f"ls {program}/lib/python*/site-packages/pip").returncode != 0
     for path in (SOURCES, f"{program}.new"):  # where it was made
@@ -72,7 +72,7 @@ def test_installing_as_the_page_says(request, bare):
 
 def test_a_store_is_made_smaller_as_the_page_says(request, bare):
     machine, _ = bare
-    in_place, elsewhere = blocks_for(request)["how-to/install.md"]
+    in_place, elsewhere = blocks_for(request)["reference/data-directory.md"]
     machine.do("/usr/local/bin/aspen", "kv", "put", "kept", "as it was")
     for block in (in_place, elsewhere):
         assert "MiB now" in machine.block(block)
@@ -82,7 +82,7 @@ def test_a_store_is_made_smaller_as_the_page_says(request, bare):
 def test_upgrading_as_the_page_says(request, bare):
     """What was installed above is the leader of two; the other member lives on the same machine."""
     machine, environment = bare
-    (upgrade,) = blocks_for(request)["how-to/install.md"]
+    (upgrade,) = blocks_for(request)["how-to/upgrade.md"]
     ticket = machine.do("/usr/local/bin/aspen", "cluster", "ticket", "--signed")
     machine.write("/etc/aspen/two.env", f"ASPEN_TICKET={ticket}\n")
     settings = 'host = "127.0.0.1"\nquic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_server.port = 5302\n'

@@ -231,7 +231,7 @@ _REFUSALS: Final[_Advice] = {
     ),
     "wrong_key": (
         "a node with another identity key answers at a peer's address",
-        "correct `peers` or the address; if you changed a key, see docs/explanation/security.md",
+        "correct `peers` or the address; if you changed a key, see docs/how-to/rotate-secrets.md",
     ),
     "node_id_claimed": (
         "a node uses the node id of another node",

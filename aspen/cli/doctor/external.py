@@ -28,7 +28,7 @@ _NOBODY: Final = "y" * 52
 _NO_PUT: Final = frozenset({401, 403, 404, 405, 501})
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=DOCTOR_ASK_MS / 1000)
 _RELAY_CODES: Final = (
-    "docs/how-to/membership.md, “Relays”; a relay with a list of allowed nodes may still accept this one"
+    "docs/how-to/discovery.md, “NAT relays”; a relay with a list of allowed nodes may still accept this one"
 )
 _FIREWALL: Final = "check the URL, and this machine's DNS and firewall; or turn the feature off"
 

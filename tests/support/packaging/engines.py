@@ -1,7 +1,7 @@
 """Stand-ins for `docker` and `kubectl`, which don't run where this is tested: `engines.py docker …`.
 
-They know the commands and options that docs/how-to/install.md uses and no others, and refuse what the real
-ones would refuse: files, services, pods and images that aren't there, variables that compose requires, a
+They know the commands and options that docs/how-to/containers.md uses and no others, and refuse what the
+real ones would refuse: files, services, pods and images that aren't there, variables that compose requires, a
 secret that the pods miss. `exec` runs its command here; what was made so far is kept in the file
 `ENGINE_STATE`.
 """
