@@ -65,8 +65,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: aspen, instance: a}
             exp_annotations:
-              summary: "a does not answer."
-              description: A majority of the members must be up. See its log, and /healthz.
+              summary: "a is down."
+              description: Check the node's log and /healthz. The cluster needs a majority of its voters to accept writes.
 
   - name: Everything is slow, full or refused
     interval: 15s

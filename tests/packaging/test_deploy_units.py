@@ -113,7 +113,7 @@ def test_pages_come_with_their_pictures_and_settings_and_data_outlive_installati
     assert settings.with_suffix(".env").stat().st_mode & 0o777 == 0o640
     done = make("uninstall", f"DESTDIR={tmp_path}")
     assert done.returncode == 0
-    assert "still there" in done.stdout
+    assert "were kept" in done.stdout
     files = [path for path in tmp_path.rglob("*aspen*") if path.is_file()]
     assert {path.relative_to(tmp_path).parts[0] for path in files} == {"etc"}
     assert (settings.read_text(), state.is_dir()) == ("node_id = 7\n", True)
