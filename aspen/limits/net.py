@@ -1,72 +1,154 @@
-"""Connections between nodes, direct or through a NAT relay."""
+"""Limits and timeouts for connections between nodes, direct or through a NAT relay."""
 
 from typing import Final
 
-RELAY_DATAGRAM_BYTES: Final = 1_452  # the largest QUIC datagram on Ethernet; Aspen's own have 1,200
+# --- NAT relay: server ----------------------------------------------------------------------------
+
+# The largest datagram that a NAT relay forwards is the largest QUIC datagram that fits in an Ethernet frame.
+# Aspen itself sends datagrams of at most 1,200 bytes.
+RELAY_DATAGRAM_BYTES: Final = 1_452
+# The maximum size of one frame of the NAT relay protocol.
 RELAY_FRAME_BYTES: Final = 2_048
-RELAY_NAME_BYTES: Final = 261  # host and port
+# The maximum length of a NAT relay's name, which consists of its host and port.
+RELAY_NAME_BYTES: Final = 261
+# The maximum number of clients of one NAT relay.
 RELAY_CLIENTS: Final = 1_024
-RELAY_UNPROVEN: Final = 64  # clients in the handshake at the same time
+# At most this many clients may be in the handshake at once, in total and from one address.
+RELAY_UNPROVEN: Final = 64
 RELAY_UNPROVEN_PER_ADDRESS: Final = 8
+# A client must complete the handshake within this time.
 RELAY_HANDSHAKE_MS: Final = 5_000
-RELAY_QUEUE_BYTES: Final = 1_048_576  # queued for one client; then the oldest are dropped
-RELAY_DATAGRAMS_PER_S: Final = 4_000  # from one client
+# When more than this is queued for one client, the oldest datagrams are dropped.
+RELAY_QUEUE_BYTES: Final = 1_048_576
+# Each client may send at these rates, with bursts of these sizes.
+RELAY_DATAGRAMS_PER_S: Final = 4_000
 RELAY_DATAGRAMS_BURST: Final = 4_000
-RELAY_BYTES_PER_S: Final = 4 * 1_048_576  # from one client
+RELAY_BYTES_PER_S: Final = 4 * 1_048_576
 RELAY_BYTES_BURST: Final = 2 * 1_048_576
-RELAY_HEARTBEAT_MS: Final = 4_000  # of silence before a ping; the answer may take half of it
+# A connection is pinged after being idle this long. The reply must arrive within half of this time.
+RELAY_HEARTBEAT_MS: Final = 4_000
+
+# --- NAT relay: client ----------------------------------------------------------------------------
+
+# The backoff for reconnecting to a NAT relay stays in this range. The maximum is low enough for a client to
+# reconnect before the QUIC connections that pass through the relay time out.
 RELAY_RECONNECT_MIN_MS: Final = 100
-RELAY_RECONNECT_MAX_MS: Final = 3_000  # before connections through the relay time out
-RELAY_GONE_MS: Final = 10_000  # a relay that has reported a peer as not connected comes last for so long
+RELAY_RECONNECT_MAX_MS: Final = 3_000
+# After a NAT relay reports that a peer is not connected to it, it is tried last for that peer for this long.
+RELAY_GONE_MS: Final = 10_000
+# A client remembers such reports for at most this many peers.
 RELAY_GONE_PEERS: Final = 1_024
-RELAY_LOOK_MS: Final = 2_000  # between two checks which relays others announce
-RELAY_PROBE_MS: Final = 20_000  # between two requests for this node's public address; keeps a NAT's mapping
-RELAY_URLS: Final = 4  # relays that a node uses at the same time
+# A node checks at this interval which NAT relays the other nodes announce.
+RELAY_LOOK_MS: Final = 2_000
+# A node queries its public address at this interval, which also keeps its NAT mapping alive.
+RELAY_PROBE_MS: Final = 20_000
+# A node uses at most this many NAT relays at once.
+RELAY_URLS: Final = 4
+
+# --- Connections and handshakes -------------------------------------------------------------------
+
+# An inbound connection must be authenticated within this time.
 NET_HANDSHAKE_MS: Final = 5_000
+# The connection to a dead peer is closed within this time.
 NET_IDLE_MS: Final = 10_000
-NET_SILENT_MS: Final = 5_000  # then a member counts as silent; others are heard more often
+# A member counts as unreachable if nothing arrives from it for this long. Healthy members send more often.
+NET_SILENT_MS: Final = 5_000
+# A node has at most this many QUIC connections to other nodes.
 NET_CONNECTIONS: Final = 256
-NET_UNAUTHENTICATED: Final = 64  # connections in the handshake at the same time
-NET_SEND_BACKLOG_BYTES: Final = 32 * 1_048_576  # per peer; beyond it, messages are dropped
-NET_DUPLICATE_ALIVE_MS: Final = 500  # A process is alive if it is heard this long after its rival appeared.
-NET_DUPLICATE_WAIT_MS: Final = 2_000  # If it isn't heard within this time, the rival takes its place.
-NET_DUPLICATE_RETRY_MS: Final = 300  # Meanwhile the rival dials again at this interval.
+# At most this many connections may be in the handshake at once.
+NET_UNAUTHENTICATED: Final = 64
+# A peer may send at most this much before it is authenticated.
+NET_UNAUTHENTICATED_BYTES: Final = 262_144
+# With this many connections in the handshake, new clients must first validate their address (QUIC Retry).
+NET_RETRY_ABOVE: Final = 16
+# The maximum size of one handshake message.
+NET_HELLO_BYTES: Final = 1_024
+# Refused connections are logged at most once in this interval for each refusal code.
+NET_REFUSAL_LOG_MS: Final = 60_000
+
+# --- Two processes with the same identity key (see `aspen.net.duplicates`) ------------------------
+
+# The first process counts as alive if it still sends something this long after the second one appeared.
+NET_DUPLICATE_ALIVE_MS: Final = 500
+# If the first process does not respond within this time, the second one replaces it.
+NET_DUPLICATE_WAIT_MS: Final = 2_000
+# Until that is decided, the second process redials at this interval.
+NET_DUPLICATE_RETRY_MS: Final = 300
+
+# --- Dialling -------------------------------------------------------------------------------------
+
+# The backoff after a failed dial stays in this range.
 NET_RECONNECT_MIN_MS: Final = 50
 NET_RECONNECT_MAX_MS: Final = 2_000
-NET_HELLO_BYTES: Final = 1_024
-NET_REFUSAL_LOG_MS: Final = 60_000  # between two logged refusals with the same code
-NET_DIAL_MS: Final = 2_000  # from the first datagram to an authenticated connection, at one address
-DIAL_NEXT_MS: Final = 250  # before the next address of a host is dialled, too (RFC 8305 §5)
-NET_RELAY_AFTER_MS: Final = 300  # without a direct connection, before a relay is dialled, too
-NET_PROBE_MIN_MS: Final = 1_000  # between two rounds of direct dials while a relay is used; doubles
-NET_PROBE_MAX_MS: Final = 25_000  # many NATs keep a mapping for 30 s only (RFC 4787 §4.3 asks for more)
+# A dial to one address may take this long, from the first datagram to an authenticated connection.
+NET_DIAL_MS: Final = 2_000
+# The next address of a host is dialled after this delay (Happy Eyeballs, RFC 8305 §5).
+DIAL_NEXT_MS: Final = 250
+# If there is no direct connection after this long, the peer is also dialled through a NAT relay.
+NET_RELAY_AFTER_MS: Final = 300
+# While a peer is reached through a NAT relay, direct dials are retried at an interval that doubles from the
+# minimum to the maximum. Many NATs keep a mapping for only 30 s, although RFC 4787 §4.3 requires more.
+NET_PROBE_MIN_MS: Final = 1_000
+NET_PROBE_MAX_MS: Final = 25_000
+# The timer that starts those retries fires at this interval.
 NET_PROBE_TICK_MS: Final = 500
-NET_RETIRE_MS: Final = 30_000  # for streams to end on a replaced connection
-NET_DIAL_BACKLOG_BYTES: Final = 1_048_576  # frames that wait for a dial (one larger frame waits alone)
-NET_UNREACHABLE_MS: Final = 100  # between two reports that a peer is unreachable
-NET_UNAUTHENTICATED_BYTES: Final = 262_144  # accepted from a peer before it is authenticated
-NET_RETRY_ABOVE: Final = 16  # connections in the handshake; then new clients must prove their address first
-NET_RECEIVE_WINDOW_BYTES: Final = 16 * 1_048_576  # received on one connection and not handled yet
-NET_STREAMS: Final = 4  # streams of frames open on one connection, beside its Raft frames
-NET_STREAM_WINDOW_BYTES: Final = 4 * 1_048_576  # received on one stream and not read yet
-NET_STREAM_SEND_BYTES: Final = 1_048_576  # sent on one stream and not acknowledged; then the sender waits
-NET_STREAM_TURN_BYTES: Final = 65_536  # given to QUIC for all streams in one turn of the loop
-NET_DATAGRAM_BYTES: Final = 1_200  # fits every path (RFC 9000 §14.1)
-NET_LOOPBACK_DATAGRAM_BYTES: Final = 16_384  # aioquic writes lengths of stream data in 14 bits
-NET_RESETS_PER_S: Final = 100  # stateless resets
-NET_KEY_PACKETS: Final = 2**22  # sent under one AES-GCM key; half of what RFC 9001 §6.6 allows
-NET_SOCKET_BUFFER_BYTES: Final = 4 * 1_048_576  # asked for; the kernel may grant less
-NET_DATAGRAMS_PER_TURN: Final = 64  # read in one turn of the loop
-NET_ACK_EVERY: Final = 8  # packets acknowledged without delay
-NET_BARE_ACKS: Final = 128  # packets with acknowledgements only, before a PING has the peer acknowledge them
-NET_ACK_DELAY_MS: Final = 5  # an acknowledgement waits this long for data to ride with
-NET_TCP_RECORD_BYTES: Final = 65_536  # encrypted at a time
-NET_TCP_READ_BYTES: Final = 65_536  # received in one turn of the loop
-NET_TCP_RETRY_MIN_MS: Final = 500  # before a TCP connection is tried again; doubles
-NET_TCP_RETRY_MAX_MS: Final = 60_000
-NET_TCP_ACCEPT_PAUSE_MS: Final = 1_000  # after an error, such as too many open files
+# A connection that has been replaced stays open for at most this long, so that its streams can finish.
+NET_RETIRE_MS: Final = 30_000
+# At most this much may be queued for a peer during a dial. A larger frame is accepted if the queue is empty.
+NET_DIAL_BACKLOG_BYTES: Final = 1_048_576
+# A peer is reported as unreachable at most once in this interval.
+NET_UNREACHABLE_MS: Final = 100
+# The address book keeps at most this many addresses for each peer, and this many peers.
 ADDRESSES_PER_PEER: Final = 16
 ADDRESS_BOOK_PEERS: Final = 1_024
+
+# --- Flow control ---------------------------------------------------------------------------------
+
+# When this much is queued for one peer, further messages are dropped.
+NET_SEND_BACKLOG_BYTES: Final = 32 * 1_048_576
+# The receive window of a connection limits the data that has been received but not yet processed.
+NET_RECEIVE_WINDOW_BYTES: Final = 16 * 1_048_576
+# A connection may have this many open streams, in addition to the one that carries Raft frames.
+NET_STREAMS: Final = 4
+# The receive window of a stream limits the data that has been received but not yet read.
+NET_STREAM_WINDOW_BYTES: Final = 4 * 1_048_576
+# A sender waits while more than this is unacknowledged on its stream.
+NET_STREAM_SEND_BYTES: Final = 1_048_576
+# All streams of a connection together pass at most this much to QUIC in one event loop iteration.
+NET_STREAM_TURN_BYTES: Final = 65_536
+
+# --- QUIC -----------------------------------------------------------------------------------------
+
+# Datagrams of this size fit on every network path that supports QUIC (RFC 9000 §14.1).
+NET_DATAGRAM_BYTES: Final = 1_200
+# Datagrams on loopback can be larger, but aioquic encodes the length of stream data in 14 bits.
+NET_LOOPBACK_DATAGRAM_BYTES: Final = 16_384
+# Stateless resets are limited to this rate.
+NET_RESETS_PER_S: Final = 100
+# The AES-GCM key is updated after this many packets, which is half of the limit in RFC 9001 §6.6.
+NET_KEY_PACKETS: Final = 2**22
+# Socket buffers of this size are requested. The kernel may grant less.
+NET_SOCKET_BUFFER_BYTES: Final = 4 * 1_048_576
+# At most this many datagrams are read in one event loop iteration.
+NET_DATAGRAMS_PER_TURN: Final = 64
+# After this many received packets, an acknowledgement is sent without delay.
+NET_ACK_EVERY: Final = 8
+# After sending this many ACK-only packets, a node sends a PING so that the peer acknowledges them.
+NET_BARE_ACKS: Final = 128
+# An acknowledgement is delayed by up to this long in the hope of piggybacking it on outgoing data.
+NET_ACK_DELAY_MS: Final = 5
+
+# --- TCP between members --------------------------------------------------------------------------
+
+# One encrypted record carries at most this much plaintext.
+NET_TCP_RECORD_BYTES: Final = 65_536
+# At most this much is read from a connection in one event loop iteration.
+NET_TCP_READ_BYTES: Final = 65_536
+# The backoff between TCP connection attempts doubles from the minimum to the maximum.
+NET_TCP_RETRY_MIN_MS: Final = 500
+NET_TCP_RETRY_MAX_MS: Final = 60_000
+# The listener waits this long after `accept` fails, for example because too many files are open.
+NET_TCP_ACCEPT_PAUSE_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert NET_STREAMS * NET_STREAM_WINDOW_BYTES <= NET_RECEIVE_WINDOW_BYTES
@@ -75,5 +157,5 @@ assert NET_HELLO_BYTES < NET_UNAUTHENTICATED_BYTES < NET_RECEIVE_WINDOW_BYTES
 assert NET_DATAGRAM_BYTES <= NET_LOOPBACK_DATAGRAM_BYTES <= 16_384
 assert DIAL_NEXT_MS < NET_RELAY_AFTER_MS < NET_DIAL_MS < NET_HANDSHAKE_MS < NET_IDLE_MS
 assert NET_DATAGRAM_BYTES <= RELAY_DATAGRAM_BYTES < RELAY_FRAME_BYTES < RELAY_BYTES_BURST
-assert RELAY_UNPROVEN_PER_ADDRESS < RELAY_UNPROVEN  # one address can't keep newcomers out
+assert RELAY_UNPROVEN_PER_ADDRESS < RELAY_UNPROVEN  # A single address must not lock out new clients.
 assert RELAY_RECONNECT_MAX_MS < NET_IDLE_MS // 2

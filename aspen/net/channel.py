@@ -1,12 +1,12 @@
-"""One protocol over the node's endpoint: which peers may use it, and its connections (shell).
+"""A channel manages the connections of one application protocol on the node's endpoint.
 
-Each node sends its frames on a connection that it dialled itself (`aspen.net.link`). So there are two
-connections between two nodes, and they needn't agree which one to keep. For more than single frames, a node
-opens a stream on the connection it dialled (`open_stream`).
+Each node sends frames only on a connection that it dialled itself (`aspen.net.link`). Two nodes therefore
+have two connections between them, and never need to agree on which one to keep. For long transfers, a node
+opens a stream on its outbound connection (`open_stream`).
 
-The connection to a killed peer looks like one to a slow peer, until it times out. When the peer is back, this
-node notices earlier: the peer dials it with a new incarnation, or answers on the old connection with a
-stateless reset. In both cases this node dials again at once.
+Until a connection times out, a killed peer is indistinguishable from a slow one. A peer that restarts is
+detected sooner: it either dials this node with a new incarnation, or answers on the old connection with a
+stateless reset. In both cases this node redials immediately.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ from aspen.net.udp import plain
 
 log = structlog.get_logger("aspen.net")
 
-_ACCEPTED: Final = 2  # connections from one process of a peer
+_MAX_INBOUND_PER_PEER: Final = 2
 _DIALLING: Final = (LinkState.DIALLING, LinkState.DIALLING_BOTH)
-_RESET_AGE_S: Final = 0.5  # after the reset of a younger connection, the usual wait applies
+# A stateless reset triggers an immediate redial only if the connection was older than this.
+_RESET_AGE_S: Final = 0.5
 
 OnStream = Callable[[AuthenticatedPeer, FrameStream], Awaitable[None]]
 
@@ -45,56 +46,60 @@ def _ignore(*_: object) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """A protocol: its name, which peers may use it, and what is called when."""
+    """Describes an application protocol: its ALPN name, its admission check and its callbacks."""
 
     alpn: str
     hello: Callable[[], Hello]
     admit: Admit
     uses_tcp: bool = False
-    """Whether frames go by TCP where that is possible."""
+    """Whether to send frames over TCP when possible."""
     may_repeat: Callable[[bytes], bool] = lambda frame: False
-    """Whether a frame may arrive twice. If a TCP connection breaks, such frames are sent again unless they
-    were acknowledged."""
+    """Returns True for a frame that is safe to deliver twice. When a TCP connection breaks, such frames are
+    resent if they were not acknowledged."""
     needs_secret: bool = True
-    """Whether a peer must prove the cluster secret beside its key."""
+    """Whether peers must authenticate with the cluster secret in addition to their identity key."""
     on_frame: Callable[[AuthenticatedPeer, bytes], None] = _ignore
     on_unreachable: Callable[[EndpointId], None] = _ignore
-    """Never called from inside `send`."""
+    """Called when a peer cannot be reached, but never from within `send`."""
     on_connected: Callable[[AuthenticatedPeer], None] = _ignore
-    """Called for each connection that a peer dialled, before anything that arrives on it."""
+    """Called for each inbound connection, before any of its data is delivered."""
     on_stream: OnStream | None = None
-    """Called in a task of its own for each stream that a peer opened. The stream is closed when it returns,
-    and reset when it raises. Without it, streams are refused."""
+    """Called in a new task for each stream that a peer opens. The stream is closed if the callback returns,
+    and reset if it raises. If this is None, streams are rejected."""
     on_refused: Callable[[EndpointId, str], None] = _ignore
-    """Called with each proven peer that refuses this node, and the code. The code is `recovered` if a peer
-    says `removed` as a member of another cluster, which it has recovered from this one."""
+    """Called with the peer and the refusal code when an authenticated peer refuses this node. The code
+    `removed` becomes `recovered` if the peer now belongs to another cluster that was recovered from ours."""
 
 
 class Channel:
-    """The connections of one service. Use from one event loop."""
+    """Manages the connections of one service. Not thread-safe."""
 
     def __init__(
         self, service: Service, dialler: Dialler, own_id: EndpointId, tcp: TcpConnections | None
     ) -> None:
-        """`tcp` is None if frames go by QUIC only."""
-        self._service, self._own_id, self._tcp = service, own_id, tcp
-        self._dialler, self._driver, self._tasks = dialler, dialler.driver, dialler.tasks
-        # Clients that prove only a key could fill the log.
-        self._say = log.info if service.needs_secret else log.debug
+        """Create a channel. If `tcp` is None, it uses only QUIC."""
+        self._service = service
+        self._own_id = own_id
+        self._tcp = tcp
+        self._dialler = dialler
+        self._driver = dialler.driver
+        self._tasks = dialler.tasks
+        # Anyone can connect to a service that needs no cluster secret, and could flood the log.
+        self._log_event = log.info if service.needs_secret else log.debug
         self._links: dict[EndpointId, Link] = {}
         self._waiting: dict[Link, None] = {}
         self._accepted: dict[EndpointId, list[NodeConnection]] = {}
-        """Connections that peers dialled, the newest last."""
+        """Each peer's inbound connections, oldest first."""
 
     async def stop_tasks(self) -> None:
-        """First step of closing: start nothing new."""
+        """Stop timers and background tasks. This is the first step of shutdown."""
         self._dialler.stop()
         await self._tasks.stop()
 
     def forget_all(self) -> None:
-        """Second step, after the driver has stopped."""
+        """Discard all links and connections. This is the last step of shutdown, after the driver stops."""
         for link in self._links.values():
-            link.fail_openers("this node is stopping")
+            link.fail_waiters("this node is stopping")
         self._links.clear()
         self._waiting.clear()
         self._accepted.clear()
@@ -102,8 +107,8 @@ class Channel:
     def send(self, endpoint_id: EndpointId, frames: Sequence[bytes]) -> bool:
         """Queue frames for a peer, in order, and dial it if necessary. Never blocks.
 
-        Returns False if nothing was queued: the peer can't be reached, or too much waits for it already.
-        Frames that were queued may still be lost with the connection.
+        Return False if nothing was queued because the peer is unreachable or its send queue is full. Queued
+        frames can still be lost if the connection fails.
         """
         link = self._link_to(endpoint_id)
         if link is None:
@@ -119,56 +124,57 @@ class Channel:
         return True
 
     def dial(self, endpoint_id: EndpointId) -> bool:
-        """Dial a peer unless there is a connection or a dial already.
+        """Dial a peer, unless it is already connected or being dialled.
 
-        A node that starts dials all known peers, so that they learn its new incarnation.
+        On startup a node dials all the peers it knows, so that they learn its new incarnation.
         """
         link = self._link_to(endpoint_id)
         return link is not None and self._dialler.ensure_dialled(link)
 
     async def open_stream(self, endpoint_id: EndpointId) -> FrameStream:
-        """Open a stream beside the frames, by TCP if possible. Dials if necessary. Close it when done.
+        """Open a stream to a peer, over TCP if possible, and dial first if necessary.
 
-        Raises `ConnectionError` if the peer can't be reached within `NET_DIAL_MS`, or `NET_STREAMS` are open
-        already.
+        The caller must close the stream. Raises `ConnectionError` if the peer cannot be reached within
+        `NET_DIAL_MS`, or if `NET_STREAMS` streams are already open.
         """
         link = self._link_to(endpoint_id)
         if link is None or not self._dialler.ensure_dialled(link):
-            raise ConnectionError("there is no way to the peer")
+            raise ConnectionError("no route to the peer")
         connection = link.connection
         if connection is None or connection.state is not State.OPEN:
-            opener: asyncio.Future[NodeConnection] = asyncio.get_running_loop().create_future()
-            link.openers.append(opener)
+            waiter: asyncio.Future[NodeConnection] = asyncio.get_running_loop().create_future()
+            link.waiters.append(waiter)
             try:
-                connection = await asyncio.wait_for(opener, NET_DIAL_MS / 1000)
+                connection = await asyncio.wait_for(waiter, NET_DIAL_MS / 1000)
             except TimeoutError:
                 raise ConnectionError("the peer did not answer in time") from None
             finally:
-                link.openers.remove(opener)
+                link.waiters.remove(waiter)
         if self._tcp is not None:
-            try:  # even if no frames go by TCP yet: a stream keeps its way to the end
+            # Try TCP even if frames are not using it yet, because a stream cannot switch transports later.
+            try:
                 return await self._tcp.open_stream(connection)
             except (HandshakeError, OSError) as error:
-                log.debug("a stream goes by QUIC", reason=str(error))
+                log.debug("stream_fell_back_to_quic", reason=str(error))
         return connection.streams.open()
 
     def hang_up(self, endpoint_id: EndpointId) -> None:
-        """Close the connection that this node dialled to a peer."""
+        """Close the outbound connection to a peer."""
         if (link := self._links.get(endpoint_id)) is not None:
             self._dialler.abandon(link)
 
     @property
     def accepted_peers(self) -> int:
-        """The number of proven peers whose connections this node has accepted."""
+        """The number of authenticated peers that have an inbound connection to this node."""
         return len(self._accepted)
 
     def recheck(self, admit: Admit) -> None:
-        """Close the connections of peers that `admit` refuses now."""
+        """Close the connections of all peers that `admit` no longer accepts."""
         for connection in self._driver.held:
             peer = connection.peer if connection.alpn == self._service.alpn else None
             if peer is not None and (code := admit(peer)) is not None:
                 code = code if code in REFUSAL_CODES else "not_admitted"
-                connection.refuse(code, f"node {peer.node_id} is not admitted any more")
+                connection.refuse(code, f"node {peer.node_id} is no longer admitted")
                 self._driver.mark(connection)
 
     def relays_changed(self) -> None:
@@ -194,9 +200,14 @@ class Channel:
         peer = connection.proven_peer
         if not connection.relay:
             self._learn_address(connection, peer, "connected" if connection.dialled else "inbound")
-        endpoint_id, path = encode_key(peer.endpoint_id), connection.relay or "direct"
-        how = {"dialled": connection.dialled, "protocol": connection.alpn, "path": path}
-        self._say("peer connected", node_id=peer.node_id, endpoint_id=endpoint_id, **how)
+        self._log_event(
+            "peer_connected",
+            node_id=peer.node_id,
+            endpoint_id=encode_key(peer.endpoint_id),
+            dialled=connection.dialled,
+            protocol=connection.alpn,
+            path=connection.relay or "direct",
+        )
         if connection.dialled:
             link = self._links[peer.endpoint_id]
             if self._dialler.opened(link, connection):
@@ -205,58 +216,61 @@ class Channel:
                 if self._tcp is not None:
                     self._tcp.opened(connection)
         else:
-            self._welcomed(connection, peer)
+            self._inbound_opened(connection, peer)
             self._service.on_connected(peer)
 
     def _learn_address(self, connection: NodeConnection, peer: AuthenticatedPeer, source: str) -> None:
-        if connection.dialled or self._service.needs_secret:  # else any client could fill the book
+        # Ignore inbound clients that lack the cluster secret, or anyone could fill the address book.
+        if connection.dialled or self._service.needs_secret:
             self._dialler.address_book.add(peer.endpoint_id, plain(connection.address), source)
 
     def moved(self, connection: NodeConnection) -> None:
-        """A peer that dialled this node has another address now. A direct connection to it leads to the old
-        one."""
+        """Handle an address change on an inbound connection. Our direct link still uses the old address."""
         peer = connection.proven_peer
         self._learn_address(connection, peer, "inbound")
-        self._say("peer moved", node_id=peer.node_id, endpoint_id=encode_key(peer.endpoint_id))
+        self._log_event("peer_moved", node_id=peer.node_id, endpoint_id=encode_key(peer.endpoint_id))
         link = self._links.get(peer.endpoint_id)
         if link is not None and link.state in (LinkState.DIRECT, *_DIALLING):
             self._redial(link)
 
-    def _welcomed(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
-        """A peer has dialled this node, so it is alive: check that the link to it leads to the same
-        process."""
-        self._keep_accepted(connection, peer)
+    def _inbound_opened(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
+        """Register an inbound connection, and redial unless our link already leads to the same process."""
+        self._register_inbound(connection, peer)
         link = self._links.get(peer.endpoint_id)
         if link is None:
             return
-        known = None if link.connection is None else link.connection.peer
-        if known is not None:
-            if known.incarnation == peer.incarnation:
+        current_peer = None if link.connection is None else link.connection.peer
+        if current_peer is not None:
+            if current_peer.incarnation == peer.incarnation:
                 return
-            link.drop_waiting()  # the frames were for a process that is gone
+            link.drop_waiting()  # The frames were addressed to the peer's previous process.
             self._dialler.report_unreachable(link)
         elif link.is_answered:
-            return  # both sides dial at the same time
+            return  # Both sides are dialling each other at the same time.
         elif connection.relay and link.state in _DIALLING:
-            self._dialler.try_relay(link)  # the relay works; the direct dial may, too
+            self._dialler.try_relay(link)  # The NAT relay works, but the direct dial may still succeed.
             return
         self._redial(link)
 
     def _redial(self, link: Link) -> None:
-        """The peer is alive, and the link's connections lead nowhere: dial again at once."""
+        """Abandon the link's stale connections and redial immediately. The peer is known to be alive."""
         self._dialler.abandon(link)
         link.reset_backoff()
         self._dialler.ensure_dialled(link)
 
-    def _keep_accepted(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
-        """Keep one older connection of the same process: the peer is changing from a relay to a direct path,
-        and closes the old connection itself when all has arrived."""
-        kept = self._accepted.setdefault(peer.endpoint_id, [])
-        for older in list(kept):
-            if older.proven_peer.incarnation != peer.incarnation or len(kept) >= _ACCEPTED:
-                kept.remove(older)
+    def _register_inbound(self, connection: NodeConnection, peer: AuthenticatedPeer) -> None:
+        """Record an inbound connection, and drop the peer's obsolete ones.
+
+        One older connection from the same process is retained. The peer is then switching from a NAT relay
+        to a direct path, and closes the old connection itself once all its data has been delivered.
+        """
+        inbound = self._accepted.setdefault(peer.endpoint_id, [])
+        for older in list(inbound):
+            is_stale = older.proven_peer.incarnation != peer.incarnation
+            if is_stale or len(inbound) >= _MAX_INBOUND_PER_PEER:
+                inbound.remove(older)
                 self._driver.drop(older)
-        kept.append(connection)
+        inbound.append(connection)
 
     def received(self, connection: NodeConnection, frames: list[bytes]) -> None:
         peer = connection.proven_peer
@@ -264,9 +278,10 @@ class Channel:
             self._service.on_frame(peer, frame)
 
     def accepted(self, connection: NodeConnection, stream: FrameStream) -> None:
-        peer, tcp = connection.proven_peer, self._tcp
+        peer = connection.proven_peer
+        tcp = self._tcp
         if stream.kind in (KIND_TCP, KIND_TCP_STREAM) and tcp is not None:
-            self._tasks.start(self._serve(lambda _, stream: tcp.answer(connection, stream), peer, stream))
+            self._tasks.start(self._serve(lambda _, stream: tcp.send_offer(connection, stream), peer, stream))
         elif self._service.on_stream is None or stream.kind != KIND_FRAMES:
             stream.abort()
         else:
@@ -276,22 +291,22 @@ class Channel:
         try:
             await on_stream(peer, stream)
         except ConnectionError as error:
-            self._say("stream cut", node_id=peer.node_id, reason=str(error))
+            self._log_event("stream_aborted", node_id=peer.node_id, reason=str(error))
             stream.abort()
         except BaseException as error:
             stream.abort()
             if not isinstance(error, Exception):
                 raise
-            log.exception("a stream's receiver failed", node_id=peer.node_id)
+            log.exception("stream_handler_failed", node_id=peer.node_id)
         else:
             stream.close()
 
     def tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
-        """A dialled connection uses QUIC again. Frames for the peer may be lost."""
+        """Fall back to QUIC after a TCP failure. Resend the frames that are safe to repeat."""
         frames = FrameReader(RAFT_FRAME_BYTES).feed(unacknowledged)
-        again = [frame for frame in frames if self._service.may_repeat(frame)]
-        if again and connection.state is State.OPEN:
-            connection.send(again)
+        repeatable = [frame for frame in frames if self._service.may_repeat(frame)]
+        if repeatable and connection.state is State.OPEN:
+            connection.send(repeatable)
             self._driver.mark(connection)
         link = None if connection.listener_id is None else self._links.get(connection.listener_id)
         if link is not None and link.connection is connection:
@@ -304,17 +319,21 @@ class Channel:
         if code is not None and connection.refused_by is not None:
             self._service.on_refused(connection.refused_by, code)
         if (peer := connection.peer) is not None:
-            how = {"dialled": connection.dialled, "protocol": connection.alpn}
-            self._say("peer disconnected", node_id=peer.node_id, **how)
-            if connection in (kept := self._accepted.get(peer.endpoint_id, [])):
-                kept.remove(connection)
-                if not kept:
+            self._log_event(
+                "peer_disconnected",
+                node_id=peer.node_id,
+                dialled=connection.dialled,
+                protocol=connection.alpn,
+            )
+            if connection in (inbound := self._accepted.get(peer.endpoint_id, [])):
+                inbound.remove(connection)
+                if not inbound:
                     del self._accepted[peer.endpoint_id]
         link = None if connection.listener_id is None else self._links.get(connection.listener_id)
         if link is not None and self._dialler.closed(link, connection):
             self._dialler.back_off(link)
             if connection.was_reset and self._driver.now() - connection.opened_at > _RESET_AGE_S:
-                link.reset_backoff()  # the reset proves that the peer is running again
+                link.reset_backoff()  # The reset proves that the peer is running again.
                 self._dialler.ensure_dialled(link)
             elif code == "probing":
                 asyncio.get_running_loop().call_later(NET_DUPLICATE_RETRY_MS / 1000, self._dial_now, link)
@@ -324,9 +343,11 @@ class Channel:
             link.reset_backoff()
             self.dial(link.endpoint_id)
 
-    def flushing(self) -> None:
+    def flush_links(self) -> None:
+        """Pass the queued frames to their connections, just before the driver sends datagrams."""
         if self._waiting:
-            waiting, self._waiting = self._waiting, {}
+            waiting = self._waiting
+            self._waiting = {}
             for link in waiting:
                 self._flush(link)
 

@@ -1,10 +1,12 @@
-"""One QUIC connection to another node. No socket, no clock: `now` comes in.
+"""One QUIC connection to another node. This module is sans-IO: the caller supplies datagrams and the time.
 
-The handshake has a time limit. After TLS, the `Handshake` runs on the dialler's first bidirectional stream.
-Only an open connection carries frames: from the dialler to the listener on the dialler's first unidirectional
-stream, and both ways on further bidirectional streams, which the dialler opens (`Streams`). Any other data
-closes the connection. A peer that proves only its key may use streams only, and its receive window stays
-small.
+The node that opens a connection is the *dialler*, and the other is the *listener*. After the TLS handshake,
+they authenticate each other (`Handshake`) on the dialler's first bidirectional stream, within a time limit.
+
+Once the connection is open, the dialler sends frames on its first unidirectional stream. It may also open
+more bidirectional streams, which carry frames in both directions (`Streams`). Any other data closes the
+connection. A peer that authenticates without the cluster secret may use only bidirectional streams, and its
+receive window stays small.
 """
 
 from __future__ import annotations
@@ -30,16 +32,16 @@ from aspen.net.udp import SocketAddress
 
 HANDSHAKE_STREAM: Final = 0  # the dialler's first bidirectional stream (RFC 9000 §2.1)
 FRAME_STREAM: Final = 2  # the dialler's first unidirectional stream
-# Application error codes of a close (RFC 9000 §20.2).
+# Application error codes for CONNECTION_CLOSE (RFC 9000 §20.2).
 CLOSE_DONE: Final = 0
 CLOSE_REFUSED: Final = 1
-# What a close inside the handshake says of itself, whatever its reason (RFC 9000 §10.2.3).
+# During the handshake, QUIC replaces every application error code with this one (RFC 9000 §10.2.3).
 _APPLICATION_ERROR: Final = 0x0C
 _NO_COMMON_ALPN: Final = 0x100 + AlertDescription.no_application_protocol  # RFC 9001 §4.8
 
 
 class FrameSender(Protocol):
-    """A TCP connection beside the QUIC connection."""
+    """A TCP connection that carries frames on behalf of a QUIC connection."""
 
     @property
     def backlog_bytes(self) -> int: ...
@@ -49,12 +51,11 @@ class FrameSender(Protocol):
     def close(self) -> None: ...
 
     def give_up(self) -> None:
-        """Have the frames go by QUIC again."""
+        """Close the TCP connection and fall back to QUIC."""
 
 
 class NodeConnection(Connection):
-    """A connection that this node dialled (`listener_id` is the peer's key) or accepted (`listener_id` is
-    None)."""
+    """A connection to a peer. `listener_id` is the peer's key if this node dialled, and None otherwise."""
 
     def __init__(
         self,
@@ -66,27 +67,31 @@ class NodeConnection(Connection):
         alpn: str = "",
         listener_id: EndpointId | None = None,
     ) -> None:
-        """`credentials` are keyed by ALPN; `alpn` is the dialler's. `mark` is called when a stream has
-        something to send."""
+        """Create a connection.
+
+        `credentials` is keyed by ALPN name, and `alpn` is the protocol to request when dialling. `mark` is
+        called whenever a stream has data to send.
+        """
         super().__init__(quic, address, now)
         self.listener_id = listener_id
         self.alpn = alpn
-        """The application protocol; empty until the dialler has named it."""
+        """The application protocol. On an inbound connection it is empty until TLS has negotiated it."""
         self.refusal: tuple[str, str] | None = None
-        """Code and reason, if this connection was refused."""
+        """The refusal code and reason, if either side refused this connection."""
         self.refused_by: EndpointId | None = None
-        """The peer that refused this node, if it has proven its key."""
-        self.check_rivals: Callable[[NodeConnection, AuthenticatedPeer], str | None] = lambda *_: None
-        """Returns a refusal code for an admitted peer if another process has its key. Set by the endpoint."""
+        """The peer that refused this node, provided that its key was verified."""
+        self.check_duplicate: Callable[[NodeConnection, AuthenticatedPeer], str | None] = lambda *_: None
+        """Returns a refusal code if another process already uses the peer's key. The endpoint sets this."""
         self.frames_received: list[bytes] = []
         self.streams = Streams(quic, lambda: mark(self))
         self.tcp: FrameSender | None = None
-        """Carries the frames instead of QUIC while it is there. Set by `aspen.net.tcp`."""
+        """The TCP connection that carries frames instead of QUIC, if any. `aspen.net.tcp` sets this."""
         self._credentials = credentials
-        self._prove_by = now + (limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS) / 1000
-        self._unproven_bytes = 0
+        timeout_ms = limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS
+        self._handshake_deadline = now + timeout_ms / 1000
+        self._unauthenticated_bytes = 0
         self.proven_peer: AuthenticatedPeer
-        """`peer`, from when the connection is open."""
+        """The same as `peer`, but never None. It is set when the connection opens."""
         self._handshake: Handshake | None = None
         self._reader = FrameReader(limits.RAFT_FRAME_BYTES)
 
@@ -96,16 +101,16 @@ class NodeConnection(Connection):
 
     @property
     def peer(self) -> AuthenticatedPeer | None:
-        """The other end, once it is proven."""
+        """The peer, or None until it is authenticated."""
         return None if self._handshake is None else self._handshake.peer
 
     @property
     def is_other_cluster(self) -> bool:
-        """Whether the other end has named another cluster than this node's."""
+        """Whether the peer claims to belong to a different cluster."""
         return self._handshake is not None and self._handshake.is_other_cluster
 
     def send(self, frames: list[bytes]) -> bool:
-        """Queue frames on an open connection that this node dialled. Whether QUIC has to send them."""
+        """Queue frames on an open outbound connection. Return True if they were queued for QUIC, not TCP."""
         data = encode_frames(frames)
         if self.tcp is not None:
             self.tcp.send(data)
@@ -114,8 +119,8 @@ class NodeConnection(Connection):
         return True
 
     def backlog_bytes(self) -> int:
-        by_tcp = 0 if self.tcp is None else self.tcp.backlog_bytes
-        return by_tcp + self.quic.unacknowledged_bytes(FRAME_STREAM)
+        tcp_bytes = 0 if self.tcp is None else self.tcp.backlog_bytes
+        return tcp_bytes + self.quic.unacknowledged_bytes(FRAME_STREAM)
 
     @property
     def is_idle(self) -> bool:
@@ -130,102 +135,103 @@ class NodeConnection(Connection):
         return self.state is State.OPEN and not self.has_more and self.quic.is_quiet(now)
 
     def refuse(self, code: str, reason: str) -> None:
-        """Close the connection, and tell the peer the code."""
+        """Close the connection and send the refusal code to the peer."""
         if self.state is not State.CLOSED:
             self.refusal = (code, reason)
             self.close(CLOSE_REFUSED, code)
 
-    def _failed(self, reason: str) -> None:
+    def _on_error(self, reason: str) -> None:
         self.refuse("malformed", reason)
 
     def receive(self, datagram_untrusted: bytes, address: SocketAddress, now: float) -> None:
         if self.state is not State.OPEN:
-            self._unproven_bytes += len(datagram_untrusted)
-            if self._unproven_bytes > limits.NET_UNAUTHENTICATED_BYTES:
-                self.refuse("malformed", "more bytes than a handshake has")
+            self._unauthenticated_bytes += len(datagram_untrusted)
+            if self._unauthenticated_bytes > limits.NET_UNAUTHENTICATED_BYTES:
+                self.refuse("malformed", "too much data before authentication")
                 return
         super().receive(datagram_untrusted, address, now)
 
     @property
     def _expires_at(self) -> float:
-        return math.inf if self.state is State.OPEN else self._prove_by
+        return math.inf if self.state is State.OPEN else self._handshake_deadline
 
-    def _expired(self) -> None:
+    def _on_expired(self) -> None:
         if self.dialled:
-            self.close()  # the peer isn't there, or is too slow: that is no refusal
+            self.close()  # The peer is down or too slow, which does not count as a refusal.
         else:
-            self.refuse("timeout", "the handshake was not finished in time")
+            self.refuse("timeout", "the handshake timed out")
 
     def datagrams(self, now: float) -> list[tuple[bytes, SocketAddress]]:
         if self.state is State.OPEN:
             self.streams.feed()
         return super().datagrams(now)
 
-    def _take_events(self, now: float) -> None:
+    def _process_events(self, now: float) -> None:
         try:
-            super()._take_events(now)
+            super()._process_events(now)
         except HandshakeError as error:
             self.refuse(error.code, str(error))
         self.streams.settle()
 
-    def _event(self, event: events.QuicEvent, now: float) -> None:
+    def _handle_event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.StreamDataReceived):
-            self._stream_data(event.stream_id, event.data, event.end_stream)
+            self._handle_stream_data(event.stream_id, event.data, event.end_stream)
         elif isinstance(event, events.HandshakeCompleted):
-            self._tls_done(event.alpn_protocol or "")
+            self._start_handshake(event.alpn_protocol or "")
         elif isinstance(event, events.StreamReset | events.StopSendingReceived):
-            if not self._carries_stream(event.stream_id):
-                raise HandshakeError("malformed", "a stream was cut off")
+            if not self._is_data_stream(event.stream_id):
+                raise HandshakeError("malformed", "the peer reset a stream that must stay open")
             stream = self.streams.get(event.stream_id)
             if isinstance(event, events.StreamReset):
-                stream.stop_receiving("the peer cut the stream")
+                stream.stop_receiving("the peer reset the stream")
             else:
-                stream.stop_sending("the peer takes no more of the stream")
+                stream.stop_sending("the peer stopped reading the stream")
 
-    def _tls_done(self, alpn: str) -> None:
+    def _start_handshake(self, alpn: str) -> None:
         self.alpn = alpn
         nonce = os.urandom(handshake.NONCE_BYTES)
         credentials = self._credentials.get(alpn)
         if credentials is None:
             raise HandshakeError("version", "no application protocol in common")
         admit = credentials.admit
-        credentials = replace(credentials, admit=lambda peer: admit(peer) or self.check_rivals(self, peer))
+        credentials = replace(credentials, admit=lambda peer: admit(peer) or self.check_duplicate(self, peer))
         if self.listener_id is None:
             self._handshake = ListenerHandshake(credentials, alpn, nonce)
             return
         if self.quic.certified_key != self.listener_id:
-            raise HandshakeError("wrong_key", "another key answers at the address of the dialled peer")
+            raise HandshakeError("wrong_key", "the node at this address has a different key than expected")
         self._handshake = DiallerHandshake(credentials, alpn, nonce, self.listener_id)
         self.quic.send_stream_data(HANDSHAKE_STREAM, self._handshake.start())
 
-    def _carries_stream(self, stream_id: int) -> bool:
-        """Whether this is one of the dialler's bidirectional streams (RFC 9000 §2.1) beside the first."""
+    def _is_data_stream(self, stream_id: int) -> bool:
+        """Return True for the dialler's bidirectional streams (RFC 9000 §2.1), except the handshake's."""
         return self.state is State.OPEN and stream_id % 4 == 0 and stream_id != HANDSHAKE_STREAM
 
     @property
     def _needs_secret(self) -> bool:
         return self._credentials[self.alpn].cookies is not None
 
-    def _stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
+    def _handle_stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
         is_open = self.state is State.OPEN
-        if self._carries_stream(stream_id):
+        if self._is_data_stream(stream_id):
             self.streams.arrived(stream_id, data_untrusted, ended)
         elif ended:
-            raise HandshakeError("malformed", "a stream ended")
+            raise HandshakeError("malformed", "the peer ended a stream that must stay open")
         elif stream_id == HANDSHAKE_STREAM and self._handshake is not None:
             if reply := self._handshake.receive(data_untrusted):
                 self.quic.send_stream_data(HANDSHAKE_STREAM, reply)
             if self._handshake.peer is not None:
-                self.state, self.proven_peer = State.OPEN, self._handshake.peer
+                self.state = State.OPEN
+                self.proven_peer = self._handshake.peer
                 if self._needs_secret:
                     self.quic.trust()
         elif stream_id == FRAME_STREAM and is_open and not self.dialled and self._needs_secret:
             self.frames_received += self._reader.feed(data_untrusted)
         else:
-            raise HandshakeError("malformed", "data on a stream that should have none")
+            raise HandshakeError("malformed", "data on an unexpected stream")
 
     def _ended(self, closing: events.ConnectionTerminated) -> None:
-        proven = self.state is State.OPEN
+        was_open = self.state is State.OPEN
         self.state = State.CLOSED
         if closing.error_code == _NO_COMMON_ALPN:
             self.refusal = ("version", "no application protocol in common")
@@ -234,8 +240,9 @@ class NodeConnection(Connection):
         elif closing.frame_type is None and closing.reason_phrase in handshake.REFUSAL_CODES:
             self.refusal = (closing.reason_phrase, "the peer refused this node")
             if self.dialled:
-                self.refused_by = None if self._handshake is None else self.listener_id  # TLS has proven it
+                # The handshake object exists only after TLS has verified the listener's key.
+                self.refused_by = None if self._handshake is None else self.listener_id
             elif self.peer is not None:
                 self.refused_by = self.peer.endpoint_id
-        elif not proven and not self.dialled and closing.error_code not in (CLOSE_DONE, _APPLICATION_ERROR):
-            self.refusal = ("timeout", "the connection ended inside the handshake")
+        elif not was_open and not self.dialled and closing.error_code not in (CLOSE_DONE, _APPLICATION_ERROR):
+            self.refusal = ("timeout", "the connection closed during the handshake")

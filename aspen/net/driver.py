@@ -1,20 +1,20 @@
-"""The driver of aioquic: the QUIC connections of one UDP socket, with their datagrams and timers (shell).
+"""Drives aioquic: routes the datagrams of one UDP socket to QUIC connections, and runs their timers.
 
-The endpoint between nodes, DNS over QUIC and the probe for a key each derive a `Connection`, which handles
-QUIC's events, and a `Driver`, which creates connections and hears of their end.
+The endpoint between nodes, DNS over QUIC and the key probe each subclass `Connection`, which handles QUIC
+events, and `Driver`, which creates connections and is notified when they close.
 
-Everything happens in callbacks of the event loop: the socket is readable, a timer fires, or something was
-queued. Each ends in one flush, so that everything queued in one turn of the loop leaves in that turn, in as
-few datagrams as possible.
+All work happens in event loop callbacks: the socket becomes readable, a timer fires, or data is queued. Each
+callback ends with one flush, so the data queued in one loop iteration is sent in that iteration, in as few
+datagrams as possible.
 
-A datagram finds its connection by the connection id (RFC 9000 §5.2). An unknown id has three meanings:
+Datagrams are routed by connection ID (RFC 9000 §5.2). A datagram with an unknown ID is one of the following:
 
-- In an Initial packet of a supported version it starts a connection. That costs milliseconds and memory, so
-  while many connections are unproven, a new client must first prove that it receives at its address (Retry,
-  §8.1.2), for which the driver keeps no state.
-- With a short header it is from a peer that hasn't noticed this node's restart. The answer is a stateless
-  reset (§10.3).
-- Or it is such a reset, and ends the connection it belongs to.
+- An Initial packet of a supported version, which starts a connection. A handshake costs milliseconds of CPU
+  time and some memory, so while many are in progress, new clients must first validate their address with a
+  Retry (§8.1.2). The driver keeps no state for a Retry.
+- A short-header packet from a peer that has not noticed that this node restarted. The driver answers it with
+  a stateless reset (§10.3).
+- A stateless reset from a peer, which closes the corresponding connection.
 """
 
 from __future__ import annotations
@@ -39,14 +39,15 @@ from aspen import limits
 from aspen.base.ratelimit import Guard, client_of
 from aspen.identity import Address, Identity
 from aspen.net.quic_internals import CONNECTION_ID_BYTES, VERSION, QuicPipe, ResetTokens
-from aspen.net.udp import SocketAddress, received_from, relay_of
+from aspen.net.udp import SocketAddress, normalize_sender, relay_url
 
 _DATAGRAM_MAX_BYTES: Final = 65_536
 _ANCILLARY_BYTES: Final = 2 * socket.CMSG_SPACE(20)  # IP_PKTINFO and IPV6_PKTINFO
 _INITIAL_BYTES: Final = 1200  # a client's first datagram is padded to this (RFC 9000 §14.1)
-_SHORT_END: Final = 1 + CONNECTION_ID_BYTES
+_SHORT_ID_END: Final = 1 + CONNECTION_ID_BYTES  # offset after the connection ID in a short header
 _LONG_HEADER: Final = 0x80
 _FIXED_BIT: Final = 0x40
+_UNPREDICTABLE_BITS: Final = 0x3F  # the rest of a stateless reset's first byte
 _RESET_BYTES: Final = 5 + packet.STATELESS_RESET_TOKEN_SIZE  # RFC 9000 §10.3
 _RESET_MAX_BYTES: Final = 43
 
@@ -57,7 +58,7 @@ class Datagram(NamedTuple):
     untrusted: bytes
     sender: SocketAddress
     ancillary: Ancillary = ()
-    """Names the local address, if the socket was asked for it."""
+    """Control messages with the local address, if the socket is configured to report it."""
 
 
 class State(Enum):
@@ -67,57 +68,57 @@ class State(Enum):
 
 
 class Connection(ABC):
-    """One QUIC connection, from its first datagram to its end. The time is an argument."""
+    """One QUIC connection. It never reads the clock: callers pass in the current time."""
 
     def __init__(self, quic: QuicPipe, address: SocketAddress, now: float) -> None:
         self.quic = quic
         self.address = address
         self.state = State.HANDSHAKE
-        self.opened_at = self.heard_at = now
+        self.opened_at = self.last_received_at = now
         self.was_reset = False
-        """Whether it ended with a stateless reset."""
+        """Whether the connection ended with a stateless reset."""
         self.moved = False
         """Whether the peer's address has changed."""
         self.ids = {quic.host_cid}
-        """The connection ids that the peer may use."""
+        """The connection IDs that the peer may use."""
         self._key_packets = 0
-        # The driver sets the rest.
-        self.announced = False
-        """Whether the driver has seen that it is open."""
-        self.is_silent = False
-        """Whether the peer isn't told of the end."""
+        # The driver sets the remaining attributes.
+        self.was_opened = False
+        """Whether the driver has processed the transition to OPEN."""
+        self.is_muted = False
+        """Whether to send nothing more, not even CONNECTION_CLOSE."""
         self.ancillary: Ancillary = ()
         self.routed_ids: set[bytes] = set()
         self.reset_digest = b""
         self.timer: tuple[float, asyncio.TimerHandle] | None = None
 
     @abstractmethod
-    def _event(self, event: events.QuicEvent, now: float) -> None:
-        """Not called after the end."""
+    def _handle_event(self, event: events.QuicEvent, now: float) -> None:
+        """Handle a QUIC event. This is never called after the connection has closed."""
 
-    def _failed(self, reason: str) -> None:
-        """aioquic can't go on with what the peer has sent."""
+    def _on_error(self, reason: str) -> None:
+        """Handle input that aioquic could not process."""
         self.close()
 
     def _ended(self, closing: events.ConnectionTerminated) -> None:
-        """The peer has closed the connection or violated the protocol, or QUIC has timed out."""
+        """Handle a close by the peer, a protocol violation or a QUIC timeout."""
         self.state = State.CLOSED
 
     @property
     def _expires_at(self) -> float:
-        """When the protocol's own time limit calls `_expired`."""
+        """The application protocol's deadline, at which `_on_expired` is called."""
         return math.inf
 
-    def _expired(self) -> None:
+    def _on_expired(self) -> None:
         self.close()
 
     @property
     def has_more(self) -> bool:
-        """Whether `datagrams` has held data back for the next turn of the loop."""
+        """Whether `datagrams` held back data for the next event loop iteration."""
         return False
 
     def is_quiet(self, now: float) -> bool:
-        """Whether there is nothing to send before the `deadline`."""
+        """Return True if there is nothing to send before `deadline()`."""
         return False
 
     def close(self, code: int = 0, reason: str = "") -> None:
@@ -129,17 +130,18 @@ class Connection(ABC):
         try:
             self.quic.receive_datagram(datagram_untrusted, address, now)
         except Exception as error:  # aioquic can fail on malformed packets
-            self._failed(f"QUIC: {type(error).__name__}")
+            self._on_error(f"QUIC: {type(error).__name__}")
             return
         if self._has_only_garbage:
-            self._failed("the first datagram holds no valid packet")
+            self._on_error("the first datagram contains no valid packet")
             return
-        self.heard_at = now
-        self._take_events(now)
+        self.last_received_at = now
+        self._process_events(now)
         if self.state is State.OPEN:
             self.quic.pace_acknowledgements(now)
             if address != self.address and self.quic.validated_address == address and not self.relay:
-                self.address, self.moved = address, True
+                self.address = address
+                self.moved = True
 
     @property
     def _has_only_garbage(self) -> bool:
@@ -147,47 +149,48 @@ class Connection(ABC):
 
     @property
     def relay(self) -> str:
-        """URL of the relay that it uses; empty if it is direct."""
-        return relay_of(self.address)
+        """The URL of the NAT relay in use, or an empty string for a direct connection."""
+        return relay_url(self.address)
 
     def deadline(self) -> float:
-        """When `timer_fired` must be called next."""
+        """Return the time at which `timer_fired` must be called next."""
         return min(self._expires_at, self.quic.get_timer() or math.inf)
 
     def timer_fired(self, now: float) -> None:
         if now >= self._expires_at:
-            self._expired()
+            self._on_expired()
             return
         try:
             self.quic.handle_timer(now)
         except Exception as error:
-            self._failed(f"QUIC: {type(error).__name__}")
-        self._take_events(now)
+            self._on_error(f"QUIC: {type(error).__name__}")
+        self._process_events(now)
 
     def datagrams(self, now: float) -> list[tuple[bytes, SocketAddress]]:
-        """The datagrams to send now."""
-        if self.was_reset or self.is_silent or self._has_only_garbage:
+        """Return the datagrams to send now."""
+        if self.was_reset or self.is_muted or self._has_only_garbage:
             return []
         try:
             datagrams = self.quic.datagrams_to_send(now)
         except Exception as error:
-            self._failed(f"QUIC: {type(error).__name__}")
+            self._on_error(f"QUIC: {type(error).__name__}")
             return []
-        self._take_events(now)  # the next datagram to arrive may use an id that was issued in these
+        # These datagrams may issue a new connection ID, which the very next incoming datagram can use.
+        self._process_events(now)
         self._key_packets += len(datagrams)
         if self._key_packets >= limits.NET_KEY_PACKETS:
             self._key_packets = 0
             self.quic.request_key_update()
         return datagrams
 
-    def _take_events(self, now: float) -> None:
+    def _process_events(self, now: float) -> None:
         while (event := self.quic.next_event()) is not None:
             if isinstance(event, events.ConnectionIdIssued):
                 self.ids.add(event.connection_id)
             elif isinstance(event, events.ConnectionIdRetired):
                 self.ids.discard(event.connection_id)
             elif self.state is not State.CLOSED:
-                self._event(event, now)
+                self._handle_event(event, now)
         if self.quic.closing is not None and self.state is not State.CLOSED:
             self._ended(self.quic.closing)
 
@@ -196,19 +199,23 @@ C = TypeVar("C", bound=Connection)
 
 
 class Driver(ABC, Generic[C]):
-    """Use it from one event loop."""
+    """Runs all the QUIC connections of one UDP socket. Not thread-safe."""
 
     def __init__(
         self, identity: Identity, *, in_all: int, per_client: int, handshakes: int, retry_above: int
     ) -> None:
-        """`identity` is for the tokens of stateless resets. The limits count connections: beyond `handshakes`
-        unproven ones the oldest is ended, and beyond `retry_above` new clients get a Retry."""
+        """Create a driver. Stateless reset tokens are derived from `identity`.
+
+        `in_all` and `per_client` limit the number of connections. With `handshakes` handshakes in progress, a
+        new one evicts the oldest. With `retry_above` in progress, new clients receive a Retry.
+        """
         self.held: Guard[C] = Guard(in_all, per_client)
-        self._unproven: Guard[C] = Guard(handshakes, handshakes, self._crowd_out)
-        self._in_all, self._retry_above = in_all, retry_above
+        self._handshaking: Guard[C] = Guard(handshakes, handshakes, self._evict_handshake)
+        self._max_connections = in_all
+        self._retry_above = retry_above
         self._retry = QuicRetryTokenHandler()
         self._by_id: dict[bytes, C] = {}
-        self._by_reset: dict[bytes, C] = {}
+        self._by_reset_digest: dict[bytes, C] = {}
         self._reset_tokens = ResetTokens(identity)
         self._resets_second = self._resets_left = 0
         self._dirty: dict[C, None] = {}
@@ -218,34 +225,35 @@ class Driver(ABC, Generic[C]):
         self._buffer = memoryview(bytearray(_DATAGRAM_MAX_BYTES))
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> C | None:
-        """A connection for a new client, if this is a server. `ids` are for its `QuicPipe`."""
+        """Create a connection for a new client, passing `ids` to `QuicPipe`. Only servers override this."""
 
     @abstractmethod
     def _removed(self, connection: C) -> None:
-        """The connection is over, or was dropped."""
+        """Called when a connection has closed or has been dropped."""
 
     def _opened(self, connection: C) -> None:
-        """The handshake is complete."""
+        """Called when a connection's handshake is complete."""
 
-    def _report(self, connection: C) -> None:
-        """The connection has taken the datagrams of a turn, or its timer has fired."""
+    def _dispatch(self, connection: C) -> None:
+        """Called after a connection has processed a batch of datagrams or a timer."""
 
     def _closed(self, connection: C) -> None:
-        """Follows `_removed`, unless the connection was dropped."""
+        """Called after `_removed`, unless the connection was removed by calling `drop` directly."""
 
     def _has_room_for(self, address: SocketAddress) -> bool:
-        return self.held.make_room(client_of(address)) and self._unproven.make_room(None)
+        return self.held.make_room(client_of(address)) and self._handshaking.make_room(None)
 
-    def _crowd_out(self, connection: C) -> None:
-        """End the oldest handshake, to make room for a new one."""
+    def _evict_handshake(self, connection: C) -> None:
+        """Abort the oldest handshake to make room for a new one."""
         self.drop(connection)
 
     def listen(self, sock: socket.socket) -> Address:
-        """Serve on a bound UDP socket, which `stop` closes. Returns its address."""
+        """Serve on a bound UDP socket and return its address. `stop` closes the socket."""
         self._loop = asyncio.get_running_loop()
-        self._socket, self.family = sock, sock.family
+        self._socket = sock
+        self.family = sock.family
         sock.setblocking(False)
-        self._loop.add_reader(sock.fileno(), lambda: self._take(self._read(sock)))
+        self._loop.add_reader(sock.fileno(), lambda: self._receive_batch(self._read(sock)))
         host, port = sock.getsockname()[:2]
         return host, port
 
@@ -263,42 +271,42 @@ class Driver(ABC, Generic[C]):
 
     @property
     def has_room(self) -> bool:
-        return len(self.held) < self._in_all
+        return len(self.held) < self._max_connections
 
     def now(self) -> float:
-        # Not the loop's time, which some loops keep in whole milliseconds: QUIC paces by much less.
+        # Some event loops keep time in whole milliseconds, which is too coarse for QUIC's pacing.
         return time.monotonic()
 
     def connect(self, connection: C) -> C:
-        """Start a connection to a server. The caller has checked that there is room."""
+        """Start connecting to a server. The caller must check `has_room` first."""
         self.held.admit(connection, None)
         connection.quic.connect(connection.address, self.now())
         self.mark(connection)
         return connection
 
     def mark(self, connection: C) -> None:
-        """The connection may have something to send."""
+        """Schedule a flush for a connection that may have something to send."""
         self._dirty[connection] = None
         self.flush_soon()
 
     def flush_soon(self) -> None:
-        """Flush at the end of this turn of the loop."""
+        """Schedule a flush for the end of this event loop iteration."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def drop(self, connection: C) -> None:
-        """Close a connection unless it is closed, and forget it."""
+        """Close a connection if it is still open, and remove it from the driver."""
         if connection not in self.held:
             return
         connection.close()
         self.held.release(connection)
-        self._unproven.release(connection)
+        self._handshaking.release(connection)
         self._removed(connection)
         self._transmit(connection)
         self._route_ids(connection, set())
-        if self._by_reset.get(connection.reset_digest) is connection:
-            del self._by_reset[connection.reset_digest]
+        if self._by_reset_digest.get(connection.reset_digest) is connection:
+            del self._by_reset_digest[connection.reset_digest]
         if connection.timer is not None:
             connection.timer[1].cancel()
 
@@ -309,35 +317,36 @@ class Driver(ABC, Generic[C]):
             try:
                 size, ancillary, _, sender = sock.recvmsg_into([self._buffer], _ANCILLARY_BYTES)
             except OSError:
-                return  # nothing left, or an ICMP error that QUIC's own timers will find out about
-            yield Datagram(bytes(self._buffer[:size]), received_from(sender), ancillary)
+                return  # Either the socket is drained, or this is an ICMP error, which QUIC's timers handle.
+            yield Datagram(bytes(self._buffer[:size]), normalize_sender(sender), ancillary)
 
-    def _take(self, datagrams: Iterable[Datagram]) -> None:
-        """Give a turn's datagrams to their connections, and then settle each of those once."""
-        now, touched = self.now(), dict[C, None]()
-        self._flush_scheduled = True  # at the end of this
+    def _receive_batch(self, datagrams: Iterable[Datagram]) -> None:
+        """Deliver a batch of datagrams, and then update each affected connection once."""
+        now = self.now()
+        touched: dict[C, None] = {}
+        self._flush_scheduled = True  # The `finally` clause flushes.
         try:
             for datagram in datagrams:
-                if (connection := self._find(datagram, now)) is not None:
+                if (connection := self._find_connection(datagram, now)) is not None:
                     touched[connection] = None
                     if connection.state is not State.CLOSED:
                         connection.ancillary = datagram.ancillary
                         connection.receive(datagram.untrusted, datagram.sender, now)
             for connection in touched:
-                self._settle(connection, now)
+                self._update(connection, now)
         finally:
             self._flush()
 
-    def _find(self, datagram: Datagram, now: float) -> C | None:
-        """The connection that a datagram is for. Creates it if the datagram may start one."""
+    def _find_connection(self, datagram: Datagram, now: float) -> C | None:
+        """Return the connection that a datagram belongs to, creating it for a valid Initial packet."""
         data_untrusted = datagram.untrusted
-        if len(data_untrusted) < _SHORT_END:
+        if len(data_untrusted) < _SHORT_ID_END:
             return None
         if not data_untrusted[0] & _LONG_HEADER:
-            return self._by_id.get(data_untrusted[1:_SHORT_END]) or self._reset(datagram, now)
+            return self._by_id.get(data_untrusted[1:_SHORT_ID_END]) or self._handle_unknown_id(datagram, now)
         try:
             header = packet.pull_quic_header(Buffer(data=data_untrusted), host_cid_length=CONNECTION_ID_BYTES)
-        except ValueError:  # BufferReadError is one
+        except ValueError:  # including BufferReadError
             return None
         connection = self._by_id.get(header.destination_cid)
         if connection is not None or len(data_untrusted) < _INITIAL_BYTES:
@@ -350,29 +359,30 @@ class Driver(ABC, Generic[C]):
             )
             self._send(negotiation, datagram.sender, datagram.ancillary)
         elif header.packet_type == packet.QuicPacketType.INITIAL and self._has_room_for(datagram.sender):
-            return self._started(header, datagram, now)
+            return self._handle_initial(header, datagram, now)
         return None
 
-    def _started(self, header: packet.QuicHeader, datagram: Datagram, now: float) -> C | None:
-        address, chosen_id = datagram.sender, header.destination_cid
+    def _handle_initial(self, header: packet.QuicHeader, datagram: Datagram, now: float) -> C | None:
+        address = datagram.sender
+        chosen_id = header.destination_cid
         ids: tuple[bytes, bytes | None] = chosen_id, None
         if (original_id := self._id_before_retry(header, address, now)) is not None:
             ids = original_id, chosen_id
-        elif len(self._unproven) >= self._retry_above:
-            self._send(self._retry_for(header, address, now), address, datagram.ancillary)
+        elif len(self._handshaking) >= self._retry_above:
+            self._send(self._build_retry(header, address, now), address, datagram.ancillary)
             return None
         if (connection := self._accept(address, now, ids)) is not None:
             self.held.admit(connection, client_of(address))
-            self._unproven.admit(connection, None)
-            connection.ids.add(chosen_id)  # the client uses it until it has learned one of this node's
+            self._handshaking.admit(connection, None)
+            connection.ids.add(chosen_id)  # The client uses this ID until it learns one of ours.
             self._route_ids(connection, connection.ids)
         return connection
 
     def _id_before_retry(self, header: packet.QuicHeader, address: SocketAddress, now: float) -> bytes | None:
-        """The connection id in a valid Retry token of this server; None if the packet has no such token.
+        """Return the original connection ID from the packet's Retry token, or None without a valid token.
 
-        Any other token counts as none (RFC 9000 §8.1.3): a client may have it from another server of the same
-        name.
+        An invalid token is treated as absent (RFC 9000 §8.1.3), because the client may have received it from
+        another server with the same name.
         """
         try:
             return self._retry.validate_token(
@@ -381,7 +391,7 @@ class Driver(ABC, Generic[C]):
         except ValueError:
             return None
 
-    def _retry_for(self, header: packet.QuicHeader, address: SocketAddress, now: float) -> bytes:
+    def _build_retry(self, header: packet.QuicHeader, address: SocketAddress, now: float) -> bytes:
         source_id = os.urandom(CONNECTION_ID_BYTES)
         token = self._retry.create_token(
             address=address,
@@ -397,29 +407,35 @@ class Driver(ABC, Generic[C]):
             retry_token=token,
         )
 
-    def _reset(self, datagram: Datagram, now: float) -> C | None:
-        """A short header with an unknown id is a stateless reset, or is answered by one."""
+    def _handle_unknown_id(self, datagram: Datagram, now: float) -> C | None:
+        """Handle a short-header packet with an unknown connection ID.
+
+        If the packet is a stateless reset, close and return its connection. Otherwise reply with a reset.
+        """
         data_untrusted = datagram.untrusted
         if len(data_untrusted) < _RESET_BYTES:
             return None
-        if forgotten := self._by_reset.get(_digest(data_untrusted[-packet.STATELESS_RESET_TOKEN_SIZE :])):
-            if forgotten.state is not State.CLOSED:
-                forgotten.state, forgotten.was_reset = State.CLOSED, True
-            return forgotten
+        trailing_token = data_untrusted[-packet.STATELESS_RESET_TOKEN_SIZE :]
+        if connection := self._by_reset_digest.get(_digest(trailing_token)):
+            if connection.state is not State.CLOSED:
+                connection.state = State.CLOSED
+                connection.was_reset = True
+            return connection
         if int(now) != self._resets_second:
-            self._resets_second, self._resets_left = int(now), limits.NET_RESETS_PER_S
-        # A reset is shorter than the packet it answers, so that two nodes can't answer each other for ever.
+            self._resets_second = int(now)
+            self._resets_left = limits.NET_RESETS_PER_S
+        # A reset must be shorter than the packet that triggered it, or two nodes could loop forever.
         size = min(len(data_untrusted) - 1, _RESET_MAX_BYTES)
         if self._resets_left and size >= _RESET_BYTES and data_untrusted[0] & _FIXED_BIT:
             self._resets_left -= 1
-            token = self._reset_tokens.token(data_untrusted[1:_SHORT_END])
+            token = self._reset_tokens.token(data_untrusted[1:_SHORT_ID_END])
             noise = bytearray(os.urandom(size - len(token)))
-            noise[0] = (noise[0] & 0x3F) | _FIXED_BIT
+            noise[0] = (noise[0] & _UNPREDICTABLE_BITS) | _FIXED_BIT
             self._send(bytes(noise) + token, datagram.sender, datagram.ancillary)
         return None
 
     def _route_ids(self, connection: C, ids: set[bytes]) -> None:
-        """From now on these ids lead to the connection, and no others."""
+        """Route exactly these connection IDs to the connection from now on."""
         if ids != connection.routed_ids:
             for retired in connection.routed_ids - ids:
                 if self._by_id.get(retired) is connection:
@@ -427,24 +443,24 @@ class Driver(ABC, Generic[C]):
             self._by_id.update(dict.fromkeys(ids, connection))
             connection.routed_ids = set(ids)
 
-    def _settle(self, connection: C, now: float) -> None:
-        """Act on what has happened to a connection."""
+    def _update(self, connection: C, now: float) -> None:
+        """Run the callbacks for a connection's new state, then remove it, flush it or set its timer."""
         if connection not in self.held:
             return
-        if connection.state is State.OPEN and not connection.announced:
-            connection.announced = True
-            self._unproven.release(connection)
+        if connection.state is State.OPEN and not connection.was_opened:
+            connection.was_opened = True
+            self._handshaking.release(connection)
             if token := connection.quic.peer_reset_token:
                 connection.reset_digest = _digest(token)
-                self._by_reset[connection.reset_digest] = connection
+                self._by_reset_digest[connection.reset_digest] = connection
             self._opened(connection)
-        self._report(connection)
+        self._dispatch(connection)
         if connection.state is State.CLOSED:
             if connection in self.held:
                 self.drop(connection)
                 self._closed(connection)
         elif connection.is_quiet(now):
-            self._arm(connection)
+            self._arm_timer(connection)
         else:
             self._dirty[connection] = None
 
@@ -454,20 +470,21 @@ class Driver(ABC, Generic[C]):
         self._flush_scheduled = False
         unfinished: list[C] = []
         while self._dirty:
-            dirty, self._dirty = self._dirty, {}
+            dirty = self._dirty
+            self._dirty = {}
             for connection in dirty:
                 if connection not in self.held:
                     continue
                 self._transmit(connection)
                 if connection.state is State.CLOSED:
-                    self._settle(connection, self.now())
+                    self._update(connection, self.now())
                     continue
                 self._route_ids(connection, connection.ids)
-                self._arm(connection)
+                self._arm_timer(connection)
                 if connection.has_more:
                     unfinished.append(connection)
         for connection in unfinished:
-            self.mark(connection)  # it goes on in the next turn of the loop; others come first
+            self.mark(connection)  # Continue in the next loop iteration, so that other work can run first.
 
     def _transmit(self, connection: C) -> None:
         for datagram, address in connection.datagrams(self.now()):
@@ -475,35 +492,41 @@ class Driver(ABC, Generic[C]):
 
     def _send(self, datagram: bytes, address: SocketAddress, ancillary: Ancillary) -> None:
         if self._socket is not None:
-            with suppress(OSError):  # a full buffer or an unreachable network is loss, which QUIC repairs
+            # A full buffer or an unreachable network is just packet loss, from which QUIC recovers.
+            with suppress(OSError):
                 self._socket.sendmsg((datagram,), ancillary, 0, address)
 
     # --- timers -----------------------------------------------------------------------------------
 
-    def _arm(self, connection: C) -> None:
-        """The deadline changes with every packet, mostly to a later time. The loop's timer isn't changed
-        then; when it fires, it checks the deadline again."""
+    def _arm_timer(self, connection: C) -> None:
+        """Make sure that a timer fires no later than the connection's deadline.
+
+        The deadline changes with every packet, usually to a later time. In that case the existing timer is
+        left alone, and checks the deadline again when it fires.
+        """
         deadline = connection.deadline()
         if connection.timer is not None:
-            if connection.timer[0] <= deadline:
+            armed_for, handle = connection.timer
+            if armed_for <= deadline:
                 return
-            connection.timer[1].cancel()
+            handle.cancel()
         delay_s = max(0.0, deadline - self.now())
-        connection.timer = deadline, self._loop.call_later(delay_s, self._fired, connection, deadline)
+        connection.timer = deadline, self._loop.call_later(delay_s, self._on_timer, connection, deadline)
 
-    def _fired(self, connection: C, armed_for: float) -> None:
-        connection.timer, now = None, max(self.now(), armed_for)
+    def _on_timer(self, connection: C, armed_for: float) -> None:
+        connection.timer = None
+        now = max(self.now(), armed_for)
         if connection.deadline() > now:
-            self._arm(connection)
+            self._arm_timer(connection)
             return
         connection.timer_fired(now)
         self._dirty[connection] = None
         try:
-            self._settle(connection, now)
+            self._update(connection, now)
         finally:
             self._flush()
 
 
 def _digest(token: bytes) -> bytes:
-    """Reset tokens are looked up by a digest, so that the time of a lookup reveals nothing about them."""
+    """Hash a reset token, so that the timing of a dictionary lookup reveals nothing about the token."""
     return hashlib.blake2b(token, digest_size=16).digest()

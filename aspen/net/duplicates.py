@@ -1,11 +1,12 @@
-"""Refuses a second process with a peer's identity key while the first one still answers (shell).
+"""Detects two processes that use the same identity key, and refuses the second while the first is alive.
 
-A peer that connects with a new incarnation has usually restarted, but it may be the clone of a running
-machine. If it has the previous process's address, it is a restart, because two processes can't bind one port.
-Otherwise the previous process is pinged, and the newcomer is refused with `probing`, and retries:
+A peer that connects with a new incarnation has usually restarted, but it could also be a clone of a running
+machine. If it connects from the address of the previous process, it has restarted, because two processes
+cannot bind the same port. Otherwise this node pings the previous process and refuses the new one with the
+code `probing`, which makes it retry. There are two outcomes:
 
-- If the previous process answers, the newcomer is refused with `duplicate`.
-- If it doesn't answer within `NET_DUPLICATE_WAIT_MS`, the newcomer replaces it.
+- If the previous process answers, the new one is refused with `duplicate`.
+- If it does not answer within `NET_DUPLICATE_WAIT_MS`, the new process replaces it.
 """
 
 from __future__ import annotations
@@ -26,53 +27,53 @@ from aspen.net.udp import describe
 log = structlog.get_logger("aspen.net")
 
 _Process = tuple[EndpointId, bytes]
-"""An endpoint id and an incarnation."""
+"""A process is identified by its endpoint ID and its incarnation."""
 
 
 class DuplicateGuard:
     def __init__(self, driver: Driver[NodeConnection], protocols: Collection[str]) -> None:
-        """`protocols` are the ALPNs on which only one process may use a key."""
+        """Create a guard that allows one process per key on the given ALPN protocols."""
         self._protocols = protocols
         self._driver = driver
         self._first_seen: dict[_Process, float] = {}
         self._logged: dict[_Process, None] = {}
 
     def refusal(self, connection: NodeConnection, peer: AuthenticatedPeer) -> str | None:
-        """The code with which to refuse a proven peer on this connection; None if it has no rival."""
+        """Return the code with which to refuse an authenticated peer, or None if it is not a duplicate."""
         if connection.alpn not in self._protocols:
             return None
         incumbents = self._incumbents(peer)
-        if not incumbents or any(each.address == connection.address for each in incumbents):
+        if not incumbents or any(other.address == connection.address for other in incumbents):
             return None
         process = (peer.endpoint_id, peer.incarnation)
         now = self._driver.now()
         first_seen = self._first_seen.get(process, now)
         keep_latest(self._first_seen, process, first_seen, limits.NET_CONNECTIONS)
-        latest = max(incumbents, key=lambda each: each.heard_at)
-        # The margin is for datagrams that a killed process had still sent.
-        if latest.heard_at >= first_seen + limits.NET_DUPLICATE_ALIVE_MS / 1000:
+        latest = max(incumbents, key=lambda other: other.last_received_at)
+        # The margin allows for datagrams that were still in flight when a process was killed.
+        if latest.last_received_at >= first_seen + limits.NET_DUPLICATE_ALIVE_MS / 1000:
             self._log_once(peer, running=latest, refused=connection)
             return "duplicate"
         if now < first_seen + limits.NET_DUPLICATE_WAIT_MS / 1000:
-            for each in incumbents:
-                each.quic.send_ping(0)
-                self._driver.mark(each)
+            for other in incumbents:
+                other.quic.send_ping(0)
+                self._driver.mark(other)
             return "probing"
         del self._first_seen[process]
-        for each in incumbents:
-            each.close()
-            self._driver.mark(each)
+        for other in incumbents:
+            other.close()
+            self._driver.mark(other)
         return None
 
     def _incumbents(self, peer: AuthenticatedPeer) -> list[NodeConnection]:
-        """The open connections with other processes that have this peer's key."""
+        """Return the open connections to other processes that use this peer's key."""
         return [
-            each
-            for each in self._driver.held
-            if each.state is State.OPEN
-            and each.alpn in self._protocols
-            and each.proven_peer.endpoint_id == peer.endpoint_id
-            and each.proven_peer.incarnation != peer.incarnation
+            other
+            for other in self._driver.held
+            if other.state is State.OPEN
+            and other.alpn in self._protocols
+            and other.proven_peer.endpoint_id == peer.endpoint_id
+            and other.proven_peer.incarnation != peer.incarnation
         ]
 
     def _log_once(self, peer: AuthenticatedPeer, *, running: NodeConnection, refused: NodeConnection) -> None:
@@ -82,7 +83,7 @@ class DuplicateGuard:
         keep_latest(self._logged, process, None, limits.NET_CONNECTIONS)
         log.error(
             "duplicate_identity",
-            reason="two processes use one identity key: a machine or its data directory was cloned",
+            reason="two processes use the same identity key; a machine or its data directory was cloned",
             node_id=peer.node_id,
             endpoint_id=encode_key(peer.endpoint_id),
             running=describe(running.address),

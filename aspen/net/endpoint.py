@@ -1,8 +1,8 @@
-"""The node's QUIC endpoint: one UDP port for all protocols between nodes (shell).
+"""The node's QUIC endpoint, which serves all protocols between nodes on one UDP port.
 
-It dials from the port it listens on, so a peer learns from an accepted connection where to dial back. ALPN
-(RFC 7301) separates the protocols. Each is a `Channel` with its own connections and its own rule which peers
-may use it: a node that may gossip isn't a member yet.
+The endpoint dials from the port that it listens on, so an inbound connection tells a peer where to dial back.
+Protocols are negotiated with ALPN (RFC 7301). Each protocol has a `Channel` with separate connections and a
+separate admission check. For example, a node may take part in gossip before it is a member.
 """
 
 from __future__ import annotations
@@ -35,37 +35,37 @@ ALPN_FOUND: Final = "aspen-found/1"
 ALPN_JOIN: Final = "aspen-join/1"
 ALPN_PROFILE: Final = "aspen-profile/1"
 ALPN_TICKET: Final = "aspen-ticket/1"
-"""For joining with a signed ticket, without the cluster secret. Peers prove only their key."""
-# A silent peer is pinged after a sixth of the idle time, and given up after two thirds of it. So a dead peer
-# is noticed within the idle time.
-_PING_PART: Final = 1 / 6
-_SILENCE_PART: Final = 2 / 3
+"""The protocol for joining with a signed ticket instead of the cluster secret. Peers prove only their key."""
+# An idle connection is pinged after a sixth of `NET_IDLE_MS` and closed after two thirds of it, so that a
+# dead peer is always detected within `NET_IDLE_MS`.
+_PING_FRACTION: Final = 1 / 6
+_TIMEOUT_FRACTION: Final = 2 / 3
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionStatus:
-    """One proven connection, as shown to operators."""
+    """The status of one authenticated connection, as shown to operators."""
 
     endpoint_id: EndpointId
     node_id: int
     incarnation: bytes
-    """As in its `Hello`."""
+    """The peer's incarnation; see `Hello`."""
     dialled: bool
     address: Address
-    """Meaningless if there is a `relay`."""
+    """The peer's address. It is meaningless if `relay` is set."""
     relay: str
-    """URL of the relay that it uses; empty if it is direct."""
+    """The URL of the NAT relay in use, or an empty string for a direct connection."""
     rtt_ms: float
     age_s: float
     alpn: str
     uses_tcp: bool
-    """Whether frames to the peer go by TCP."""
+    """Whether frames to the peer are sent over TCP."""
     silent_s: float
-    """Since something arrived on it. Silent connections are pinged every two seconds."""
+    """Seconds since the last datagram arrived. Idle connections are pinged about every two seconds."""
 
 
 class Endpoint(Driver[NodeConnection]):
-    """The channels of one node. Use from one event loop."""
+    """A node's QUIC endpoint and its channels. Not thread-safe."""
 
     def __init__(
         self,
@@ -77,10 +77,16 @@ class Endpoint(Driver[NodeConnection]):
         tcp_silence_ms: int = 0,
         is_starting: bool = False,
     ) -> None:
-        """`cookies` are the cluster secrets; only services with `needs_secret` need them. A TCP connection
-        with something unacknowledged for `tcp_silence_ms` counts as broken; 0 means that there is none. With
-        `is_starting`, peers that ask for another protocol get no answer: the node will soon serve it. And
-        refusals aren't logged."""
+        """Create an endpoint.
+
+        `cookies` contains the cluster secrets, which only services with `needs_secret` require.
+
+        A TCP connection counts as broken once data has been unacknowledged for `tcp_silence_ms`. A value of 0
+        disables TCP.
+
+        Set `is_starting` if the node does not serve all its protocols yet. Peers that request a missing
+        protocol then get no response instead of a refusal, and refusals are not logged.
+        """
         super().__init__(
             identity,
             in_all=limits.NET_CONNECTIONS,
@@ -88,28 +94,32 @@ class Endpoint(Driver[NodeConnection]):
             handshakes=limits.NET_UNAUTHENTICATED,
             retry_above=limits.NET_RETRY_ABOVE,
         )
-        self._identity, self._address_book = identity, address_book
-        self._cookies, self._is_starting = cookies, is_starting
-        self._certified = make_certificate(identity)
+        self._identity = identity
+        self._address_book = address_book
+        self._cluster_secrets = cookies
+        self._is_starting = is_starting
+        self._certificate_and_key = make_certificate(identity)
         self._relays = relays or udp.Relays()
         self._relayed: list[Datagram] = []
-        """What has arrived through relays in this turn of the loop."""
+        """Datagrams that arrived through NAT relays in this event loop iteration."""
         self._refusals = Refusals(logged=not is_starting)
         self.refusals = self._refusals.counts
-        """The number of refused peers by code."""
+        """The number of refused connections for each refusal code."""
         self._tcp = TcpConnections(self.channel, self._refusals, tcp_silence_ms)
         self._duplicates = DuplicateGuard(self, (ALPN_RAFT, ALPN_GOSSIP))
         self._channels: dict[str, Channel] = {}
         self._credentials: dict[str, Credentials] = {}
-        self._idle_s, self._loopback_bytes = limits.NET_IDLE_MS / 1000, limits.NET_LOOPBACK_DATAGRAM_BYTES
+        self._idle_s = limits.NET_IDLE_MS / 1000
+        self._loopback_bytes = limits.NET_LOOPBACK_DATAGRAM_BYTES
         self._keepalive: asyncio.TimerHandle | None = None
 
     def serve(self, service: Service) -> Channel:
-        """Add a protocol."""
-        cookies = self._cookies if service.needs_secret else None
-        invariant(cookies is not None or not service.needs_secret, "a service needs the cluster secret")
-        alpn, tcp = service.alpn, self._tcp if service.uses_tcp else None
-        self._credentials[alpn] = Credentials(self._identity, cookies, service.hello, service.admit)
+        """Register a protocol and return its channel."""
+        secrets = self._cluster_secrets if service.needs_secret else None
+        invariant(secrets is not None or not service.needs_secret, "a service needs the cluster secret")
+        alpn = service.alpn
+        tcp = self._tcp if service.uses_tcp else None
+        self._credentials[alpn] = Credentials(self._identity, secrets, service.hello, service.admit)
         dial = partial(self._dial, alpn)
         dialler = Dialler(alpn, self, dial, self._address_book, self._relays, Tasks(), service.on_unreachable)
         self._channels[alpn] = Channel(service, dialler, self._identity.endpoint_id, tcp)
@@ -119,13 +129,13 @@ class Endpoint(Driver[NodeConnection]):
         return self._channels[alpn]
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
-        """Bind and serve. Returns the bound address. Raises `OSError`."""
+        """Bind the UDP port, start serving and return the bound address. Raises `OSError`."""
         self._bound = self.listen(udp.open_udp(host, port))
-        self._ping_the_silent()
+        self._ping_idle_connections()
         return self._bound
 
     def accept_tcp(self) -> None:
-        """Accept TCP connections of peers at the same address and port. Raises `OSError` if that is taken."""
+        """Accept TCP connections on the same address and port. Raises `OSError` if the port is in use."""
         self._tcp.listen(self._bound, self.family)
 
     async def close(self) -> None:
@@ -139,33 +149,34 @@ class Endpoint(Driver[NodeConnection]):
             channel.forget_all()
 
     def relayed(self, relay: str, endpoint_id: EndpointId, datagram_untrusted: bytes) -> None:
-        """Take a datagram that a relay has delivered. The relay names the sender; QUIC verifies it."""
+        """Queue a datagram from a NAT relay. The relay reports the sender, and QUIC verifies it."""
         if self.is_running:
             if not self._relayed:
-                self._loop.call_soon(self._take_relayed)
+                self._loop.call_soon(self._receive_relayed)
             self._relayed.append(Datagram(datagram_untrusted, udp.relay_address(relay, endpoint_id)))
 
-    def _take_relayed(self) -> None:
-        datagrams, self._relayed = self._relayed, []
+    def _receive_relayed(self) -> None:
+        datagrams = self._relayed
+        self._relayed = []
         if self.is_running:
-            self._take(datagrams)
+            self._receive_batch(datagrams)
 
     def send_bare(self, datagram: bytes, address: Address) -> None:
-        """Send a datagram that isn't QUIC from the endpoint's port, to a numeric address."""
+        """Send a non-QUIC datagram from the endpoint's port to an IP address."""
         if (resolved := udp.numeric(self.family, address)) is not None:
             self._send(datagram, resolved, ())
 
     def relays_changed(self) -> None:
-        """Another relay is connected."""
+        """Notify the channels that a new NAT relay is available."""
         for channel in self._channels.values():
             channel.relays_changed()
 
     def reaches(self, endpoint_id: EndpointId) -> bool:
-        """Whether there is a proven connection with that node."""
+        """Return True if there is an authenticated connection with the given node."""
         return any(connection.endpoint_id == endpoint_id for connection in self.connections())
 
     def connections(self) -> list[ConnectionStatus]:
-        """Every proven connection."""
+        """Return the status of every authenticated connection."""
         now = self.now()
         return [
             ConnectionStatus(
@@ -179,7 +190,7 @@ class Endpoint(Driver[NodeConnection]):
                 age_s=now - connection.opened_at,
                 alpn=connection.alpn,
                 uses_tcp=connection.tcp is not None,
-                silent_s=now - connection.heard_at,
+                silent_s=now - connection.last_received_at,
             )
             for connection in self.held
             if (peer := connection.peer) is not None
@@ -188,64 +199,67 @@ class Endpoint(Driver[NodeConnection]):
     # --- connections ------------------------------------------------------------------------------
 
     def _dial(self, alpn: str, peer_id: EndpointId, address: SocketAddress) -> NodeConnection:
-        quic = self._pipe([alpn], address, (None, None))
+        quic = self._create_pipe([alpn], address, (None, None))
         connection = NodeConnection(quic, address, self.now(), self._credentials, self.mark, alpn, peer_id)
-        connection.check_rivals = self._duplicates.refusal
+        connection.check_duplicate = self._duplicates.refusal
         return self.connect(connection)
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> NodeConnection:
-        certificate, key = self._certified
-        quic = self._pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
+        certificate, key = self._certificate_and_key
+        quic = self._create_pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
         connection = NodeConnection(quic, address, now, self._credentials, self.mark)
-        connection.check_rivals = self._duplicates.refusal
+        connection.check_duplicate = self._duplicates.refusal
         return connection
 
-    def _pipe(
+    def _create_pipe(
         self, alpn: list[str], address: SocketAddress, ids: tuple[bytes | None, bytes | None], **settings: Any
     ) -> QuicPipe:
         if udp.is_loopback(address):
             settings["max_datagram_size"] = self._loopback_bytes
-        silence_s = self._idle_s * _SILENCE_PART
-        return QuicPipe(configuration(alpn, silence_s, **settings), self._reset_tokens, ids)
+        timeout_s = self._idle_s * _TIMEOUT_FRACTION
+        return QuicPipe(configuration(alpn, timeout_s, **settings), self._reset_tokens, ids)
 
     def _has_room_for(self, address: SocketAddress) -> bool:
-        self._unproven.make_room(None)  # first, so that strangers can't hold the last places
+        # Evict a handshake first, so that unauthenticated clients cannot occupy the last free slots.
+        self._handshaking.make_room(None)
         if not self.has_room:
             self._refusals.note("too_many", "too many connections", peer=udp.describe(address), dialled=False)
         return self.has_room
 
-    def _crowd_out(self, connection: NodeConnection) -> None:
-        connection.refuse("too_many", "too many others are in the handshake")
-        self._settle(connection, self.now())
+    def _evict_handshake(self, connection: NodeConnection) -> None:
+        connection.refuse("too_many", "too many handshakes in progress")
+        self._update(connection, self.now())
 
     def _opened(self, connection: NodeConnection) -> None:
         self.channel(connection.alpn).opened(connection)
 
-    def _report(self, connection: NodeConnection) -> None:
+    def _dispatch(self, connection: NodeConnection) -> None:
         if connection.moved:
             connection.moved = False
             self.channel(connection.alpn).moved(connection)
         if connection.frames_received:
-            frames, connection.frames_received = connection.frames_received, []
+            frames = connection.frames_received
+            connection.frames_received = []
             self.channel(connection.alpn).received(connection, frames)
         while connection.streams.accepted:
             self.channel(connection.alpn).accepted(connection, connection.streams.accepted.pop(0))
 
     def _removed(self, connection: NodeConnection) -> None:
-        connection.streams.cut("the connection is lost")
+        connection.streams.cut("the connection was lost")
         self._tcp.removed(connection)
-        connection.is_silent = self._is_starting and not connection.alpn
+        connection.is_muted = self._is_starting and not connection.alpn
 
     def _closed(self, connection: NodeConnection) -> None:
-        if connection.refusal is not None and connection.refusal[0] != "probing":  # that one is no fault
+        # `probing` only asks the peer to retry, so it does not count as a refusal.
+        if connection.refusal is not None and connection.refusal[0] != "probing":
             peer = udp.describe(connection.address)
             self._refusals.note(*connection.refusal, peer=peer, dialled=connection.dialled)
-        if connection.alpn in self._channels:  # else it ended before it named a protocol
+        if connection.alpn in self._channels:  # It may have closed before negotiating a protocol.
             self.channel(connection.alpn).closed(connection)
 
     def _flush(self) -> None:
         for channel in self._channels.values():
-            channel.flushing()
+            channel.flush_links()
         super()._flush()
 
     def _send(self, datagram: bytes, address: SocketAddress, ancillary: Ancillary) -> None:
@@ -254,11 +268,12 @@ class Endpoint(Driver[NodeConnection]):
         elif self.is_running:
             self._relays.send(address.relay, address.endpoint_id, datagram)
 
-    def _ping_the_silent(self) -> None:
-        now, ping_s = self.now(), self._idle_s * _PING_PART
+    def _ping_idle_connections(self) -> None:
+        now = self.now()
+        ping_s = self._idle_s * _PING_FRACTION
         for connection in self.held:
-            is_silent = now - connection.heard_at >= ping_s * 0.9
-            if connection.dialled and connection.state is State.OPEN and is_silent:
+            is_idle = now - connection.last_received_at >= ping_s * 0.9
+            if connection.dialled and connection.state is State.OPEN and is_idle:
                 connection.quic.send_ping(0)
                 self.mark(connection)
-        self._keepalive = self._loop.call_later(ping_s, self._ping_the_silent)
+        self._keepalive = self._loop.call_later(ping_s, self._ping_idle_connections)

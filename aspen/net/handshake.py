@@ -1,27 +1,28 @@
-"""Mutual authentication of two nodes over a fresh QUIC connection. Sans-IO: bytes in, bytes out.
+"""Mutual authentication of two nodes over a new QUIC connection. This module is sans-IO.
 
-TLS has proven only the listener's identity key, which the dialler knew. Four messages on the connection's
-first stream prove the rest: a challenge and response that covers both nonces::
+TLS proves only the listener's identity key, which the dialler already knows. Four messages on the
+connection's first stream prove the rest, using a challenge and response that covers both nonces::
 
     dialler                                            listener
     HELLO(hello, endpoint id, nonce)        ──►
                                             ◄──        CHALLENGE(hello, nonce)
-    PROOF(signature, MAC)                   ──►        … checks both, asks `admit`
-      … checks the MAC, asks `admit`        ◄──        WELCOME(MAC)
+    PROOF(signature, MAC)                   ──►        … checks both, calls `admit`
+      … checks the MAC, calls `admit`       ◄──        WELCOME(MAC)
 
-The *transcript* is a hash over the application protocol (ALPN), both endpoint ids, HELLO and CHALLENGE.
-The dialler's signature over it proves the dialler's identity key. Each MAC, keyed from the cluster secret and
-bound to its sender's role, proves the secret. So
-- a captured handshake is worthless: the other side's nonce is new each time;
-- a proof made for one listener, one protocol or one role fits no other;
-- the dialler proves the secret first, to a listener whose key it already knows. So neither an unknown dialler
-  nor an impostor at a peer's address gets anything from which it could guess the secret.
+The *transcript* is a hash of the application protocol (ALPN), both endpoint IDs, HELLO and CHALLENGE. The
+dialler signs it to prove its identity key. Each side proves that it knows the cluster secret with a MAC that
+is keyed from the secret and bound to the sender's role. As a result:
 
-A protocol may be open to peers that don't know the secret (`Credentials` without `cookies`). Its MACs have no
-secret key, so the handshake proves only the identity keys, bound to the connection.
+- A captured handshake cannot be replayed, because the other side's nonce is new each time.
+- A proof is valid for only one listener, one protocol and one role.
+- The dialler proves the secret first, to a listener whose key it has verified. Neither an unknown dialler nor
+  an impostor at a peer's address receives anything from which it could guess the secret.
 
-The first field of HELLO and CHALLENGE is the protocol version, in all versions. A node refuses every version
-but its own. A refusal is a QUIC close whose reason is one of `REFUSAL_CODES`.
+A protocol may be open to peers that do not know the secret (`Credentials` without `cookies`). Its MACs are
+then unkeyed, so the handshake proves only the identity keys, bound to this connection.
+
+In every version of the protocol, the first field of HELLO and CHALLENGE is the version number. A node accepts
+only its own version. It refuses a peer by closing the connection with one of `REFUSAL_CODES` as the reason.
 """
 
 from __future__ import annotations
@@ -39,46 +40,49 @@ from aspen.identity import Authenticator, ClusterSecrets, EndpointId, Identity, 
 from aspen.limits import NET_HELLO_BYTES
 
 COOKIE_CONTEXT: Final = "aspen 2026 quic handshake v1"
-_UNPROVEN: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
+_HANDSHAKE_FAILED: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
 _NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
 _SECOND_PROCESS: Final = ("probing", "duplicate")
-"""See `aspen.net.duplicates`. Earlier versions take these codes for a plain close."""
-REFUSAL_CODES: Final = frozenset(_UNPROVEN + _NOT_ADMITTED + _SECOND_PROCESS)
+"""See `aspen.net.duplicates`. Earlier versions treat these codes as a normal close."""
+REFUSAL_CODES: Final = frozenset(_HANDSHAKE_FAILED + _NOT_ADMITTED + _SECOND_PROCESS)
 INCARNATION_BYTES: Final = 8
 NONCE_BYTES: Final = 32
 
 _TRANSCRIPT_CONTEXT: Final = b"aspen 2026 quic transcript v1"
 _SIGNATURE_CONTEXT: Final = b"aspen 2026 quic dialler signature v1"
-_NO_COOKIE_CONTEXT: Final = "aspen 2026 quic handshake without a cookie v1"
+_UNKEYED_MAC_CONTEXT: Final = "aspen 2026 quic handshake without a cookie v1"
 _DIALLER: Final = b"dialler"
 _LISTENER: Final = b"listener"
-_HELLO, _CHALLENGE, _PROOF, _WELCOME = 1, 2, 3, 4
+_HELLO: Final = 1
+_CHALLENGE: Final = 2
+_PROOF: Final = 3
+_WELCOME: Final = 4
 _LENGTH: Final = struct.Struct(">H")
-_HEAD: Final = struct.Struct(">BH")  # kind, protocol version: the fields no version may move
+_HEAD: Final = struct.Struct(">BH")  # Message type and protocol version. No version may move these fields.
 _HELLO_BODY: Final = struct.Struct(f">16sQ8s32s{NONCE_BYTES}s")
 _CHALLENGE_BODY: Final = struct.Struct(f">16sQ8s{NONCE_BYTES}s")
 _PROOF_BODY: Final = struct.Struct(">B64s32s")
 _WELCOME_BODY: Final = struct.Struct(">B32s")
 
 Admit = Callable[["AuthenticatedPeer"], str | None]
-"""Called for a proven peer. Returns None to admit it, or a refusal code."""
+"""The admission check for an authenticated peer. It returns None to admit the peer, or a refusal code."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What a node tells a peer about itself."""
+    """The details with which a node introduces itself to a peer."""
 
     protocol_version: int
     cluster_id: bytes
-    """16 bytes, chosen when the cluster was initialised; all zero on a node without a cluster."""
+    """16 bytes chosen when the cluster was initialised, or all zeros if the node has no cluster yet."""
     node_id: int
     incarnation: bytes
-    """8 random bytes, chosen at each start of the process. They reveal a restart."""
+    """8 random bytes chosen each time the process starts, so that peers can detect a restart."""
 
 
 @dataclass(frozen=True, slots=True)
 class AuthenticatedPeer:
-    """A proven peer: it holds this identity key and knows the cluster secret, if the protocol asks for it."""
+    """A peer that has proven its identity key and, if the protocol requires it, the cluster secret."""
 
     endpoint_id: EndpointId
     node_id: int
@@ -88,11 +92,11 @@ class AuthenticatedPeer:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Credentials:
-    """What a node needs for the handshakes of one protocol."""
+    """The keys and callbacks that a node needs for the handshakes of one protocol."""
 
     identity: Identity
     cookies: ClusterSecrets | None
-    """The cluster secrets. With None, peers prove only their keys."""
+    """The cluster secrets. If this is None, peers prove only their identity keys."""
     hello: Callable[[], Hello]
     admit: Admit
 
@@ -107,68 +111,73 @@ class Handshake:
         self._nonce = nonce
         self._hello = credentials.hello()
         self._buffer = b""
-        cookies = credentials.cookies
-        self._macs = [_no_secret] if cookies is None else cookies.authenticators(COOKIE_CONTEXT)
-        """A dialler uses the first. A listener accepts any, and answers with the same."""
+        secrets = credentials.cookies
+        self._macs = [_unkeyed_mac] if secrets is None else secrets.authenticators(COOKIE_CONTEXT)
+        """A dialler uses the first of these. A listener accepts any, and replies with the one that
+        matched."""
         self._claimed: AuthenticatedPeer | None = None
         self._transcript = b""
 
     @property
     def is_other_cluster(self) -> bool:
-        """Whether both sides have named a cluster, and not the same one."""
+        """Whether both sides belong to a cluster and the cluster IDs differ."""
         if self._claimed is None:
             return False
-        own, other = self._hello.cluster_id, self._claimed.cluster_id
-        return any(own) and any(other) and own != other
+        ours = self._hello.cluster_id
+        theirs = self._claimed.cluster_id
+        return any(ours) and any(theirs) and ours != theirs
 
     def receive(self, data_untrusted: bytes) -> bytes:
-        """Take bytes from the stream; return bytes to send. Raises `HandshakeError`."""
+        """Process bytes from the stream and return the bytes to send. Raises `HandshakeError`."""
         self._buffer += data_untrusted
         reply = b""
         while len(self._buffer) >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(self._buffer)
             if not 0 < length <= NET_HELLO_BYTES:
-                raise HandshakeError("malformed", "a handshake message of an impossible length")
+                raise HandshakeError("malformed", "invalid handshake message length")
             end = _LENGTH.size + length
             if len(self._buffer) < end:
                 break
-            message, self._buffer = self._buffer[_LENGTH.size : end], self._buffer[end:]
+            message = self._buffer[_LENGTH.size : end]
+            self._buffer = self._buffer[end:]
             if self.peer is not None:
-                raise HandshakeError("malformed", "a handshake message after the handshake")
-            reply += self._message(message)
+                raise HandshakeError("malformed", "handshake message received after the handshake")
+            reply += self._handle_message(message)
         return reply
 
-    def _message(self, message_untrusted: bytes) -> bytes:
+    def _handle_message(self, message_untrusted: bytes) -> bytes:
         raise NotImplementedError
 
     def _check_version(self, message_untrusted: bytes, kind: int) -> bytes:
-        """Check kind and version of a HELLO or CHALLENGE. Returns its body."""
+        """Check the type and version of a HELLO or CHALLENGE, and return its body."""
         if len(message_untrusted) < _HEAD.size or message_untrusted[0] != kind:
-            raise HandshakeError("malformed", "not the handshake message that comes next")
+            raise HandshakeError("malformed", "unexpected handshake message")
         _, version = _HEAD.unpack_from(message_untrusted)
         ours = self._hello.protocol_version
         if version != ours:
             raise HandshakeError("version", f"the peer speaks protocol version {version}, this node {ours}")
         return message_untrusted[_HEAD.size :]
 
-    def _agree(self, dialler: EndpointId, listener: EndpointId, hello: bytes, challenge: bytes) -> None:
-        """Set the transcript. Each part follows its length."""
+    def _compute_transcript(
+        self, dialler: EndpointId, listener: EndpointId, hello: bytes, challenge: bytes
+    ) -> None:
+        """Compute the transcript. Each field is prefixed with its length."""
         parts = (_TRANSCRIPT_CONTEXT, self._alpn, dialler, listener, hello, challenge)
         self._transcript = blake3.blake3(b"".join(map(_framed, parts))).digest()
 
     def _check_mac(
-        self, known: Iterable[Authenticator], role: bytes, proven: bytes, mac_untrusted: bytes
+        self, candidates: Iterable[Authenticator], role: bytes, mac_input: bytes, mac_untrusted: bytes
     ) -> Authenticator:
-        """The authenticator whose secret the peer has proven."""
-        matching = [mac for mac in known if hmac.compare_digest(mac(role + proven), mac_untrusted)]
+        """Return the authenticator that produced the peer's MAC. Raises `HandshakeError` if none did."""
+        matching = [mac for mac in candidates if hmac.compare_digest(mac(role + mac_input), mac_untrusted)]
         if not matching:
             raise HandshakeError("wrong_cookie", "the peer does not know this cluster's secret")
         return matching[0]
 
-    def _welcome(self, peer: AuthenticatedPeer) -> None:
-        """Set `peer`, unless the node refuses it."""
+    def _admit(self, peer: AuthenticatedPeer) -> None:
+        """Run the admission check and set `peer`. Raises `HandshakeError` if the peer is refused."""
         if peer.endpoint_id == self._credentials.identity.endpoint_id:
-            raise HandshakeError("wrong_key", "the peer holds this node's own identity key")
+            raise HandshakeError("wrong_key", "the peer uses this node's own identity key")
         if (reason := self._credentials.admit(peer)) is not None:
             code = reason if reason in REFUSAL_CODES else "not_admitted"
             raise HandshakeError(code, f"node {peer.node_id} is not admitted: {reason}")
@@ -176,79 +185,86 @@ class Handshake:
 
 
 class DiallerHandshake(Handshake):
-    """The dialling side. Before it starts, TLS has proven `listener_id`."""
+    """The dialler's side of the handshake. TLS must already have verified `listener_id`."""
 
     def __init__(self, credentials: Credentials, alpn: str, nonce: bytes, listener_id: EndpointId) -> None:
         super().__init__(credentials, alpn, nonce)
         self._listener_id = listener_id
-        own, hello = credentials.identity.endpoint_id, self._hello
-        self._first = _HEAD.pack(_HELLO, hello.protocol_version) + _HELLO_BODY.pack(
-            hello.cluster_id, hello.node_id, hello.incarnation, own, nonce
+        own_id = credentials.identity.endpoint_id
+        hello = self._hello
+        self._hello_message = _HEAD.pack(_HELLO, hello.protocol_version) + _HELLO_BODY.pack(
+            hello.cluster_id, hello.node_id, hello.incarnation, own_id, nonce
         )
-        self._proven = b""
+        self._mac_input = b""
         self._mac = self._macs[0]
 
     def start(self) -> bytes:
-        """The first bytes to send."""
-        return _framed(self._first)
+        """Return the first bytes to send."""
+        return _framed(self._hello_message)
 
-    def _message(self, message_untrusted: bytes) -> bytes:
+    def _handle_message(self, message_untrusted: bytes) -> bytes:
         if self._claimed is None:
-            return self._challenged(message_untrusted)
-        (mac,) = _read(_WELCOME_BODY, message_untrusted, "welcome", _WELCOME)
-        self._check_mac([self._mac], _LISTENER, self._proven, mac)
-        self._welcome(self._claimed)
+            return self._handle_challenge(message_untrusted)
+        (mac,) = _unpack(_WELCOME_BODY, message_untrusted, "welcome", _WELCOME)
+        self._check_mac([self._mac], _LISTENER, self._mac_input, mac)
+        self._admit(self._claimed)
         return b""
 
-    def _challenged(self, message_untrusted: bytes) -> bytes:
+    def _handle_challenge(self, message_untrusted: bytes) -> bytes:
         body = self._check_version(message_untrusted, _CHALLENGE)
-        cluster_id, node_id, incarnation, _nonce = _read(_CHALLENGE_BODY, body, "challenge")
+        cluster_id, node_id, incarnation, _nonce = _unpack(_CHALLENGE_BODY, body, "challenge")
         self._claimed = AuthenticatedPeer(self._listener_id, node_id, cluster_id, incarnation)
         identity = self._credentials.identity
-        self._agree(identity.endpoint_id, self._listener_id, self._first, message_untrusted)
+        self._compute_transcript(
+            identity.endpoint_id, self._listener_id, self._hello_message, message_untrusted
+        )
         signature = identity.sign(_SIGNATURE_CONTEXT + self._transcript)
-        self._proven = self._transcript + signature
-        return _framed(_PROOF_BODY.pack(_PROOF, signature, self._mac(_DIALLER + self._proven)))
+        self._mac_input = self._transcript + signature
+        return _framed(_PROOF_BODY.pack(_PROOF, signature, self._mac(_DIALLER + self._mac_input)))
 
 
 class ListenerHandshake(Handshake):
-    """The side that was dialled."""
+    """The listener's side of the handshake."""
 
-    def _message(self, message_untrusted: bytes) -> bytes:
+    def _handle_message(self, message_untrusted: bytes) -> bytes:
         if self._claimed is None:
-            return self._greeted(message_untrusted)
-        signature, mac = _read(_PROOF_BODY, message_untrusted, "proof", _PROOF)
-        # Check the MAC first: it is cheap, and only a holder of the secret can make this node verify a
-        # signature.
-        proven = self._transcript + signature
-        authenticator = self._check_mac(self._macs, _DIALLER, proven, mac)
+            return self._handle_hello(message_untrusted)
+        signature, mac = _unpack(_PROOF_BODY, message_untrusted, "proof", _PROOF)
+        # Check the cheap MAC first, so that only peers with the secret can make us verify a signature.
+        mac_input = self._transcript + signature
+        authenticator = self._check_mac(self._macs, _DIALLER, mac_input, mac)
         if not verify(self._claimed.endpoint_id, _SIGNATURE_CONTEXT + self._transcript, signature):
-            raise HandshakeError("wrong_key", "the peer does not hold the identity key it named")
-        self._welcome(self._claimed)
-        return _framed(_WELCOME_BODY.pack(_WELCOME, authenticator(_LISTENER + proven)))
+            raise HandshakeError("wrong_key", "the peer failed to prove its identity key")
+        self._admit(self._claimed)
+        return _framed(_WELCOME_BODY.pack(_WELCOME, authenticator(_LISTENER + mac_input)))
 
-    def _greeted(self, message_untrusted: bytes) -> bytes:
+    def _handle_hello(self, message_untrusted: bytes) -> bytes:
         body = self._check_version(message_untrusted, _HELLO)
-        cluster_id, node_id, incarnation, endpoint_id, _nonce = _read(_HELLO_BODY, body, "hello")
+        cluster_id, node_id, incarnation, endpoint_id, _nonce = _unpack(_HELLO_BODY, body, "hello")
         self._claimed = AuthenticatedPeer(endpoint_id, node_id, cluster_id, incarnation)
         hello = self._hello
         challenge = _HEAD.pack(_CHALLENGE, hello.protocol_version) + _CHALLENGE_BODY.pack(
             hello.cluster_id, hello.node_id, hello.incarnation, self._nonce
         )
-        self._agree(endpoint_id, self._credentials.identity.endpoint_id, message_untrusted, challenge)
+        self._compute_transcript(
+            endpoint_id, self._credentials.identity.endpoint_id, message_untrusted, challenge
+        )
         return _framed(challenge)
 
 
-def _read(layout: struct.Struct, body_untrusted: bytes, name: str, kind: int | None = None) -> Sequence[Any]:
-    """The fields of a message, after its kind if it begins with one. Raises `HandshakeError`."""
+def _unpack(
+    layout: struct.Struct, body_untrusted: bytes, name: str, kind: int | None = None
+) -> Sequence[Any]:
+    """Unpack a message. If `kind` is given, check the leading type byte and omit it from the result."""
     if len(body_untrusted) != layout.size or (kind is not None and body_untrusted[0] != kind):
-        raise HandshakeError("malformed", f"not a {name}")
-    return layout.unpack(body_untrusted)[kind is not None :]
+        raise HandshakeError("malformed", f"invalid {name} message")
+    fields = layout.unpack(body_untrusted)
+    return fields if kind is None else fields[1:]
 
 
-def _no_secret(message: bytes) -> bytes:
-    """Takes the place of the MAC where there is no secret. Proves nothing."""
-    return blake3.blake3(message, derive_key_context=_NO_COOKIE_CONTEXT).digest()
+def _unkeyed_mac(message: bytes) -> bytes:
+    """Stand in for the MAC in protocols without a cluster secret. This proves nothing."""
+    return blake3.blake3(message, derive_key_context=_UNKEYED_MAC_CONTEXT).digest()
 
 
 def _framed(message: bytes) -> bytes:

@@ -1,19 +1,19 @@
-"""The link to one peer, and how it is dialled (shell).
+"""Outbound links to peers, and the dialler that establishes them.
 
-A *link* is the connection that this node dialled to a peer, or what it does to get one. It prefers a direct
-connection:
+A *link* represents this node's outbound connection to one peer, including the attempts to establish it.
+Direct connections are preferred:
 
-- It dials the peer's addresses one after the other, `DIAL_NEXT_MS` apart, IPv6 and IPv4 in turn, and uses
-  the connection that is proven first (RFC 8305 with QUIC). If there is none after `NET_RELAY_AFTER_MS`, it
-  dials through a relay too.
-- A link that uses a relay goes on trying the peer's addresses: often at first, then rarely, and at once when
-  an address is new. A direct connection replaces the one through the relay, which stays open until everything
-  sent on it has arrived.
-- After a failure it waits before it dials again, each time longer and with full jitter, so that the nodes of
-  a cluster that comes back don't dial in step.
+- The peer's addresses are dialled `DIAL_NEXT_MS` apart, alternating between IPv6 and IPv4, and the first
+  connection to authenticate wins (Happy Eyeballs, RFC 8305). If none has succeeded after
+  `NET_RELAY_AFTER_MS`, the peer is also dialled through a NAT relay.
+- A relayed link keeps trying the peer's addresses, with exponential backoff, and immediately when a new
+  address appears. If a direct dial succeeds, it replaces the relayed connection, which stays open until all
+  its data has been delivered.
+- After a failure the link backs off exponentially with full jitter, so that the nodes of a restarting cluster
+  do not dial in lockstep.
 
-If two nodes behind NATs do this at about the same time, each opens the way for the other: a datagram that
-leaves lets answers in, and each node sends from the port at which others see it.
+When two nodes behind NATs do this at about the same time, the effect is UDP hole punching. Each outgoing
+datagram opens the sender's NAT for replies, and each node sends from the port at which its peers see it.
 """
 
 from __future__ import annotations
@@ -44,25 +44,25 @@ _TICK_S: Final = limits.NET_PROBE_TICK_MS / 1000
 
 
 class LinkState(Enum):
-    """What a link has: `direct` and `relayed` are its two possible connections."""
+    """The state of a link's two possible connections, `Link.direct` and `Link.relayed`."""
 
     IDLE = "idle"
-    """Neither. The next frame starts a dial."""
+    """There is no connection. The next frame starts a dial."""
     BACKING_OFF = "backing off"
-    """Neither. The last dial failed, and the next waits until `retry_at`."""
+    """There is no connection. The last dial failed, and the next must wait until `retry_at`."""
     DIALLING = "dialling"
-    """A direct dial. If the address has a host name, that is looked up first: `direct` is None until then."""
+    """A direct dial is in progress. `direct` may still be empty while host names are being resolved."""
     DIALLING_RELAY = "dialling through a relay"
     DIALLING_BOTH = "dialling directly and through a relay"
     DIRECT = "direct"
-    """`direct` is proven, and there is no other."""
+    """The only connection is direct and authenticated."""
     RELAYED = "relayed"
-    """`relayed` is proven, and there is no other."""
+    """The only connection is relayed and authenticated."""
     RELAYED_DIALLING = "relayed, dialling directly"
 
 
 class Step(Enum):
-    """What happens to a link."""
+    """An event that changes the state of a link."""
 
     DIAL = "dial"
     DIAL_RELAY = "dial through a relay"
@@ -72,7 +72,8 @@ class Step(Enum):
     RELAY_LOST = "the connection or dial through the relay is over"
 
 
-_S, _E = LinkState, Step
+_S = LinkState
+_E = Step
 TRANSITIONS: Final = {
     _S.IDLE: {_E.DIAL: _S.DIALLING, _E.DIAL_RELAY: _S.DIALLING_RELAY},
     _S.BACKING_OFF: {_E.DIAL: _S.DIALLING, _E.DIAL_RELAY: _S.DIALLING_RELAY},
@@ -88,43 +89,45 @@ TRANSITIONS: Final = {
     _S.RELAYED: {_E.DIAL: _S.RELAYED_DIALLING, _E.RELAY_LOST: _S.BACKING_OFF},
     _S.RELAYED_DIALLING: {_E.PROVEN: _S.DIRECT, _E.LOST: _S.RELAYED, _E.RELAY_LOST: _S.DIALLING},
 }
-"""`Dialler.abandon` leads to IDLE from every state, `Link.reset_backoff` from BACKING_OFF."""
+"""The state machine. In addition, `Dialler.abandon` moves any state to IDLE, and `Link.reset_backoff` moves
+BACKING_OFF to IDLE."""
 
 
 class Probe:
-    """Tells when to dial the addresses of a peer behind a relay."""
+    """Schedules direct dials to a peer that is currently reached through a NAT relay."""
 
     def __init__(self) -> None:
         self._addresses: frozenset[Address] = frozenset()
-        self._at = 0.0
+        self._next_at = 0.0
         self._interval_ms = limits.NET_PROBE_MIN_MS
 
     def is_due(self, addresses: Sequence[Address], now: float, rng: random.Random) -> bool:
-        """Whether to dial now. A wait follows, which a new address ends."""
-        known = frozenset(addresses)
-        if not known <= self._addresses:
-            self._at, self._interval_ms = 0.0, limits.NET_PROBE_MIN_MS
-        self._addresses = known
-        if not addresses or now < self._at:
+        """Return True if it is time to dial, and schedule the next dial. A new address resets the backoff."""
+        current = frozenset(addresses)
+        if not current <= self._addresses:
+            self._next_at = 0.0
+            self._interval_ms = limits.NET_PROBE_MIN_MS
+        self._addresses = current
+        if not addresses or now < self._next_at:
             return False
-        self._at = now + self._interval_ms * (0.5 + rng.random() / 2) / 1000
+        self._next_at = now + self._interval_ms * (0.5 + rng.random() / 2) / 1000
         self._interval_ms = min(2 * self._interval_ms, limits.NET_PROBE_MAX_MS)
         return True
 
 
 class Link:
-    """The state of one link, and the frames that wait for it. Time and randomness are arguments."""
+    """The state and send queue of one link. Callers pass in the time and the random number generator."""
 
     def __init__(self, endpoint_id: EndpointId) -> None:
         self.endpoint_id = endpoint_id
         self.state = LinkState.IDLE
         self.direct: list[NodeConnection] = []
-        """The proven connection, or the dials of which the first proven one will be kept."""
+        """The authenticated direct connection, or the dials that are racing to become it."""
         self.untried: list[SocketAddress] = []
         """Addresses to dial next."""
         self.next_dial: asyncio.TimerHandle | None = None
         self.lookups: dict[Address, asyncio.Task[None]] = {}
-        """Of host names among the peer's addresses."""
+        """Pending DNS lookups for the host names among the peer's addresses."""
         self.relayed: NodeConnection | None = None
         self.probe = Probe()
         """Used while the link is RELAYED."""
@@ -132,12 +135,12 @@ class Link:
         self.retry_at = 0.0
         """When BACKING_OFF ends."""
         self.relay_attempts = 0
-        """Dials through relays since the last success. Selects the next relay."""
+        """The number of relayed dials since the last success. It selects the next NAT relay to try."""
         self.waiting: list[bytes] = []
-        """Frames that leave with the next flush."""
+        """The frames to send in the next flush."""
         self.waiting_bytes = 0
-        self.openers: list[asyncio.Future[NodeConnection]] = []
-        """Callers that wait for a connection, to open a stream on it."""
+        self.waiters: list[asyncio.Future[NodeConnection]] = []
+        """Futures of callers that need a connection in order to open a stream."""
         self._reported_at = float("-inf")
 
     def step(self, step: Step) -> None:
@@ -145,7 +148,7 @@ class Link:
 
     @property
     def connection(self) -> NodeConnection | None:
-        """The proven connection, on which frames leave."""
+        """The authenticated connection on which frames are sent, if there is one."""
         match self.state:
             case LinkState.DIRECT:
                 return self.direct[0]
@@ -159,22 +162,23 @@ class Link:
 
     @property
     def is_answered(self) -> bool:
-        """Whether the peer has answered a connection or dial."""
-        return any(each is not None and not each.quic.is_unstarted for each in (*self.direct, self.relayed))
+        """Whether the peer has responded on any connection, including one that is still in the handshake."""
+        connections = (*self.direct, self.relayed)
+        return any(connection is not None and not connection.quic.is_unstarted for connection in connections)
 
     def offer(self, frames: Sequence[bytes]) -> bool:
-        """Queue frames in order. False, and nothing queued, if they exceed the limit."""
+        """Queue frames in order. Return False, and queue none of them, if they would exceed the limit."""
         size = sum(map(len, frames))
         if size > limits.RAFT_FRAME_BYTES:
             largest = max(map(len, frames))
             invariant(largest <= limits.RAFT_FRAME_BYTES, "a frame is larger than any peer accepts")
         connection = self.connection
         if connection is not None:
-            over = self.waiting_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
+            is_full = self.waiting_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
         else:
-            # A larger frame may wait alone: otherwise it could never be sent first.
-            over = self.waiting_bytes > 0 and self.waiting_bytes + size > limits.NET_DIAL_BACKLOG_BYTES
-        if over:
+            # An empty queue accepts any size. Otherwise a large frame could never be the first one sent.
+            is_full = self.waiting_bytes > 0 and self.waiting_bytes + size > limits.NET_DIAL_BACKLOG_BYTES
+        if is_full:
             return False
         self.waiting += frames
         self.waiting_bytes += size
@@ -186,51 +190,51 @@ class Link:
         return connection is not None and connection.tcp is not None
 
     def flush(self) -> NodeConnection | None:
-        """Hand the waiting frames to the connection. Returns it if QUIC has to send them."""
+        """Pass the queued frames to the connection. Return the connection if it needs a QUIC flush."""
         connection = self.connection
         if not self.waiting or connection is None or connection.state is not State.OPEN:
             return None
-        by_quic = connection.send(self.waiting)
+        uses_quic = connection.send(self.waiting)
         self.drop_waiting()
-        return connection if by_quic else None
+        return connection if uses_quic else None
 
     def drop_waiting(self) -> None:
         self.waiting = []
         self.waiting_bytes = 0
 
     def opened(self, connection: NodeConnection) -> None:
-        """A connection is proven and used from now on."""
+        """Start using a newly authenticated connection."""
         self.reset_backoff()
-        self._reported_at = float("-inf")  # the peer was reached, so report its loss however soon it comes
+        self._reported_at = float("-inf")  # Report the next loss of this peer, however soon it happens.
         self.relay_attempts = 0
-        for opener in self.openers:
-            if not opener.done():
-                opener.set_result(connection)
+        for waiter in self.waiters:
+            if not waiter.done():
+                waiter.set_result(connection)
 
-    def fail_openers(self, reason: str) -> None:
-        """Tell callers that wait for a connection that there will be none."""
-        for opener in self.openers:
-            if not opener.done():
-                opener.set_exception(ConnectionError(reason))
+    def fail_waiters(self, reason: str) -> None:
+        """Fail all callers that are waiting for a connection."""
+        for waiter in self.waiters:
+            if not waiter.done():
+                waiter.set_exception(ConnectionError(reason))
 
     def back_off(self, now: float, rng: random.Random) -> None:
-        """The last connection or dial is over: drop the frames that waited, and delay the next dial."""
+        """Drop the queued frames and delay the next dial, after the last connection or dial has failed."""
         self.drop_waiting()
-        self.fail_openers("the peer can't be reached")
+        self.fail_waiters("the peer can't be reached")
         ceiling = min(limits.NET_RECONNECT_MAX_MS, limits.NET_RECONNECT_MIN_MS * 2 ** min(self.failures, 16))
         wait_ms = max(limits.NET_RECONNECT_MIN_MS, ceiling * rng.random())
         self.failures += 1
         self.retry_at = now + wait_ms / 1000
 
     def reset_backoff(self) -> None:
-        """The peer has shown that it is alive: the next dial needn't wait."""
+        """Allow the next dial immediately, because the peer is known to be alive."""
         self.failures = 0
         self.retry_at = 0.0
         if self.state is LinkState.BACKING_OFF:
             self.state = LinkState.IDLE
 
-    def report_due(self, now: float) -> bool:
-        """Whether to report the peer as unreachable: at most once in `NET_UNREACHABLE_MS`."""
+    def should_report(self, now: float) -> bool:
+        """Return True at most once per `NET_UNREACHABLE_MS`, to throttle reports of an unreachable peer."""
         if now - self._reported_at < limits.NET_UNREACHABLE_MS / 1000:
             return False
         self._reported_at = now
@@ -239,7 +243,7 @@ class Link:
 
 @dataclass(eq=False)
 class Dialler:
-    """Dials for the links of one channel. Use from one event loop."""
+    """Establishes the connections for one channel's links. Not thread-safe."""
 
     alpn: str
     driver: Driver[NodeConnection]
@@ -247,19 +251,19 @@ class Dialler:
     address_book: AddressBook
     relays: Relays
     tasks: Tasks
-    """The channel stops them."""
+    """The background tasks, which the channel stops on shutdown."""
     on_unreachable: Callable[[EndpointId], None]
 
     def __post_init__(self) -> None:
         self._relayed: dict[Link, None] = {}
-        """Links that use a relay, and look for a direct way."""
+        """Links that use a NAT relay and are still probing for a direct path."""
         self._retiring: dict[NodeConnection, float] = {}
-        """Replaced connections → when they are closed at the latest."""
+        """Connections that have been replaced, with the deadline for closing each."""
         self._timer: asyncio.TimerHandle | None = None
         self._rng = random.Random()  # noqa: S311  jitter, not secrecy
 
     def ensure_dialled(self, link: Link) -> bool:
-        """Dial unless there is a connection or a dial, or it is too early. Whether there is one now."""
+        """Dial an idle link unless it is backing off. Return True if it is now connected or dialling."""
         if not link.is_idle:
             return True
         if self.driver.now() < link.retry_at or not self.driver.has_room:
@@ -272,14 +276,14 @@ class Dialler:
         return True
 
     def try_relay(self, link: Link) -> None:
-        """Dial through a relay too, if the direct dial isn't done."""
+        """Also dial through a NAT relay, if the direct dial is still in progress."""
         if self.driver.is_running and link.state is LinkState.DIALLING:
             self._dial_relay(link)
 
     def opened(self, link: Link, connection: NodeConnection) -> bool:
-        """A dialled connection is proven. Whether the link uses it."""
+        """Handle a newly authenticated outbound connection. Return True if the link will use it."""
         if connection in link.direct:
-            self._end_direct(link, kept=[connection])
+            self._drop_direct(link, keep=[connection])
             self._replace_relayed(link)
             link.step(Step.PROVEN)
             link.probe = Probe()
@@ -293,7 +297,8 @@ class Dialler:
         return True
 
     def _replace_relayed(self, link: Link) -> None:
-        relayed, link.relayed = link.relayed, None
+        relayed = link.relayed
+        link.relayed = None
         self._relayed.pop(link, None)
         if relayed is None:
             return
@@ -302,14 +307,16 @@ class Dialler:
             return
         self._retiring[relayed] = self.driver.now() + limits.NET_RETIRE_MS / 1000
         self._tick_soon()
-        log.info("peer has a direct path", endpoint_id=encode_key(link.endpoint_id), protocol=self.alpn)
+        log.info("direct_path_established", endpoint_id=encode_key(link.endpoint_id), protocol=self.alpn)
 
     def closed(self, link: Link, connection: NodeConnection) -> bool:
-        """A dialled connection is over. Whether the link has none left, and must back off."""
+        """Handle a closed outbound connection. Return True if the link has none left and must back off."""
         if connection in link.direct:
             link.direct.remove(connection)
-            answered = connection.announced or connection.refused_by is not None
-            return (answered or not self._goes_on(link)) and self._direct_lost(link, try_relay=not answered)
+            answered = connection.was_opened or connection.refused_by is not None
+            if not answered and self._continue_dialling(link):
+                return False
+            return self._direct_lost(link, try_relay=not answered)
         if connection is link.relayed:
             link.relayed = None
             link.step(Step.RELAY_LOST)
@@ -323,27 +330,28 @@ class Dialler:
         self.report_unreachable(link)
 
     def report_unreachable(self, link: Link) -> None:
-        if link.report_due(self.driver.now()):
+        if link.should_report(self.driver.now()):
             asyncio.get_running_loop().call_soon(self.on_unreachable, link.endpoint_id)
 
     def _direct_lost(self, link: Link, *, try_relay: bool) -> bool:
-        self._end_direct(link)
+        """Give up on the direct path. Return True if the link has no alternative and must back off."""
+        self._drop_direct(link)
         link.step(Step.LOST)
         return link.state is LinkState.BACKING_OFF and not (try_relay and self._dial_relay(link))
 
-    def _end_direct(self, link: Link, kept: Sequence[NodeConnection] = ()) -> None:
+    def _drop_direct(self, link: Link, keep: Sequence[NodeConnection] = ()) -> None:
         link.untried = []
-        self._dial_next(link)  # none is left, so this only cancels the timer
+        self._dial_next(link)  # With no addresses left, this only cancels the timer.
         while link.lookups:
             link.lookups.popitem()[1].cancel()
         for connection in link.direct:
-            if connection not in kept:
+            if connection not in keep:
                 self.driver.drop(connection)
-        link.direct = list(kept)
+        link.direct = list(keep)
 
     def abandon(self, link: Link) -> None:
         """Close all connections and dials of a link."""
-        self._end_direct(link)
+        self._drop_direct(link)
         if link.relayed is not None:
             self.driver.drop(link.relayed)
             link.relayed = None
@@ -363,24 +371,27 @@ class Dialler:
             if (resolved := numeric(self.driver.family, address)) is not None:
                 link.untried.append(resolved)
             else:
-                link.lookups[address] = self.tasks.start(self._look_up(link, address))
+                link.lookups[address] = self.tasks.start(self._resolve(link, address))
         link.untried = alternating(link.untried)
         self._dial_next(link)
 
-    async def _look_up(self, link: Link, address: Address) -> None:
+    async def _resolve(self, link: Link, address: Address) -> None:
         lookup = asyncio.to_thread(resolve, self.driver.family, address)
         try:
-            found = await asyncio.wait_for(lookup, limits.NET_DIAL_MS / 1000)
+            resolved = await asyncio.wait_for(lookup, limits.NET_DIAL_MS / 1000)
         except TimeoutError:
-            found = []
+            resolved = []
         del link.lookups[address]
         dialled = [connection.address for connection in link.direct]
-        link.untried = alternating([*link.untried, *(each for each in found if each not in dialled)])
-        if link.next_dial is None and not self._goes_on(link) and self._direct_lost(link, try_relay=True):
+        new_addresses = [candidate for candidate in resolved if candidate not in dialled]
+        link.untried = alternating([*link.untried, *new_addresses])
+        if link.next_dial is not None or self._continue_dialling(link):
+            return
+        if self._direct_lost(link, try_relay=True):
             self.back_off(link)
 
-    def _goes_on(self, link: Link) -> bool:
-        """Dial the next address at once. Whether anything may still come of this dial."""
+    def _continue_dialling(self, link: Link) -> bool:
+        """Dial the next address immediately. Return True if any dial or lookup is still in progress."""
         self._dial_next(link)
         return bool(link.direct or link.lookups)
 
@@ -393,7 +404,7 @@ class Dialler:
             link.next_dial = asyncio.get_running_loop().call_later(DIAL_NEXT_S, self._dial_next, link)
 
     def _dial_relay(self, link: Link) -> bool:
-        """Whether there is a relay to dial through."""
+        """Dial through the next NAT relay. Return False if there is no relay or no free connection slot."""
         relays = self.relays.ways_to(link.endpoint_id)
         if not relays or not self.driver.has_room:
             return False
@@ -403,7 +414,7 @@ class Dialler:
         link.relayed = self.connect(link.endpoint_id, relay_address(relay, link.endpoint_id))
         return True
 
-    # --- from a relay to a direct connection ------------------------------------------------------
+    # --- upgrading from a NAT relay to a direct connection ----------------------------------------
 
     def _tick_soon(self) -> None:
         if self._timer is None:
@@ -414,8 +425,8 @@ class Dialler:
         if not self.driver.is_running:
             return
         now = self.driver.now()
-        for connection, until in list(self._retiring.items()):
-            if connection.is_idle or now >= until:
+        for connection, deadline in list(self._retiring.items()):
+            if connection.is_idle or now >= deadline:
                 del self._retiring[connection]
                 self.driver.drop(connection)
         for link in list(self._relayed):

@@ -1,4 +1,4 @@
-"""The addresses at which others can reach a socket of this machine (shell). Never cached: they may change."""
+"""Finds the addresses at which other hosts can reach this machine. They can change, so nothing is cached."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from aspen.identity import Address
 from aspen.limits import ADDRESSES_PER_PEER
 
 _PROBES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
-"""Documentation addresses (RFC 5737, RFC 3849): they use the default route, and belong to no host."""
+"""Documentation addresses (RFC 5737, RFC 3849), which belong to no host and so select the default route."""
 
 
 def reachable_addresses(bound: Address) -> tuple[Address, ...]:
-    """The addresses at which others may reach a socket bound to `bound`.
+    """Return the addresses at which other hosts may reach a socket that is bound to `bound`.
 
     For a wildcard address, these are the source addresses of the default route, or the addresses of all
     interfaces if there is no such route.
@@ -30,40 +30,47 @@ def reachable_addresses(bound: Address) -> tuple[Address, ...]:
             return ((host, port),)
     except ValueError:
         return ((host, port),)
-    families = _PROBES if ":" in host else _PROBES[:1]
-    found = [each for family, probe in families if (each := _sending_address(family, probe)) is not None]
-    hosts = found or list(chain(*_interfaces(ipv6=":" in host).values())) or ["127.0.0.1"]
-    return tuple((each, port) for each in hosts[:ADDRESSES_PER_PEER])
+    ipv6 = ":" in host
+    hosts = []
+    for family, destination in _PROBES if ipv6 else _PROBES[:1]:
+        if (source := _source_address(family, destination)) is not None:
+            hosts.append(source)
+    if not hosts:
+        hosts = list(chain(*_interfaces(ipv6=ipv6).values())) or ["127.0.0.1"]
+    return tuple((local_host, port) for local_host in hosts[:ADDRESSES_PER_PEER])
 
 
-def _sending_address(family: socket.AddressFamily, towards: str) -> str | None:
-    """This machine's source address for packets to `towards`. Sends nothing."""
+def _source_address(family: socket.AddressFamily, destination: str) -> str | None:
+    """Return the source address that the kernel would use to reach `destination`. No packet is sent."""
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((towards, 9))
+            probe.connect((destination, 9))
             return str(probe.getsockname()[0])
     except OSError:
         return None
 
 
 def link_addresses(host: str) -> dict[str, list[str]]:
-    """The IPv4 addresses of a socket bound to `host`, by the interface to the link on which they are valid.
-    Its name is empty if it isn't known."""
-    found = _interfaces(ipv6=False)
+    """Return the IPv4 addresses of a socket bound to `host`, grouped by interface name.
+
+    The name is empty if the interface is unknown.
+    """
+    by_interface = _interfaces(ipv6=False)
     if host and not ipaddress.ip_address(host).is_unspecified:
-        name = next((name for name, known in found.items() if host in known), "")
+        name = next((name for name, addresses in by_interface.items() if host in addresses), "")
         return {} if ":" in host else {name: [host]}
-    return found or {"": ["127.0.0.1"]}
+    return by_interface or {"": ["127.0.0.1"]}
 
 
 def _interfaces(*, ipv6: bool) -> dict[str, list[str]]:
-    """The addresses of each interface that others on the same link can use."""
-    found: dict[str, list[str]] = {}
+    """Return each interface's addresses that other hosts on the same link can use."""
+    by_interface: dict[str, list[str]] = {}
     for adapter in ifaddr.get_adapters():
         for ip in adapter.ips:
             text = ip.ip if isinstance(ip.ip, str) else ip.ip[0]
             address = ipaddress.ip_address(text)
             is_special = address.is_loopback or address.is_link_local or address.is_unspecified
             if not is_special and (address.version == 4 or ipv6):
-                found.setdefault(adapter.name.partition(":")[0], []).append(text)  # `eth0:1` is a label
-    return found
+                interface = adapter.name.partition(":")[0]  # `eth0:1` is an alias of `eth0`.
+                by_interface.setdefault(interface, []).append(text)
+    return by_interface

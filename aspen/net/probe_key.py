@@ -1,7 +1,7 @@
-"""Finds the key of the node at an address, by a QUIC handshake that ends after TLS (shell).
+"""Discovers the identity key of the node at an address, using a QUIC connection that is closed after TLS.
 
-This is for addresses that were configured without a key. The key is a hint like any address: the node is then
-dialled by it, and both sides authenticate.
+This is needed for addresses that were configured without a key. The result is only a hint: the node is then
+dialled with that key, and both sides authenticate as usual.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from aspen.net.udp import SocketAddress, numeric, open_udp
 
 
 async def probe_key(address: Address, alpn: str) -> EndpointId | None:
-    """The key of the node that answers at a numeric address; None if none does in time."""
-    # Nothing is accepted or reset here, so any identity will do.
+    """Return the key of the node at an IP address and port, or None if no node responds in time."""
+    # The prober neither accepts nor resets connections, so a throwaway identity is enough.
     prober = _Prober(Identity.generate(), in_all=1, per_client=1, handshakes=1, retry_above=1)
     try:
         prober.listen(open_udp("::" if ":" in address[0] else "0.0.0.0", 0))  # noqa: S104  any source address
         async with asyncio.timeout(NET_DIAL_MS / 1_000):
-            return await prober.ask(address, alpn)
-    except OSError:  # a TimeoutError is one
+            return await prober.fetch_key(address, alpn)
+    except OSError:  # including TimeoutError
         return None
     finally:
         prober.stop()
@@ -37,14 +37,14 @@ class _Probe(Connection):
         self.key: EndpointId | None = None
         self.done = asyncio.Event()
 
-    def _event(self, event: events.QuicEvent, now: float) -> None:
+    def _handle_event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.HandshakeCompleted):
             self.key = self.quic.certified_key
             self.done.set()
 
 
 class _Prober(Driver[_Probe]):
-    async def ask(self, address: Address, alpn: str) -> EndpointId | None:
+    async def fetch_key(self, address: Address, alpn: str) -> EndpointId | None:
         if (resolved := numeric(self.family, address)) is None:
             return None
         quic = QuicPipe(configuration([alpn], NET_DIAL_MS / 1_000), self._reset_tokens)

@@ -1,7 +1,8 @@
-"""The only module that uses aioquic's private names, and the configuration of its connections.
+"""Extends and configures aioquic's connection. This is the only module that uses aioquic's private API.
 
-aioquic is a sans-IO QUIC (RFC 9000) with a small public interface. Each part of `QuicPipe` says what Aspen
-needs beyond it. `tests/net/test_quic_internals.py` shows which of them a new release of aioquic has changed.
+aioquic is a sans-IO implementation of QUIC (RFC 9000) with a small public interface. Each member of
+`QuicPipe` documents the gap that it fills. After upgrading aioquic, run `tests/net/test_quic_internals.py` to
+see which of these internals have changed.
 """
 
 from __future__ import annotations
@@ -31,23 +32,23 @@ from aspen.net.udp import SocketAddress
 
 VERSION: Final = QuicProtocolVersion.VERSION_1
 CONNECTION_ID_BYTES: Final = 8
-# The handshake's stream, and room for streams whose last acknowledgement is on its way.
+# Allow for the handshake stream, and for closed streams whose final acknowledgement is still in flight.
 _ACCEPTED_STREAMS: Final = 1 + 2 * limits.NET_STREAMS
 _RESET_CONTEXT: Final = "aspen 2026 quic stateless reset v1"
 
 _NOT_BEFORE: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 _NOT_AFTER: Final = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC)  # RFC 5280 §4.1.2.5
 
-# Any client can cause aioquic to log here. Aspen counts refusals and logs them itself, rarely.
+# Any client could flood aioquic's log. Aspen counts refusals itself, and rate-limits their log messages.
 logging.getLogger("quic").setLevel(logging.CRITICAL)
 
 
 def make_certificate(identity: Identity) -> tuple[x509.Certificate, Ed25519PrivateKey]:
-    """The certificate a node answers QUIC with (RFC 8446 §4.4.2, RFC 8410), and its private key.
+    """Return the node's QUIC server certificate (RFC 8446 §4.4.2, RFC 8410) and its private key.
 
-    QUIC requires a certificate. This one only carries the node's identity key: it is self-signed, never
-    expires, is the same at each start, and its names are ignored. The dialler compares the key with the one
-    it dialled; TLS proves that the server holds it. No certificate authority is involved.
+    QUIC requires a certificate, but this one is only a container for the node's identity key. It is
+    self-signed, never expires and is identical on every start, and its names are ignored. TLS proves that the
+    server has the key, and the dialler compares it with the key that it expected. No CA is involved.
     """
     private_key = Ed25519PrivateKey.from_private_bytes(identity.seed)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, identity.z32)])
@@ -65,7 +66,7 @@ def make_certificate(identity: Identity) -> tuple[x509.Certificate, Ed25519Priva
 
 
 def certified_key(certificate: x509.Certificate) -> EndpointId | None:
-    """The Ed25519 key a certificate carries, or None if it carries another kind."""
+    """Return a certificate's Ed25519 public key, or None if it has another type of key."""
     try:
         key = certificate.public_key()
     except ValueError:
@@ -74,9 +75,12 @@ def certified_key(certificate: x509.Certificate) -> EndpointId | None:
 
 
 def configuration(alpn: list[str], idle_s: float, **settings: Any) -> QuicConfiguration:
-    """For connections between nodes, unless `settings` say otherwise. With a `certificate` it is a server's.
-    A client doesn't verify the certificate: the caller compares its key."""
-    usual: dict[str, Any] = {
+    """Return the QUIC configuration for connections between nodes, with `settings` overriding the defaults.
+
+    Passing a `certificate` makes it a server configuration. Clients do not verify the certificate, so the
+    caller must check its key.
+    """
+    defaults: dict[str, Any] = {
         "max_data": limits.NET_UNAUTHENTICATED_BYTES,
         "max_stream_data": limits.NET_STREAM_WINDOW_BYTES,
         "max_datagram_size": limits.NET_DATAGRAM_BYTES,
@@ -89,15 +93,15 @@ def configuration(alpn: list[str], idle_s: float, **settings: Any) -> QuicConfig
         idle_timeout=idle_s,
         supported_versions=[VERSION],
         verify_mode=ssl.CERT_NONE,
-        **usual | settings,
+        **defaults | settings,
     )
 
 
 class ReceiveWindow(Limit):
-    """How much a peer may send beyond what this node has handled (RFC 9000 §4.1).
+    """Limits how far a peer may send ahead of what this node has processed (RFC 9000 §4.1).
 
-    aioquic's window grows with the traffic, so a peer could decide how much memory this node uses. This one
-    slides, and ignores what aioquic assigns to `value`.
+    aioquic's own window grows with the traffic, which would let a peer control this node's memory use. This
+    window slides instead, and ignores aioquic's assignments to `value`.
     """
 
     def __init__(self, window_bytes: int) -> None:
@@ -116,7 +120,7 @@ class ReceiveWindow(Limit):
     def handled(self, count: int) -> None:
         self._handled += count
         ceiling = self._handled + self._window
-        if ceiling - self._value >= self._window // 2:  # seldom, as each raise costs a frame
+        if ceiling - self._value >= self._window // 2:  # Update rarely, because each update costs a frame.
             self._value = ceiling
 
     def widen(self, window_bytes: int) -> None:
@@ -125,9 +129,9 @@ class ReceiveWindow(Limit):
 
 
 class ResetTokens:
-    """Stateless reset tokens (RFC 9000 §10.3.2), computed from the identity key and the connection id.
+    """Derives stateless reset tokens (RFC 9000 §10.3.2) from the identity key and the connection ID.
 
-    So a restarted process can reset connections that it no longer knows.
+    This lets a restarted process reset connections for which it no longer has any state.
     """
 
     def __init__(self, identity: Identity) -> None:
@@ -138,7 +142,7 @@ class ResetTokens:
 
 
 class QuicPipe(QuicConnection):
-    """aioquic's connection, with what its public interface lacks."""
+    """An aioquic connection with the features that its public interface lacks."""
 
     def __init__(
         self,
@@ -147,65 +151,74 @@ class QuicPipe(QuicConnection):
         ids: tuple[bytes | None, bytes | None] = (None, None),
         streams: tuple[int, int] = (_ACCEPTED_STREAMS, 128),
     ) -> None:
-        """For a server, `ids` are the id that the client chose first and the one of a Retry, and `streams`
-        the numbers of bidirectional and unidirectional streams that the client may have open."""
+        """Create a connection. `ids` and `streams` apply only to servers.
+
+        `ids` contains the connection ID that the client chose first, and the ID from the Retry if there was
+        one. `streams` contains the client's limits for open bidirectional and unidirectional streams.
+        """
         super().__init__(
             configuration=configuration,
             original_destination_connection_id=ids[0],
             retry_source_connection_id=ids[1],
         )
         self._local_max_data = self._receive_window = ReceiveWindow(configuration.max_data)
-        # aioquic has one setting for both kinds of streams. Only the connection's window limits Raft frames.
+        # aioquic has one window setting for both stream types. Raft frames, which use a unidirectional
+        # stream, should be limited only by the connection's window.
         self._local_max_stream_data_uni = limits.NET_RECEIVE_WINDOW_BYTES
-        # It has none for their number. Only a client opens bidirectional ones.
+        # aioquic has no setting for the number of streams. Only clients may open bidirectional streams.
         bidi = 0 if configuration.is_client else streams[0]
         self._local_max_streams_bidi = Limit(QuicFrameType.MAX_STREAMS_BIDI, "max_streams_bidi", bidi)
         self._local_max_streams_uni = Limit(QuicFrameType.MAX_STREAMS_UNI, "max_streams_uni", streams[1])
         self._unacknowledged_datagrams = 0
         self._reset_tokens = reset_tokens
-        self._name_reset_tokens()
+        self._derive_reset_tokens()
 
-    def _name_reset_tokens(self) -> None:
-        """aioquic's tokens are random, so a restarted process wouldn't know them."""
+    def _derive_reset_tokens(self) -> None:
+        """Replace aioquic's random reset tokens with ones that a restarted process can recompute."""
         for issued in self._host_cids:
-            if issued.stateless_reset_token is not None:  # a client's first id has none
+            if issued.stateless_reset_token is not None:  # A client's first ID has no token.
                 issued.stateless_reset_token = self._reset_tokens.token(issued.cid)
 
     def _replenish_connection_ids(self) -> None:
         super()._replenish_connection_ids()
-        self._name_reset_tokens()
+        self._derive_reset_tokens()
 
     def next_event(self) -> QuicEvent | None:
-        """Moves the connection's window on. The window of a stream limits what is kept of it."""
+        """Return the next event, and advance the connection's window. Stream windows bound the buffering."""
         event = super().next_event()
         if isinstance(event, StreamDataReceived):
             self._receive_window.handled(len(event.data))
         elif isinstance(event, StreamReset) and (stream := self._streams.get(event.stream_id)):
-            # Data that was sent and never arrived counts, too. The event doesn't tell how much that is.
+            # Data that was sent but never delivered also counts. The event does not report the amount.
             self._receive_window.handled(stream.receiver.highest_offset - stream.receiver.starting_offset())
         return event
 
     @property
     def peer_reset_token(self) -> bytes:
-        """The token of the peer's stateless reset, which aioquic doesn't recognize; empty if it gave none."""
+        """The peer's stateless reset token, or empty if it sent none. aioquic does not detect resets."""
         return self._peer_cid.stateless_reset_token or b""
 
     @property
     def certified_key(self) -> EndpointId | None:
-        """The Ed25519 key that the listener has proven in the TLS handshake (dialler only). aioquic 1.7 has
-        no public way to the certificate."""
+        """The Ed25519 key that the listener proved in the TLS handshake. Only the dialler can use this.
+
+        aioquic 1.7 has no public accessor for the peer's certificate.
+        """
         certificate = self.tls._peer_certificate
         return None if certificate is None else certified_key(certificate)
 
     @property
     def closing(self) -> ConnectionTerminated | None:
-        """Set as soon as either side, or a timeout, closes the connection. aioquic's event comes three probe
-        timeouts later."""
+        """The close event, available as soon as either side or a timeout closes the connection.
+
+        aioquic itself emits the event only three probe timeouts later.
+        """
         return self._close_event
 
     @property
     def closed_here(self) -> bool:
-        """Whether this side closes the connection, and hasn't sent the close yet. No event tells the side."""
+        """Whether this side has a close waiting to be sent. aioquic's event does not say which side
+        closed."""
         return self._close_pending
 
     @property
@@ -215,48 +228,49 @@ class QuicPipe(QuicConnection):
 
     @property
     def validated_address(self) -> SocketAddress | None:
-        """The peer's address, once it is validated. A dialler's may change (RFC 9000 §9), without an
-        event."""
+        """The peer's address, if validated. aioquic emits no event when a dialler migrates (RFC 9000 §9)."""
         path = self._network_paths[0]
         return path.addr if path.is_validated else None
 
     @property
     def rtt_s(self) -> float:
-        """For operators. aioquic tells it only to its log."""
+        """The smoothed round-trip time, which aioquic exposes only in its log."""
         return self._loss._rtt_smoothed
 
     def unacknowledged_bytes(self, stream_id: int) -> int:
-        """Bytes written to a stream that the peer has not acknowledged. aioquic buffers without a limit."""
+        """Return the number of unacknowledged bytes on a stream. aioquic's send buffer is unbounded."""
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
     def is_stream_finished(self, stream_id: int) -> bool:
-        """Whether both directions of a stream have ended, and both sides know. No event tells that."""
+        """Return True once both sides know that both directions have ended. aioquic emits no such event."""
         stream = self._streams.get(stream_id)
         return stream is None or stream.is_finished
 
     def stop_receiving(self, stream_id: int) -> None:
-        """Ask the peer to stop sending on a stream, unless it has ended. aioquic 1.7 would raise then."""
+        """Send STOP_SENDING, unless the stream has already ended, in which case aioquic 1.7 would raise."""
         stream = self._streams.get(stream_id)
         if stream is not None and not stream.receiver.is_finished:
             self.stop_stream(stream_id, 0)
 
     def stream_read(self, stream_id: int, total_bytes: int) -> bool:
-        """Move a bidirectional stream's window on after reading. Whether the peer must be told."""
+        """Advance a bidirectional stream's window after a read. Return True if an update must be sent."""
         stream = self._streams.get(stream_id)
         if stream is None or stream.receiver.is_finished:
             return False
         ceiling = total_bytes + limits.NET_STREAM_WINDOW_BYTES
         if ceiling - stream.max_stream_data_local < limits.NET_STREAM_WINDOW_BYTES // 4:
-            return False  # seldom, as each raise costs a frame
+            return False  # Update rarely, because each update costs a frame.
         stream.max_stream_data_local = ceiling
         return True
 
     def _write_stream_limits(
         self, builder: QuicPacketBuilder, space: QuicPacketSpace, stream: QuicStream
     ) -> None:
-        """For a bidirectional stream, announce the limit that `stream_read` has set. aioquic's moves on as
-        data arrives, whether it is read or not."""
+        """Announce the limit that `stream_read` has set for a bidirectional stream.
+
+        aioquic would advance the limit as data arrives, whether or not the application has read it.
+        """
         assert stream.stream_id is not None
         if connection.stream_is_unidirectional(stream.stream_id):
             super()._write_stream_limits(builder, space, stream)
@@ -273,13 +287,16 @@ class QuicPipe(QuicConnection):
             stream.max_stream_data_local_sent = stream.max_stream_data_local
 
     def trust(self) -> None:
-        """The peer is authenticated: enlarge its window, and let acknowledgements wait for data to ride
-        with, since a packet costs about 150 µs of Python. aioquic has no setting for the delay."""
+        """Enlarge the receive window and delay acknowledgements, now that the peer is authenticated.
+
+        A packet costs about 150 µs of CPU time, so it pays to piggyback acknowledgements on data. aioquic has
+        no setting for the delay.
+        """
         self._receive_window.widen(limits.NET_RECEIVE_WINDOW_BYTES)
         self._ack_delay = limits.NET_ACK_DELAY_MS / 1000
 
     def pace_acknowledgements(self, now: float) -> None:
-        """Call for each received datagram. Acknowledges every `NET_ACK_EVERY` without delay."""
+        """Count a received datagram, and acknowledge immediately after every `NET_ACK_EVERY` of them."""
         self._unacknowledged_datagrams += 1
         if self._unacknowledged_datagrams >= limits.NET_ACK_EVERY:
             self._unacknowledged_datagrams = 0
@@ -288,7 +305,7 @@ class QuicPipe(QuicConnection):
                 space.ack_at = now
 
     def is_quiet(self, now: float) -> bool:
-        """Whether an open connection has nothing to send now: no data, no due acknowledgement, no new limit.
+        """Return True if an open connection has no data, acknowledgement or window update to send now.
 
         This is much cheaper than `datagrams_to_send`.
         """
@@ -303,19 +320,19 @@ class QuicPipe(QuicConnection):
             if not stream.sender.buffer_is_empty or stream.sender.reset_pending:
                 return False
             if stream.receiver.stop_pending or stream.is_finished:
-                return False  # discarding a finished stream lets the peer open another
+                return False  # Discarding a finished stream allows the peer to open another.
             if stream.max_stream_data_local_sent != stream.max_stream_data_local:
                 return False
         return True
 
     def datagrams_to_send(self, now: float) -> list[tuple[bytes, SocketAddress]]:
-        """As aioquic's, but adds a PING from time to time if this side sends only acknowledgements.
+        """Return the datagrams to send, adding an occasional PING if this side sends only acknowledgements.
 
-        The peer doesn't acknowledge packets that hold nothing else, and aioquic keeps each until it is
-        acknowledged (RFC 9000 §13.2.4).
+        The peer does not acknowledge ACK-only packets (RFC 9000 §13.2.4), but aioquic keeps every sent packet
+        in memory until it is acknowledged.
         """
         space = self._spaces.get(Epoch.ONE_RTT)
-        remembered = 0 if space is None or space.ack_eliciting_in_flight else len(space.sent_packets)
-        if remembered >= limits.NET_BARE_ACKS and not self._ping_pending:
+        ack_only_packets = 0 if space is None or space.ack_eliciting_in_flight else len(space.sent_packets)
+        if ack_only_packets >= limits.NET_BARE_ACKS and not self._ping_pending:
             self.send_ping(0)
         return super().datagrams_to_send(now)

@@ -1,19 +1,19 @@
-"""Encrypted records for a TCP connection between two members. Sans-IO: bytes in, bytes out.
+"""The encrypted record layer for TCP connections between members. This module is sans-IO.
 
-A member that accepts TCP connections sends an `Offer` over QUIC, which has proven both sides and encrypts it.
-The offer has a token and a fresh key for each direction, and is good for one connection::
+A member that accepts TCP connections sends an `Offer` over QUIC, which is already authenticated and
+encrypted. The offer contains a token and a fresh key for each direction, and is valid for one connection::
 
     dialler                                   listener
     token ‖ empty record              ──►     … finds the offer, and checks the record
                                       ◄──     empty record
     records                           ──►
 
-So each side proves that it has the offer before anything else is sent, and a captured connection can't be
-repeated: its token is used up, and its keys are gone.
+Each side thus proves that it has the offer before any data is sent. A captured connection cannot be replayed,
+because its token has been used and its keys have been discarded.
 
-A record is a length (u32, big-endian) and that many bytes, encrypted by ChaCha20-Poly1305 (RFC 8439). The
-nonce is the record's number, so no record can be changed, left out, repeated or moved. Records carry a stream
-of bytes; where they begin and end means nothing.
+A record is a length (u32, big-endian) followed by that many bytes, encrypted with ChaCha20-Poly1305
+(RFC 8439). The nonce is the record's sequence number, so records cannot be modified, dropped, repeated or
+reordered undetected. Records carry a byte stream, and their boundaries have no meaning.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ _NONCE_BYTES: Final = 12
 EMPTY_BYTES: Final = LENGTH_BYTES + _TAG_BYTES
 """The size of an empty record."""
 OPENING_BYTES: Final = TOKEN_BYTES + EMPTY_BYTES
-"""What the dialler sends first."""
+"""The size of the dialler's first message."""
 _OFFER: Final = struct.Struct(f">H{TOKEN_BYTES}s{_KEY_BYTES}s{_KEY_BYTES}s")
 
 
 class Offer(NamedTuple):
-    """What a dialler needs to know for one TCP connection."""
+    """The port, token and keys that a dialler needs for one TCP connection."""
 
     port: int
-    """The host is that of the QUIC connection."""
+    """The TCP port. The host is the same as for the QUIC connection."""
     token: bytes
     dialler_key: bytes
     listener_key: bytes
@@ -58,63 +58,63 @@ class Offer(NamedTuple):
 
     @classmethod
     def decode(cls, frame_untrusted: bytes) -> Offer:
-        """Raises `HandshakeError`."""
+        """Parse an offer. Raises `HandshakeError` if it is malformed."""
         try:
             return cls(*_OFFER.unpack(frame_untrusted))
         except struct.error:
-            raise HandshakeError("malformed", "not an offer of a TCP connection") from None
+            raise HandshakeError("malformed", "invalid TCP connection offer") from None
 
 
 class Sealer:
-    """Encrypts one direction."""
+    """Encrypts one direction of a connection."""
 
-    __slots__ = ("_cipher", "_number")
+    __slots__ = ("_cipher", "_sequence")
 
     def __init__(self, key: bytes) -> None:
         self._cipher = ChaCha20Poly1305(key)
-        self._number = 0
+        self._sequence = 0
 
     def seal(self, data: bytes) -> bytes:
-        """The records that carry `data`: at least one."""
+        """Encrypt `data` as one or more records."""
         if len(data) <= NET_TCP_RECORD_BYTES:
             return self._record(data)
         starts = range(0, len(data), NET_TCP_RECORD_BYTES)
-        return b"".join(self._record(data[at : at + NET_TCP_RECORD_BYTES]) for at in starts)
+        return b"".join(self._record(data[start : start + NET_TCP_RECORD_BYTES]) for start in starts)
 
     def _record(self, data: bytes) -> bytes:
-        sealed = self._cipher.encrypt(self._number.to_bytes(_NONCE_BYTES, "big"), data, None)
-        self._number += 1
+        sealed = self._cipher.encrypt(self._sequence.to_bytes(_NONCE_BYTES, "big"), data, None)
+        self._sequence += 1
         return len(sealed).to_bytes(LENGTH_BYTES, "big") + sealed
 
 
 class Opener:
-    """Decrypts one direction. Holds at most one unfinished record."""
+    """Decrypts one direction of a connection, buffering at most one incomplete record."""
 
-    __slots__ = ("_cipher", "_number", "_reader")
+    __slots__ = ("_cipher", "_reader", "_sequence")
 
     def __init__(self, key: bytes) -> None:
         self._cipher = ChaCha20Poly1305(key)
-        self._number = 0
+        self._sequence = 0
         self._reader = FrameReader(NET_TCP_RECORD_BYTES + _TAG_BYTES)
 
     def open(self, data_untrusted: bytes) -> bytes:
-        """The content of the records that `data_untrusted` completes.
+        """Consume received bytes, and return the plaintext of all records that are now complete.
 
-        Raises `HandshakeError` if a record is too long, or isn't the next one of a holder of the key.
+        Raises `HandshakeError` if a record is too long, is out of sequence or fails authentication.
         """
-        opened = [self._open(record) for record in self._reader.feed(data_untrusted)]
-        return opened[0] if len(opened) == 1 else b"".join(opened)
+        plaintexts = [self._open(record) for record in self._reader.feed(data_untrusted)]
+        return plaintexts[0] if len(plaintexts) == 1 else b"".join(plaintexts)
 
     def check_empty(self, record_untrusted: bytes) -> None:
-        """Check the empty record that proves the peer. Raises `HandshakeError`."""
+        """Verify the initial empty record, which authenticates the peer. Raises `HandshakeError`."""
         self.open(record_untrusted)
-        if self._number != 1:
-            raise HandshakeError("malformed", "the first record isn't complete")
+        if self._sequence != 1:
+            raise HandshakeError("malformed", "the first record is incomplete")
 
     def _open(self, record_untrusted: bytes) -> bytes:
         try:
-            data = self._cipher.decrypt(self._number.to_bytes(_NONCE_BYTES, "big"), record_untrusted, None)
+            data = self._cipher.decrypt(self._sequence.to_bytes(_NONCE_BYTES, "big"), record_untrusted, None)
         except InvalidTag:
-            raise HandshakeError("malformed", "a record that the peer has not sealed") from None
-        self._number += 1
+            raise HandshakeError("malformed", "a record failed authentication") from None
+        self._sequence += 1
         return data

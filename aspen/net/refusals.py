@@ -1,7 +1,7 @@
-"""Counts refused peers, and logs at most one a minute for each code.
+"""Counts refused connections, and logs at most one per minute for each refusal code.
 
-Any client can cause refusals, so they must not fill the log. Each line has the number of refusals since the
-last one.
+Any client can cause refusals, so logging every one would let it flood the log. Each log line reports how many
+refusals were suppressed since the previous line.
 """
 
 from __future__ import annotations
@@ -19,16 +19,17 @@ log = structlog.get_logger("aspen.net")
 
 class Refusals:
     def __init__(self, *, logged: bool = True) -> None:
-        self._logged = logged
+        self._logging_enabled = logged
         self.counts: Counter[str] = Counter()
         self._last_line: dict[str, tuple[float, int]] = {}
-        """Code → when it was logged, and its count then."""
+        """For each code, the time of the last log line and the count at that time."""
 
-    def note(self, code: str, reason: str, **where: Any) -> None:
+    def note(self, code: str, reason: str, **fields: Any) -> None:
         """Count a refusal. Log it unless one with the same code was logged within the last minute."""
         self.counts[code] += 1
-        now, count = time.monotonic(), self.counts[code]
-        logged_at, logged = self._last_line.get(code, (float("-inf"), 0))
-        if self._logged and now - logged_at >= NET_REFUSAL_LOG_MS / 1000:
+        now = time.monotonic()
+        count = self.counts[code]
+        logged_at, logged_count = self._last_line.get(code, (float("-inf"), 0))
+        if self._logging_enabled and now - logged_at >= NET_REFUSAL_LOG_MS / 1000:
             self._last_line[code] = now, count
-            log.warning("peer refused", code=code, reason=reason, unlogged=count - logged - 1, **where)
+            log.warning("peer_refused", code=code, reason=reason, unlogged=count - logged_count - 1, **fields)

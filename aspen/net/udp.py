@@ -1,7 +1,7 @@
-"""The UDP socket of the QUIC endpoint, and the addresses of peers: as the socket has them, or behind a relay.
+"""The UDP socket of the QUIC endpoint, and helpers for direct and relayed peer addresses.
 
-QUIC doesn't depend on what carries its datagrams. The endpoint gives datagrams for a `RelayAddress` to the
-relay client instead of the socket. TLS runs between the two nodes, so a relay can't read what it carries.
+QUIC does not care what carries its datagrams. The endpoint passes datagrams for a `RelayAddress` to the NAT
+relay client instead of the socket. TLS runs end to end between the two nodes, so the relay cannot read them.
 """
 
 from __future__ import annotations
@@ -17,53 +17,53 @@ from aspen.identity import Address, EndpointId
 from aspen.limits import NET_SOCKET_BUFFER_BYTES
 
 SocketAddress = Any
-"""An address as the socket has it: (host, port) for IPv4, four fields for IPv6."""
+"""An address in the `socket` module's format: (host, port) for IPv4, or a 4-tuple for IPv6."""
 
 
 def open_udp(host: str, port: int) -> socket.socket:
-    """A bound UDP socket. Raises `OSError`."""
-    found = socket.getaddrinfo(host or None, port, type=socket.SOCK_DGRAM, flags=socket.AI_PASSIVE)
-    family, _, _, _, address = found[0]
-    opened = socket.socket(family, socket.SOCK_DGRAM)
+    """Return a bound UDP socket. Raises `OSError`."""
+    results = socket.getaddrinfo(host or None, port, type=socket.SOCK_DGRAM, flags=socket.AI_PASSIVE)
+    family, _, _, _, address = results[0]
+    sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         if family == socket.AF_INET6:
-            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        # A full buffer loses datagrams, which QUIC takes for congestion.
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, NET_SOCKET_BUFFER_BYTES)
-        opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, NET_SOCKET_BUFFER_BYTES)
-        opened.bind(address)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        # A full buffer drops datagrams, which QUIC would mistake for congestion.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, NET_SOCKET_BUFFER_BYTES)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, NET_SOCKET_BUFFER_BYTES)
+        sock.bind(address)
     except OSError:
-        opened.close()
+        sock.close()
         raise
-    return opened
+    return sock
 
 
 def numeric(family: int, address: Address) -> SocketAddress | None:
-    """A numeric address in the socket's form, or None if the host is a name."""
-    found = resolve(family, address, socket.AI_NUMERICHOST)
-    return found[0] if found else None
+    """Convert an IP address and port to a socket address. Return None if the host is a name."""
+    results = resolve(family, address, socket.AI_NUMERICHOST)
+    return results[0] if results else None
 
 
 def resolve(family: int, address: Address, flags: int = 0) -> list[SocketAddress]:
-    """All addresses of a host in the socket's form. Blocks on DNS: call it in a thread."""
+    """Return all socket addresses of a host. This can block on DNS, so call it in a thread."""
     if family == socket.AF_INET6:
         flags |= socket.AI_V4MAPPED | socket.AI_ALL
     try:
-        found = socket.getaddrinfo(*address, family=family, type=socket.SOCK_DGRAM, flags=flags)
+        results = socket.getaddrinfo(*address, family=family, type=socket.SOCK_DGRAM, flags=flags)
     except (OSError, UnicodeError):
         return []
-    return [each[4] for each in found]
+    return [address for _, _, _, _, address in results]
 
 
-def received_from(address: SocketAddress) -> SocketAddress:
-    """A sender's address in the form of `numeric`, which has the interface's number but not its name."""
+def normalize_sender(address: SocketAddress) -> SocketAddress:
+    """Strip the `%interface` suffix from an IPv6 sender, so that it compares equal to a dialled address."""
     if len(address) == 4 and "%" in address[0]:
         return (address[0].partition("%")[0], *address[1:])
     return address
 
 
 def plain(address: SocketAddress) -> Address:
-    """Host and port of a socket's address."""
+    """Return the host and port of a socket address, converting IPv4-mapped addresses to IPv4."""
     return str(address[0]).removeprefix("::ffff:"), int(address[1])
 
 
@@ -74,48 +74,48 @@ def is_loopback(address: SocketAddress) -> bool:
         return False
 
 
-# --- behind a relay ---------------------------------------------------------------------------
+# --- addresses behind a NAT relay -------------------------------------------------------------
 
 _PREFIX: Final = bytes.fromhex("fd61737065")  # a unique local prefix (RFC 4193)
-_CACHED: Final = 4_096
+_CACHE_SIZE: Final = 4_096
 
 
 class RelayAddress(NamedTuple):
-    """Has the form of a socket's address, and names the relay and the peer."""
+    """A pseudo socket address that identifies a peer behind a NAT relay."""
 
     host: str
-    """An IPv6 address derived from relay and peer. No packet is ever sent to it."""
+    """An IPv6 address derived from the relay and the peer. No packet is ever sent to it."""
     port: int
     relay: str
-    """The relay's URL."""
+    """The NAT relay's URL."""
     endpoint_id: EndpointId
-    """The peer's."""
+    """The peer's endpoint ID."""
 
 
 class Relays:
-    """The relays that this node is connected to: none, unless a subclass has some."""
+    """The NAT relays that this node is connected to. This base class has none."""
 
     def ways_to(self, endpoint_id: EndpointId) -> Sequence[str]:
-        """URLs of relays through which a peer may be reachable, the likeliest first."""
+        """Return the URLs of the NAT relays that may reach a peer, most likely first."""
         return ()
 
     def send(self, relay: str, endpoint_id: EndpointId, datagram: bytes) -> None:
-        """Never blocks. Drops what it can't send."""
+        """Send a datagram through a NAT relay without blocking, or drop it if that is not possible."""
 
 
-@lru_cache(_CACHED)
+@lru_cache(_CACHE_SIZE)
 def relay_address(relay: str, endpoint_id: EndpointId) -> RelayAddress:
-    """The address of a peer behind a relay. The same two give the same address."""
+    """Return the pseudo address of a peer behind a NAT relay. The result is deterministic."""
     digest = hashlib.blake2b(relay.encode() + b"\0" + endpoint_id, digest_size=16 - len(_PREFIX)).digest()
     return RelayAddress(str(ipaddress.IPv6Address(_PREFIX + digest)), 0, relay, endpoint_id)
 
 
-def relay_of(address: SocketAddress) -> str:
-    """The relay in an address; empty for a direct one."""
+def relay_url(address: SocketAddress) -> str:
+    """Return the URL of the address's NAT relay, or an empty string for a direct address."""
     return address.relay if isinstance(address, RelayAddress) else ""
 
 
 def describe(address: SocketAddress) -> str:
-    """A peer's address, or its relay, for the log."""
+    """Format an address for the log, as the NAT relay's URL or as `host:port`."""
     host, port = plain(address)
-    return relay_of(address) or f"{host}:{port}"
+    return relay_url(address) or f"{host}:{port}"

@@ -71,7 +71,7 @@ class DoqConnection(Connection):
         self._sending = {each for each in self._sending if not self.quic.is_stream_finished(each)}
         super().receive(datagram_untrusted, address, now)
 
-    def _failed(self, reason: str) -> None:
+    def _on_error(self, reason: str) -> None:
         self.close(DoqError.PROTOCOL_ERROR)
 
     @property
@@ -82,13 +82,13 @@ class DoqConnection(Connection):
         oldest = next(iter(self._queries.values()), None)
         return quiet_at if oldest is None else min(oldest[0] + limits.DNS_TCP_READ_MS / 1_000, quiet_at)
 
-    def _expired(self) -> None:
+    def _on_expired(self) -> None:
         if self._queries or self.state is State.HANDSHAKE:
             self.close(DoqError.EXCESSIVE_LOAD, "too slow")
         else:
             self.close(DoqError.NO_ERROR)
 
-    def _event(self, event: events.QuicEvent, now: float) -> None:
+    def _handle_event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.StreamDataReceived):
             try:
                 self._stream_data(event.stream_id, event.data, event.end_stream, now)
@@ -215,11 +215,11 @@ class DoqServer(Driver[DoqConnection]):
         quic = QuicPipe(settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, 1))
         return DoqConnection(quic, address, now, self)
 
-    def _crowd_out(self, connection: DoqConnection) -> None:
+    def _evict_handshake(self, connection: DoqConnection) -> None:
         connection.close(DoqError.EXCESSIVE_LOAD)
         self.drop(connection)
 
-    def _report(self, connection: DoqConnection) -> None:
+    def _dispatch(self, connection: DoqConnection) -> None:
         connection.news.set()
 
     def _removed(self, connection: DoqConnection) -> None:
