@@ -1,1 +1,1 @@
-"""How nodes find each other: gossip, multicast DNS, DNS, bootstrap hosts, tickets."""
+"""Node discovery through gossip, multicast DNS, DNS, bootstrap hosts and tickets."""

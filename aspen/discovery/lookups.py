@@ -1,9 +1,8 @@
-"""Sources that a node asks for other nodes' addresses: DNS servers, bootstrap hosts, and the file of those at
-which members were reached (shell).
+"""Address sources that a node polls: DNS servers and bootstrap hosts. Also, the on-disk address cache.
 
-`keep_looking` asks each source in a task of its own, so that one that doesn't answer delays no other. While a
-node is missing, a source is asked again after 1, 2, 4 … seconds, at most `LOOKUP_MAX_MS`; otherwise once in
-`LOOKUP_REFRESH_MS`. What the sources find goes into the address book.
+`keep_looking` polls each source in a separate task, so an unresponsive source does not delay the others.
+While a node is missing, the polling interval is 1, 2, 4 … seconds, up to `LOOKUP_MAX_MS`. Otherwise it is
+`LOOKUP_REFRESH_MS`. The results are added to the address book.
 """
 
 from __future__ import annotations
@@ -34,14 +33,15 @@ from aspen.pkarr.core.records import parse_address, strings_of
 
 SERVICE: Final = "_aspen._udp"
 _SRV_FIXED_BYTES: Final = 6  # priority, weight, port
-_PORT_AT: Final = 4
+_SRV_PORT_OFFSET: Final = 4
 
 
 def read_nodes(message: bytes) -> list[Peer]:
-    """The nodes in the TXT records of a valid message's answer section."""
-    found = []
+    """Return the nodes listed in the TXT answers of a valid DNS message."""
+    nodes = []
     for record in _answers(message, TXT):
-        endpoint_id, addresses = None, []
+        endpoint_id = None
+        addresses = []
         for text in strings_of(message, record):
             name, _, value = text.decode("utf-8", "replace").partition("=")
             if name == "id":
@@ -52,24 +52,26 @@ def read_nodes(message: bytes) -> list[Peer]:
             elif name == "addr" and (address := parse_address(value)) is not None:
                 addresses.append(address)
         if endpoint_id is not None and addresses:
-            found.append(Peer(endpoint_id, tuple(addresses[: limits.ADDRESSES_PER_PEER])))
-    return found[: limits.LOOKUP_NODES]
+            nodes.append(Peer(endpoint_id, tuple(addresses[: limits.ADDRESSES_PER_PEER])))
+    return nodes[: limits.LOOKUP_NODES]
 
 
 def read_hosts(message: bytes) -> list[Address]:
-    """Hosts and ports in the SRV records of a valid message's answer section."""
-    found = []
+    """Return the hosts and ports in the SRV answers of a valid DNS message."""
+    hosts = []
     for record in _answers(message, SRV):
-        port_at = record.rdata_start + _PORT_AT
-        port = int.from_bytes(message[port_at : port_at + 2], "big")
+        port_offset = record.rdata_start + _SRV_PORT_OFFSET
+        port = int.from_bytes(message[port_offset : port_offset + 2], "big")
         target, _ = read_name(message, record.rdata_start + _SRV_FIXED_BYTES)
-        if target != ROOT and port:  # the root means that there is no such service (RFC 2782)
-            found.append((name_to_text(target).rstrip("."), port))
-    return found[: limits.LOOKUP_NODES]
+        if target != ROOT and port:  # A target of "." means that the service is unavailable (RFC 2782).
+            hosts.append((name_to_text(target).rstrip("."), port))
+    return hosts[: limits.LOOKUP_NODES]
 
 
 def _answers(message: bytes, rrtype: int) -> Iterator[RecordView]:
-    return (each for each in read_records(message) if each.rrtype == rrtype and each.rrclass == CLASS_IN)
+    return (
+        record for record in read_records(message) if record.rrtype == rrtype and record.rrclass == CLASS_IN
+    )
 
 
 log = structlog.get_logger("aspen.discovery")
@@ -77,99 +79,103 @@ log = structlog.get_logger("aspen.discovery")
 FILE: Final = "addresses.json"
 SOURCE: Final = "remembered"
 
-Known = dict[bytes, tuple[Address, ...]]
+AddressesByNode = dict[bytes, tuple[Address, ...]]
 
 _DECODER: Final = msgspec.json.Decoder(dict[str, Addresses])
 
 
 class Remembered:
-    """The file with the addresses at which members were reached."""
+    """A file that caches the addresses at which members were last reached."""
 
     def __init__(self, data_dir: Path) -> None:
         self._file = data_dir / FILE
-        self._written: Known = {}
+        self._written: AddressesByNode = {}
 
-    def read(self) -> Known:
-        """The addresses that were written last; empty if the file is missing or damaged."""
+    def read(self) -> AddressesByNode:
+        """Return the cached addresses, or an empty mapping if the file is missing or corrupt."""
         try:
             with open(self._file, "rb") as file:
-                told = _DECODER.decode(file.read(limits.REMEMBERED_BYTES))
-            self._written = {decode_key(key): addresses for key, addresses in told.items()}
+                stored = _DECODER.decode(file.read(limits.REMEMBERED_BYTES))
+            self._written = {decode_key(key): addresses for key, addresses in stored.items()}
         except FileNotFoundError:
             pass
         except (OSError, IdentityError, *UNDECODABLE) as error:
-            log.warning("remembered addresses can't be read", reason=str(error))
+            log.warning("address_cache_read_failed", reason=str(error))
         return dict(self._written)
 
     def write(self, known: Iterable[tuple[bytes, tuple[Address, ...]]]) -> None:
-        """Replace the file by these nodes, if anything has changed. A node without addresses keeps its
-        earlier ones."""
-        then = self._written
-        now = {key: found for key, addresses in known if (found := addresses or then.get(key, ()))}
-        if now == then:
+        """Rewrite the file with these nodes if anything changed. A node with no addresses keeps its old
+        ones."""
+        current = {}
+        for key, addresses in known:
+            if cached := addresses or self._written.get(key, ()):
+                current[key] = cached
+        if current == self._written:
             return
-        text = msgspec.json.encode({encode_key(key): addresses for key, addresses in now.items()})
-        aside = self._file.with_suffix(".new")
+        text = msgspec.json.encode({encode_key(key): addresses for key, addresses in current.items()})
+        temporary = self._file.with_suffix(".new")
         try:
-            aside.write_bytes(text)
-            os.replace(aside, self._file)
+            temporary.write_bytes(text)
+            os.replace(temporary, self._file)
         except OSError as error:
-            log.warning("addresses can't be remembered", reason=str(error))
+            log.warning("address_cache_write_failed", reason=str(error))
         else:
-            self._written = now
+            self._written = current
 
 
-_WATCH_S: Final = 0.5
+_MISSING_CHECK_S: Final = 0.5
 
 Look = Callable[[], Awaitable[bool]]
-"""Asks a source once. Returns whether it found a new address. Raises `NetworkError`."""
-Learn = Callable[[bytes, Address, str], bool]
-"""Adds an address of an endpoint, from a source, to the address book. Returns whether it is new."""
+"""Polls a source once, and returns True if it found a new address. Raises `NetworkError`."""
+AddAddress = Callable[[bytes, Address, str], bool]
+"""Adds an endpoint's address and its source to the address book, and returns True if the address is new."""
 
 
 async def keep_looking(
     sources: Mapping[str, Look], missing: Callable[[], bool], found: Callable[[], None]
 ) -> None:
-    """`missing` tells whether a node is missing. `found` is called when there are new addresses."""
+    """Poll all sources forever, more often while `missing()` is true. Call `found` after each discovery."""
     async with asyncio.TaskGroup() as tasks:
-        for name, look in sources.items():
-            tasks.create_task(_keep_asking(name, look, missing, found))
+        for name, poll in sources.items():
+            tasks.create_task(_poll_source(name, poll, missing, found))
 
 
-async def _keep_asking(name: str, look: Look, missing: Callable[[], bool], found: Callable[[], None]) -> None:
-    pause_ms, is_failing = limits.LOOKUP_MIN_MS, False
+async def _poll_source(name: str, poll: Look, missing: Callable[[], bool], found: Callable[[], None]) -> None:
+    backoff_ms = limits.LOOKUP_MIN_MS
+    is_failing = False
     while True:
         try:
             async with asyncio.timeout(limits.LOOKUP_MS / 1_000):
-                is_new = await look()
+                is_new = await poll()
             if is_failing:
-                log.info("answers again where nodes are", source=name)
+                log.info("address_source_recovered", source=name)
             is_failing = False
             if is_new:
                 found()
         except (NetworkError, TimeoutError) as error:
-            if not is_failing:  # log it once, until it answers again
-                log.warning("can't be asked where nodes are", source=name, reason=str(error) or "no answer")
+            if not is_failing:  # Log only once per outage.
+                log.warning("address_source_unreachable", source=name, reason=str(error) or "no response")
             is_failing = True
         except Exception:
-            log.exception("a source of addresses failed", source=name)
+            log.exception("address_source_failed", source=name)
         if missing():
-            await asyncio.sleep(pause_ms * random.uniform(0.75, 1.25) / 1_000)  # noqa: S311  no secret
-            pause_ms = min(2 * pause_ms, limits.LOOKUP_MAX_MS)
+            await asyncio.sleep(backoff_ms * random.uniform(0.75, 1.25) / 1_000)  # noqa: S311  only jitter
+            backoff_ms = min(2 * backoff_ms, limits.LOOKUP_MAX_MS)
             continue
-        pause_ms, waited_s = limits.LOOKUP_MIN_MS, 0.0
+        backoff_ms = limits.LOOKUP_MIN_MS
+        waited_s = 0.0
         while waited_s < limits.LOOKUP_REFRESH_MS / 1_000 and not missing():
-            await asyncio.sleep(_WATCH_S)
-            waited_s += _WATCH_S
+            await asyncio.sleep(_MISSING_CHECK_S)
+            waited_s += _MISSING_CHECK_S
 
 
 @dataclass(eq=False)
 class Bootstrap:
-    """Hosts that the operator has named, without keys.
+    """An address source for the bootstrap hosts, which the operator configures without keys.
 
-    Names are resolved again each time, and all addresses count, so one name may stand for many nodes (a
-    headless service of Kubernetes, for instance). Each address is asked for its key, and the node is dialled
-    by that key.
+    Host names are resolved on every poll and all their addresses are used, so one name can represent many
+    nodes, as with a headless service in Kubernetes. Each address is probed for its key, and the node is then
+    dialled with that key.
     """
 
     name = "bootstrap"
@@ -177,48 +183,51 @@ class Bootstrap:
     _hosts: Sequence[Address]
     _probe_key: Callable[[Address], Awaitable[bytes | None]]
     _connected: Callable[[], set[Address]]
-    """The addresses of connected nodes, which needn't be asked."""
+    """Returns the addresses of connected nodes, which do not need to be probed."""
     _own_id: bytes
-    _learn: Learn
+    _add_address: AddAddress
 
     def __post_init__(self) -> None:
-        self._free = asyncio.Semaphore(limits.LOOKUP_PROBES)
+        self._probe_slots = asyncio.Semaphore(limits.LOOKUP_PROBES)
 
     async def look(self) -> bool:
         return await self.probe(self._hosts, self.name)
 
     async def probe(self, hosts: Sequence[Address], source: str) -> bool:
-        """Ask for the keys at all addresses of these hosts. Raises `NetworkError` if there are none."""
-        resolved = await asyncio.gather(*(_resolve(host) for host in hosts))
-        found = dict.fromkeys(address for addresses in resolved for address in addresses)
-        if not found and hosts:
-            raise NetworkError("unresolved", f"no address for {', '.join(host for host, _ in hosts)}")
-        known = self._connected()
-        asked = [address for address in found if address not in known][: limits.LOOKUP_NODES]
-        return any(await asyncio.gather(*(self._ask(address, source) for address in asked)))
+        """Probe every address of these hosts for its key, and return True if any address is new.
 
-    async def _ask(self, address: Address, source: str) -> bool:
-        async with self._free:
+        Raises `NetworkError` if none of the hosts can be resolved.
+        """
+        resolved = await asyncio.gather(*(_resolve(host) for host in hosts))
+        candidates = dict.fromkeys(address for addresses in resolved for address in addresses)
+        if not candidates and hosts:
+            raise NetworkError("unresolved", f"no address for {', '.join(host for host, _ in hosts)}")
+        connected = self._connected()
+        targets = [address for address in candidates if address not in connected][: limits.LOOKUP_NODES]
+        return any(await asyncio.gather(*(self._probe_address(address, source) for address in targets)))
+
+    async def _probe_address(self, address: Address, source: str) -> bool:
+        async with self._probe_slots:
             endpoint_id = await self._probe_key(address)
-        if endpoint_id is None or endpoint_id == self._own_id:  # all nodes may have the same list
+        if endpoint_id is None or endpoint_id == self._own_id:  # The list may well include this node.
             return False
-        return self._learn(endpoint_id, address, source)
+        return self._add_address(endpoint_id, address, source)
 
 
 async def _resolve(host: Address) -> list[Address]:
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(*host, type=socket.SOCK_DGRAM)
+        results = await asyncio.get_running_loop().getaddrinfo(*host, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
         return []
-    return [(str(address[0]), int(address[1])) for _, _, _, _, address in found]
+    return [(str(address[0]), int(address[1])) for _, _, _, _, address in results]
 
 
 @dataclass(eq=False)
 class DnsDiscovery:
-    """Asks a DNS server, under each origin, for all nodes and for missing ones.
+    """An address source that queries a DNS server under each configured origin.
 
-    All nodes are at `_aspen._udp` (SRV and TXT, RFC 2782). A node whose key is known is at `_iroh.<key>`, as
-    iroh endpoints publish themselves.
+    The list of all nodes is at `_aspen._udp`, as TXT or SRV records (RFC 2782). A missing node is also looked
+    up at `_iroh.<key>`, where iroh endpoints publish themselves.
     """
 
     name = "dns"
@@ -226,48 +235,57 @@ class DnsDiscovery:
     _client: DnsClient
     _origins: Sequence[str]
     _missing: Callable[[], Iterable[bytes]]
-    """The keys of nodes that aren't connected."""
-    _learn: Learn
+    """Returns the keys of the nodes that are not connected."""
+    _add_address: AddAddress
     _probe: Callable[[Sequence[Address], str], Awaitable[bool]]
-    """Asks hosts for their keys."""
+    """Probes hosts for their keys."""
 
     def __post_init__(self) -> None:
-        self._services = {each: name_from_text(f"{SERVICE}.{each}".rstrip(".")) for each in self._origins}
-        self._keys = [DnsSource(origin, self._client) for origin in self._origins]
+        self._services = {
+            origin: name_from_text(f"{SERVICE}.{origin}".rstrip(".")) for origin in self._origins
+        }
+        self._key_sources = [DnsSource(origin, self._client) for origin in self._origins]
         self._found_nothing = False
 
     async def look(self) -> bool:
-        """Raises `NetworkError` if no question was answered."""
+        """Return True if a new address was found. Raises `NetworkError` if every query failed."""
         missing = list(self._missing())[: limits.LOOKUP_MISSING]
-        asked = [self._ask_service(name) for name in self._services.values()]
-        asked += [self._ask_key(source, key) for source in self._keys for key in missing]
-        answers = await asyncio.gather(*asked, return_exceptions=True)
-        told = [answer for answer in answers if not isinstance(answer, BaseException)]
+        queries = [self._query_service(name) for name in self._services.values()]
+        queries += [self._query_key(source, key) for source in self._key_sources for key in missing]
+        answers = await asyncio.gather(*queries, return_exceptions=True)
+        results = [answer for answer in answers if not isinstance(answer, BaseException)]
         for answer in answers:
-            if isinstance(answer, BaseException) and not (told and isinstance(answer, NetworkError)):
+            # Network errors are tolerated as long as at least one query succeeded.
+            if isinstance(answer, BaseException) and not (results and isinstance(answer, NetworkError)):
                 raise answer
-        found_nothing = not any(count for count, _ in told)
+        found_nothing = not any(count for count, _ in results)
         if found_nothing and not self._found_nothing:
             log.warning(
-                "the DNS server tells of no node: is its origin the one in iroh.dns_discovery_origin?",
+                "dns_discovery_empty",
+                hint="check that iroh.dns_discovery_origin matches the DNS server's origin",
                 server=self._client.host,
                 origins=list(self._services),
             )
         self._found_nothing = found_nothing
-        return any(new for _, new in told)
+        return any(new for _, new in results)
 
-    async def _ask_service(self, name: bytes) -> tuple[int, bool]:
-        """The number of nodes, and whether an address is new."""
+    async def _query_service(self, name: bytes) -> tuple[int, bool]:
+        """Return the number of nodes listed at `name`, and whether any address is new."""
         nodes = read_nodes(await self._client.ask(name, TXT))
-        new = [self._learn(n.endpoint_id, address, self.name) for n in nodes for address in n.addresses]
         if nodes:
-            return len(nodes), any(new)
+            is_new = False
+            for node in nodes:
+                for address in node.addresses:
+                    is_new |= self._add_address(node.endpoint_id, address, self.name)
+            return len(nodes), is_new
         hosts = read_hosts(await self._client.ask(name, SRV))
-        return len(hosts), await self._probe(hosts, self.name) if hosts else False
+        if not hosts:
+            return 0, False
+        return len(hosts), await self._probe(hosts, self.name)
 
-    async def _ask_key(self, source: DnsSource, endpoint_id: bytes) -> tuple[int, bool]:
+    async def _query_key(self, source: DnsSource, endpoint_id: bytes) -> tuple[int, bool]:
         info = await source.find_info(endpoint_id)
         if info is None:
             return 0, False
-        new = [self._learn(endpoint_id, address, self.name) for address in info.addresses]
+        new = [self._add_address(endpoint_id, address, self.name) for address in info.addresses]
         return 1, any(new)

@@ -1,13 +1,13 @@
-"""Multicast DNS (RFC 6762, RFC 6763): finds the nodes on the same link (shell).
+"""Discovers nodes on the local network with multicast DNS (RFC 6762, RFC 6763).
 
-Each node announces a service `_aspen._udp.local`, named by its endpoint id, and browses for others. Its TXT
-record has a tag of the cluster: a hash of the gossip topic, which is derived from the cluster secret. The tag
-separates clusters on one network. It reveals nothing of a secret that can't be guessed. Found addresses go
-into the address book.
+Each node announces an `_aspen._udp.local` service named after its endpoint ID, browses for other nodes and
+adds their addresses to the address book. The service's TXT record contains a cluster tag, which keeps
+clusters on the same network apart. The tag is a hash of the gossip topic, which is in turn derived from the
+cluster secret. It reveals nothing about the secret unless the secret is guessable.
 
-A link may carry nothing at first, because a switch is booting or a firewall is still closed. So a node keeps
-querying (§5.2), as often as it asks its other sources of addresses, and it announces itself and queries again
-when a link gets its carrier (§8).
+A link may drop all traffic at first, for example while a switch boots or a firewall is still closed. A node
+therefore keeps querying (§5.2), on the same schedule as for its other address sources. It also announces
+itself and queries again whenever a link comes up (§8).
 """
 
 from __future__ import annotations
@@ -51,29 +51,31 @@ log = structlog.get_logger("aspen.mdns")
 
 SERVICE: Final = "_aspen._udp.local."
 SOURCE: Final = "mdns"
-_LABEL_CHARS: Final = 52  # an endpoint id is one label
+_LABEL_CHARS: Final = 52  # The endpoint ID is the first label of the service name.
 _TAG_BYTES: Final = 8
 _SIOCGIFFLAGS: Final = 0x8913  # netdevice(7)
 _IFF_RUNNING: Final = 0x40
 _IFREQ: Final = struct.Struct("16sH22x")
-"""The name of an interface, and its flags."""
+"""The layout of `struct ifreq`: an interface's name and its flags."""
 
 
 def cluster_tag(topic: bytes) -> str:
-    """Identifies a cluster on the link: 16 hexadecimal digits."""
+    """Return the 16 hexadecimal digits that identify a cluster on the local network."""
     return hashlib.blake2b(topic, digest_size=_TAG_BYTES, person=b"aspen mdns").hexdigest()
 
 
 @dataclass(eq=False)
 class Mdns:
+    """Announces this node and browses for others on every network link."""
+
     _endpoint_id: bytes
     _topics: Callable[[], Sequence[bytes]]
-    """The cluster's; the first is announced."""
+    """Returns the cluster's gossip topics. Only the first is announced."""
     _address_book: AddressBook
     _own_address: Callable[[], Address]
-    """The address that QUIC is bound to."""
-    _is_anybody_missing: Callable[[], bool] = lambda: True
-    """Whether to query often. The default suits a node that has no cluster yet."""
+    """Returns the address that the QUIC endpoint is bound to."""
+    _has_missing_nodes: Callable[[], bool] = lambda: True
+    """Returns True if queries should be frequent. The default suits a node that has no cluster yet."""
 
     def __post_init__(self) -> None:
         self._name = f"{encode_key(self._endpoint_id)}.{SERVICE}"
@@ -84,35 +86,36 @@ class Mdns:
         return dict(islice(link_addresses(self._own_address()[0]).items(), MDNS_LINKS))
 
     async def run(self) -> None:
-        """Take part on each link, and anew when the machine's addresses change."""
+        """Run multicast DNS on each link, and restart it whenever the machine's addresses change."""
         while True:
-            links, tasks = self._links(), Tasks()
+            links = self._links()
+            tasks = Tasks()
             try:
                 for interface, addresses in links.items():
-                    tasks.start(self._keep_taking_part(interface, addresses))
-                while links == self._links():  # noqa: ASYNC110  the system tells nobody of changes
+                    tasks.start(self._run_link_with_retry(interface, addresses))
+                while links == self._links():  # noqa: ASYNC110  there is no change notification to wait for
                     await asyncio.sleep(MDNS_REFRESH_MS / 1000)
             finally:
                 await tasks.stop()
-                await self._tasks.stop()  # the look-ups on these links
+                await self._tasks.stop()  # Cancel the pending lookups on these links.
                 self._lookups.clear()
 
-    async def _keep_taking_part(self, interface: str, addresses: list[str]) -> None:
+    async def _run_link_with_retry(self, interface: str, addresses: list[str]) -> None:
         while True:
             try:
-                await self._take_part(interface, addresses)
+                await self._run_link(interface, addresses)
             except OSError as error:
-                log.warning("no multicast DNS here; trying again", address=addresses[0], reason=str(error))
+                log.warning("mdns_unavailable", address=addresses[0], reason=str(error), hint="will retry")
             except Exception:
-                log.exception("multicast DNS failed; trying again")
+                log.exception("mdns_failed", hint="will retry")
             await asyncio.sleep(MDNS_RETRY_MS / 1000)
 
-    async def _take_part(self, interface: str, addresses: list[str]) -> None:
-        """Announce this node's addresses on their link, and browse there (RFC 6762 §6.2)."""
+    async def _run_link(self, interface: str, addresses: list[str]) -> None:
+        """Announce this node's addresses on the link where they are valid (RFC 6762 §6.2), and browse it."""
         async with AsyncZeroconf(interfaces=addresses[:1], ip_version=IPVersion.V4Only) as zeroconf:
             await zeroconf.zeroconf.async_wait_for_start()
-            _hear_one_link(zeroconf.zeroconf, interface)
-            async with AsyncServiceBrowser(zeroconf.zeroconf, SERVICE, handlers=[self._heard]):
+            _bind_to_interface(zeroconf.zeroconf, interface)
+            async with AsyncServiceBrowser(zeroconf.zeroconf, SERVICE, handlers=[self._on_service_change]):
                 stop_querying = running(self._keep_querying(zeroconf.zeroconf), "mDNS queries")
                 try:
                     await self._keep_announcing(zeroconf, interface, addresses)
@@ -120,17 +123,19 @@ class Mdns:
                     await stop_querying()
 
     async def _keep_querying(self, zeroconf: Zeroconf) -> None:
-        """A browser queries four times at its start, and then only to refresh what it has found."""
+        """Query periodically. zeroconf's browser queries only four times at startup, and then to refresh."""
         await asyncio.sleep(MDNS_STARTUP_MS / 1000)
-        await keep_looking({SOURCE: partial(self._query, zeroconf)}, self._is_anybody_missing, lambda: None)
+        await keep_looking({SOURCE: partial(self._query, zeroconf)}, self._has_missing_nodes, lambda: None)
 
     async def _query(self, zeroconf: Zeroconf) -> bool:
-        """Send one query, by starting another browser. This is a `Look`, whose answers arrive later.
+        """Send one query by starting a temporary browser. Return False, because responses arrive later.
 
         The browser also reports the services in the cache, so lookups that failed earlier are repeated.
         """
-        multicast = DNSQuestionType.QM  # a unicast answer reaches only one of the nodes on a machine
-        async with AsyncServiceBrowser(zeroconf, SERVICE, handlers=[self._heard], question_type=multicast):
+        multicast = DNSQuestionType.QM  # A unicast response would reach only one of the nodes on a machine.
+        async with AsyncServiceBrowser(
+            zeroconf, SERVICE, handlers=[self._on_service_change], question_type=multicast
+        ):
             await asyncio.sleep(MDNS_QUERY_MS / 1000)
         return False
 
@@ -141,36 +146,40 @@ class Mdns:
             has_carrier = _has_carrier(interface)
             link_came_up = has_carrier and not had_carrier
             had_carrier = has_carrier
-            said = self._own_address()[1], cluster_tag(self._topics()[0])
-            if said != announced or link_came_up:
+            port = self._own_address()[1]
+            tag = cluster_tag(self._topics()[0])
+            if (port, tag) != announced or link_came_up:
                 info = AsyncServiceInfo(
                     SERVICE,
                     self._name,
-                    port=said[0],
+                    port=port,
                     parsed_addresses=addresses,
-                    properties={"v": "1", "cluster": said[1]},
+                    properties={"v": "1", "cluster": tag},
                     server=f"{encode_key(self._endpoint_id)}.local.",
                 )
                 if announced is None:
-                    # The name is a key, so nobody else has it: two interfaces of this node may share a link.
+                    # Skip conflict detection. The name is a key, so it can only collide with another of this
+                    # node's interfaces on the same link.
                     await zeroconf.async_register_service(info, cooperating_responders=True)
                 else:
                     await zeroconf.async_update_service(info)
-                announced = said
+                announced = (port, tag)
             if link_came_up:
                 await self._query(zeroconf.zeroconf)
             await asyncio.sleep(MDNS_REFRESH_MS / 1000)
 
-    def _heard(
+    def _on_service_change(
         self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange
     ) -> None:
-        """A service has appeared or changed."""
-        wanted = state_change is not ServiceStateChange.Removed and (zeroconf, name) not in self._lookups
-        if wanted and name != self._name and len(self._lookups) < MDNS_LOOKUPS:
+        """Resolve a service that has appeared or changed."""
+        needs_lookup = (
+            state_change is not ServiceStateChange.Removed and (zeroconf, name) not in self._lookups
+        )
+        if needs_lookup and name != self._name and len(self._lookups) < MDNS_LOOKUPS:
             self._lookups.add((zeroconf, name))
-            self._tasks.start(self._look_up(zeroconf, service_type, name))
+            self._tasks.start(self._resolve_service(zeroconf, service_type, name))
 
-    async def _look_up(self, zeroconf: Zeroconf, service_type: str, name: str) -> None:
+    async def _resolve_service(self, zeroconf: Zeroconf, service_type: str, name: str) -> None:
         try:
             endpoint_id = decode_key(name[:_LABEL_CHARS])
             info = AsyncServiceInfo(service_type, name)
@@ -182,35 +191,38 @@ class Mdns:
             for host in info.parsed_scoped_addresses(IPVersion.V4Only):
                 self._address_book.add(endpoint_id, (host, info.port), SOURCE)
         except IdentityError:
-            log.debug("not a node of ours", name=name)
+            log.debug("mdns_service_ignored", name=name, reason="the name is not an endpoint ID")
         finally:
             self._lookups.discard((zeroconf, name))
 
 
 def _has_carrier(interface: str) -> bool:
-    """Whether an interface is up and connected. True where the system doesn't tell."""
+    """Return True if an interface is up and connected, or if its state cannot be determined."""
     if sys.platform != "linux" or not interface:
         return True
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         try:
             reply = fcntl.ioctl(sock, _SIOCGIFFLAGS, _IFREQ.pack(interface.encode(), 0))
-        except OSError:  # the interface is gone
+        except OSError:  # The interface no longer exists.
             return False
     _, flags = _IFREQ.unpack(reply)
     return bool(flags & _IFF_RUNNING)
 
 
-def _hear_one_link(zeroconf: Zeroconf, interface: str) -> None:
-    """Linux gives a socket the multicast of all links on which any program listens. Answers to questions from
-    other links would have addresses that aren't valid there. Call this before there is anything to answer: it
-    drops what has arrived."""
+def _bind_to_interface(zeroconf: Zeroconf, interface: str) -> None:
+    """Restrict zeroconf's multicast socket to one interface.
+
+    Linux delivers multicast from every link on which any program has joined the group. Responses to queries
+    from other links would contain addresses that are not valid there. This function discards all datagrams
+    received so far, so call it before registering a service.
+    """
     if sys.platform != "linux" or not interface:
         return
     for reader in zeroconf.engine.readers:
-        if reader.sock_name[0] == "0.0.0.0":  # noqa: S104  the socket for multicast
-            with socket.socket(fileno=os.dup(reader.fileno)) as same:
-                with suppress(PermissionError):  # before Linux 5.7, this needs a capability
-                    same.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+        if reader.sock_name[0] == "0.0.0.0":  # noqa: S104  this identifies the multicast socket
+            with socket.socket(fileno=os.dup(reader.fileno)) as sock:
+                with suppress(PermissionError):  # Before Linux 5.7, this requires a capability.
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
                 with suppress(BlockingIOError):
                     while True:
-                        same.recv(1, socket.MSG_DONTWAIT)
+                        sock.recv(1, socket.MSG_DONTWAIT)

@@ -1,77 +1,152 @@
-"""Discovery: gossip, multicast DNS, address lookups, tickets, joining and bootstrapping."""
+"""Limits and timeouts for gossip, multicast DNS, address lookups, tickets, joining and bootstrapping."""
 
 from typing import Final
 
+# The maximum lengths of a host name and of a NAT relay's URL in discovery messages.
 HOST_CHARS: Final = 255
 RELAY_URL_CHARS: Final = 512
+
+# --- Gossip ---------------------------------------------------------------------------------------
+
+# A node announces itself at this interval.
 GOSSIP_ANNOUNCE_MS: Final = 10_000
+# The gossip timers are checked at this interval.
 GOSSIP_TICK_MS: Final = 250
-GOSSIP_PEERS: Final = 64  # nodes that one node exchanges messages with
-GOSSIP_PEER_A_MINUTE: Final = 12  # announcements accepted from one author
+# A node exchanges messages with at most this many peers.
+GOSSIP_PEERS: Final = 64
+# A node accepts at most this many announcements per minute from one author, and from all authors together.
+GOSSIP_PEER_A_MINUTE: Final = 12
 GOSSIP_ALL_A_MINUTE: Final = GOSSIP_PEERS * GOSSIP_PEER_A_MINUTE
-GOSSIP_INVALID_A_MINUTE: Final = 12  # announcements from one peer, which is then disconnected
-GOSSIP_PAST_MS: Final = 120_000  # an older announcement is refused
-GOSSIP_FUTURE_MS: Final = 60_000  # clocks may differ by so much
-GOSSIP_KNOWN_MS: Final = 45_000  # then a node that wasn't heard again is forgotten
+# A peer that sends more invalid announcements per minute than this is disconnected.
+GOSSIP_INVALID_A_MINUTE: Final = 12
+# An announcement is rejected if it is older than this.
+GOSSIP_PAST_MS: Final = 120_000
+# To allow for clock skew, an announcement's timestamp may be this far in the future.
+GOSSIP_FUTURE_MS: Final = 60_000
+# A node is forgotten if no announcement from it arrives for this long.
+GOSSIP_KNOWN_MS: Final = 45_000
+# Announcements from at most this many nodes are remembered.
 GOSSIP_KNOWN_PEERS: Final = 4_096
-GOSSIP_ASK_MS: Final = 1_000  # between two rounds of asking nodes to be peers
-GOSSIP_ASKED: Final = 4  # in one round
-GOSSIP_ASK_AGAIN_MS: Final = 15_000  # before the same node is asked again
-GOSSIP_OFFER_MS: Final = 4_000  # between two lists of announcements for the peers
-GOSSIP_RECENT_MS: Final = 12_000  # age of the announcements in them
-GOSSIP_SILENT_MS: Final = 15_000  # then a peer that sends nothing is given up
+# At this interval, a node invites up to this many contacts to become its peers.
+GOSSIP_ASK_MS: Final = 1_000
+GOSSIP_ASKED: Final = 4
+# A node that already has peers waits this long before it invites the same contact again.
+GOSSIP_ASK_AGAIN_MS: Final = 15_000
+# At this interval, a node sends its peers the IDs of recent announcements.
+GOSSIP_OFFER_MS: Final = 4_000
+# An announcement counts as recent for this long after it arrives.
+GOSSIP_RECENT_MS: Final = 12_000
+# A peer is dropped if it sends nothing for this long.
+GOSSIP_SILENT_MS: Final = 15_000
+# This many message IDs are remembered in order to detect duplicates.
 GOSSIP_SEEN_MESSAGES: Final = 4_096
-GOSSIP_IDS: Final = 256  # message ids in one message
-GOSSIP_SHUFFLED: Final = 8  # nodes named in one message of version 0.1
+# One message may list at most this many message IDs.
+GOSSIP_IDS: Final = 256
+# A shuffle message from version 0.1 may list at most this many nodes.
+GOSSIP_SHUFFLED: Final = 8
+# At most this many outgoing messages are queued. Beyond that, the oldest are dropped.
 GOSSIP_OUTBOX: Final = 4_096
+# The maximum sizes of an announcement and of a whole gossip message.
 GOSSIP_ANNOUNCEMENT_BYTES: Final = 4_096
 GOSSIP_MESSAGE_BYTES: Final = 16_384
-MDNS_LINKS: Final = 16  # on which a node announces itself
-MDNS_LOOKUPS: Final = 64  # services looked up at the same time
+
+# --- Multicast DNS --------------------------------------------------------------------------------
+
+# A node announces itself on at most this many network links.
+MDNS_LINKS: Final = 16
+# At most this many services are resolved concurrently, each with this timeout.
+MDNS_LOOKUPS: Final = 64
 MDNS_LOOKUP_MS: Final = 3_000
-MDNS_REFRESH_MS: Final = 5_000  # between two checks of this node's own addresses
-MDNS_STARTUP_MS: Final = 15_000  # for the first four queries, which zeroconf sends by itself
-MDNS_QUERY_MS: Final = 500  # for zeroconf to send one query, which it delays by up to 120 ms
+# A node checks its own addresses for changes at this interval.
+MDNS_REFRESH_MS: Final = 5_000
+# zeroconf sends the first four queries by itself within this time. Aspen's own queries start afterwards.
+MDNS_STARTUP_MS: Final = 15_000
+# zeroconf gets this long to send one query, which it delays by up to 120 ms.
+MDNS_QUERY_MS: Final = 500
+# After multicast DNS fails on a link, it is retried after this delay.
 MDNS_RETRY_MS: Final = 30_000
-LOOKUP_MS: Final = 30_000  # for one source to answer all questions
-LOOKUP_MIN_MS: Final = 1_000  # before a source is asked again while a node is missing; doubles
+
+# --- Address lookups ------------------------------------------------------------------------------
+
+# One poll of an address source must finish within this time.
+LOOKUP_MS: Final = 30_000
+# While a node is missing, the polling interval doubles from the minimum to the maximum.
+LOOKUP_MIN_MS: Final = 1_000
 LOOKUP_MAX_MS: Final = 15_000
-LOOKUP_REFRESH_MS: Final = 120_000  # between two requests while no node is missing
-LOOKUP_MISSING: Final = 16  # nodes looked up by key at the same time
-LOOKUP_NODES: Final = 64  # taken from one answer
-LOOKUP_PROBES: Final = 16  # addresses asked for their key at the same time
+# While no node is missing, sources are polled at this interval.
+LOOKUP_REFRESH_MS: Final = 120_000
+# One poll looks up at most this many missing nodes by key.
+LOOKUP_MISSING: Final = 16
+# At most this many nodes are used from one response.
+LOOKUP_NODES: Final = 64
+# At most this many addresses are probed for their keys concurrently.
+LOOKUP_PROBES: Final = 16
+# The configuration may list at most this many bootstrap nodes and DNS discovery origins.
 BOOTSTRAP_NODES: Final = 64
 DNS_DISCOVERY_ORIGINS: Final = 8
-REMEMBERED_BYTES: Final = 1_048_576  # size of the file of last known addresses
-REMEMBERED_ADDRESSES: Final = 4  # for one node, the newest
-REMEMBER_MS: Final = 15_000  # between two checks whether the file must be written
-BEHIND_MS: Final = 2_000  # between two attempts to get a newer membership
+# The maximum size of the file that caches the members' last known addresses.
+REMEMBERED_BYTES: Final = 1_048_576
+# The file stores this many of each node's most recent addresses.
+REMEMBERED_ADDRESSES: Final = 4
+# A node checks at this interval whether the file needs to be rewritten.
+REMEMBER_MS: Final = 15_000
+# A node whose membership is out of date tries to fetch a newer one at this interval.
+BEHIND_MS: Final = 2_000
+
+# --- Tickets --------------------------------------------------------------------------------------
+
+# A ticket lists at most this many nodes.
 TICKET_NODES: Final = 16
-TICKET_LIFE_S: Final = 86_400  # unless the issuer chose another time
+# The default, minimum and maximum lifetime of a signed ticket.
+TICKET_LIFE_S: Final = 86_400
 TICKET_LIFE_MIN_S: Final = 1
 TICKET_LIFE_MAX_S: Final = 7 * 86_400
-TICKET_SKEW_S: Final = 300  # tolerated difference between clocks
+# This much clock skew is tolerated when a ticket's validity period is checked.
+TICKET_SKEW_S: Final = 300
+# The maximum length of an encoded ticket.
 TICKET_CHARS: Final = 8_192
-JOIN_FRAME_BYTES: Final = 65_536  # of a request or an answer
-JOIN_TICKET_CLIENTS: Final = 16  # clients with a ticket, connected at the same time
-JOIN_ASK_MS: Final = 5_000  # from a client's connection to its request
-JOIN_REFUSED_A_MINUTE: Final = 60  # invalid tickets; then a pause follows
-JOIN_LOGGED_A_MINUTE: Final = 12  # refusals; all are counted
-JOIN_SERVE_MS: Final = 20_000  # for a member to add a node
-JOIN_TRY_MS: Final = 30_000  # for a new node to find a member that adds it
-JOIN_PAUSE_MS: Final = 500  # before a new node asks all members again
-JOIN_REPORT_MS: Final = 1_000  # between two lines of progress
+
+# --- Joining a cluster ----------------------------------------------------------------------------
+
+# The maximum size of a join request or response.
+JOIN_FRAME_BYTES: Final = 65_536
+# At most this many clients may be connected at once to join with a ticket.
+JOIN_TICKET_CLIENTS: Final = 16
+# A client must send its request within this time after connecting.
+JOIN_ASK_MS: Final = 5_000
+# After this many invalid tickets per minute, further attempts are throttled.
+JOIN_REFUSED_A_MINUTE: Final = 60
+# At most this many rejected requests are logged per minute. All of them are counted.
+JOIN_LOGGED_A_MINUTE: Final = 12
+# A member has this long to add a new node.
+JOIN_SERVE_MS: Final = 20_000
+# A new node spends at most this long looking for a member that will add it.
+JOIN_TRY_MS: Final = 30_000
+# After trying every member, a new node waits this long before the next round.
+JOIN_PAUSE_MS: Final = 500
+# A joining node reports its progress at this interval.
+JOIN_REPORT_MS: Final = 1_000
+
+# --- Bootstrapping a cluster ----------------------------------------------------------------------
+
+# A waiting node repeats its messages at this interval.
 FOUNDING_TICK_MS: Final = 500
-FOUNDING_ALIVE_MS: Final = 4_000  # then a node that wasn't heard again is forgotten
-FOUNDING_SETTLE_MS: Final = 1_500  # after a new node was heard, to hear others
-FOUNDING_PATIENCE_MS: Final = 10_000  # for all to promise; then the proposal is withdrawn
-FOUNDING_BALLOT: Final = 2**63 - 1  # the highest
-FOUNDING_SEEN: Final = 64  # nodes named in one message, and remembered
+# A waiting node is forgotten if no message from it arrives for this long.
+FOUNDING_ALIVE_MS: Final = 4_000
+# After discovering a new node, the proposer waits this long in case more nodes appear.
+FOUNDING_SETTLE_MS: Final = 1_500
+# A proposal is withdrawn unless all of its nodes promise within this time.
+FOUNDING_PATIENCE_MS: Final = 10_000
+# The highest ballot number.
+FOUNDING_BALLOT: Final = 2**63 - 1
+# A node tracks at most this many other nodes, and lists at most this many in one message.
+FOUNDING_SEEN: Final = 64
+# The maximum size of a bootstrap message.
 FOUNDING_FRAME_BYTES: Final = 65_536
 
 # These relations must hold however the values above are tuned.
 assert TICKET_CHARS < JOIN_FRAME_BYTES
 assert GOSSIP_ANNOUNCE_MS < GOSSIP_RECENT_MS < GOSSIP_SILENT_MS < GOSSIP_KNOWN_MS < GOSSIP_PAST_MS
-assert 2 * GOSSIP_ALL_A_MINUTE < GOSSIP_KNOWN_PEERS  # a flood of new authors displaces no member
+assert 2 * GOSSIP_ALL_A_MINUTE < GOSSIP_KNOWN_PEERS  # A flood of new authors must not evict a member.
 assert 4 * FOUNDING_TICK_MS < FOUNDING_ALIVE_MS < FOUNDING_PATIENCE_MS
 assert TICKET_LIFE_MIN_S <= TICKET_LIFE_S <= TICKET_LIFE_MAX_S

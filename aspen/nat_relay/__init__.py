@@ -1,1 +1,4 @@
-"""Relays: carrying the datagrams of nodes that can't reach each other. Guide: docs/how-to/membership.md."""
+"""NAT relays, which forward datagrams between nodes that cannot reach each other directly.
+
+See docs/how-to/membership.md for how to run and use one.
+"""

@@ -1,31 +1,35 @@
-"""The protocol between a relay and its clients, who may use a relay, and how it routes datagrams (core).
+"""The NAT relay protocol, with its access control and routing. This module is sans-IO.
 
-Each frame is one binary WebSocket message. Its first byte is its kind::
+Each frame is one binary WebSocket message, whose first byte is the frame type::
 
-    relay → client   CHALLENGE  version u8 ‖ nonce (32) ‖ wants the cluster's key u8
-    client → relay   PROOF      version u8 ‖ endpoint id (32) ‖ signature (64) ‖ MAC (32) ‖ relay's name
+    relay → client   CHALLENGE  version u8 ‖ nonce (32) ‖ cluster secret required u8
+    client → relay   PROOF      version u8 ‖ endpoint ID (32) ‖ signature (64) ‖ MAC (32) ‖ relay's name
     relay → client   WELCOME    version u8 ‖ UDP port u16 (or 0) ‖ token (16)
-    both             DATAGRAM   endpoint id (32) ‖ datagram      (whom it is for; whom it is from)
-    relay → client   GONE       endpoint id (32)                 (nobody of that id is connected)
-    relay → client   OBSERVED   port u16 ‖ host                  (where the token's datagram came from)
-    relay → client   REFUSED    length of code u8 ‖ code ‖ reason; the connection ends
+    both             DATAGRAM   endpoint ID (32) ‖ datagram      (the recipient, or on delivery the sender)
+    relay → client   GONE       endpoint ID (32)                 (no client with this ID is connected)
+    relay → client   OBSERVED   port u16 ‖ host                  (the source address of the UDP probe)
+    relay → client   REFUSED    code length u8 ‖ code ‖ reason   (the connection then closes)
 
-Liveness is WebSocket's own ping and pong (RFC 6455 §5.5.2).
+Dead connections are detected with WebSocket's ping and pong (RFC 6455 §5.5.2).
 
-**Access.** A client signs the relay's random nonce and the relay's name with its identity key, so the proof
-is of no use later or at another relay. The relay must therefore know its own names, and doesn't take them
-from the client: they are configured, or they are those in its certificate and the address that the client has
-connected to. An `open` relay accepts every client. Otherwise the endpoint id must be on a list, or the client
-proves that it knows a cluster secret, by a MAC over the same data and the signature. The MAC's key is derived
-from the secret with a context string of its own. A relay could test guesses of the secret against such a MAC,
-as the holder of a ticket can. So the secret must be long and random. Clients send the MAC only to relays that
-ask for it.
+**Authentication.** A client signs the relay's random nonce and the relay's name with its identity key, so the
+proof cannot be replayed later or at another relay. For this to work, the relay must know its own names
+without trusting the client. They are either configured, or taken from its certificate and from the local
+address of the connection.
 
-**Routing.** Like the network below it, a relay drops datagrams that exceed a limit, and QUIC's congestion
-control at both ends adapts. Three limits protect clients from each other: a rate limit on what each sends
-(datagrams, and bytes); a queue for each receiver, which drops the oldest datagrams when it is full, since the
-newest acknowledgement is worth most; and one connection for each key. Time is an argument. Queued frames are
-encoded.
+**Access control.** An `open` relay accepts every client. Otherwise the client's endpoint ID must be on an
+allowlist, or the client must prove that it knows a cluster secret with a MAC over the signed data and the
+signature. The MAC key is derived from the secret with a dedicated context string. A relay could use the MAC
+for an offline guessing attack on the secret, as could anyone with a ticket, so the secret must be long and
+random. Clients send the MAC only to relays that request it.
+
+**Routing.** Like any network, a relay drops datagrams when a limit is exceeded, and QUIC's congestion control
+at both ends adapts. Three limits protect clients from each other:
+
+- Each sender is rate-limited, in both datagrams and bytes.
+- Each recipient has a bounded queue of encoded frames. A full queue drops the oldest datagrams, because the
+  newest acknowledgement is the most valuable.
+- Each key may have only one connection.
 """
 
 from __future__ import annotations
@@ -54,31 +58,36 @@ NO_MAC: Final = bytes(MAC_BYTES)
 
 TOKEN_BYTES: Final = 16
 PROBE_MAGIC: Final = b"\x00aspen relay probe\x00"
-"""Precedes the token in a client's UDP datagram. QUIC packets never begin with a zero byte: their fixed bit
-is set (RFC 9000 §17)."""
+"""The prefix of the token in a client's UDP probe. It cannot be confused with QUIC, whose first byte is never
+zero because the fixed bit is set (RFC 9000 §17)."""
 
-_CHALLENGE, _PROOF, _WELCOME, _DATAGRAM, _GONE, _REFUSED, _OBSERVED = range(1, 8)
+_CHALLENGE: Final = 1
+_PROOF: Final = 2
+_WELCOME: Final = 3
+_DATAGRAM: Final = 4
+_GONE: Final = 5
+_REFUSED: Final = 6
+_OBSERVED: Final = 7
 _CHALLENGE_BODY: Final = struct.Struct(f">BB{NONCE_BYTES}s?")
 _PROOF_BODY: Final = struct.Struct(f">BB{KEY_BYTES}s{SIGNATURE_BYTES}s{MAC_BYTES}s")
 _WELCOME_BODY: Final = struct.Struct(f">BBH{TOKEN_BYTES}s")
 _OBSERVED_BODY: Final = struct.Struct(">BH")
 _GONE_BODY: Final = struct.Struct(f">B{KEY_BYTES}s")
 _DATAGRAM_KIND: Final = bytes((_DATAGRAM,))
-_DATAGRAM_AT: Final = 1 + KEY_BYTES
+_PAYLOAD_OFFSET: Final = 1 + KEY_BYTES
 _CODE_BYTES: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
 class RelayChallenge:
     nonce: bytes
-    wants_key: bool
-    """Whether the client should prove that it knows a cluster secret, too."""
+    wants_secret: bool
+    """Whether the client should also prove that it knows a cluster secret."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """Proves the client's key for this relay and, unless the MAC is all zero, that it knows the cluster
-    secret."""
+    """Proves the client's identity key and, unless the MAC is all zeros, knowledge of the cluster secret."""
 
     endpoint_id: bytes
     signature: bytes
@@ -89,28 +98,31 @@ class Proof:
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """The client is accepted. If it sends the token to the UDP port, the relay reports the address it came
-    from."""
+    """Accepts a client, which can then send the token to the UDP port to learn its public address."""
 
     udp_port: int
-    """0 if there is none."""
+    """The port for UDP probes, or 0 if the relay has none."""
     token: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Datagram:
     peer: bytes
-    """From a client: the receiver. From the relay: the sender."""
+    """The recipient when a client sends the frame, and the sender when the relay delivers it."""
     payload: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Gone:
+    """Reports that the recipient of a datagram is not connected to the relay."""
+
     peer: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Observed:
+    """Reports the source address of a client's UDP probe."""
+
     host: str
     port: int
 
@@ -125,17 +137,17 @@ Frame = RelayChallenge | Proof | Welcome | Datagram | Gone | Observed | Refused
 
 
 def encode_datagram(peer: bytes, payload: bytes) -> bytes:
-    """As `encode_frame` for a `Datagram`, without creating one."""
+    """Encode a `Datagram` frame without allocating the object first."""
     return _DATAGRAM_KIND + peer + payload
 
 
 def encode_frame(frame: Frame) -> bytes:
     match frame:
-        case RelayChallenge(nonce, wants_key):
-            return _CHALLENGE_BODY.pack(_CHALLENGE, VERSION, nonce, wants_key)
+        case RelayChallenge(nonce, wants_secret):
+            return _CHALLENGE_BODY.pack(_CHALLENGE, VERSION, nonce, wants_secret)
         case Proof(endpoint_id, signature, mac, name):
             octets = name.encode()
-            invariant(len(octets) <= limits.RELAY_NAME_BYTES, "a relay's name is short")
+            invariant(len(octets) <= limits.RELAY_NAME_BYTES, "the relay's name is too long")
             return _PROOF_BODY.pack(_PROOF, VERSION, endpoint_id, signature, mac) + octets
         case Welcome(udp_port, token):
             return _WELCOME_BODY.pack(_WELCOME, VERSION, udp_port, token)
@@ -147,38 +159,43 @@ def encode_frame(frame: Frame) -> bytes:
             return _GONE_BODY.pack(_GONE, peer)
         case Refused(code, reason):
             octets = code.encode()[:_CODE_BYTES]
-            # The reason may quote what a client sent, which needn't be valid text.
+            # The reason may quote client input, which is not necessarily valid Unicode.
             text = reason.encode("utf-8", "replace")[: limits.RELAY_FRAME_BYTES // 2]
             return bytes((_REFUSED, len(octets))) + octets + text
 
 
 def decode_frame(data_untrusted: bytes) -> Frame:
-    """Raises `RelayError` (`malformed`, `too_large`, `version`)."""
+    """Parse a frame. Raises `RelayError` with the code `malformed`, `too_large` or `version`."""
     if not data_untrusted:
-        raise RelayError("malformed", "an empty frame")
+        raise RelayError("malformed", "the frame is empty")
     if len(data_untrusted) > limits.RELAY_FRAME_BYTES:
-        raise RelayError("too_large", f"a frame of {len(data_untrusted)} bytes")
+        raise RelayError("too_large", f"a frame of {len(data_untrusted)} bytes is too large")
     kind = data_untrusted[0]
     if kind == _DATAGRAM:
-        size = len(data_untrusted) - _DATAGRAM_AT
+        size = len(data_untrusted) - _PAYLOAD_OFFSET
         if size < 1:
-            raise RelayError("malformed", "a datagram without a payload")
+            raise RelayError("malformed", "the datagram has no payload")
         if size > limits.RELAY_DATAGRAM_BYTES:
-            raise RelayError("too_large", f"a datagram of {size} bytes, over {limits.RELAY_DATAGRAM_BYTES}")
-        return Datagram(data_untrusted[1:_DATAGRAM_AT], data_untrusted[_DATAGRAM_AT:])
+            raise RelayError(
+                "too_large", f"a datagram of {size} bytes exceeds the limit of {limits.RELAY_DATAGRAM_BYTES}"
+            )
+        return Datagram(data_untrusted[1:_PAYLOAD_OFFSET], data_untrusted[_PAYLOAD_OFFSET:])
     if kind in (_CHALLENGE, _PROOF, _WELCOME) and len(data_untrusted) > 1 and data_untrusted[1] != VERSION:
         raise RelayError("version", f"the other side speaks relay version {data_untrusted[1]}, not {VERSION}")
     try:
         if kind == _CHALLENGE:
-            return RelayChallenge(*_CHALLENGE_BODY.unpack(data_untrusted)[2:])
+            _, _, nonce, wants_secret = _CHALLENGE_BODY.unpack(data_untrusted)
+            return RelayChallenge(nonce, wants_secret)
         if kind == _PROOF:
-            head, name = data_untrusted[: _PROOF_BODY.size], data_untrusted[_PROOF_BODY.size :]
+            head = data_untrusted[: _PROOF_BODY.size]
+            name = data_untrusted[_PROOF_BODY.size :]
             if len(name) > limits.RELAY_NAME_BYTES:
-                raise RelayError("malformed", "a relay's name is never so long")
+                raise RelayError("malformed", "the relay's name is too long")
             _, _, endpoint_id, signature, mac = _PROOF_BODY.unpack(head)
             return Proof(endpoint_id, signature, mac, name.decode())
         if kind == _WELCOME:
-            return Welcome(*_WELCOME_BODY.unpack(data_untrusted)[2:])
+            _, _, udp_port, token = _WELCOME_BODY.unpack(data_untrusted)
+            return Welcome(udp_port, token)
         if kind == _OBSERVED:
             _, port = _OBSERVED_BODY.unpack(data_untrusted[: _OBSERVED_BODY.size])
             return Observed(str(ip_address(data_untrusted[_OBSERVED_BODY.size :].decode())), port)
@@ -187,63 +204,62 @@ def decode_frame(data_untrusted: bytes) -> Frame:
         if kind == _REFUSED:
             end = 2 + data_untrusted[1]
             if len(data_untrusted) < end:
-                raise RelayError("malformed", "a refusal that is cut off")
+                raise RelayError("malformed", "the refusal frame is truncated")
             return Refused(data_untrusted[2:end].decode(), data_untrusted[end:].decode("utf-8", "replace"))
-    except (struct.error, IndexError, ValueError):  # UnicodeDecodeError is one
-        raise RelayError("malformed", f"not a frame of kind {kind}") from None
-    raise RelayError("malformed", f"no frame is of kind {kind}")
+    except (struct.error, IndexError, ValueError):  # ValueError includes UnicodeDecodeError.
+        raise RelayError("malformed", f"invalid frame of type {kind}") from None
+    raise RelayError("malformed", f"unknown frame type {kind}")
 
 
 COOKIE_CONTEXT: Final = "aspen 2026 relay access v1"
 PATH: Final = "/relay"
-REMOVED: Final = "this endpoint id was removed from the cluster"
-_SIGNED: Final = b"aspen 2026 relay proof v1\0"
+REMOVED: Final = "this endpoint ID was removed from the cluster"
+_SIGNATURE_CONTEXT: Final = b"aspen 2026 relay proof v1\0"
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
-_PORT: Final = re.compile(r":\d{1,5}\Z")
-_PORTS: Final = {"ws": 80, "wss": 443}
+_PORT_SUFFIX: Final = re.compile(r":\d{1,5}\Z")
+_DEFAULT_PORTS: Final = {"ws": 80, "wss": 443}
 
 
 @dataclass(frozen=True, slots=True)
 class RelayAccess:
-    """A relay's access rules."""
+    """A NAT relay's access rules."""
 
     open: bool = False
     endpoint_ids: Collection[EndpointId] = ()
-    """Clients that needn't know a cluster secret."""
+    """The allowlist of clients that do not need a cluster secret."""
     authenticators: Sequence[Authenticator] = ()
-    """For the accepted cluster secrets. The sequence may change."""
+    """The authenticators for the accepted cluster secrets. The sequence may change at runtime."""
     names: Collection[str] = ()
-    """The relay's configured names, `host` or `host:port`. If there are any, it has no others."""
+    """The relay's configured names, as `host` or `host:port`. If there are any, no other name is accepted."""
     refuses: Callable[[EndpointId], bool] = lambda endpoint_id: False
-    """Endpoint ids that are refused whatever they prove."""
+    """Returns True for an endpoint ID that must be rejected even if it authenticates."""
 
     @property
-    def wants_key(self) -> bool:
+    def wants_secret(self) -> bool:
         """Whether clients should prove that they know a cluster secret."""
         return not self.open and bool(self.authenticators)
 
     def check(self, proof_untrusted: Proof, nonce: bytes, own_names: Collection[str]) -> EndpointId:
-        """Check a client's proof. Returns its endpoint id. Raises `RelayError`.
+        """Verify a client's proof and return its endpoint ID. Raises `RelayError`.
 
-        `own_names` are the relay's names if none are configured.
+        `own_names` are the names to accept if none are configured.
         """
         proof = proof_untrusted
         if not is_called(proof.name, self.names or own_names):
             raise RelayError(
                 "wrong_name",
-                f"the client asks for the relay {proof.name!r}, which isn't a name of this one: "
-                "set it (--name, or iroh.relay_server_url of a node)",
+                f"the client requested the relay {proof.name!r}, which is not one of this relay's names; "
+                "add it with --name, or with iroh.relay_server_url on a node",
             )
-        signed = _signed(nonce, proof.name)
-        # Check the MAC first, if it decides: then only a holder of the secret can make this relay verify a
-        # signature.
+        signed = _signed_data(nonce, proof.name)
+        # If a MAC is required, check it first, so that strangers cannot make the relay verify signatures.
         if not self.open and proof.endpoint_id not in self.endpoint_ids:
-            proven = _proven(proof.endpoint_id, signed, proof.signature)
-            if not any([hmac.compare_digest(mac(proven), proof.mac) for mac in self.authenticators]):
-                reason = "the client is on no list of this relay, and knows none of its secrets"
+            mac_input = _mac_input(proof.endpoint_id, signed, proof.signature)
+            if not any([hmac.compare_digest(mac(mac_input), proof.mac) for mac in self.authenticators]):
+                reason = "the client is not on this relay's allowlist and has no valid cluster secret"
                 raise RelayError("not_allowed", reason)
         if not verify(proof.endpoint_id, signed, proof.signature):
-            raise RelayError("wrong_key", "the client does not hold the key of its endpoint id")
+            raise RelayError("wrong_key", "the client failed to prove the key of its endpoint ID")
         if self.refuses(proof.endpoint_id):
             raise RelayError("not_allowed", REMOVED)
         return proof.endpoint_id
@@ -252,12 +268,12 @@ class RelayAccess:
 def prove(
     identity: Identity, challenge: RelayChallenge, name: str, authenticators: Sequence[Authenticator]
 ) -> Proof:
-    """The answer to a relay's challenge. Uses the first of the authenticators."""
-    signed = _signed(challenge.nonce, name)
+    """Return the response to a relay's challenge, using the first authenticator if a MAC is requested."""
+    signed = _signed_data(challenge.nonce, name)
     signature = identity.sign(signed)
     mac = NO_MAC
-    if challenge.wants_key and len(authenticators) > 0:
-        mac = authenticators[0](_proven(identity.endpoint_id, signed, signature))
+    if challenge.wants_secret and len(authenticators) > 0:
+        mac = authenticators[0](_mac_input(identity.endpoint_id, signed, signature))
     return Proof(identity.endpoint_id, signature, mac, name)
 
 
@@ -266,11 +282,11 @@ class RelayUrl:
     websocket: str
     """The URL that clients connect to."""
     name: str
-    """Host and port, in the form of the Host header."""
+    """The host and port, formatted as in a Host header."""
 
 
 def parse_relay_url(setting: str, text: str) -> RelayUrl:
-    """Read `https://host[:port][/path]`; without a path it is `/relay`. Raises `ConfigError`."""
+    """Parse `https://host[:port][/path]`, where the path defaults to `/relay`. Raises `ConfigError`."""
     try:
         parts = urlsplit(text)
         port = parts.port
@@ -279,11 +295,11 @@ def parse_relay_url(setting: str, text: str) -> RelayUrl:
     host = (parts.hostname or "").lower()
     scheme = _SCHEMES.get(parts.scheme)
     if scheme is None or not host or len(text) > limits.RELAY_URL_CHARS or not text.isascii():
-        raise ConfigError(f"{setting}: {text!r} is not the URL of a relay, like https://relay.example.com")
+        raise ConfigError(f"{setting}: {text!r} is not a NAT relay URL such as https://relay.example.com")
     if parts.username is not None or parts.query or parts.fragment:
-        raise ConfigError(f"{setting}: the URL of a relay has no user, query or fragment")
+        raise ConfigError(f"{setting}: a NAT relay URL must not contain a user name, query or fragment")
     name = f"[{host}]" if ":" in host else host
-    if port is not None and port != _PORTS[scheme]:
+    if port is not None and port != _DEFAULT_PORTS[scheme]:
         name += f":{port}"
     if len(name) > limits.RELAY_NAME_BYTES:
         raise ConfigError(f"{setting}: the relay's host name is too long")
@@ -292,18 +308,26 @@ def parse_relay_url(setting: str, text: str) -> RelayUrl:
 
 
 def is_called(name_untrusted: str, names: Collection[str]) -> bool:
-    """Whether `name_untrusted` is one of the relay's names. A name without a port matches all ports, and
-    clients omit the default port of their scheme. A wildcard (`*.example.com`) matches nothing: other hosts
-    may use it too."""
-    host, port = _parts(name_untrusted)
-    ports = {"", port} if port else {"", *map(str, _PORTS.values())}
-    return host != "" and any(own == host and own_port in ports for own, own_port in map(_parts, names))
+    """Return True if `name_untrusted` matches one of the relay's names.
+
+    A relay name without a port matches every port, and clients omit the default port of their scheme. A
+    wildcard such as `*.example.com` matches nothing, because other hosts may share it.
+    """
+    host, port = _split_name(name_untrusted)
+    if not host:
+        return False
+    ports = {"", port} if port else {"", *map(str, _DEFAULT_PORTS.values())}
+    return any(own_host == host and own_port in ports for own_host, own_port in map(_split_name, names))
 
 
-def _parts(name: str) -> tuple[str, str]:
-    """Host and port (empty if there is none). Addresses are in a normal form, for comparison."""
-    found = _PORT.search(name) if name.startswith("[") or name.count(":") == 1 else None
-    host, port = (name, "") if found is None else (name[: found.start()], found.group()[1:])
+def _split_name(name: str) -> tuple[str, str]:
+    """Split a name into its normalised host and its port, which is empty if absent."""
+    host = name
+    port = ""
+    may_have_port = name.startswith("[") or name.count(":") == 1
+    if may_have_port and (match := _PORT_SUFFIX.search(name)):
+        host = name[: match.start()]
+        port = match.group()[1:]
     host = host.lower().strip("[]").rstrip(".")
     try:
         address = ip_address(host)
@@ -313,19 +337,19 @@ def _parts(name: str) -> tuple[str, str]:
     return str(mapped or address), port
 
 
-def _signed(nonce: bytes, name: str) -> bytes:
-    return _SIGNED + bytes((VERSION,)) + nonce + name.encode()
+def _signed_data(nonce: bytes, name: str) -> bytes:
+    return _SIGNATURE_CONTEXT + bytes((VERSION,)) + nonce + name.encode()
 
 
-def _proven(endpoint_id: EndpointId, signed: bytes, signature: bytes) -> bytes:
+def _mac_input(endpoint_id: EndpointId, signed: bytes, signature: bytes) -> bytes:
     return endpoint_id + signature + signed
 
 
-DROPS: Final = ("gone", "queue", "rate")
+DROP_REASONS: Final = ("gone", "queue", "rate")
 
 
 class RelayLimits(NamedTuple):
-    """All but the first are for each client."""
+    """The limits of a NAT relay. All except `clients` apply to each client separately."""
 
     clients: int = limits.RELAY_CLIENTS
     queue_bytes: int = limits.RELAY_QUEUE_BYTES
@@ -334,7 +358,7 @@ class RelayLimits(NamedTuple):
 
 
 class DroppingQueue:
-    """Frames for one receiver, limited in bytes. When it is full, the oldest are dropped."""
+    """A queue of frames for one recipient, bounded in bytes. When it is full, the oldest are dropped."""
 
     __slots__ = ("_frames", "_max_bytes", "size")
 
@@ -342,13 +366,13 @@ class DroppingQueue:
         self._max_bytes = max_bytes
         self._frames: deque[bytes] = deque()
         self.size = 0
-        """In bytes."""
+        """The total size of the queued frames in bytes."""
 
     def __len__(self) -> int:
         return len(self._frames)
 
     def push(self, frame: bytes) -> int:
-        """Returns the number of frames that were dropped."""
+        """Append a frame, and return the number of old frames that were dropped to make room."""
         self._frames.append(frame)
         self.size += len(frame)
         dropped = 0
@@ -371,30 +395,34 @@ class DroppingQueue:
 
 @dataclass(eq=False, slots=True)
 class RelaySession:
+    """The state of one authenticated client."""
+
     endpoint_id: EndpointId
     queue: DroppingQueue
     wake: Callable[[], None]
-    """Called when there is something in the queue, or the session has ended."""
+    """Called when a frame has been queued or the session has ended."""
     ended: RelayError | None = None
 
-    def end(self, why: RelayError) -> None:
-        """Let the connection be closed with this reason."""
-        self.ended = why
+    def end(self, error: RelayError) -> None:
+        """Ask the connection's task to close it with this error."""
+        self.ended = error
         self.wake()
 
 
 class Hub:
-    def __init__(self, bounds: RelayLimits) -> None:
-        self.limits = bounds
+    """Routes datagrams between the sessions of one NAT relay. Callers pass in the current time."""
+
+    def __init__(self, relay_limits: RelayLimits) -> None:
+        self.limits = relay_limits
         self._sessions: dict[EndpointId, RelaySession] = {}
-        self._datagrams = RateLimiter(bounds.datagrams, bounds.clients)
-        self._bytes = RateLimiter(bounds.bytes_, bounds.clients)
-        self.entered = 0
-        """Clients accepted since the start."""
+        self._datagrams = RateLimiter(relay_limits.datagrams, relay_limits.clients)
+        self._bytes = RateLimiter(relay_limits.bytes_, relay_limits.clients)
+        self.accepted = 0
+        """The number of clients accepted since startup."""
         self.forwarded = 0
         self.forwarded_bytes = 0
         self.dropped: Counter[str] = Counter()
-        """Dropped datagrams by reason, one of `DROPS`."""
+        """The number of dropped datagrams for each reason in `DROP_REASONS`."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -408,18 +436,18 @@ class Hub:
         return sum(session.queue.size for session in self._sessions.values())
 
     def enter(self, endpoint_id: EndpointId, wake: Callable[[], None]) -> RelaySession:
-        """Add an authenticated client. An older connection with the same key is closed.
+        """Add an authenticated client, and close any older connection with the same key.
 
-        Raises `RelayError` (`full`).
+        Raises `RelayError` with the code `full` if there are too many clients.
         """
         older = self._sessions.get(endpoint_id)
         if older is None and len(self._sessions) >= self.limits.clients:
-            raise RelayError("full", f"this relay has {self.limits.clients} clients already")
+            raise RelayError("full", f"this relay has reached its limit of {self.limits.clients} clients")
         queue = DroppingQueue(self.limits.queue_bytes)
         session = self._sessions[endpoint_id] = RelaySession(endpoint_id, queue, wake)
-        self.entered += 1
+        self.accepted += 1
         if older is not None:
-            older.end(RelayError("replaced", "a newer connection with the same key took this one's place"))
+            older.end(RelayError("replaced", "this connection was replaced by a newer one with the same key"))
         return session
 
     def leave(self, session: RelaySession) -> None:
@@ -428,7 +456,7 @@ class Hub:
             del self._sessions[session.endpoint_id]
 
     def forward(self, session: RelaySession, datagram: Datagram, now_s: float) -> None:
-        """Queue a client's datagram for its receiver, or drop it."""
+        """Queue a client's datagram for its recipient, or drop it."""
         size = len(datagram.payload)
         sender = session.endpoint_id
         if self._datagrams.take(sender, now_s) or self._bytes.take(sender, now_s, size):
@@ -437,13 +465,13 @@ class Hub:
         target = self._sessions.get(datagram.peer)
         if target is None or target.ended is not None:
             self.dropped["gone"] += 1
-            self.give(session, encode_frame(Gone(datagram.peer)))
+            self.enqueue(session, encode_frame(Gone(datagram.peer)))
             return
-        self.give(target, encode_datagram(sender, datagram.payload))
+        self.enqueue(target, encode_datagram(sender, datagram.payload))
         self.forwarded += 1
         self.forwarded_bytes += size
 
-    def give(self, session: RelaySession, frame: bytes) -> None:
+    def enqueue(self, session: RelaySession, frame: bytes) -> None:
         """Queue an encoded frame for a client."""
         self.dropped["queue"] += session.queue.push(frame)
         session.wake()

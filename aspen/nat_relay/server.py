@@ -1,9 +1,8 @@
-"""The relay's HTTP route, `GET /relay`, upgraded to WebSocket (RFC 6455; shell), and `aspen relay`: a relay
-without a node.
+"""The NAT relay server, which is a WebSocket route (`GET /relay`, RFC 6455) on a node or in `aspen relay`.
 
-For each client one task reads, and another writes what the hub has queued, so that a slow client delays no
-other. A silent client is pinged, and disconnected if it doesn't answer. A client that reads nothing is
-disconnected after `HttpLimits.send_ms`.
+Each client has one task that reads and another that writes the frames queued by the hub, so a slow client
+does not delay the others. An idle client is pinged, and disconnected if it does not respond. A client that
+stops reading is disconnected after `HttpLimits.send_ms`.
 """
 
 from __future__ import annotations
@@ -42,13 +41,14 @@ from aspen.tls.certificates import Certificates, certificate_metrics
 log = structlog.get_logger("aspen.relay")
 
 _Context = Callable[..., ssl.SSLContext] | None
-_CLOSE_S: Final = 1.0  # for a client to answer the close
+_CLOSE_S: Final = 1.0  # How long to wait for a client to acknowledge a close.
+_CLOSE_REFUSED: Final = 4_000  # A WebSocket close code for private use (RFC 6455 §7.4.2).
 _OPERATION: Final = Operation(
     f"GET {core.PATH}",
-    "Carry QUIC datagrams between nodes (WebSocket)",
-    "The connection is a relay's from here on.",
+    "Relay QUIC datagrams between nodes (WebSocket)",
+    "The connection has switched to the NAT relay protocol.",
     None,
-    {426: "Not a WebSocket handshake over HTTP/1.1.", 503: "Too many clients."},
+    {426: "The request is not a WebSocket handshake over HTTP/1.1.", 503: "There are too many clients."},
     right=Right.PUBLIC,
     status=101,
     tag="relay",
@@ -56,11 +56,11 @@ _OPERATION: Final = Operation(
 )
 
 
-class Observer(asyncio.DatagramProtocol):
-    """Receives probes by UDP, and tells the client with that token the address that it came from.
+class ProbeListener(asyncio.DatagramProtocol):
+    """Receives UDP probes and reports each one's source address to the client that owns its token.
 
-    Behind a NAT, others can reach a client at that address once it has sent datagrams to theirs. The relay
-    answers over the WebSocket only, so it can't be used to send traffic to a forged address.
+    A client behind a NAT can be reached at that address by any peer that it has sent datagrams to. The relay
+    replies only over the WebSocket, so it cannot be used to reflect traffic to a spoofed address.
     """
 
     def __init__(self, hub: core.Hub, tokens: Mapping[bytes, core.RelaySession]) -> None:
@@ -68,13 +68,15 @@ class Observer(asyncio.DatagramProtocol):
         self._tokens = tokens
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
-        if data.startswith(core.PROBE_MAGIC) and (session := self._tokens.get(data[len(core.PROBE_MAGIC) :])):
+        if not data.startswith(core.PROBE_MAGIC):
+            return
+        if session := self._tokens.get(data[len(core.PROBE_MAGIC) :]):
             observed = core.Observed(str(addr[0]).removeprefix("::ffff:"), int(addr[1]))
-            self._hub.give(session, core.encode_frame(observed))
+            self._hub.enqueue(session, core.encode_frame(observed))
 
 
 class RelayServer:
-    """The relay of one process, on any number of listeners."""
+    """A NAT relay, which can be served on any number of HTTP listeners."""
 
     def __init__(
         self,
@@ -82,32 +84,38 @@ class RelayServer:
         bounds: core.RelayLimits | None = None,
         certified: Callable[[], Collection[str]] = lambda: (),
     ) -> None:
-        """`certified` returns the names in the current certificate."""
+        """Create a relay. `certified` returns the names in the current TLS certificate."""
         self.hub = core.Hub(bounds or core.RelayLimits())
         self.refusals = Refusals()
         self._probes: asyncio.DatagramTransport | None = None
         self._access = access
-        self._certified = certified
+        self._certificate_names = certified
         self._tokens: dict[bytes, core.RelaySession] = {}
         self.handshakes = Guard[object](limits.RELAY_UNPROVEN, limits.RELAY_UNPROVEN_PER_ADDRESS)
         self._handlers: set[asyncio.Task[Any]] = set()
 
     @property
     def names(self) -> list[str]:
-        """The relay's configured names, or those in its certificate."""
-        return [*(self._access.names or self._certified())]
+        """The relay's configured names or, if there are none, the names in its certificate."""
+        return [*(self._access.names or self._certificate_names())]
 
     def add_routes(self, router: Router) -> None:
         router.add({_OPERATION: self.connect})
 
     async def observe(self, host: str, port: int) -> None:
-        """Tell clients their public addresses, too, if the UDP port can be bound."""
+        """Listen for UDP probes, so that clients can learn their public addresses. Failure is only logged."""
         bind = asyncio.get_running_loop().create_datagram_endpoint
         try:
-            self._probes, _ = await bind(lambda: Observer(self.hub, self._tokens), local_addr=(host, port))
+            self._probes, _ = await bind(
+                lambda: ProbeListener(self.hub, self._tokens), local_addr=(host, port)
+            )
         except OSError as error:
             log.warning(
-                "nodes behind NATs learn no public address here", host=host, port=port, reason=str(error)
+                "relay_probe_port_unavailable",
+                host=host,
+                port=port,
+                reason=str(error),
+                hint="nodes behind NATs cannot learn their public address from this relay",
             )
 
     def stop_observing(self) -> None:
@@ -116,7 +124,7 @@ class RelayServer:
             self._probes = None
 
     def recheck(self) -> None:
-        """Disconnect clients that may not use the relay any more."""
+        """Disconnect the clients that are no longer allowed to use the relay."""
         for session in self.hub.sessions:
             if self._access.refuses(session.endpoint_id):
                 session.end(RelayError("not_allowed", core.REMOVED))
@@ -139,10 +147,10 @@ class RelayServer:
         connection = exchange_of(request)
         if not isinstance(connection, HttpConnection) or not socket.can_prepare(request).ok:
             raise HttpError(
-                426, "upgrade_required", "a relay speaks WebSocket here", headers={"Upgrade": "websocket"}
+                426, "upgrade_required", "this route requires WebSocket", headers={"Upgrade": "websocket"}
             )
         if not self.handshakes.admit(socket, client_of((request.remote,))):
-            raise HttpError(503, "overloaded", "too many clients are in the handshake")
+            raise HttpError(503, "overloaded", "too many handshakes are in progress")
         task = asyncio.current_task()
         assert task is not None
         try:
@@ -156,7 +164,7 @@ class RelayServer:
                     self.refusals.note(error.code, str(error), peer=request.remote, relay=True)
                     await _refuse(socket, error)
                 except ConnectionError:
-                    pass  # gone
+                    pass  # The client disconnected.
         finally:
             self.handshakes.release(socket)
             self._handlers.discard(task)
@@ -165,42 +173,42 @@ class RelayServer:
     async def _serve(self, socket: web.WebSocketResponse, request: Request) -> None:
         try:
             async with asyncio.timeout(limits.RELAY_HANDSHAKE_MS / 1000):
-                endpoint_id = await self._prove(socket, request)
+                endpoint_id = await self._authenticate(socket, request)
         except TimeoutError:
             raise RelayError("timeout", "the client did not authenticate in time") from None
         finally:
             self.handshakes.release(socket)
-        woken = asyncio.Event()
-        session = self.hub.enter(endpoint_id, woken.set)
+        wakeup = asyncio.Event()
+        session = self.hub.enter(endpoint_id, wakeup.set)
         token = os.urandom(core.TOKEN_BYTES)
         self._tokens[token] = session
-        z32 = encode_key(endpoint_id)
-        log.info("relay client connected", endpoint_id=z32, clients=len(self.hub))
-        stop_writing = running(_write(socket, session, woken), "relay writer")
+        encoded_id = encode_key(endpoint_id)
+        log.info("relay_client_connected", endpoint_id=encoded_id, clients=len(self.hub))
+        stop_writing = running(_write(socket, session, wakeup), "relay writer")
         try:
             udp_port = 0 if self._probes is None else self._probes.get_extra_info("sockname")[1]
             await socket.send_bytes(core.encode_frame(core.Welcome(udp_port, token)))
-            while isinstance(frame := await _next(socket), core.Datagram):
+            while isinstance(frame := await _receive_frame(socket), core.Datagram):
                 self.hub.forward(session, frame, time.monotonic())
             raise RelayError("malformed", "the client sent a frame that isn't a datagram")
         finally:
             self.hub.leave(session)
             del self._tokens[token]
             await stop_writing()
-            log.info("relay client disconnected", endpoint_id=z32, clients=len(self.hub))
+            log.info("relay_client_disconnected", endpoint_id=encoded_id, clients=len(self.hub))
 
-    async def _prove(self, socket: web.WebSocketResponse, request: Request) -> bytes:
-        """Authenticate the client. Returns its endpoint id."""
+    async def _authenticate(self, socket: web.WebSocketResponse, request: Request) -> bytes:
+        """Authenticate the client and return its endpoint ID."""
         nonce = os.urandom(core.NONCE_BYTES)
-        await socket.send_bytes(core.encode_frame(core.RelayChallenge(nonce, self._access.wants_key)))
-        frame = await _next(socket)
+        await socket.send_bytes(core.encode_frame(core.RelayChallenge(nonce, self._access.wants_secret)))
+        frame = await _receive_frame(socket)
         if not isinstance(frame, core.Proof):
-            raise RelayError("malformed", "a client's first frame is its proof")
-        return self._access.check(frame, nonce, (*self._certified(), *_reached_at(request)))
+            raise RelayError("malformed", "the client's first frame must be its proof")
+        return self._access.check(frame, nonce, (*self._certificate_names(), *_local_names(request)))
 
 
-def _reached_at(request: Request) -> tuple[str, ...]:
-    """This machine's address that the client has connected to, whatever the Host header says."""
+def _local_names(request: Request) -> tuple[str, ...]:
+    """Return the local address that the client connected to, ignoring the untrusted Host header."""
     name = None if request.transport is None else request.transport.get_extra_info("sockname")
     if not isinstance(name, tuple):
         return ()
@@ -220,25 +228,25 @@ class _ClientStream(StreamSignal):
             self._request.transport.close()
 
 
-async def _next(socket: web.WebSocketResponse) -> core.Frame:
-    """The client's next frame. Raises `RelayError`, and `ConnectionError` at the end."""
+async def _receive_frame(socket: web.WebSocketResponse) -> core.Frame:
+    """Return the client's next frame. Raises `RelayError`, or `ConnectionError` if the connection closes."""
     message = await socket.receive()
     if message.type is WSMsgType.BINARY:
         return core.decode_frame(message.data)
     if message.type is WSMsgType.TEXT:
-        raise RelayError("malformed", "frames are binary messages")
+        raise RelayError("malformed", "frames must be binary WebSocket messages")
     raise ConnectionError("the client closed the connection")
 
 
-async def _write(socket: web.WebSocketResponse, session: core.RelaySession, woken: asyncio.Event) -> None:
+async def _write(socket: web.WebSocketResponse, session: core.RelaySession, wakeup: asyncio.Event) -> None:
     """Send queued frames until the session ends."""
-    with suppress(ConnectionError):  # the reader notices it, too
+    with suppress(ConnectionError):  # The reading task detects this too.
         while session.ended is None:
             if (frame := session.queue.pop()) is not None:
                 await socket.send_bytes(frame)
             else:
-                woken.clear()
-                await woken.wait()
+                wakeup.clear()
+                await wakeup.wait()
         await _refuse(socket, session.ended)
 
 
@@ -246,29 +254,37 @@ async def _refuse(socket: web.WebSocketResponse, error: RelayError) -> None:
     with suppress(ConnectionError, TimeoutError):
         async with asyncio.timeout(_CLOSE_S):
             await socket.send_bytes(core.encode_frame(core.Refused(error.code, str(error))))
-            await socket.close(code=4_000, message=error.code.encode())
+            await socket.close(code=_CLOSE_REFUSED, message=error.code.encode())
 
 
 def relay_metrics(server: RelayServer | None) -> Iterator[Metric]:
-    """All metrics of a relay. They are zero on a node that isn't one."""
+    """Yield the NAT relay's metrics. The counts are zero on a node that does not run a relay."""
     server = server or RelayServer(core.RelayAccess())
     hub = server.hub
-    yield gauge("aspen_relay_clients", "Nodes connected to this relay.", len(hub))
-    yield gauge("aspen_relay_max_clients", "How many it takes at one time.", hub.limits.clients)
+    yield gauge("aspen_relay_clients", "Clients connected to this NAT relay.", len(hub))
+    yield gauge("aspen_relay_max_clients", "Maximum number of NAT relay clients.", hub.limits.clients)
     handshakes = len(server.handshakes)
-    yield gauge("aspen_relay_handshakes", "Clients that have not proven themselves yet.", handshakes)
-    yield counter("aspen_relay_connections", "Clients let in.", hub.entered)
-    yield gauge("aspen_relay_queued_bytes", "What waits for clients to take it.", hub.queued_bytes)
-    yield counter("aspen_relay_forwarded_datagrams", "Datagrams passed on.", hub.forwarded)
-    yield counter("aspen_relay_forwarded_bytes", "Bytes of those.", hub.forwarded_bytes)
-    yield counters("aspen_relay_dropped_datagrams", "Datagrams dropped.", "reason", hub.dropped, core.DROPS)
-    yield counters("aspen_relay_refused", "Clients refused.", "reason", server.refusals.counts)
+    yield gauge("aspen_relay_handshakes", "NAT relay clients that have not yet authenticated.", handshakes)
+    yield counter("aspen_relay_connections", "Client connections accepted by the NAT relay.", hub.accepted)
+    yield gauge("aspen_relay_queued_bytes", "Bytes queued for NAT relay clients.", hub.queued_bytes)
+    yield counter("aspen_relay_forwarded_datagrams", "Datagrams forwarded by the NAT relay.", hub.forwarded)
+    yield counter("aspen_relay_forwarded_bytes", "Bytes forwarded by the NAT relay.", hub.forwarded_bytes)
+    yield counters(
+        "aspen_relay_dropped_datagrams",
+        "Datagrams dropped by the NAT relay.",
+        "reason",
+        hub.dropped,
+        core.DROP_REASONS,
+    )
+    yield counters(
+        "aspen_relay_refused", "Clients rejected by the NAT relay.", "reason", server.refusals.counts
+    )
 
 
 _HEALTH: Final = Operation(
     "GET /healthz",
-    "Whether the relay serves",
-    "It does.",
+    "Check the NAT relay's health",
+    "The relay is running.",
     {JSON: {"type": "object"}},
     right=Right.PUBLIC,
     tag="about",
@@ -277,10 +293,10 @@ _HEALTH: Final = Operation(
 
 
 class StandaloneRelay(Page):
-    """A listener with the relay and its health, and one for metrics.
+    """A NAT relay that runs without a node, with routes for health checks and metrics.
 
-    As on a node, metrics need a loopback address or a token. They have a listener of their own, or share the
-    relay's.
+    As on a node, metrics are served only on a loopback address or with a token. They can have a separate
+    listener or share the relay's.
     """
 
     def __init__(
@@ -290,7 +306,7 @@ class StandaloneRelay(Page):
         certificates: Certificates | None,
         tokens: Sequence[str],
     ) -> None:
-        """With `certificates` it serves TLS. Each of the `tokens` gives access to the metrics."""
+        """Create a relay that serves TLS if `certificates` is given. Any of `tokens` can read the metrics."""
         super().__init__()
         self.server = RelayServer(access, bounds, lambda: certificates.bundle.names if certificates else ())
         self._guard = AdminGuard(tokens)
@@ -302,31 +318,33 @@ class StandaloneRelay(Page):
         add_metrics(self._router, self.render)
         self._listeners: list[Listener] = []
         self.metrics_address: Address | None = None
-        """The bound address, if metrics are served."""
+        """The address at which metrics are served, or None if they are not served."""
 
     @property
     def address(self) -> Address:
         return self._listeners[0].address
 
     async def start(self, address: Address, admin: Address | None = None) -> None:
-        """`admin` is the address of a separate listener for metrics. Raises `ConfigError`."""
-        guarded = self._guard.asks_for_token
-        if admin is not None and not guarded and not names_loopback(admin[0]):
-            raise ConfigError(f"--admin-addr {admin[0]} is not loopback: set a token, or bind 127.0.0.1")
-        here = admin is None and (guarded or names_loopback(address[0]))
+        """Start listening, with a separate listener for metrics if `admin` is given. Raises `ConfigError`."""
+        has_token = self._guard.asks_for_token
+        if admin is not None and not has_token and not names_loopback(admin[0]):
+            raise ConfigError(
+                f"--admin-addr {admin[0]} is not a loopback address; set a token or bind to 127.0.0.1"
+            )
+        shares_listener = admin is None and (has_token or names_loopback(address[0]))
         context = None if self._certificates is None else self._certificates.context
-        await self._listen(address, self._router, context, admin=here)
+        await self._listen(address, self._router, context, admin=shares_listener)
         if admin is not None:
             try:
                 await self._listen(admin, self._router.only(public=False, admin=True), None, admin=True)
             except ConfigError:
                 await self._listeners[0].close()
                 raise
-        self.metrics_address = self._listeners[-1].address if here or admin is not None else None
+        self.metrics_address = self._listeners[-1].address if shares_listener or admin is not None else None
         await self.server.observe(*address)
         metrics = "nowhere" if self.metrics_address is None else "{}:{}".format(*self.metrics_address)
-        called = self.server.names or "by the address it is reached at"
-        log.info("relay started", address="{}:{}".format(*self.address), called=called, metrics=metrics)
+        names = self.server.names or "by the address it is reached at"
+        log.info("relay_started", address="{}:{}".format(*self.address), called=names, metrics=metrics)
 
     async def _listen(self, address: Address, router: Router, context: _Context, *, admin: bool) -> None:
         listener = Listener(router, self._guard, self._limits, context, admin=admin)
@@ -336,10 +354,12 @@ class StandaloneRelay(Page):
     async def close(self) -> None:
         await self.server.close()
         await asyncio.gather(*(listener.close() for listener in self._listeners))
-        log.info("relay stopped")
+        log.info("relay_stopped")
 
     def collect(self) -> Iterator[Metric]:
-        yield gauges("aspen_relay_info", "This relay's version; always 1.", "version", {__version__: 1})
+        yield gauges(
+            "aspen_relay_info", "The NAT relay's version. The value is always 1.", "version", {__version__: 1}
+        )
         yield from self._process.collect()
         yield from relay_metrics(self.server)
         if self._certificates is not None:
@@ -347,7 +367,7 @@ class StandaloneRelay(Page):
 
     async def _health(self, call: Call) -> web.StreamResponse:
         hub = self.server.hub
-        told = {
+        status = {
             "status": "healthy",
             "clients": len(hub),
             "forwarded": hub.forwarded,
@@ -355,4 +375,4 @@ class StandaloneRelay(Page):
             "dropped": dict(hub.dropped),
             "refused": dict(self.server.refusals.counts),
         }
-        return json_response(told, headers={"Cache-Control": "no-store"})
+        return json_response(status, headers={"Cache-Control": "no-store"})

@@ -1,1 +1,1 @@
-"""Gossip, tickets, joining and founding a cluster. Sans-IO."""
+"""The sans-IO protocols for gossip, tickets, joining a cluster and bootstrapping a new one."""

@@ -1,18 +1,23 @@
-"""How nodes that know only the cluster secret found one cluster, and never two (core).
+"""The protocol by which nodes that share only the cluster secret bootstrap exactly one cluster. It is
+sans-IO.
 
-Every node repeats `Here` to all nodes it knows. When enough nodes have been heard, the one with the lowest
-endpoint id proposes a cluster of the wanted size. Each other node of the proposal promises to take part, if
-it hears all of them too. With all promises, the proposer decides and founds the cluster. The others go on
-asking until a member, the proposer first, answers `Belongs`.
+Every node periodically sends `Here` to all the nodes it knows. Once enough nodes are present, the one with
+the lowest endpoint ID proposes a cluster of the configured size. Each other node in the proposal promises to
+take part, provided that it is also in contact with all of them. When the proposer has every promise, it
+commits and creates the cluster. The others keep repeating their promise until a member, initially the
+proposer, replies with `Belongs`.
 
-A promise is for one proposal and is on disk before it is sent. Only the proposer can release it, by
-withdrawing a proposal that it hasn't decided and never will. So no node is in two clusters. With fewer than
-twice as many nodes as a cluster needs, two clusters would share a node, so there is only one. This is
-two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978, §5.8.3.3), with its known cost: a node
-that has promised waits for its proposer, and if that one is lost for good, an operator must delete the
-promise.
+A promise applies to one proposal and is written to disk before it is sent. Only the proposer can release it,
+by withdrawing a proposal that it has not committed and never will. Therefore no node ends up in two clusters.
+If there are fewer than twice as many nodes as a cluster needs, any two clusters would have to share a node,
+so there can be only one.
 
-Time and contacts are arguments. `record` must be durable before the messages of `drain` are sent.
+This is two-phase commit (Gray, "Notes on Data Base Operating Systems", 1978, §5.8.3.3), and it has the usual
+drawback of blocking. A node that has promised waits for its proposer. If the proposer is permanently lost, an
+operator must delete the promise.
+
+The caller supplies the time and the contacts. It must make `record` durable before it sends the messages that
+`drain` returns.
 """
 
 from __future__ import annotations
@@ -46,38 +51,37 @@ Seats = Annotated[tuple[Seat, ...], msgspec.Meta(max_length=limits.RAFT_MEMBERS)
 
 
 class Here(msgspec.Struct, frozen=True, array_like=True, tag="here"):
-    """The sender belongs to no cluster."""
+    """Announces that the sender has no cluster and is waiting to bootstrap one."""
 
     size: Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_MEMBERS)]
-    """The number of nodes that the cluster is to have."""
+    """The cluster size that the sender is configured for."""
     node_id: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]
-    """The node id that the sender was given, or 0."""
+    """The sender's configured node ID, or 0 if it has none."""
     seen: Annotated[tuple[Peer, ...], msgspec.Meta(max_length=limits.FOUNDING_SEEN)]
     """Other nodes that the sender knows."""
 
 
 class Propose(msgspec.Struct, frozen=True, array_like=True, tag="propose"):
-    """The sender proposes these nodes as a cluster."""
+    """Proposes a cluster with these members."""
 
     ballot: Ballot
     seats: Seats
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag="promise"):
-    """The sender takes part in the receiver's proposal of that ballot and in no other, until it is
-    withdrawn."""
+    """Commits the sender to the receiver's proposal with this ballot, and to no other, until withdrawn."""
 
     ballot: Ballot
 
 
 class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag="withdraw"):
-    """The sender's proposal of that ballot isn't decided and never will be."""
+    """Aborts the sender's proposal with this ballot, which releases all promises for it."""
 
     ballot: Ballot
 
 
 class Belongs(msgspec.Struct, frozen=True, array_like=True, tag="belongs"):
-    """The sender belongs to a cluster with these members."""
+    """Reports that the sender already belongs to a cluster with these members."""
 
     cluster_id: ClusterId
     seats: Seats
@@ -87,33 +91,33 @@ FoundingMessage = Here | Propose | Promise | Withdraw | Belongs
 
 
 class FoundingRecord(msgspec.Struct, frozen=True):
-    """What a node must keep across restarts."""
+    """The bootstrap state that must survive a restart."""
 
     ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.FOUNDING_BALLOT)] = 0
-    """Of the node's last proposal."""
+    """The ballot of this node's most recent proposal."""
     promised_to: Annotated[EndpointId, msgspec.Meta(max_length=KEY_BYTES)] = b""
     promised_ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.FOUNDING_BALLOT)] = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """This node is one of the first members. The one with the lowest endpoint id founds the cluster."""
+    """The outcome for an initial member. The member with the lowest endpoint ID creates the cluster."""
 
     seats: tuple[Seat, ...]
     founds: bool
     cluster_id: bytes = b""
-    """Empty on the node that founds."""
+    """The cluster's ID. It is empty on the node that creates the cluster, which has yet to choose it."""
 
 
 @dataclass(frozen=True, slots=True)
 class TooLate:
-    """There is a cluster already, and this node isn't a member: it must ask to join."""
+    """The outcome when a cluster already exists without this node, which must then request to join."""
 
     cluster_id: bytes
     members: tuple[EndpointId, ...]
 
 
-_SAME_NODE_ID: Final = "two of the nodes here are given the same node id: leave out the setting node_id"
+_SAME_NODE_ID: Final = "two nodes are configured with the same node ID; remove the node_id setting"
 
 _DECODER: Final[msgspec.msgpack.Decoder[FoundingMessage]] = msgspec.msgpack.Decoder(FoundingMessage)
 
@@ -123,55 +127,57 @@ def encode(message: FoundingMessage) -> bytes:
 
 
 def decode(frame_untrusted: bytes) -> FoundingMessage:
-    """Raises `InputError`."""
+    """Parse a bootstrap message. Raises `InputError` if it is invalid."""
     if len(frame_untrusted) > limits.FOUNDING_FRAME_BYTES:
-        raise InputError(f"a message of {len(frame_untrusted)} bytes, over {limits.FOUNDING_FRAME_BYTES}")
+        raise InputError(
+            f"a message of {len(frame_untrusted)} bytes exceeds the limit of {limits.FOUNDING_FRAME_BYTES}"
+        )
     try:
         return _DECODER.decode(frame_untrusted)
     except UNDECODABLE as error:
-        raise InputError(f"not a message about founding: {error}") from None
+        raise InputError(f"invalid bootstrap message: {error}") from None
 
 
 @dataclass(slots=True)
-class _Heard:
-    """Another node without a cluster."""
+class _Candidate:
+    """Another node that is waiting to bootstrap a cluster."""
 
     node_id: int
     at_ms: int
 
 
 class Founding:
-    """One node, until `outcome` is set."""
+    """One node's state in the bootstrap protocol. The protocol has finished once `outcome` is set."""
 
     def __init__(
         self, own_id: EndpointId, size: int, node_id: int = 0, record: FoundingRecord | None = None
     ) -> None:
-        """`node_id` 0 means any."""
+        """Start the protocol, or resume it from `record`. A `node_id` of 0 accepts any node ID."""
         self.outcome: Decided | TooLate | None = None
         self.record = record or FoundingRecord()
         self.told: dict[EndpointId, Peer] = {}
-        """Contacts that other nodes named. The caller takes them from here."""
+        """Contacts learned from other nodes. The caller reads and clears this dictionary."""
         self.in_the_way = ""
-        """Why there is no proposal although enough nodes are here; empty if nothing prevents one."""
+        """Describes a configuration conflict that prevents a proposal, or is empty if there is none."""
         self._own_id = own_id
         self._size = size
         self._node_id = node_id
         self._now_ms = 0
-        self._turn = 0
-        self._told_at: dict[EndpointId, int] = {}
-        """Peer → the turn in which it was last sent `Here`."""
-        self._heard: dict[EndpointId, _Heard] = {}
+        self._round = 0
+        self._last_round: dict[EndpointId, int] = {}
+        """The round in which each peer was last sent `Here`."""
+        self._candidates: dict[EndpointId, _Candidate] = {}
         self._settled_at_ms = 0
         self._proposal: Propose | None = None
         self._proposed_at_ms = 0
         self._promised: set[EndpointId] = set()
-        self._unwilling: set[EndpointId] = set()
-        """Nodes that did not promise in time for the last proposal."""
+        self._unresponsive: set[EndpointId] = set()
+        """The nodes that did not promise in time for the previous proposal."""
         self._outbox: list[tuple[EndpointId, FoundingMessage]] = []
 
     @property
     def here(self) -> int:
-        """The number of nodes that wait, including this one."""
+        """The number of waiting nodes, including this one."""
         return 1 + len(self._alive())
 
     @property
@@ -180,20 +186,21 @@ class Founding:
         return self.record.promised_to or None
 
     def drain(self) -> list[tuple[EndpointId, FoundingMessage]]:
-        """The messages to send once `record` is durable."""
-        outbox, self._outbox = self._outbox, []
+        """Return the queued messages. Send them only after `record` is durable."""
+        outbox = self._outbox
+        self._outbox = []
         return outbox
 
     # --- events -----------------------------------------------------------------------------------
 
     def tick(self, now_ms: int, contacts: Iterable[Peer]) -> None:
-        """Call every `FOUNDING_TICK_MS`. `contacts` are all nodes that may be reachable."""
+        """Advance the protocol. Call this every `FOUNDING_TICK_MS` with all potentially reachable nodes."""
         self._now_ms = now_ms
         if self.outcome is not None:
             return
-        now_told = self._now_told(contacts)
-        here = Here(self._size, self._node_id, tuple(now_told))
-        for contact in now_told:
+        recipients = self._choose_recipients(contacts)
+        here = Here(self._size, self._node_id, tuple(recipients))
+        for contact in recipients:
             self._send(contact.endpoint_id, here)
         if self.record.promised_to:
             self._send(self.record.promised_to, Promise(self.record.promised_ballot))
@@ -202,63 +209,68 @@ class Founding:
         elif self._now_ms - self._proposed_at_ms > limits.FOUNDING_PATIENCE_MS:
             self._withdraw()
         else:
-            self._ask(self._proposal)
+            self._send_proposal(self._proposal)
 
-    def _now_told(self, contacts: Iterable[Peer]) -> list[Peer]:
-        """The contacts to send `Here` to now, which also lists them: up to `RAFT_MEMBERS` nodes that answer
-        every time, and all others in turn, since a needed node may be the last of many that never answer."""
-        known = {contact.endpoint_id: contact for contact in contacts if contact.endpoint_id != self._own_id}
-        told_at = {endpoint_id: self._told_at.get(endpoint_id, 0) for endpoint_id in known}
-        always = sorted(self._alive().keys() & known.keys())[: limits.RAFT_MEMBERS]
-        others = sorted(known.keys() - set(always), key=lambda each: (told_at[each], each))
-        now = [*always, *others[: limits.FOUNDING_SEEN - len(always)]]
-        self._turn += 1
-        self._told_at = told_at | dict.fromkeys(now, self._turn)
-        return [known[endpoint_id] for endpoint_id in now]
+    def _choose_recipients(self, contacts: Iterable[Peer]) -> list[Peer]:
+        """Choose the contacts that receive `Here` in this round. The message also lists these contacts.
+
+        Up to `RAFT_MEMBERS` responsive nodes are included in every round. The others are included
+        round-robin, because a node that we need could be hidden among many that never respond.
+        """
+        by_id = {contact.endpoint_id: contact for contact in contacts if contact.endpoint_id != self._own_id}
+        last_round = {endpoint_id: self._last_round.get(endpoint_id, 0) for endpoint_id in by_id}
+        responsive = sorted(self._alive().keys() & by_id.keys())[: limits.RAFT_MEMBERS]
+        others = sorted(by_id.keys() - set(responsive), key=lambda peer: (last_round[peer], peer))
+        chosen = [*responsive, *others[: limits.FOUNDING_SEEN - len(responsive)]]
+        self._round += 1
+        self._last_round = last_round | dict.fromkeys(chosen, self._round)
+        return [by_id[endpoint_id] for endpoint_id in chosen]
 
     def receive(self, sender: EndpointId, message: FoundingMessage, now_ms: int) -> None:
-        """Handle a message from a node that has proven its key and the cluster secret."""
+        """Handle a message from a node that has authenticated with the cluster secret."""
         self._now_ms = now_ms
         if self.outcome is not None or sender == self._own_id:
             return
         match message:
             case Here():
-                self._hear(sender, message)
+                self._handle_here(sender, message)
             case Propose():
-                self._consider(sender, message)
+                self._handle_propose(sender, message)
             case Promise(ballot):
-                self._count(sender, ballot)
+                self._handle_promise(sender, ballot)
             case Withdraw(ballot):
                 if (sender, ballot) == (self.record.promised_to, self.record.promised_ballot):
                     self.record = msgspec.structs.replace(self.record, promised_to=b"", promised_ballot=0)
             case Belongs():
-                self._learn(sender, message)
+                self._handle_belongs(sender, message)
 
-    def _hear(self, sender: EndpointId, message: Here) -> None:
+    def _handle_here(self, sender: EndpointId, message: Here) -> None:
         for contact in message.seen:
             if len(self.told) < limits.FOUNDING_SEEN:
                 self.told[contact.endpoint_id] = contact
         if message.size != self._size:
-            self.in_the_way = f"a node here waits for a cluster of {message.size}, this one for {self._size}"
+            self.in_the_way = (
+                f"another node expects a cluster of {message.size} nodes, but this node expects {self._size}"
+            )
             return
         if message.node_id and message.node_id == self._node_id:
             self.in_the_way = _SAME_NODE_ID
         alive = self._alive()
         if sender not in alive:
             if len(alive) >= limits.FOUNDING_SEEN:
-                # These are more than a cluster can have. All nodes keep the lowest ids, so they agree.
+                # There are more nodes than a cluster can have. Everyone keeps the lowest IDs, so all agree.
                 highest = max(alive)
                 if sender > highest:
                     return
                 del alive[highest]
             self._settled_at_ms = self._now_ms + limits.FOUNDING_SETTLE_MS
-        self._heard = alive | {sender: _Heard(message.node_id, self._now_ms)}
+        self._candidates = alive | {sender: _Candidate(message.node_id, self._now_ms)}
         if self._proposal is not None and sender < self._own_id:
-            self._withdraw()  # the node with the lowest id is to propose
+            self._withdraw()  # Defer to the node with the lower ID.
 
-    def _alive(self) -> dict[EndpointId, _Heard]:
+    def _alive(self) -> dict[EndpointId, _Candidate]:
         since_ms = self._now_ms - limits.FOUNDING_ALIVE_MS
-        return {endpoint_id: heard for endpoint_id, heard in self._heard.items() if heard.at_ms >= since_ms}
+        return {key: candidate for key, candidate in self._candidates.items() if candidate.at_ms >= since_ms}
 
     # --- the proposer -----------------------------------------------------------------------------
 
@@ -267,57 +279,58 @@ class Founding:
         if len(alive) + 1 < self._size or any(endpoint_id < self._own_id for endpoint_id in alive):
             return
         if self._now_ms < self._settled_at_ms:
-            return  # another node, with a lower id perhaps, may be heard in a moment
-        others = sorted(alive, key=lambda endpoint_id: (endpoint_id in self._unwilling, endpoint_id))
-        given = {each: alive[each].node_id for each in others[: self._size - 1]}
-        given[self._own_id] = self._node_id
-        taken = [node_id for node_id in given.values() if node_id]
+            return  # Another node, possibly with a lower ID, may be about to appear.
+        others = sorted(alive, key=lambda endpoint_id: (endpoint_id in self._unresponsive, endpoint_id))
+        configured_ids = {key: alive[key].node_id for key in others[: self._size - 1]}
+        configured_ids[self._own_id] = self._node_id
+        taken = [node_id for node_id in configured_ids.values() if node_id]
         if len(set(taken)) != len(taken):
             self.in_the_way = _SAME_NODE_ID
             return
-        # Nodes that were given no node id get the lowest free ones.
-        free = (node_id for node_id in range(1, 2 * len(given) + 1) if node_id not in taken)
-        seats = tuple(sorted(Seat(given[key] or next(free), key) for key in sorted(given)))
+        # Assign the lowest free node IDs to the nodes that have none configured.
+        free = (node_id for node_id in range(1, 2 * len(configured_ids) + 1) if node_id not in taken)
+        seats = tuple(sorted(Seat(configured_ids[key] or next(free), key) for key in sorted(configured_ids)))
         self.record = msgspec.structs.replace(self.record, ballot=self.record.ballot + 1)
         self._proposal = Propose(self.record.ballot, seats)
         self._proposed_at_ms = self._now_ms
         self._promised = {self._own_id}
-        self._ask(self._proposal)
-        self._decide_if_all(self._proposal)
+        self._send_proposal(self._proposal)
+        self._commit_if_unanimous(self._proposal)
 
-    def _ask(self, proposal: Propose) -> None:
+    def _send_proposal(self, proposal: Propose) -> None:
         for seat in proposal.seats:
             if seat.endpoint_id not in self._promised:
                 self._send(seat.endpoint_id, proposal)
 
     def _withdraw(self) -> None:
-        proposal, self._proposal = self._proposal, None
+        proposal = self._proposal
+        self._proposal = None
         if proposal is None:
             return
-        asked = {seat.endpoint_id for seat in proposal.seats}
-        self._unwilling = asked - self._promised
-        for endpoint_id in sorted(asked - {self._own_id}):
+        proposed = {seat.endpoint_id for seat in proposal.seats}
+        self._unresponsive = proposed - self._promised
+        for endpoint_id in sorted(proposed - {self._own_id}):
             self._send(endpoint_id, Withdraw(proposal.ballot))
 
-    def _count(self, sender: EndpointId, ballot: int) -> None:
-        """Count a promise. If it isn't for this node's last ballot, release it."""
+    def _handle_promise(self, sender: EndpointId, ballot: int) -> None:
+        """Count a promise, or release it if it is not for the current proposal."""
         proposal = self._proposal
         if proposal is None or proposal.ballot != ballot:
             self._send(sender, Withdraw(ballot))
         elif any(seat.endpoint_id == sender for seat in proposal.seats):
             self._promised.add(sender)
-            self._decide_if_all(proposal)
+            self._commit_if_unanimous(proposal)
 
-    def _decide_if_all(self, proposal: Propose) -> None:
+    def _commit_if_unanimous(self, proposal: Propose) -> None:
         if len(self._promised) == len(proposal.seats):
             self.outcome = Decided(proposal.seats, founds=True)
 
     # --- the other nodes --------------------------------------------------------------------------
 
-    def _consider(self, sender: EndpointId, proposal: Propose) -> None:
+    def _handle_propose(self, sender: EndpointId, proposal: Propose) -> None:
         record = self.record
         if record.promised_to not in (b"", sender) or self._proposal is not None:
-            return  # the proposer asks again
+            return  # The proposer will retry.
         if proposal.ballot <= record.promised_ballot or not self._is_acceptable(sender, proposal.seats):
             return
         self.record = msgspec.structs.replace(record, promised_to=sender, promised_ballot=proposal.ballot)
@@ -325,29 +338,31 @@ class Founding:
 
     def _is_acceptable(self, sender: EndpointId, seats: tuple[Seat, ...]) -> bool:
         members = {seat.endpoint_id for seat in seats}
-        own = [seat for seat in seats if seat.endpoint_id == self._own_id]
+        own_seats = [seat for seat in seats if seat.endpoint_id == self._own_id]
+        if len(own_seats) != 1:
+            return False
+        if self._node_id and own_seats[0].node_id != self._node_id:
+            return False
         return (
-            len(own) == 1
-            and own[0].node_id == (self._node_id or own[0].node_id)
-            and len(members) == len(seats) == self._size
+            len(members) == len(seats) == self._size
             and min(members) == sender
             and members - {self._own_id} <= self._alive().keys()
         )
 
-    def _learn(self, sender: EndpointId, message: Belongs) -> None:
+    def _handle_belongs(self, sender: EndpointId, message: Belongs) -> None:
         if not message.seats:
             return
         members = {seat.endpoint_id for seat in message.seats}
         if self._own_id in members and self.record.promised_to in members:
-            # The proposal that this node promised to take part in was decided. (A member without a promise,
-            # or with one to another proposer, has lost its record. As a voter it must not start again, and
-            # its proposer may still found.)
+            # The proposal that this node promised to was committed. Being listed as a member is not enough:
+            # a member with no promise, or with a promise to another proposer, has lost its record. It must
+            # not restart as a voter, and its new proposer might still create a cluster.
             self.outcome = Decided(message.seats, founds=False, cluster_id=message.cluster_id)
             return
         self._withdraw()
-        # A proposer that belongs to a cluster without this node won't decide its proposal any more.
+        # A proposer that already belongs to a cluster without this node will never commit its proposal.
         if self.record.promised_to in (b"", sender):
             self.outcome = TooLate(message.cluster_id, tuple(seat.endpoint_id for seat in message.seats))
 
-    def _send(self, to: EndpointId, message: FoundingMessage) -> None:
-        self._outbox.append((to, message))
+    def _send(self, recipient: EndpointId, message: FoundingMessage) -> None:
+        self._outbox.append((recipient, message))

@@ -1,36 +1,37 @@
-"""Gossip: every node tells every other one where it is (core).
+"""The gossip protocol, by which every node tells the others its addresses. This module is sans-IO.
 
-A cluster has at most 16 members, so a node exchanges messages directly with all nodes that it reaches. These
-are its *peers*.
+A cluster has at most 16 members, so each node exchanges messages directly with every node that it can reach.
+These nodes are its *peers*.
 
-- A node sends its signed announcement to all peers every `GOSSIP_ANNOUNCE_MS`.
-- When two nodes become peers, and every `GOSSIP_OFFER_MS` from then on, each sends the other the ids of the
-  announcements that it got lately (`IHave`). The other asks for those that it hasn't seen (`Graft`). So nodes
-  that can't reach each other still learn of each other, from a third one.
+- Every `GOSSIP_ANNOUNCE_MS`, a node sends a signed announcement to all its peers.
+- When two nodes become peers, and every `GOSSIP_OFFER_MS` afterwards, they exchange the IDs of recent
+  announcements (`IHave`), and each requests the ones it is missing (`Graft`). This lets nodes that cannot
+  reach each other learn about each other through a third node.
 
-A node accepts an announcement if it is of this cluster, recent, newer than the author's last one, signed by
-its author, and if its node id doesn't belong to another key. So a replayed announcement changes nothing, and
-a node that knows the cluster secret can speak for itself only. Nodes pass on only what they accept.
+A node accepts an announcement only if it belongs to this cluster, is recent, is newer than the author's
+previous one, is signed by its author, and does not claim another key's node ID. Replaying an announcement
+therefore has no effect, and even a node with the cluster secret cannot impersonate another. Nodes forward
+only the announcements that they have accepted.
 
-Two limits stop a flood: one for each author, charged first, and one for all authors together. A peer that
-sends invalid announcements is disconnected.
+Two rate limits protect against floods: a per-author limit, which is charged first, and a global limit. A peer
+that keeps sending invalid announcements is disconnected.
 
-Messages are MessagePack, tagged by kind. In an *announcement* a node tells the cluster about itself::
+Messages are encoded as MessagePack and tagged with their type. An announcement has this format::
 
     announcement = MessagePack [body, signature (64)]
-    body         = MessagePack [topic (32), endpoint id (32), node id, addresses, relay URL or nil,
+    body         = MessagePack [topic (32), endpoint ID (32), node ID, addresses, NAT relay URL or nil,
                                 timestamp µs, topology version, topology hash (32)]
 
 The signature covers a context string and the body. The topic is derived from the cluster secret and
-identifies the cluster. The topology is the version (a log index) and hash of the membership that the author
-knows; a node that knows an older one is behind.
+identifies the cluster. The topology consists of the version (a log index) and hash of the author's view of
+the membership, which lets a receiver detect that its own view is out of date.
 
-Version 0.1 maintains an overlay network (HyParView) with six neighbours a node, and sends announcements along
-trees (Plumtree). Such a node takes this one for a neighbour: it answers the same `Neighbour`, `IHave` and
-`Graft`. This version answers `Join` too, and ignores the rest.
+Aspen 0.1 maintains an overlay network (HyParView) with six neighbours per node, and broadcasts announcements
+along trees (Plumtree). To such a node, this implementation looks like a neighbour, because it responds to the
+same `Neighbour`, `IHave` and `Graft` messages. It also responds to `Join`, and ignores the other messages.
 
-Time, randomness, signatures and the membership are arguments. `now_ms` never jumps. The wall clock, which
-may, only dates announcements.
+The caller supplies time, randomness, signing and the membership. `now_ms` is monotonic. The wall clock, which
+can jump, is used only for the timestamps of announcements.
 """
 
 from __future__ import annotations
@@ -70,20 +71,20 @@ Peers = Annotated[tuple[Peer, ...], msgspec.Meta(max_length=limits.GOSSIP_SHUFFL
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Asks the receiver to exchange messages with the sender."""
+    """Asks the receiver to become the sender's peer."""
 
     peer: Peer
 
 
 class ForwardJoin(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Version 0.1 only: passed on at random; the last receiver becomes a neighbour of `peer`."""
+    """Version 0.1 only. Forwarded on a random walk, whose last node becomes a neighbour of `peer`."""
 
     peer: Peer
     hops_left: Hops
 
 
 class Neighbour(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """As `Join`. A node of version 0.1 may refuse it unless it is urgent: from a node without neighbours."""
+    """Equivalent to `Join`. Version 0.1 may reject it unless it is `urgent` (the sender has no peers)."""
 
     peer: Peer
     urgent: bool
@@ -94,12 +95,12 @@ class NeighbourReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class Disconnect(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The sender doesn't exchange messages with the receiver, or no longer."""
+    """Tells the receiver that it is not, or is no longer, the sender's peer."""
 
 
 class Shuffle(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Version 0.1 only: some of the nodes that `origin` knows, in exchange for some that the receiver
-    knows."""
+    """Version 0.1 only. Offers some of the nodes that `origin` knows in exchange for some of the
+    receiver's."""
 
     origin: Peer
     hops_left: Hops
@@ -111,22 +112,26 @@ class ShuffleReply(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Gossip(msgspec.Struct, frozen=True, array_like=True, tag=16):
+    """Carries one signed announcement."""
+
     message_id: MessageId
     payload: Annotated[bytes, msgspec.Meta(max_length=limits.GOSSIP_ANNOUNCEMENT_BYTES)]
 
 
 class IHave(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Ids of announcements that the sender has."""
+    """Lists the IDs of announcements that the sender has."""
 
     message_ids: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=limits.GOSSIP_IDS)] = ()
 
 
 class Graft(msgspec.Struct, frozen=True, array_like=True, tag=18):
+    """Requests the announcements with these IDs."""
+
     message_ids: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=limits.GOSSIP_IDS)]
 
 
 class Prune(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Version 0.1 only: asks for ids instead of announcements."""
+    """Version 0.1 only. Asks the receiver to send IDs instead of full announcements."""
 
 
 _Ignored = ForwardJoin | Shuffle | ShuffleReply | Prune
@@ -134,7 +139,7 @@ GossipMessage = Join | Neighbour | NeighbourReply | Disconnect | Gossip | IHave 
 KINDS: Final[dict[type[GossipMessage], str]] = {
     kind: re.sub("(?<!^)([A-Z])", r"_\1", kind.__name__).lower() for kind in get_args(GossipMessage)
 }
-"""Their names in the metrics."""
+"""The snake_case name of each message type, for metric labels."""
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[GossipMessage]] = msgspec.msgpack.Decoder(GossipMessage)
@@ -145,32 +150,32 @@ def encode_message(message: GossipMessage) -> bytes:
 
 
 def decode_message(data_untrusted: bytes) -> GossipMessage:
-    """Raises `GossipError`."""
+    """Parse a gossip message. Raises `GossipError` if it is invalid."""
     if len(data_untrusted) > limits.GOSSIP_MESSAGE_BYTES:
-        raise GossipError("size", f"a gossip message of {len(data_untrusted)} bytes")
+        raise GossipError("size", f"a gossip message of {len(data_untrusted)} bytes is too large")
     try:
         return _DECODER.decode(data_untrusted)
     except UNDECODABLE as error:
-        raise GossipError("malformed", f"not a gossip message: {error}") from None
+        raise GossipError("malformed", f"invalid gossip message: {error}") from None
 
 
 # --- announcements --------------------------------------------------------------------------------
 
 SIGNATURE_BYTES: Final = 64
-_SIGNED: Final = b"aspen 2026 gossip announcement v1\0"
+_SIGNATURE_CONTEXT: Final = b"aspen 2026 gossip announcement v1\0"
 
 Sign = Callable[[bytes], bytes]
 Verify = Callable[[bytes, bytes, bytes], bool]
-"""(endpoint id, message, signature) → whether the signature is valid."""
+"""Takes an endpoint ID, a message and a signature, and returns True if the signature is valid."""
 
 
 class Announcement(msgspec.Struct, frozen=True, array_like=True):
-    """What a node tells about itself."""
+    """A node's description of itself: its identity, its addresses and its view of the membership."""
 
     topic: Key
     endpoint_id: Key
     node_id: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]
-    """0 if the node isn't a member yet."""
+    """The node ID, or 0 if the node is not a member yet."""
     addresses: Addresses
     relay_url: Annotated[str, msgspec.Meta(max_length=limits.RELAY_URL_CHARS)] | None
     timestamp_us: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -188,53 +193,55 @@ _BODY_DECODER: Final = msgspec.msgpack.Decoder(Announcement)
 
 
 def topology_hash(members: bytes) -> bytes:
-    """The hash of a membership in its encoded form."""
+    """Return the hash of an encoded membership."""
     return blake2b(members, digest_size=32).digest()
 
 
 def seal(announcement: Announcement, sign: Sign) -> bytes:
+    """Encode and sign an announcement."""
     body = _ENCODER.encode(announcement)
-    return _ENCODER.encode(_Signed(body, sign(_SIGNED + body)))
+    return _ENCODER.encode(_Signed(body, sign(_SIGNATURE_CONTEXT + body)))
 
 
 class Sealed:
-    """An announcement that was parsed and not verified yet. Its `claim` allows cheap checks first."""
+    """A parsed but unverified announcement. Cheap checks can use `claim` before the signature is verified."""
 
     def __init__(self, payload_untrusted: bytes) -> None:
-        """Raises `GossipError` (`malformed`)."""
+        """Parse a signed announcement. Raises `GossipError` with the code `malformed`."""
         if len(payload_untrusted) > limits.GOSSIP_ANNOUNCEMENT_BYTES:
-            raise GossipError("malformed", f"an announcement of {len(payload_untrusted)} bytes")
+            raise GossipError("malformed", f"an announcement of {len(payload_untrusted)} bytes is too large")
         try:
             self._signed = _SIGNED_DECODER.decode(payload_untrusted)
             self.claim = _BODY_DECODER.decode(self._signed.body)
         except UNDECODABLE as error:
-            raise GossipError("malformed", f"not an announcement: {error}") from None
+            raise GossipError("malformed", f"invalid announcement: {error}") from None
 
     def check_time(self, now_us: int) -> None:
-        """Raises `GossipError` (`stale` or `future`)."""
+        """Check the timestamp. Raises `GossipError` with the code `stale` or `future`."""
         age_ms = (now_us - self.claim.timestamp_us) // 1_000
         if age_ms > limits.GOSSIP_PAST_MS:
-            raise GossipError("stale", f"an announcement {age_ms} ms old")
+            raise GossipError("stale", f"the announcement is {age_ms} ms old")
         if age_ms < -limits.GOSSIP_FUTURE_MS:
-            raise GossipError("future", f"an announcement {-age_ms} ms ahead of this node's clock")
+            raise GossipError("future", f"the announcement is {-age_ms} ms ahead of this node's clock")
 
     def open(self, verify: Verify) -> Announcement:
-        """Raises `GossipError` (`signature`)."""
-        if not verify(self.claim.endpoint_id, _SIGNED + self._signed.body, self._signed.signature):
-            raise GossipError("signature", "an announcement that its author has not signed")
+        """Verify the signature and return the announcement. Raises `GossipError` with the code
+        `signature`."""
+        if not verify(self.claim.endpoint_id, _SIGNATURE_CONTEXT + self._signed.body, self._signed.signature):
+            raise GossipError("signature", "the announcement's signature is invalid")
         return self.claim
 
 
 TOPIC_CONTEXT: Final = "aspen 2026 gossip topic v1"
-"""The context string that derives the topic from the cluster secret."""
+"""The key derivation context for deriving the topic from the cluster secret."""
 _MINUTE_MS: Final = 60_000
-_PACE_MS: Final = _MINUTE_MS // limits.GOSSIP_PEER_A_MINUTE
-"""The shortest time between two announcements: others accept no more."""
+_MIN_INTERVAL_MS: Final = _MINUTE_MS // limits.GOSSIP_PEER_A_MINUTE
+"""The minimum interval between announcements, which keeps a node within its peers' rate limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """The membership a node knows: a version that grows with each change, and its hash (32 bytes)."""
+    """A node's view of the membership, as a version that increases with each change and a 32-byte hash."""
 
     version: int
     digest: bytes
@@ -242,7 +249,7 @@ class Topology:
 
 @dataclass(frozen=True, slots=True)
 class SelfDescription:
-    """What a node announces of itself. Read again for every announcement."""
+    """The details that a node announces about itself. They are read again for every announcement."""
 
     node_id: int
     addresses: tuple[tuple[str, int], ...]
@@ -250,40 +257,43 @@ class SelfDescription:
 
 
 class RandomSource(Protocol):
-    """A seeded generator, as `random.Random` is one."""
+    """A seeded random number generator, such as `random.Random`."""
 
     def random(self) -> float: ...
 
 
 @dataclass(frozen=True, slots=True)
 class GossipPorts:
-    """What gossip needs from the node."""
+    """The values and callbacks through which gossip accesses the rest of the node."""
 
     own_id: EndpointId
     topics: Callable[[], Sequence[bytes]]
-    """This cluster's topics. This node announces under the first; there are others while the cluster secret
-    is being changed. Called for every announcement that arrives."""
+    """Returns the cluster's topics. This node announces under the first, and there are more only while the
+    cluster secret is being rotated. Called for every incoming announcement."""
     describe: Callable[[], SelfDescription]
     topology: Callable[[], Topology]
-    """Called for every announcement that arrives, so it must be cheap."""
+    """Returns this node's view of the membership. Called for every incoming announcement, so keep it
+    cheap."""
     sign: Sign
     verify: Verify
     bound_to: Callable[[int], EndpointId | None]
-    """The key that a node id belongs to in the membership, if it is known."""
+    """Returns the key of the member with a given node ID, or None if there is no such member."""
     contacts: Callable[[], Iterable[EndpointId]]
-    """Nodes that may be reachable: members, and all others whose address is known."""
+    """Returns the nodes that may be reachable: the members, and all other nodes with a known address."""
     wall_ahead_ms: Callable[[], int] = lambda: 0
-    """Wall-clock time minus `now_ms`."""
+    """Returns the wall-clock time minus `now_ms`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
+    """The event for a new announcement that has been accepted."""
+
     announcement: Announcement
 
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """Another node knows a newer membership, or another one of the same version."""
+    """The event for a node whose membership is newer than ours, or has the same version but differs."""
 
     endpoint_id: EndpointId
     version: int
@@ -293,13 +303,13 @@ Event = Heard | Behind
 
 
 class KnownNode(NamedTuple):
-    """The newest announcement of another node."""
+    """The latest announcement from another node."""
 
     announcement: Announcement
     at_ms: int
-    """When it arrived."""
+    """When the announcement arrived."""
     payload: bytes
-    """As its author signed it."""
+    """The announcement in its original signed encoding."""
 
 
 def message_id(payload: bytes) -> bytes:
@@ -311,38 +321,40 @@ def a_minute(count: int) -> Rate:
 
 
 class GossipCore:
-    """One node's gossip. Send what `drain` returns, and handle `events`, after each call."""
+    """One node's gossip state. After each call, send the messages from `drain` and handle the `events`."""
 
     def __init__(self, ports: GossipPorts, rng: RandomSource) -> None:
         self._ports = ports
         self._rng = rng
         self._now_ms = 0
         self.peers: dict[EndpointId, int] = {}
-        """Nodes that this one exchanges messages with → when each sent its last."""
+        """The current peers, with the time of each one's last message."""
         self.known: dict[EndpointId, KnownNode] = {}
-        """Nodes whose announcement arrived within `GOSSIP_KNOWN_MS`, the latest last."""
+        """The nodes that have announced themselves within `GOSSIP_KNOWN_MS`, oldest first."""
         self.refused: Counter[str] = Counter()
-        """Refused announcements by reason."""
+        """The number of rejected announcements for each reason."""
         self.sent: Counter[type[GossipMessage]] = Counter()
         self.received: Counter[type[GossipMessage]] = Counter()
-        self._own = b""
-        """This node's last announcement."""
+        self._own_payload = b""
+        """This node's latest announcement."""
         self._seen: OrderedDict[bytes, None] = OrderedDict()
-        """Ids of announcements that arrived, accepted or not."""
+        """The IDs of received announcements, whether or not they were accepted."""
         self._latest_us: OrderedDict[EndpointId, int] = OrderedDict()
-        """Each author's last timestamp. Kept longer than `known`, so that no old announcement is accepted."""
-        self._asked: dict[EndpointId, int] = {}
-        """Contacts → when this node asked them to be peers."""
+        """Each author's latest timestamp. Entries outlive those in `known`, in order to block replays."""
+        self._invited: dict[EndpointId, int] = {}
+        """When each contact was last invited to become a peer."""
         self._outbox: deque[tuple[EndpointId, GossipMessage]] = deque(maxlen=limits.GOSSIP_OUTBOX)
         self._events: list[Event] = []
-        self._authors = RateLimiter(a_minute(limits.GOSSIP_PEER_A_MINUTE), limits.GOSSIP_KNOWN_PEERS)
-        self._all = RateLimiter(a_minute(limits.GOSSIP_ALL_A_MINUTE))
-        self._invalid = RateLimiter(a_minute(limits.GOSSIP_INVALID_A_MINUTE))
-        self._next_ask_ms = self._next_offer_ms = self._next_announcement_ms = 0
-        self._announced_at_ms = -_PACE_MS
+        self._author_limiter = RateLimiter(a_minute(limits.GOSSIP_PEER_A_MINUTE), limits.GOSSIP_KNOWN_PEERS)
+        self._global_limiter = RateLimiter(a_minute(limits.GOSSIP_ALL_A_MINUTE))
+        self._invalid_limiter = RateLimiter(a_minute(limits.GOSSIP_INVALID_A_MINUTE))
+        self._next_invite_ms = 0
+        self._next_offer_ms = 0
+        self._next_announcement_ms = 0
+        self._announced_at_ms = -_MIN_INTERVAL_MS
         self._last_us = 0
 
-    # --- from outside -----------------------------------------------------------------------------
+    # --- public interface -------------------------------------------------------------------------
 
     def receive(self, sender: EndpointId, message: GossipMessage, now_ms: int) -> None:
         """Handle a message from an authenticated node."""
@@ -360,9 +372,9 @@ class GossipCore:
             case NeighbourReply() | Disconnect():
                 self.peers.pop(sender, None)
             case _ if sender not in self.peers:
-                self._send(sender, Disconnect())  # it takes this node for a peer, and has to ask again
+                self._send(sender, Disconnect())  # The sender wrongly thinks that we are peers.
             case Gossip(_, payload):
-                self._take(sender, payload)
+                self._handle_announcement(sender, payload)
             case IHave(identifiers):
                 if unseen := tuple(identifier for identifier in identifiers if identifier not in self._seen):
                     self._send(sender, Graft(unseen))
@@ -373,56 +385,65 @@ class GossipCore:
                         self._send(sender, Gossip(identifier, recent[identifier]))
 
     def unreachable(self, endpoint_id: EndpointId) -> None:
-        """The connection to a node is lost, or it can't be dialled."""
+        """Drop a peer whose connection was lost or could not be established."""
         self.peers.pop(endpoint_id, None)
 
     def tick(self, now_ms: int) -> None:
-        """Call every few hundred milliseconds."""
+        """Run the timers. Call this every few hundred milliseconds."""
         self._now_ms = now_ms
-        self.peers = {each: at for each, at in self.peers.items() if now_ms - at <= limits.GOSSIP_SILENT_MS}
-        if now_ms >= self._next_ask_ms:
-            self._next_ask_ms = now_ms + limits.GOSSIP_ASK_MS
-            self._ask_contacts()
+        self.peers = {
+            peer: last_ms
+            for peer, last_ms in self.peers.items()
+            if now_ms - last_ms <= limits.GOSSIP_SILENT_MS
+        }
+        if now_ms >= self._next_invite_ms:
+            self._next_invite_ms = now_ms + limits.GOSSIP_ASK_MS
+            self._invite_contacts()
         if now_ms >= self._next_announcement_ms:
             self._announce()
         if now_ms >= self._next_offer_ms:
             self._next_offer_ms = now_ms + limits.GOSSIP_OFFER_MS
-            self._send_all(IHave(tuple(self._recent())))
+            self._broadcast(IHave(tuple(self._recent())))
         since_ms = now_ms - limits.GOSSIP_KNOWN_MS
-        self.known = {each: known for each, known in self.known.items() if known.at_ms >= since_ms}
+        self.known = {author: node for author, node in self.known.items() if node.at_ms >= since_ms}
 
     def announce_soon(self) -> None:
-        """Something about this node has changed."""
-        self._next_announcement_ms = min(self._next_announcement_ms, self._announced_at_ms + _PACE_MS)
+        """Announce as soon as the rate limit allows, because this node's details have changed."""
+        self._next_announcement_ms = min(self._next_announcement_ms, self._announced_at_ms + _MIN_INTERVAL_MS)
 
     def drain(self) -> list[tuple[EndpointId, GossipMessage]]:
-        """The messages to send, in order."""
+        """Return the queued messages in order, and clear the queue."""
         messages = list(self._outbox)
         self._outbox.clear()
         return messages
 
     def events(self) -> list[Event]:
-        """What has happened since the last call."""
-        events, self._events = self._events, []
+        """Return the events since the previous call."""
+        events = self._events
+        self._events = []
         return events
 
     # --- peers ------------------------------------------------------------------------------------
 
-    def _ask_contacts(self) -> None:
-        """Ask some contacts to be peers, first those that were asked longest ago."""
-        again_ms = limits.GOSSIP_ASK_AGAIN_MS if self.peers else limits.GOSSIP_ASK_MS
+    def _invite_contacts(self) -> None:
+        """Invite a few contacts to become peers, starting with those that were invited least recently."""
+        retry_ms = limits.GOSSIP_ASK_AGAIN_MS if self.peers else limits.GOSSIP_ASK_MS
         contacts = set(self._ports.contacts()) - self.peers.keys() - {self._ports.own_id}
-        self._asked = {each: self._asked.get(each, -limits.GOSSIP_ASK_AGAIN_MS) for each in contacts}
-        due = [(at_ms, each) for each, at_ms in self._asked.items() if self._now_ms - at_ms >= again_ms]
-        for _, endpoint_id in sorted(due)[: min(limits.GOSSIP_ASKED, limits.GOSSIP_PEERS - len(self.peers))]:
-            self._asked[endpoint_id] = self._now_ms
-            own = Peer(self._ports.own_id, self._ports.describe().addresses)
-            # A node of version 0.1 refuses if it has six neighbours, unless this node has none.
-            self._send(endpoint_id, Neighbour(own, urgent=not self.peers))
+        never_ms = -limits.GOSSIP_ASK_AGAIN_MS
+        self._invited = {contact: self._invited.get(contact, never_ms) for contact in contacts}
+        due = [
+            (at_ms, contact) for contact, at_ms in self._invited.items() if self._now_ms - at_ms >= retry_ms
+        ]
+        count = min(limits.GOSSIP_ASKED, limits.GOSSIP_PEERS - len(self.peers))
+        for _, endpoint_id in sorted(due)[:count]:
+            self._invited[endpoint_id] = self._now_ms
+            own_peer = Peer(self._ports.own_id, self._ports.describe().addresses)
+            # A version 0.1 node that already has six neighbours accepts only urgent requests.
+            self._send(endpoint_id, Neighbour(own_peer, urgent=not self.peers))
 
     def _add_peer(self, endpoint_id: EndpointId) -> None:
         if endpoint_id not in self.peers and len(self.peers) >= limits.GOSSIP_PEERS:
-            self._disconnect(min(self.peers, key=lambda each: self.peers[each]))
+            self._disconnect(min(self.peers, key=lambda peer: self.peers[peer]))
         self.peers[endpoint_id] = self._now_ms
         self._send(endpoint_id, IHave(tuple(self._recent())))
 
@@ -430,11 +451,11 @@ class GossipCore:
         self.peers.pop(endpoint_id, None)
         self._send(endpoint_id, Disconnect())
 
-    def _send(self, to: EndpointId, message: GossipMessage) -> None:
+    def _send(self, recipient: EndpointId, message: GossipMessage) -> None:
         self.sent[type(message)] += 1
-        self._outbox.append((to, message))
+        self._outbox.append((recipient, message))
 
-    def _send_all(self, message: GossipMessage) -> None:
+    def _broadcast(self, message: GossipMessage) -> None:
         for endpoint_id in self.peers:
             self._send(endpoint_id, message)
 
@@ -442,80 +463,83 @@ class GossipCore:
 
     def _announce(self) -> None:
         self._announced_at_ms = self._now_ms
-        # Up to a tenth sooner or later, so that nodes started together don't stay in step.
-        pause_ms = int(limits.GOSSIP_ANNOUNCE_MS * (0.9 + 0.2 * self._rng.random()))
-        self._next_announcement_ms = self._now_ms + pause_ms
-        described, topology = self._ports.describe(), self._ports.topology()
+        # Add 10% jitter, so that nodes that started together do not stay synchronised.
+        interval_ms = int(limits.GOSSIP_ANNOUNCE_MS * (0.9 + 0.2 * self._rng.random()))
+        self._next_announcement_ms = self._now_ms + interval_ms
+        description = self._ports.describe()
+        topology = self._ports.topology()
         now_us = self._wall_ms * 1_000
-        # Timestamps must grow, even if the clock was set back. If it was so far ahead that no node accepted
-        # its announcements, they needn't.
+        # Timestamps must increase even if the clock moves backwards. The exception is a clock that was so far
+        # ahead that no node accepted our announcements.
         was_accepted = self._last_us - now_us <= limits.GOSSIP_FUTURE_MS * 1_000
         self._last_us = max(now_us, self._last_us + 1) if was_accepted else now_us
         announcement = Announcement(
             topic=self._ports.topics()[0],
             endpoint_id=self._ports.own_id,
-            node_id=described.node_id,
-            addresses=described.addresses,
-            relay_url=described.relay_url,
+            node_id=description.node_id,
+            addresses=description.addresses,
+            relay_url=description.relay_url,
             timestamp_us=self._last_us,
             topology_version=topology.version,
             topology_hash=topology.digest,
         )
-        self._own = seal(announcement, self._ports.sign)
-        self._see(message_id(self._own))
-        self._send_all(Gossip(message_id(self._own), self._own))
+        self._own_payload = seal(announcement, self._ports.sign)
+        self._mark_seen(message_id(self._own_payload))
+        self._broadcast(Gossip(message_id(self._own_payload), self._own_payload))
 
     def _recent(self) -> dict[bytes, bytes]:
-        """By id, this node's announcement and those that arrived lately, at most as many as fit a message.
+        """Return our own announcement and recently received ones by ID, as many as fit in one message.
 
-        Older ones may be of nodes that are gone.
+        Older announcements are omitted because their authors may no longer be running.
         """
         since_ms = self._now_ms - limits.GOSSIP_RECENT_MS
         payloads = [known.payload for known in self.known.values() if known.at_ms >= since_ms]
-        payloads.append(self._own)
+        payloads.append(self._own_payload)
         return {message_id(payload): payload for payload in payloads[-limits.GOSSIP_IDS :] if payload}
 
-    def _see(self, identifier: bytes) -> None:
+    def _mark_seen(self, identifier: bytes) -> None:
         keep_latest(self._seen, identifier, None, limits.GOSSIP_SEEN_MESSAGES)
 
-    def _take(self, sender: EndpointId, payload: bytes) -> None:
-        """Accept or refuse an announcement, once."""
+    def _handle_announcement(self, sender: EndpointId, payload: bytes) -> None:
+        """Accept or reject an announcement, unless it has been processed before."""
         identifier = message_id(payload)
         if identifier in self._seen:
             return
-        self._see(identifier)
+        self._mark_seen(identifier)
         try:
             announcement = self._check(payload)
         except GossipError as error:
             self.refused[error.code] += 1
             is_invalid = error.code in ("malformed", "signature", "topic")
-            if is_invalid and self._invalid.take(sender, self._now_ms / 1_000):
+            if is_invalid and self._invalid_limiter.take(sender, self._now_ms / 1_000):
                 self._disconnect(sender)
             return
         known = KnownNode(announcement, self._now_ms, payload)
         keep_latest(self.known, announcement.endpoint_id, known, limits.GOSSIP_KNOWN_PEERS)
         self._events.append(Heard(announcement))
-        ours, theirs = self._ports.topology(), announcement.topology_version
+        ours = self._ports.topology()
+        theirs = announcement.topology_version
         if theirs > ours.version or (theirs == ours.version and announcement.topology_hash != ours.digest):
             self._events.append(Behind(announcement.endpoint_id, theirs))
 
     def _check(self, payload: bytes) -> Announcement:
-        """Do the cheap checks first: verifying a signature costs most. Raises `GossipError`."""
+        """Validate an announcement, leaving the expensive signature check until last. Raises
+        `GossipError`."""
         sealed = Sealed(payload)
         claim = sealed.claim
         endpoint_id = claim.endpoint_id
         if claim.topic not in self._ports.topics():
-            raise GossipError("topic", "an announcement of another cluster")
+            raise GossipError("topic", "the announcement belongs to another cluster")
         if endpoint_id == self._ports.own_id:
-            raise GossipError("own", "an announcement of this node's own")
+            raise GossipError("own", "the announcement is from this node")
         now_us = self._wall_ms * 1_000
         sealed.check_time(now_us)
         latest_us = self._latest_us.get(endpoint_id, -1)
-        # A last timestamp in the future was accepted before this clock went back, and counts no more.
+        # Ignore a stored timestamp that is far in the future. It was accepted before our clock moved back.
         if claim.timestamp_us <= latest_us <= now_us + limits.GOSSIP_FUTURE_MS * 1_000:
-            raise GossipError("replayed", "an announcement no newer than the last")
+            raise GossipError("replayed", "the announcement is not newer than the author's previous one")
         if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
-            raise GossipError("node_id", f"node id {claim.node_id} belongs to another key")
+            raise GossipError("node_id", f"node ID {claim.node_id} belongs to another key")
         self._verify(sealed)
         keep_latest(self._latest_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)
         return claim
@@ -525,9 +549,9 @@ class GossipCore:
         return self._now_ms + self._ports.wall_ahead_ms()
 
     def _verify(self, sealed: Sealed) -> None:
-        """Verify the signature, and charge the author's limit and then that of all. Raises `GossipError`."""
+        """Verify the signature, then charge the per-author and global rate limits. Raises `GossipError`."""
         claim = sealed.open(self._ports.verify)
-        if self._authors.take(claim.endpoint_id, self._now_ms / 1_000):
-            raise GossipError("peer_rate", "a node announces itself too often")
-        if self._all.take(None, self._now_ms / 1_000):
-            raise GossipError("rate", "too many announcements in all")
+        if self._author_limiter.take(claim.endpoint_id, self._now_ms / 1_000):
+            raise GossipError("peer_rate", "the author has exceeded its rate limit for announcements")
+        if self._global_limiter.take(None, self._now_ms / 1_000):
+            raise GossipError("rate", "the global rate limit for announcements was exceeded")

@@ -1,24 +1,25 @@
-"""How a new node joins a cluster: tickets, its request, and what the member that is asked decides (core).
+"""Tickets, and the messages and checks with which a new node joins a cluster. This module is sans-IO.
 
-A plain ticket (`aspen…`) names the cluster's topic, its id, and some of its nodes with addresses. It contains
-no secret: to join with it, a node must know the cluster secret.
+A plain ticket (`aspen…`) contains the cluster's topic and ID, and the addresses of some of its nodes. It is
+not secret, because a node also needs the cluster secret in order to join.
 
-A signed ticket (`aspensigned…`) is enough to join, for a day unless its issuer chose another time. A member
-has signed it, and every member accepts it while the issuer is a member. The new node dials the nodes in the
-ticket by their keys, sends the ticket on that connection, and receives the cluster secret. The ticket doesn't
-contain that secret, but must be kept like a password.
+A signed ticket (`aspensigned…`) is sufficient to join. It is valid for one day by default, and every member
+accepts it as long as its issuer is still a member. The new node dials the nodes in the ticket by their keys,
+presents the ticket and receives the cluster secret. The ticket does not contain the secret, but must be
+protected like a password.
 
-Encoding: the prefix, then base32 (RFC 4648 §6, lower case, no padding) of::
+A ticket is encoded as its prefix, followed by the base32 encoding (RFC 4648 §6, lower case, unpadded) of::
 
-    version u8 ‖ topic (32) ‖ cluster id (16) ‖ count of nodes u8 ‖ nodes, by endpoint id
-    node:   endpoint id (32) ‖ count of addresses u8 ‖ addresses: length u8 ‖ host ‖ port u16
+    version u8 ‖ topic (32) ‖ cluster ID (16) ‖ node count u8 ‖ nodes, sorted by endpoint ID
+    node:   endpoint ID (32) ‖ address count u8 ‖ addresses: length u8 ‖ host ‖ port u16
     signed: … ‖ issued at u64 s ‖ expires at u64 s ‖ nonce (16) ‖ issuer (32) ‖ signature (64)
 
-The new node opens a stream on a connection that has proven both identity keys. It sends one `JoinRequest` and
-gets one answer, `Admitted` or `Declined`. It is entitled to join if it has proven the cluster secret in the
-handshake (`ALPN_JOIN`), or if it sends a signed ticket (`ALPN_TICKET`). The member answers after the new node
-is in the membership as a learner, so a node id belongs to its key before the node uses it. A node that asks
-again, after a crash on either side, gets the same answer.
+To join, the new node opens a stream on a connection on which both identity keys have been verified. It sends
+one `JoinRequest` and receives either `Admitted` or `Declined`. It may join if it proved the cluster secret in
+the handshake (`ALPN_JOIN`) or if it presents a signed ticket (`ALPN_TICKET`).
+
+The member responds only after the new node has been added as a learner, so the node ID is bound to the node's
+key before it is used. The request is idempotent: a retry after a crash on either side gets the same response.
 """
 
 from __future__ import annotations
@@ -46,8 +47,8 @@ TOPIC_BYTES: Final = 32
 CLUSTER_ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
 _VERSION: Final = 1
-_TERM: Final = struct.Struct(">QQ16s32s")
-_CONTEXT: Final = b"aspen 2026 signed ticket v1\0"
+_VALIDITY: Final = struct.Struct(">QQ16s32s")  # issue time, expiry time, nonce, issuer
+_SIGNATURE_CONTEXT: Final = b"aspen 2026 signed ticket v1\0"
 
 
 def _malformed(reason: str) -> TicketError:
@@ -61,26 +62,27 @@ class Ticket:
     nodes: tuple[Peer, ...]
 
     def encode(self) -> str:
-        """Raises `TicketError` if it has too many nodes, or an invalid host."""
-        return PREFIX + _base32(self._body())
+        """Return the ticket as text. Raises `TicketError` if it has too many nodes or an invalid host."""
+        return PREFIX + _encode_base32(self._body())
 
     def sign(
         self, issuer: bytes, sign: Sign, now_s: int, nonce: bytes, life_s: int = limits.TICKET_LIFE_S
     ) -> SignedTicket:
-        """Make a signed ticket that is valid for `life_s` from `now_s`.
+        """Return a signed ticket that is valid for `life_s` seconds from `now_s`.
 
-        Raises `TicketError` if `life_s` is out of bounds.
+        Raises `TicketError` if `life_s` is out of range.
         """
         if not limits.TICKET_LIFE_MIN_S <= life_s <= limits.TICKET_LIFE_MAX_S:
             raise _malformed(
-                f"a ticket lives {limits.TICKET_LIFE_MIN_S} to {limits.TICKET_LIFE_MAX_S} s, not {life_s}"
+                f"a ticket's lifetime must be {limits.TICKET_LIFE_MIN_S} to {limits.TICKET_LIFE_MAX_S} s, "
+                f"not {life_s}"
             )
         unsigned = SignedTicket(self, now_s, now_s + life_s, nonce, issuer, b"")
-        return replace(unsigned, signature=sign(unsigned._signed()))
+        return replace(unsigned, signature=sign(unsigned._signed_data()))
 
     def _body(self) -> bytes:
         if not 1 <= len(self.nodes) <= limits.TICKET_NODES:
-            raise _malformed(f"a ticket names 1 to {limits.TICKET_NODES} nodes, not {len(self.nodes)}")
+            raise _malformed(f"a ticket must list 1 to {limits.TICKET_NODES} nodes, not {len(self.nodes)}")
         body = bytes((_VERSION,)) + self.topic + self.cluster_id + bytes((len(self.nodes),))
         for node in sorted(self.nodes, key=lambda node: node.endpoint_id):
             addresses = node.addresses[: limits.ADDRESSES_PER_PEER]
@@ -88,14 +90,14 @@ class Ticket:
             for host, port in addresses:
                 octets = host.encode()
                 if not 1 <= len(octets) <= limits.HOST_CHARS:
-                    raise _malformed(f"not a host: {host!r}")
+                    raise _malformed(f"invalid host: {host!r}")
                 body += bytes((len(octets),)) + octets + port.to_bytes(2, "big")
         return body
 
 
 @dataclass(frozen=True, slots=True)
 class SignedTicket:
-    """A ticket with which its holder can join until it expires."""
+    """A ticket that allows its holder to join without the cluster secret until it expires."""
 
     ticket: Ticket
     issued_at_s: int
@@ -105,125 +107,130 @@ class SignedTicket:
     signature: bytes
 
     def encode(self) -> str:
-        return SIGNED_PREFIX + _base32(self._signed()[len(_CONTEXT) :] + self.signature)
+        return SIGNED_PREFIX + _encode_base32(self._signed_data()[len(_SIGNATURE_CONTEXT) :] + self.signature)
 
     def check(self, verify: Verify, now_s: int) -> None:
-        """Check signature and time. Raises `TicketError` (`forged`, `expired`, `not_yet`).
+        """Verify the signature and validity period. Raises `TicketError` (`forged`, `expired` or `not_yet`).
 
-        Only a member can check that the issuer is one.
+        This does not check that the issuer is a member; see `check_nodes`.
         """
-        if not verify(self.issuer, self._signed(), self.signature):
-            raise TicketError("forged", "the ticket's signature isn't its issuer's")
+        if not verify(self.issuer, self._signed_data(), self.signature):
+            raise TicketError("forged", "the ticket's signature is invalid")
         if self.expires_at_s - self.issued_at_s > limits.TICKET_LIFE_MAX_S:
-            raise TicketError("forged", "the ticket claims a longer life than tickets have")
+            raise TicketError("forged", "the ticket's lifetime exceeds the maximum")
         if (ago_s := now_s - self.expires_at_s) > limits.TICKET_SKEW_S:
-            raise TicketError("expired", f"the ticket expired {ago_s} s ago: ask for a new one")
+            raise TicketError("expired", f"the ticket expired {ago_s} s ago; request a new one")
         if (in_s := self.issued_at_s - now_s) > limits.TICKET_SKEW_S:
-            raise TicketError("not_yet", f"the ticket is of {in_s} s from now: compare the machines' clocks")
+            raise TicketError(
+                "not_yet", f"the ticket was issued {in_s} s in the future; check the clocks of both machines"
+            )
 
-    def _signed(self) -> bytes:
-        term = _TERM.pack(self.issued_at_s, self.expires_at_s, self.nonce, self.issuer)
-        return _CONTEXT + self.ticket._body() + term
+    def _signed_data(self) -> bytes:
+        validity = _VALIDITY.pack(self.issued_at_s, self.expires_at_s, self.nonce, self.issuer)
+        return _SIGNATURE_CONTEXT + self.ticket._body() + validity
 
 
 def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
-    """Read a ticket of either kind; a signed one is not checked yet. Raises `TicketError` (`malformed`)."""
+    """Parse a plain or signed ticket without verifying it. Raises `TicketError` (`malformed`)."""
     text = "".join(text_untrusted.split())
     if len(text) > limits.TICKET_CHARS:
-        raise _malformed(f"a ticket has at most {limits.TICKET_CHARS} characters")
+        raise _malformed(f"a ticket can have at most {limits.TICKET_CHARS} characters")
     if not text.startswith(PREFIX):
-        raise _malformed(f'a ticket begins with "{PREFIX}" or "{SIGNED_PREFIX}"')
+        raise _malformed(f'a ticket must start with "{PREFIX}" or "{SIGNED_PREFIX}"')
     is_signed = text.startswith(SIGNED_PREFIX)
-    reader = _Reader(_octets(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
+    reader = _Reader(_decode_base32(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
     ticket = reader.signed_ticket() if is_signed else reader.ticket()
     if rest := reader.read():
-        raise _malformed(f"{len(rest)} octets too many behind the ticket")
+        raise _malformed(f"the ticket has {len(rest)} unexpected trailing bytes")
     return ticket
 
 
 class _Reader(BytesIO):
-    """Parses a ticket's octets. Every error names the field that was being read."""
+    """Parses a decoded ticket. Every error names the field that was being read."""
 
-    def take(self, count: int, what: str) -> bytes:
-        taken = self.read(count)
-        if len(taken) < count:
-            raise _malformed(f"the ticket ends inside {what}: it was cut off, not copied whole")
-        return taken
+    def take(self, count: int, field: str) -> bytes:
+        data = self.read(count)
+        if len(data) < count:
+            raise _malformed(f"the ticket is truncated in {field}; make sure that you copied all of it")
+        return data
 
     def ticket(self) -> Ticket:
-        version = self.take(1, "its version")[0]
+        version = self.take(1, "the version")[0]
         if version != _VERSION:
-            raise _malformed(f"a ticket of version {version}; this program reads version {_VERSION}")
+            raise _malformed(f"unsupported ticket version {version}; expected version {_VERSION}")
         topic = self.take(TOPIC_BYTES, "the topic")
-        cluster_id = self.take(CLUSTER_ID_BYTES, "the cluster id")
+        cluster_id = self.take(CLUSTER_ID_BYTES, "the cluster ID")
         count = self.take(1, "the number of nodes")[0]
         if not 1 <= count <= limits.TICKET_NODES:
-            raise _malformed(f"a ticket names 1 to {limits.TICKET_NODES} nodes, not {count}")
+            raise _malformed(f"a ticket must list 1 to {limits.TICKET_NODES} nodes, not {count}")
         nodes = tuple(self._node() for _ in range(count))
         if any(a.endpoint_id >= b.endpoint_id for a, b in pairwise(nodes)):
-            raise _malformed("the ticket's nodes are not in order")
+            raise _malformed("the ticket's nodes are not sorted")
         return Ticket(topic, cluster_id, nodes)
 
     def signed_ticket(self) -> SignedTicket:
         ticket = self.ticket()
-        issued_at_s, expires_at_s, nonce, issuer = _TERM.unpack(self.take(_TERM.size, "the ticket's term"))
+        validity = self.take(_VALIDITY.size, "the validity period")
+        issued_at_s, expires_at_s, nonce, issuer = _VALIDITY.unpack(validity)
         signature = self.take(SIGNATURE_BYTES, "the signature")
         return SignedTicket(ticket, issued_at_s, expires_at_s, nonce, issuer, signature)
 
     def _node(self) -> Peer:
-        endpoint_id = self.take(KEY_BYTES, "an endpoint id")
+        endpoint_id = self.take(KEY_BYTES, "an endpoint ID")
         count = self.take(1, "the number of addresses")[0]
         if count > limits.ADDRESSES_PER_PEER:
-            raise _malformed(f"a node with {count} addresses; at most {limits.ADDRESSES_PER_PEER} are read")
+            raise _malformed(f"a node can have at most {limits.ADDRESSES_PER_PEER} addresses, not {count}")
         return Peer(endpoint_id, tuple(self._address() for _ in range(count)))
 
     def _address(self) -> Address:
-        octets = self.take(self.take(1, "an address")[0], "an address")
+        length = self.take(1, "an address")[0]
+        octets = self.take(length, "an address")
         port = int.from_bytes(self.take(2, "a port"), "big")
         host = octets.decode() if octets.isascii() else ""
         if not host or not host.isprintable() or " " in host or not port:
-            raise _malformed(f"not an address: {octets!r} port {port}")
+            raise _malformed(f"invalid address: {octets!r} port {port}")
         return host, port
 
 
-def _base32(octets: bytes) -> str:
+def _encode_base32(octets: bytes) -> str:
     return base64.b32encode(octets).decode().lower().rstrip("=")
 
 
-def _octets(text: str) -> bytes:
+def _decode_base32(text: str) -> bytes:
     padded = text.upper() + "=" * (-len(text) % 8)
     try:
         octets = base64.b32decode(padded)
     except ValueError:
-        raise _malformed("the ticket isn't base32: was it copied whole?") from None
-    if _base32(octets) != text.lower():
-        raise _malformed("the ticket's last character can't be right: was it copied whole?")
+        raise _malformed("the ticket is not valid base32; make sure that you copied all of it") from None
+    if _encode_base32(octets) != text.lower():
+        raise _malformed("the ticket's last character is invalid; make sure that you copied all of it")
     return octets
 
 
 FINAL_CODES: Final = frozenset(
     {"malformed", "forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "full"}
 )
-"""Codes of `Declined` that would be the same from every member. `unavailable` is temporary."""
+"""The `Declined` codes that every member would return, so retrying is pointless. `unavailable` is
+temporary."""
 OUTCOME_UNKNOWN: Final = "outcome_unknown"
-"""As `unavailable`, but the new node may have become a member."""
+"""Like `unavailable`, except that the new node may have become a member."""
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="join"):
-    """A node asks to become a member."""
+    """A node's request to become a member."""
 
     ticket: Annotated[str, msgspec.Meta(max_length=limits.TICKET_CHARS)]
-    """A signed ticket; empty if the node has proven the cluster secret."""
+    """A signed ticket, or empty if the node authenticated with the cluster secret."""
     node_id: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]
-    """The node id it wants, or 0."""
+    """The requested node ID, or 0 for any."""
     addresses: Addresses
-    """The addresses of its QUIC endpoint."""
+    """The addresses of the node's QUIC endpoint."""
     wants_vote: bool = False
-    """Whether it will ask for a vote. Earlier versions don't send this field, and ignore it."""
+    """Whether the node will ask to become a voter. Earlier versions neither send nor read this field."""
 
 
 class JoinMember(msgspec.Struct, frozen=True, array_like=True):
-    """A member of the cluster, as the new node needs it for its start."""
+    """The details of an existing member that a new node needs in order to start."""
 
     node_id: int
     endpoint_id: bytes
@@ -231,16 +238,18 @@ class JoinMember(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admitted(msgspec.Struct, frozen=True, array_like=True, tag="admitted"):
-    """The node is a member now."""
+    """The response that confirms that the node is now a member."""
 
     cluster_id: bytes
     node_id: int
     cookie: str
-    """The cluster secret; empty if the node has proven that it knows it."""
+    """The cluster secret, or empty if the node already authenticated with it."""
     members: tuple[JoinMember, ...]
 
 
 class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):
+    """The response that rejects a join request."""
+
     code: str
     reason: str
 
@@ -254,54 +263,62 @@ def encode(message: JoinRequest | Answer) -> bytes:
 
 
 def decode_request(frame_untrusted: bytes) -> JoinRequest:
-    """Raises `InputError`."""
+    """Parse a join request. Raises `InputError` if it is invalid."""
     try:
         if len(frame_untrusted) > limits.JOIN_FRAME_BYTES:
-            raise InputError(f"a request of {len(frame_untrusted)} bytes, over {limits.JOIN_FRAME_BYTES}")
+            raise InputError(
+                f"a request of {len(frame_untrusted)} bytes exceeds the limit of {limits.JOIN_FRAME_BYTES}"
+            )
         request = msgspec.msgpack.decode(frame_untrusted, type=JoinRequest)
     except UNDECODABLE as error:
-        raise InputError(f"not a request to join: {error}") from None
+        raise InputError(f"invalid join request: {error}") from None
     if not all(host.isprintable() for host, _ in request.addresses):
-        raise InputError("not a request to join: an address has unprintable characters")
+        raise InputError("invalid join request: an address contains unprintable characters")
     return request
 
 
 def decode_answer(frame_untrusted: bytes) -> Answer:
-    """Raises `InputError`."""
+    """Parse the response to a join request. Raises `InputError` if it is invalid."""
     try:
         return _ANSWER.decode(frame_untrusted)
     except UNDECODABLE as error:
-        raise InputError(f"not an answer to a request to join: {error}") from None
+        raise InputError(f"invalid join response: {error}") from None
 
 
 def check_term(text_untrusted: str, cluster_id: bytes, verify: Verify, now_s: int) -> SignedTicket:
-    """Check all of a ticket that needs no look at the membership. Raises `TicketError`."""
+    """Parse a signed ticket and run the checks that do not need the membership. Raises `TicketError`."""
     ticket = parse_ticket(text_untrusted)
     if not isinstance(ticket, SignedTicket):
-        raise _malformed("a plain ticket isn't enough to join: this node must know the cluster secret")
-    if (its := ticket.ticket.cluster_id.hex()) != (ours := cluster_id.hex()):
-        raise TicketError("foreign", f"the ticket is for the cluster {its}, and this is {ours}")
+        raise _malformed("a plain ticket isn't enough to join; this node also needs the cluster secret")
+    theirs = ticket.ticket.cluster_id.hex()
+    ours = cluster_id.hex()
+    if theirs != ours:
+        raise TicketError("foreign", f"the ticket is for cluster {theirs}, but this is cluster {ours}")
     ticket.check(verify, now_s)
     return ticket
 
 
 def check_nodes(ticket: SignedTicket, members: Iterable[bytes], has_removed: Callable[[bytes], bool]) -> None:
-    """Check that the ticket's issuer is a member, and that no node in it was removed from the cluster: its
-    holder may have sent the ticket to that node, which could use it to return. Raises `TicketError`."""
+    """Check that a ticket's issuer is a member and that none of its nodes has been removed.
+
+    The holder may have sent the ticket to a removed node, which could use it to rejoin. Raises `TicketError`.
+    """
     if ticket.issuer not in members:
-        reason = f"the ticket's issuer {encode_key(ticket.issuer)} is no member of this cluster"
-        raise TicketError("forged", f"{reason}: ask for a ticket from one that is")
+        reason = f"the ticket's issuer {encode_key(ticket.issuer)} is not a member of this cluster"
+        raise TicketError("forged", f"{reason}; request a ticket from a current member")
     for node in ticket.ticket.nodes:
         if has_removed(node.endpoint_id):
-            reason = f"the ticket names a node that was removed since, {encode_key(node.endpoint_id)}"
-            raise TicketError("forged", f"{reason}: ask for a new one")
+            reason = f"the ticket lists node {encode_key(node.endpoint_id)}, which has since been removed"
+            raise TicketError("forged", f"{reason}; request a new ticket")
 
 
 def free_node_id(taken: Iterable[int]) -> int:
-    """The node id after the highest ever used, so that none is used again by accident. If there is none, the
-    lowest free one."""
+    """Return the node ID after the highest one ever used, so that no ID is reused by accident.
+
+    If the highest possible ID has been used, return the lowest free one.
+    """
     used = set(taken)
-    after = max(used, default=0) + 1
-    if after <= limits.RAFT_NODE_ID:
-        return after
+    next_id = max(used, default=0) + 1
+    if next_id <= limits.RAFT_NODE_ID:
+        return next_id
     return next(node_id for node_id in range(1, len(used) + 2) if node_id not in used)
