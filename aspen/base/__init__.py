@@ -1,1 +1,1 @@
-"""Small building blocks that depend on nothing else in Aspen but its errors and limits."""
+"""Small building blocks whose only dependencies within Aspen are its errors and limits."""

@@ -1,4 +1,4 @@
-"""Reads what comes from outside: files of any size, texts in any encoding, messages that may be invalid."""
+"""Helpers for reading untrusted files and text, and for writing files atomically and durably."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from typing import Final
 
 import msgspec
 
-# Text that isn't UTF-8 raises `UnicodeDecodeError` before version 0.23, and input that is nested too deeply
-# `RecursionError`.
+# msgspec raises `UnicodeDecodeError` for invalid UTF-8 before version 0.23, and `RecursionError` for input
+# that is nested too deeply.
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""What msgspec's decoders raise for invalid input, MessagePack and JSON."""
+"""The exceptions that msgspec's MessagePack and JSON decoders raise for invalid input."""
 
 
 def read_bounded(file: Path, limit: int) -> bytes:
-    """The bytes of a file. Raises `OSError`, also if the file is longer than `limit`."""
-    with file.open("rb") as opened:
-        data = opened.read(limit + 1)
+    """Return a file's contents. Raises `OSError` if it cannot be read or is longer than `limit` bytes."""
+    with file.open("rb") as stream:
+        data = stream.read(limit + 1)
     if len(data) > limit:
         raise OSError(errno.EFBIG, f"it is longer than {limit} bytes", str(file))
     return data
 
 
 def reason(error: OSError) -> str:
-    """Why a file can't be read: with the user, if it is a matter of rights."""
+    """Describe why a file cannot be read. For a permission error, include the current user."""
     if not isinstance(error, PermissionError):
         return str(error.strerror)
     try:
@@ -37,17 +37,16 @@ def reason(error: OSError) -> str:
 
 
 def decode_text(data: bytes) -> str:
-    """Decode UTF-8, or UTF-16 if there is a byte-order mark, as editors on Windows write it. The mark is
-    removed.
+    """Decode UTF-8 text, or UTF-16 text with a byte-order mark, as written by some Windows editors.
 
-    Raises `UnicodeDecodeError`.
+    Any byte-order mark is removed. Raises `UnicodeDecodeError`.
     """
-    utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if utf16 else "utf-8-sig")
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return data.decode("utf-16" if is_utf16 else "utf-8-sig")
 
 
 def sync_directory(path: Path) -> None:
-    """fsync a directory, so that a file just created or renamed in it survives a power cut."""
+    """Sync a directory, so that a file that was just created or renamed in it survives a power failure."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -56,15 +55,16 @@ def sync_directory(path: Path) -> None:
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """Write a file of mode 0600 atomically. It is on disk when this returns. Raises `OSError`."""
-    aside = path.with_name(path.name + ".new")
-    aside.unlink(missing_ok=True)
-    create_file(aside, content)
-    os.replace(aside, path)
+    """Atomically and durably replace a file, giving it mode 0600. Raises `OSError`."""
+    temporary = path.with_name(path.name + ".new")
+    temporary.unlink(missing_ok=True)
+    create_file(temporary, content)
+    os.replace(temporary, path)
     sync_directory(path.parent)
 
 
 def create_file(path: Path, content: bytes) -> None:
+    """Create a file with mode 0600 and sync its contents. Raises `FileExistsError` if it already exists."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(content)
         file.flush()

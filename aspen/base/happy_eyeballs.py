@@ -1,6 +1,7 @@
-"""Reaches a host at whichever of its addresses answers first (RFC 8305).
+"""Happy Eyeballs (RFC 8305): connect to whichever of a host's addresses responds first.
 
-`aspen.net.link` does this for QUIC. asyncio and aiohttp can do it themselves.
+This module implements it for blocking TCP sockets. `aspen.net.link` does the same for QUIC, and asyncio and
+aiohttp have it built in.
 """
 
 from __future__ import annotations
@@ -20,39 +21,44 @@ DIAL_NEXT_S: Final = DIAL_NEXT_MS / 1_000
 
 
 def alternating(addresses: Sequence[Any]) -> list[Any]:
-    """Addresses of sockets, each once, IPv6 and IPv4 in turn, otherwise in the given order (§4)."""
-    ranks = {False: count(), True: count()}
-    order = {each: next(ranks[":" in each[0].removeprefix("::ffff:")]) for each in dict.fromkeys(addresses)}
-    return sorted(order, key=order.__getitem__)
+    """Deduplicate socket addresses and interleave IPv6 with IPv4, otherwise keeping their order (§4)."""
+    counters = {False: count(), True: count()}
+    rank_in_family = {}
+    for address in dict.fromkeys(addresses):
+        is_ipv6 = ":" in address[0].removeprefix("::ffff:")
+        rank_in_family[address] = next(counters[is_ipv6])
+    return sorted(rank_in_family, key=rank_in_family.__getitem__)
 
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Open a TCP connection without an event loop. The time limit stays set. Raises `OSError`."""
+    """Open a TCP connection without an event loop. The socket keeps the timeout. Raises `OSError`."""
     deadline = time.monotonic() + timeout_s
-    families = {found[4]: found[0] for found in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
-    untried, error = alternating(list(families)), 0
-    dial: socket.socket
-    with selectors.DefaultSelector() as dialled:
+    results = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    families = {address: family for family, _, _, _, address in results}
+    untried = alternating(list(families))
+    error = 0
+    sock: socket.socket
+    with selectors.DefaultSelector() as selector:
         try:
-            while untried or dialled.get_map():
+            while untried or selector.get_map():
                 if untried:
                     address = untried.pop(0)
-                    dial = socket.socket(families[address], socket.SOCK_STREAM)
-                    dialled.register(dial, selectors.EVENT_WRITE, (dial, address))
-                    dial.setblocking(False)
-                    dial.connect_ex(address)
+                    sock = socket.socket(families[address], socket.SOCK_STREAM)
+                    selector.register(sock, selectors.EVENT_WRITE, (sock, address))
+                    sock.setblocking(False)
+                    sock.connect_ex(address)
                 wait_s = max(deadline - time.monotonic(), 0)
-                ended = dialled.select(min(wait_s, DIAL_NEXT_S) if untried else wait_s)
-                if not ended and time.monotonic() >= deadline:
+                ready = selector.select(min(wait_s, DIAL_NEXT_S) if untried else wait_s)
+                if not ready and time.monotonic() >= deadline:
                     raise TimeoutError
-                for dial, address in [key.data for key, _ in ended]:
-                    dialled.unregister(dial)
-                    error = dial.connect_ex(address)  # again: this tells how the first call ended
+                for sock, address in [key.data for key, _ in ready]:
+                    selector.unregister(sock)
+                    error = sock.connect_ex(address)  # A second call returns the result of the first.
                     if error in (0, errno.EISCONN):
-                        dial.settimeout(timeout_s)
-                        return dial
-                    dial.close()
+                        sock.settimeout(timeout_s)
+                        return sock
+                    sock.close()
             raise OSError(error, os.strerror(error))
         finally:
-            for key in dialled.get_map().values():
+            for key in selector.get_map().values():
                 key.data[0].close()

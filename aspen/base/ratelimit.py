@@ -1,9 +1,11 @@
-"""Bounds on what clients cause: how much is open (`Guard`), how much is remembered, and how often they ask.
+"""Limits on client resource use: concurrency (`Guard`), table size (`keep_latest`) and rate (`RateLimiter`).
 
-Rates are limited by token buckets. A bucket holds up to `burst` tokens and gains `per_s` each second. Each
-request takes one. Instead of the number of tokens, the time is stored at which the bucket will be full again
-(the "theoretical arrival time" of the generic cell rate algorithm, ITU-T I.371). This is a single number, and
-a full bucket needn't be stored at all. Time is an argument, in seconds of any monotonic clock.
+Rates are limited with token buckets. A bucket holds up to `burst` tokens and gains `per_s` tokens per second,
+and each request takes one. Instead of a token count, the limiter stores the time at which the bucket will be
+full again (the "theoretical arrival time" of the generic cell rate algorithm, ITU-T I.371). That takes a
+single number, and a full bucket does not need to be stored at all.
+
+Callers pass in the current time, in seconds on any monotonic clock.
 """
 
 from __future__ import annotations
@@ -24,76 +26,79 @@ V = TypeVar("V")
 
 
 class Guard(Generic[T]):
-    """Holds what is open, such as connections, and limits their number in all and for each client.
+    """A set of open resources, such as connections, with a total limit and a per-client limit.
 
-    A client is named by `client_of`. The client None is limited only by the number in all.
+    Clients are identified by the string from `client_of`. Only the total limit applies to the client None.
     """
 
-    def __init__(self, in_all: int, per_client: int, end_oldest: Callable[[T], object] | None = None) -> None:
-        """With `end_oldest`, a full guard releases and ends its oldest instead of refusing the newest. That
-        suits handshakes, because a correct one takes only a moment."""
-        self._in_all = in_all
+    def __init__(self, total: int, per_client: int, on_evict: Callable[[T], object] | None = None) -> None:
+        """Create a guard.
+
+        If `on_evict` is given, a full guard evicts its oldest item and passes it to that callback, instead
+        of rejecting the new item. This suits handshakes, because a legitimate one finishes quickly.
+        """
+        self._total = total
         self._per_client = per_client
-        self._end_oldest = end_oldest
+        self._on_evict = on_evict
         self._open: dict[T, str | None] = {}
         self._counts: Counter[str | None] = Counter()
         self.refused = 0
-        """How many were refused or ended because of a limit."""
+        """The number of items that were rejected or evicted because of a limit."""
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def __contains__(self, held: T) -> bool:
-        return held in self._open
+    def __contains__(self, item: T) -> bool:
+        return item in self._open
 
     def __iter__(self) -> Iterator[T]:
-        """The oldest first. They may be released meanwhile."""
+        """Iterate over a snapshot of the items, oldest first. Items may be released during iteration."""
         return iter(list(self._open))
 
     def count(self, client: str | None) -> int:
         return self._counts[client]
 
-    def admit(self, new: T, client: str | None) -> bool:
-        """Hold `new` until `release`. False if it exceeds a limit."""
+    def admit(self, item: T, client: str | None) -> bool:
+        """Track `item` until it is released. Return False if that would exceed a limit."""
         if not self.make_room(client):
             return False
-        self._open[new] = client
+        self._open[item] = client
         self._counts[client] += 1
         return True
 
     def make_room(self, client: str | None) -> bool:
-        """Whether `admit` will take one more of this client, for callers that must know beforehand."""
-        over_share = client is not None and self._counts[client] >= self._per_client
-        if not over_share and len(self._open) < self._in_all:
+        """Return True if `admit` will accept another item from this client, evicting one if necessary."""
+        over_client_limit = client is not None and self._counts[client] >= self._per_client
+        if not over_client_limit and len(self._open) < self._total:
             return True
         self.refused += 1
-        if over_share or self._end_oldest is None:
+        if over_client_limit or self._on_evict is None:
             return False
         oldest = next(iter(self._open))
         self.release(oldest)
-        self._end_oldest(oldest)
+        self._on_evict(oldest)
         return True
 
-    def release(self, held: T) -> None:
-        """Does nothing if it was refused, or is released already."""
-        if held in self._open:
-            client = self._open.pop(held)
+    def release(self, item: T) -> None:
+        """Stop tracking `item`. Do nothing if it was rejected or has already been released."""
+        if item in self._open:
+            client = self._open.pop(item)
             self._counts[client] -= 1
             if not self._counts[client]:
                 del self._counts[client]
 
 
-def keep_latest(table: dict[T, V], key: T, value: V, most: int) -> None:
-    """Store an entry as the table's latest, and drop the oldest beyond `most`."""
+def keep_latest(table: dict[T, V], key: T, value: V, max_size: int) -> None:
+    """Store an entry as the table's newest, and evict the oldest entries beyond `max_size`."""
     table.pop(key, None)
     table[key] = value
-    while len(table) > most:
+    while len(table) > max_size:
         del table[next(iter(table))]
 
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """A rate of 0 means no limit."""
+    """A sustained rate and a burst size. A rate of 0 means unlimited."""
 
     per_s: float
     burst: int
@@ -104,40 +109,43 @@ class Rate:
 
 
 class RateLimiter:
-    """One bucket for each peer.
+    """Keeps one token bucket for each peer.
 
-    When the table is full, the peer that was idle for the longest time is removed, which means that its
-    bucket is full again. So many new peers can't empty another peer's bucket; at worst they refill it.
+    When the table is full, the peer that has been idle the longest is evicted, which resets its bucket to
+    full. A flood of new peers can therefore refill another peer's bucket, but can never drain it.
     """
 
     def __init__(self, rate: Rate, peers: int | None = None) -> None:
         self.rate = rate
-        self._peers = peers or RATE_LIMIT_PEERS
+        self._max_peers = peers or RATE_LIMIT_PEERS
         self._full_at: OrderedDict[Hashable, float] = OrderedDict()
 
     def take(self, peer: Hashable, now_s: float, count: int = 1) -> float:
-        """Take tokens from a peer's bucket. Returns 0, or if there are too few, the seconds until there are
-        enough."""
+        """Take `count` tokens from a peer's bucket and return 0.
+
+        If there are too few, take none and return the number of seconds until there will be enough.
+        """
         rate = self.rate
         if rate.unlimited:
             return 0.0
         step_s = 1 / rate.per_s
         full_at = max(self._full_at.get(peer, now_s), now_s) + count * step_s
         wait_s = full_at - now_s - step_s * max(1, rate.burst)
-        if wait_s > 1e-9:  # whole numbers of tokens don't always add up in binary
+        if wait_s > 1e-9:  # Allow for floating-point rounding errors.
             return wait_s
-        keep_latest(self._full_at, peer, full_at, self._peers)
+        keep_latest(self._full_at, peer, full_at, self._max_peers)
         return 0.0
 
 
 def retry_after(wait_s: float) -> str:
-    """The value of a `Retry-After` header (RFC 9110 §10.2.3): whole seconds, at least one."""
+    """Format a delay for a `Retry-After` header (RFC 9110 §10.2.3), rounding up to at least one second."""
     return str(max(1, ceil(wait_s)))
 
 
 def peer_of(address: str) -> str:
-    """The peer that an IP address belongs to: the address itself, or the /64 of an IPv6 address, because one
-    host may use all of it.
+    """Return the key under which an IP address is rate-limited.
+
+    For IPv4 this is the address itself. For IPv6 it is the /64 prefix, because one host can use all of it.
 
     An IPv4-mapped IPv6 address (RFC 4291 §2.5.5.2) counts as the IPv4 address. Raises `ValueError`.
     """
@@ -146,11 +154,12 @@ def peer_of(address: str) -> str:
         return str(ip)
     if ip.ipv4_mapped is not None:
         return str(ip.ipv4_mapped)
-    return f"{IPv6Address(int(ip) >> _V6_HOST_BITS << _V6_HOST_BITS)}/64"
+    prefix = (int(ip) >> _V6_HOST_BITS) << _V6_HOST_BITS
+    return f"{IPv6Address(prefix)}/64"
 
 
 def client_of(socket_address: Any) -> str:
-    """`peer_of` for the address of a socket. Those without an IP address are one client."""
+    """Return the rate-limiting key for a socket address. All non-IP addresses share one key."""
     try:
         return peer_of(str(socket_address[0]))
     except (ValueError, TypeError, IndexError):

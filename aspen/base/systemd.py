@@ -1,10 +1,14 @@
-"""The protocol between systemd and its services: sd_notify(3) and sd_listen_fds(3).
+"""Integration with systemd: status notifications (sd_notify(3)) and socket activation (sd_listen_fds(3)).
 
-systemd passes environment variables: the sockets that it has opened for this process (LISTEN_FDS, from
-descriptor 3 on, and their names in LISTEN_FDNAMES), the address for reports (NOTIFY_SOCKET), and the interval
-of the watchdog (WATCHDOG_USEC). The service reports by datagrams with `NAME=value` lines. The variables are
-removed from the environment, because they aren't meant for child processes. Without them, this module does
-nothing.
+systemd configures both through environment variables:
+
+- LISTEN_FDS is the number of sockets that it has opened for this process, starting at descriptor 3, and
+  LISTEN_FDNAMES lists their names.
+- NOTIFY_SOCKET is the address to which the service sends datagrams of `NAME=value` lines.
+- WATCHDOG_USEC is the watchdog timeout.
+
+The variables are removed from the environment so that child processes do not inherit them. If they are not
+set, this module does nothing.
 """
 
 from __future__ import annotations
@@ -21,17 +25,19 @@ from aspen.errors import ConfigError
 
 FIRST_DESCRIPTOR: Final = 3
 SOCKET_NAMES: Final = ("dns", "http", "admin", "https", "dot", "doq")
-"""The values of FileDescriptorName=: each names a listener. `dns` is both UDP and TCP."""
+"""The valid values of FileDescriptorName=, one for each listener. `dns` covers both UDP and TCP."""
 _STREAMS: Final = frozenset(SOCKET_NAMES) - {"doq"}
 _DATAGRAMS: Final = frozenset({"dns", "doq"})
-_US: Final = 1_000
+_US_PER_MS: Final = 1_000
 
 
 def handed_over(environment: Mapping[str, str], pid: int) -> list[tuple[int, str]]:
-    """The descriptors that the environment lists for process `pid`, with their names. Raises `ConfigError` if
-    it is inconsistent."""
+    """Return the descriptors that systemd passed to process `pid`, with their names.
+
+    Raises `ConfigError` if the environment variables are inconsistent.
+    """
     if not environment.get("LISTEN_FDS") or environment.get("LISTEN_PID") != str(pid):
-        return []  # nothing, or meant for a parent of this process
+        return []  # There are no sockets, or they were meant for a parent of this process.
     text = environment["LISTEN_FDS"]
     if not text.isdecimal():
         raise ConfigError(f"LISTEN_FDS is {text!r}, not a number")
@@ -39,69 +45,71 @@ def handed_over(environment: Mapping[str, str], pid: int) -> list[tuple[int, str
     count = int(text)
     if len(names) != count:
         raise ConfigError(f"systemd passed {count} sockets, but {len(names)} names")
-    return [(FIRST_DESCRIPTOR + at, name) for at, name in enumerate(names)]
+    return [(FIRST_DESCRIPTOR + index, name) for index, name in enumerate(names)]
 
 
 class GivenSockets:
-    """Sockets that systemd has opened for this node, by listener. A listener that takes one must close it."""
+    """The sockets that systemd opened for this node, by listener. A listener must close those it takes."""
 
     def __init__(self, sockets: Iterable[tuple[str, socket.socket]] = ()) -> None:
-        """Raises `ConfigError` for a socket that no listener can use."""
+        """Index the sockets by name. Raises `ConfigError` for a socket that no listener can use."""
         self._streams: dict[str, socket.socket] = {}
         self._datagrams: defaultdict[str, list[socket.socket]] = defaultdict(list)
         self._taken: set[str] = set()
         for name, sock in sockets:
-            stream = sock.type == socket.SOCK_STREAM
+            is_stream = sock.type == socket.SOCK_STREAM
             if sock.family not in (socket.AF_INET, socket.AF_INET6) or name not in SOCKET_NAMES:
                 raise ConfigError(
-                    f"systemd passed a socket named {name!r}; known names (FileDescriptorName=) of "
-                    f"Internet sockets are {', '.join(SOCKET_NAMES)}"
+                    f"systemd passed an unusable socket named {name!r}; it must be an Internet socket whose "
+                    f"FileDescriptorName= is one of {', '.join(SOCKET_NAMES)}"
                 )
-            if name not in (_STREAMS if stream else _DATAGRAMS):
-                raise ConfigError(f"the socket for {name!r} is of the wrong kind: {_kind(stream)}")
-            if stream and self._streams.setdefault(name, sock) is not sock:
+            if name not in (_STREAMS if is_stream else _DATAGRAMS):
+                raise ConfigError(f"the socket for {name!r} is of the wrong kind: {_kind(is_stream)}")
+            if is_stream and self._streams.setdefault(name, sock) is not sock:
                 raise ConfigError(
-                    f"systemd passed two {_kind(stream)} sockets for {name!r}: name one address, or all"
+                    f"systemd passed two {_kind(is_stream)} sockets for {name!r}; "
+                    "listen on a single address or on the wildcard address"
                 )
-            if not stream:
+            if not is_stream:
                 self._datagrams[name].append(sock)
         if ("dns" in self._streams) != ("dns" in self._datagrams):
             raise ConfigError(
-                "systemd passed only one of UDP and TCP for DNS, which needs both (RFC 7766 §5)"
+                "systemd passed only one of the UDP and TCP sockets for DNS, which needs both (RFC 7766 §5)"
             )
 
     @classmethod
     def from_environment(cls, environment: MutableMapping[str, str], pid: int) -> GivenSockets:
-        """Take the passed sockets, so that child processes don't inherit them. Raises `ConfigError`."""
-        handed = handed_over(environment, pid)
+        """Adopt the sockets from systemd, and hide them from child processes. Raises `ConfigError`."""
+        descriptors = handed_over(environment, pid)
         for name in ("LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"):
             environment.pop(name, None)
         sockets = []
-        for descriptor, name in handed:
+        for descriptor, name in descriptors:
             os.set_inheritable(descriptor, False)
             try:
                 sockets.append((name, socket.socket(fileno=descriptor)))
             except OSError as error:
                 raise ConfigError(
-                    f"the descriptor that systemd passed as {name!r} is no socket: {error}"
+                    f"the descriptor that systemd passed as {name!r} is not a socket: {error}"
                 ) from None
         return cls(sockets)
 
     def stream(self, name: str) -> socket.socket | None:
+        """Take a listener's TCP socket, if systemd passed one."""
         self._taken.add(name)
         return self._streams.get(name)
 
     def datagram(self, name: str) -> list[socket.socket]:
-        """There are several if they share the port (ReusePort=)."""
+        """Take a listener's UDP sockets. There can be several that share a port (ReusePort=)."""
         self._taken.add(name)
         return list(self._datagrams.get(name, ()))
 
     def count(self, name: str) -> int:
-        """The number of sockets that `datagram` returns."""
+        """Return the number of UDP sockets for a listener, without taking them."""
         return len(self._datagrams.get(name, ()))
 
     def address(self, name: str) -> tuple[str, int] | None:
-        """The address of a stream socket, which overrides the configuration."""
+        """Return the address of a listener's TCP socket, which overrides the configured address."""
         sock = self._streams.get(name)
         if sock is None:
             return None
@@ -109,33 +117,34 @@ class GivenSockets:
         return str(host), int(port)
 
     def check_all_taken(self) -> None:
-        """Raises `ConfigError` if no listener has taken a socket: its clients would wait for ever."""
-        left = sorted({*self._streams, *self._datagrams} - self._taken)
-        if left:
+        """Raise `ConfigError` if any socket has no listener, because its clients would wait forever."""
+        unused = sorted({*self._streams, *self._datagrams} - self._taken)
+        if unused:
             raise ConfigError(
-                f"systemd passed a socket for {', '.join(left)}, which this node's settings don't enable"
+                f"systemd passed a socket for {', '.join(unused)}, which this node's settings don't enable"
             )
 
 
 NO_SOCKETS: Final = GivenSockets()
 
 
-def _kind(stream: bool) -> str:
-    return "stream (TCP)" if stream else "datagram (UDP)"
+def _kind(is_stream: bool) -> str:
+    return "stream (TCP)" if is_stream else "datagram (UDP)"
 
 
 def watchdog_ms(environment: Mapping[str, str], pid: int) -> int | None:
-    """The maximum time between two calls of `Manager.alive`; None if there is no watchdog."""
+    """Return the maximum time allowed between calls to `Manager.alive`, or None if there is no watchdog."""
     text = environment.get("WATCHDOG_USEC", "")
     if not text.isdecimal() or not int(text) or environment.get("WATCHDOG_PID", str(pid)) != str(pid):
         return None
-    return max(1, int(text) // _US)
+    return max(1, int(text) // _US_PER_MS)
 
 
 class Manager:
-    """Reports to the service manager that has started this process, if there is one."""
+    """Sends notifications to the service manager that started this process, if there is one."""
 
     def __init__(self, address: str = "", watchdog_ms: int | None = None) -> None:
+        # A leading "@" denotes an abstract socket address.
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self.watchdog_ms = watchdog_ms
         self._status = ""
@@ -152,32 +161,32 @@ class Manager:
         return bool(self._address)
 
     def ready(self) -> None:
-        self._tell("READY=1")
+        self._notify("READY=1")
 
     def alive(self) -> None:
-        self._tell("WATCHDOG=1")
+        self._notify("WATCHDOG=1")
 
     def status(self, text: str) -> None:
-        """One line for `systemctl status`. It is sent if it has changed."""
+        """Set the status line that `systemctl status` shows. Nothing is sent if it is unchanged."""
         if text != self._status:
             self._status = text
-            self._tell("STATUS=" + text.replace("\n", " "))
+            self._notify("STATUS=" + text.replace("\n", " "))
 
     def reloading(self) -> None:
-        """Call `ready` when the configuration is reloaded."""
-        self._tell(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1_000}")
+        """Report that the configuration is being reloaded. Call `ready` afterwards."""
+        self._notify(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1_000}")
 
     def stopping(self) -> None:
-        self._tell("STOPPING=1")
+        self._notify("STOPPING=1")
 
     def extend(self, milliseconds: int) -> None:
         """Request more time to start or stop."""
-        self._tell(f"EXTEND_TIMEOUT_USEC={milliseconds * _US}")
+        self._notify(f"EXTEND_TIMEOUT_USEC={milliseconds * _US_PER_MS}")
 
-    def _tell(self, lines: str) -> None:
+    def _notify(self, lines: str) -> None:
         if not self._address:
             return
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
-            with suppress(OSError):  # the watchdog notices if the manager receives nothing
+            with suppress(OSError):  # If notifications are lost, the watchdog detects it.
                 sock.sendto(lines.encode(), self._address)

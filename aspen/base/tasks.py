@@ -1,4 +1,4 @@
-"""Tasks in the background: they end with whatever started them, and leave time for requests."""
+"""Helpers for managing background tasks, and for pacing long-running work on the event loop."""
 
 from __future__ import annotations
 
@@ -16,39 +16,40 @@ _T = TypeVar("_T")
 
 
 class Tasks:
-    """Keeps a reference to each task until it ends, as the event loop doesn't."""
+    """A group of background tasks. It holds strong references to them, which the event loop does not."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def start(self, work: Coroutine[Any, Any, _T], name: str | None = None) -> asyncio.Task[_T]:
-        task = asyncio.get_running_loop().create_task(work, name=name)
+    def start(self, coroutine: Coroutine[Any, Any, _T], name: str | None = None) -> asyncio.Task[_T]:
+        task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def stop(self) -> None:
-        """Cancel all tasks, and wait until they have ended. One of them may call this."""
+        """Cancel all tasks and wait for them to finish. This is safe to call from one of the tasks."""
         tasks = self._tasks - {asyncio.current_task()}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def wait(self) -> None:
-        """Wait until the present tasks have ended by themselves."""
+        """Wait for the current tasks to finish, without cancelling them."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-def running(work: Coroutine[Any, Any, None], name: str) -> Callable[[], Coroutine[Any, Any, None]]:
-    """Start one task. The returned function stops it."""
+def running(coroutine: Coroutine[Any, Any, None], name: str) -> Callable[[], Coroutine[Any, Any, None]]:
+    """Start a background task, and return an async function that stops it."""
     tasks = Tasks()
-    tasks.start(work, name)
+    tasks.start(coroutine, name)
     return tasks.stop
 
 
 async def readable(sock: socket.socket) -> None:
-    """Wait until something can be read from the socket, or accepted."""
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    """Wait until the socket is readable or, for a listening socket, has a connection to accept."""
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
     loop.add_reader(sock, ready.set)
     try:
         await ready.wait()
@@ -57,25 +58,26 @@ async def readable(sock: socket.socket) -> None:
 
 
 async def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
-    """As `loop.sock_accept`, which leaves a socket open if it is cancelled just after it has accepted."""
+    """Accept a connection. Unlike `loop.sock_accept`, this does not leak the socket when cancelled."""
     while True:
         await readable(listener)
-        with suppress(BlockingIOError):  # the client has left already
+        with suppress(BlockingIOError):  # The client has already disconnected.
             accepted, address = listener.accept()
             accepted.setblocking(False)
             return accepted, address
 
 
 class Pace:
-    """Lets a long task run on the event loop without delaying requests. Do each step of the task inside
-    `with pace:`, then `await pace.rest()`.
+    """Throttles a long-running task so that it does not delay requests on the event loop.
 
-    `await asyncio.sleep(0)` gives other tasks one turn of the loop. A request needs several turns, and would
-    wait for a piece of the long task before each. So the long task pauses for as long as it has worked, and
-    half of the time is free for requests.
+    Run each step of the task inside `with pace:`, and then call `await pace.rest()`.
+
+    `await asyncio.sleep(0)` is not enough, because it yields for only one loop iteration. A request needs
+    several iterations, and would wait for a step of the long task before each one. Instead, the task sleeps
+    for as long as it has worked, which leaves half of the time free for requests.
     """
 
-    __slots__ = ("_began", "_clock", "_sleep", "_taken")
+    __slots__ = ("_clock", "_sleep", "_started_at", "_worked_s")
 
     def __init__(
         self,
@@ -84,29 +86,32 @@ class Pace:
     ) -> None:
         self._clock = clock
         self._sleep = sleep
-        self._began = 0.0
-        self._taken = 0.0
+        self._started_at = 0.0
+        self._worked_s = 0.0
 
     def __enter__(self) -> Self:
-        self._began = self._clock()
+        self._started_at = self._clock()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._taken += self._clock() - self._began
+        self._worked_s += self._clock() - self._started_at
 
     async def rest(self, times: int = 1) -> None:
-        """Pause for as long as the steps since the last pause took, or several times as long, if they took at
-        least `PACE_SLICE_MS`."""
-        if self._taken >= PACE_SLICE_MS / 1_000:
-            taken, self._taken = self._taken, 0.0
-            await self._sleep(min(times * taken, PACE_REST_MS / 1_000))
+        """Sleep for `times` × the time worked since the last sleep, up to `PACE_REST_MS`.
+
+        Return immediately if the task has worked for less than `PACE_SLICE_MS`.
+        """
+        if self._worked_s >= PACE_SLICE_MS / 1_000:
+            worked_s = self._worked_s
+            self._worked_s = 0.0
+            await self._sleep(min(times * worked_s, PACE_REST_MS / 1_000))
 
     async def batches(self, items: Iterable[_T], size: int) -> AsyncIterator[list[_T]]:
-        """The items in lists of this size. Getting a list and the caller's work on it are one step."""
-        left = iter(items)
+        """Yield `items` in batches of `size`. Fetching and processing a batch counts as one paced step."""
+        iterator = iter(items)
         while True:
             with self:
-                if not (batch := list(islice(left, size))):
+                if not (batch := list(islice(iterator, size))):
                     return
                 yield batch
             await self.rest()

@@ -1,7 +1,7 @@
-"""z-base-32 (Zooko O'Whielacronx, 2002): the text form of public keys in names and URLs.
+"""z-base-32 (Zooko O'Whielacronx, 2002), the encoding of public keys in domain names and URLs.
 
-A 32-byte key has 52 characters: 260 bits, of which the last 4 must be zero. Decoding is strict, so that every
-key has exactly one text form.
+A 32-byte key is encoded as 52 characters. They represent 260 bits, of which the last 4 must be zero. Decoding
+is strict, so that every key has exactly one encoding.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ KEY_CHARS: Final = 52
 _KEY_BYTES: Final = 32
 _PAD_BITS: Final = KEY_CHARS * 5 - _KEY_BYTES * 8
 
-# To give each digit of 5 bits an octet, the number is halved six times, and each upper half is moved up:
-# (by how many bits, the mask of the lower halves). That takes half the time of a loop over the digits.
-_HALVES: Final = [
-    (3 * digits, sum((32**digits - 1) << at for at in range(0, 512, 16 * digits)))
+# Encoding spreads the key out so that each 5-bit digit occupies one byte. Each of six steps splits every
+# group of digits in half and shifts the upper half left. A step is a pair of the shift and a mask that
+# selects the lower halves. This is twice as fast as looping over the digits.
+_SPREAD_STEPS: Final = [
+    (3 * digits, sum((32**digits - 1) << offset for offset in range(0, 512, 16 * digits)))
     for digits in (32, 16, 8, 4, 2, 1)
 ]
 _FROM_DIGITS: Final = ALPHABET.encode().ljust(256)
 
-# Digits are read by int(text, 32), far faster than a loop: translate to Python's base-32 digits, and
-# other octets to one that int() refuses.
+# Decoding uses int(text, 32), which is far faster than a loop. The table translates the alphabet to Python's
+# base-32 digits, and all other bytes to one that int() rejects.
 _PYTHON_DIGITS: Final = "0123456789abcdefghijklmnopqrstuv"
 TO_DIGITS: Final = bytes(
     ord(_PYTHON_DIGITS[ALPHABET.index(chr(c))]) if chr(c) in ALPHABET else 0xFF for c in range(256)
@@ -32,21 +33,20 @@ TO_DIGITS: Final = bytes(
 
 
 def encode_key(key: bytes) -> str:
-    """The 52 lower-case characters of a 32-byte key."""
+    """Encode a 32-byte key as 52 lower-case characters."""
     if len(key) != _KEY_BYTES:
         raise IdentityError(f"a key is {_KEY_BYTES} bytes, not {len(key)}")
     number = int.from_bytes(key, "big") << _PAD_BITS
-    for shift, mask in _HALVES:
+    for shift, mask in _SPREAD_STEPS:
         lower = number & mask
         number = lower | (number ^ lower) << shift
     return number.to_bytes(KEY_CHARS, "big").translate(_FROM_DIGITS).decode()
 
 
 def decode_key(text_untrusted: str | bytes) -> bytes:
-    """Read 52 characters.
+    """Decode a 52-character key.
 
-    Raises `IdentityError` on a wrong length, a character outside the alphabet, or padding
-    bits that are not zero.
+    Raises `IdentityError` for a wrong length, a character outside the alphabet, or non-zero padding bits.
     """
     if isinstance(text_untrusted, str) and not text_untrusted.isascii():
         raise IdentityError("a z-base-32 key has only ASCII characters")

@@ -1,9 +1,11 @@
-"""A node's identity and the cluster secret.
+"""Node identities and the cluster secret.
 
-The identity is an Ed25519 key pair (RFC 8032). Its public key is the node's *endpoint id*, written in
-z-base-32. The cluster secret (the setting `cluster_secret`) is shared by all nodes. Each use derives its own
-key from it, with BLAKE3's `derive_key` and a context string. So what one use reveals (a gossip topic, for
-instance) tells nothing about another (the handshake).
+A node's identity is an Ed25519 key pair (RFC 8032). The public key is the node's *endpoint ID*, and is
+written in z-base-32.
+
+The cluster secret (the `cluster_secret` setting) is shared by all nodes. A separate key is derived from it
+for each purpose, using BLAKE3's `derive_key` with a context string. Exposing one derived key, such as the
+gossip topic, therefore reveals nothing about another, such as the handshake key.
 """
 
 from __future__ import annotations
@@ -25,14 +27,14 @@ from aspen.errors import ConfigError, IdentityError
 from aspen.limits import SECRET_FILE_BYTES
 
 Address = tuple[str, int]
-"""Host and port."""
+"""A host and a port."""
 EndpointId = bytes
-"""A node's Ed25519 public key, 32 bytes."""
+"""A node's 32-byte Ed25519 public key."""
 
 SEED_BYTES: Final = 32
-COOKIE_MIN_CHARS: Final = 8
-# Secrets from documents and examples. They are refused, since everyone knows them.
-EXAMPLE_COOKIES: Final = frozenset(
+SECRET_MIN_CHARS: Final = 8
+# These secrets appear in documentation and examples. They are rejected because they are public.
+EXAMPLE_SECRETS: Final = frozenset(
     {
         "aspen",
         "aspen-cookie",
@@ -51,7 +53,7 @@ EXAMPLE_COOKIES: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """An Ed25519 key pair. `repr` shows the public half only."""
+    """An Ed25519 key pair. Its `repr` shows only the public key."""
 
     signing_key: nacl.signing.SigningKey
     endpoint_id: EndpointId
@@ -69,7 +71,7 @@ class Identity:
         return bytes(self.signing_key)
 
     def sign(self, message: bytes) -> bytes:
-        """A 64-byte Ed25519 signature."""
+        """Return the 64-byte Ed25519 signature of `message`."""
         return bytes(self.signing_key.sign(message).signature)
 
     @classmethod
@@ -79,21 +81,21 @@ class Identity:
     @classmethod
     def from_seed(cls, seed: bytes) -> Identity:
         if len(seed) != SEED_BYTES:
-            raise IdentityError(f"a secret key is {SEED_BYTES} bytes, not {len(seed)}")
+            raise IdentityError(f"a secret key must be {SEED_BYTES} bytes, not {len(seed)}")
         signing_key = nacl.signing.SigningKey(seed)
         return cls(signing_key, bytes(signing_key.verify_key))
 
     @classmethod
     def from_hex(cls, text: str) -> Identity:
-        """Read 64 hexadecimal digits."""
+        """Create an identity from a seed written as 64 hexadecimal digits."""
         try:
             return cls.from_seed(bytes.fromhex(text.strip()))
         except (ValueError, IdentityError):
-            raise IdentityError("a secret key is 64 hexadecimal digits") from None
+            raise IdentityError("a secret key must be 64 hexadecimal digits") from None
 
     @classmethod
     def load(cls, path: Path) -> Identity:
-        """Read a key file (64 hexadecimal digits). Raises `IdentityError` naming the file."""
+        """Load a key file that contains 64 hexadecimal digits. Raises `IdentityError`."""
         try:
             return cls.from_hex(read_bounded(path, SECRET_FILE_BYTES).decode("ascii", "replace"))
         except OSError as error:
@@ -102,9 +104,9 @@ class Identity:
             raise IdentityError(f"{path}: {error}") from None
 
     def save(self, path: Path) -> None:
-        """Write a new key file, mode 0600, on disk before this returns. Never overwrites.
+        """Durably write the key to a new file with mode 0600.
 
-        Raises `FileExistsError` if the file is there already.
+        Raises `FileExistsError` rather than overwriting an existing file.
         """
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         create_file(path, self.seed.hex().encode() + b"\n")
@@ -112,7 +114,7 @@ class Identity:
 
     @classmethod
     def load_or_create(cls, path: Path) -> Identity:
-        """The identity in `path`, made on first use."""
+        """Load the identity from `path`, or generate and save one if the file does not exist."""
         if path.exists():
             return cls.load(path)
         identity = cls.generate()
@@ -121,24 +123,24 @@ class Identity:
 
 
 def parse_endpoint_id(text_untrusted: str) -> EndpointId:
-    """Read an endpoint id: 52 z-base-32 characters or 64 hexadecimal digits."""
+    """Parse an endpoint ID written as 52 z-base-32 characters or 64 hexadecimal digits."""
     text = text_untrusted.strip()
     if len(text) == 64:
         try:
             return bytes.fromhex(text)
         except ValueError:
-            raise IdentityError("an endpoint id of 64 characters must be hexadecimal") from None
+            raise IdentityError("an endpoint ID of 64 characters must be hexadecimal") from None
     return decode_key(text)
 
 
 def format_address(address: Address) -> str:
-    """`host:port`, or `[host]:port` for IPv6."""
+    """Format an address as `host:port`, or as `[host]:port` for IPv6."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def verify(endpoint_id: EndpointId, message: bytes, signature: bytes) -> bool:
-    """Whether `signature` is the key's Ed25519 signature of `message`."""
+    """Return True if `signature` is a valid Ed25519 signature of `message` by this key."""
     try:
         nacl.signing.VerifyKey(endpoint_id).verify(message, signature)
     except (nacl.exceptions.CryptoError, ValueError, TypeError):
@@ -147,50 +149,52 @@ def verify(endpoint_id: EndpointId, message: bytes, signature: bytes) -> bool:
 
 
 class ClusterSecret:
-    """The cluster secret. Never printed, logged or sent: only keys derived from it are used."""
+    """The cluster secret. This class never exposes it, and provides only keys derived from it."""
 
     __slots__ = ("_secret",)
 
     def __init__(self, text: str) -> None:
-        """Raises `ConfigError` if the secret is empty, short or from an example."""
+        """Validate the secret. Raises `ConfigError` if it is empty, too short or a well-known example."""
         cleaned = text.strip()
         if not cleaned:
             raise ConfigError(
                 "the cluster secret is empty: set ASPEN_CLUSTER_SECRET to the same text on every node"
             )
-        if cleaned.lower() in EXAMPLE_COOKIES:
+        if cleaned.lower() in EXAMPLE_SECRETS:
             raise ConfigError("the cluster secret is an example from the documentation: choose another one")
-        if len(cleaned) < COOKIE_MIN_CHARS:
-            raise ConfigError(f"the cluster secret is shorter than {COOKIE_MIN_CHARS} characters")
+        if len(cleaned) < SECRET_MIN_CHARS:
+            raise ConfigError(f"the cluster secret is shorter than {SECRET_MIN_CHARS} characters")
         self._secret = cleaned.encode()
 
     def __repr__(self) -> str:
         return "ClusterSecret(…)"
 
     def derive(self, context: str) -> bytes:
-        """A 32-byte key for one use; `context` names that use, globally unique (BLAKE3 §6.2)."""
+        """Derive a 32-byte key for one purpose, identified by a globally unique `context` (BLAKE3 §6.2)."""
         return blake3.blake3(self._secret, derive_key_context=context).digest()
 
     def authenticator(self, context: str) -> Callable[[bytes], bytes]:
-        """A keyed BLAKE3 MAC (32 bytes) under the key derived for `context`."""
+        """Return a function that computes 32-byte keyed BLAKE3 MACs with the key derived for `context`."""
         key = self.derive(context)
         return lambda message: blake3.blake3(message, key=key).digest()
 
 
 Authenticator = Callable[[bytes], bytes]
-"""Makes the MAC of a message."""
+"""A function that computes the MAC of a message."""
 
 
 class ClusterSecrets:
-    """The cluster secret in use, and others that are accepted while it is being changed. All users share one
-    object, so a change reaches them."""
+    """The current cluster secret, plus any others that are accepted during a rotation.
 
-    def __init__(self, *cookies: ClusterSecret) -> None:
-        self.change(*cookies)
+    All components of a node share one instance, so they all see a change immediately.
+    """
+
+    def __init__(self, *secrets: ClusterSecret) -> None:
+        self.change(*secrets)
 
     def change(self, current: ClusterSecret, *accepted: ClusterSecret) -> None:
         self.all: tuple[ClusterSecret, ...] = (current, *accepted)
-        """The one in use first."""
+        """All accepted secrets, starting with the current one."""
 
     @property
     def current(self) -> ClusterSecret:
@@ -198,7 +202,7 @@ class ClusterSecrets:
 
     @classmethod
     def of(cls, texts: Iterable[str]) -> ClusterSecrets:
-        """Raises `ConfigError`."""
+        """Create the secrets from strings, of which the first is the current one. Raises `ConfigError`."""
         return cls(*map(ClusterSecret, texts))
 
     def authenticators(self, context: str) -> Authenticators:
@@ -206,27 +210,27 @@ class ClusterSecrets:
 
 
 class Authenticators(Sequence[Authenticator]):
-    """One for each cluster secret, the one in use first. They change with the secrets."""
+    """A live view with one authenticator for each cluster secret, starting with the current one."""
 
-    def __init__(self, cookies: ClusterSecrets, context: str) -> None:
-        self._cookies = cookies
+    def __init__(self, secrets: ClusterSecrets, context: str) -> None:
+        self._secrets = secrets
         self._context = context
-        self._made_of: tuple[ClusterSecret, ...] = ()
-        self._made: tuple[Authenticator, ...] = ()
+        self._cached_for: tuple[ClusterSecret, ...] = ()
+        self._cached: tuple[Authenticator, ...] = ()
 
     def __len__(self) -> int:
-        return len(self._now())
+        return len(self._current())
 
     def __getitem__(self, index: Any) -> Any:
-        return self._now()[index]
+        return self._current()[index]
 
-    def _now(self) -> tuple[Authenticator, ...]:
-        if self._made_of is not self._cookies.all:
-            self._made_of = self._cookies.all
-            self._made = tuple(cookie.authenticator(self._context) for cookie in self._made_of)
-        return self._made
+    def _current(self) -> tuple[Authenticator, ...]:
+        if self._cached_for is not self._secrets.all:
+            self._cached_for = self._secrets.all
+            self._cached = tuple(secret.authenticator(self._context) for secret in self._cached_for)
+        return self._cached
 
 
 def fingerprint(data: bytes) -> str:
-    """A short, loggable name for bytes that must not be logged themselves."""
+    """Return a short hash that identifies `data` and is safe to log."""
     return hashlib.blake2b(data, digest_size=6).hexdigest()

@@ -1,4 +1,4 @@
-"""Encrypts the private keys that are stored in the replicated settings: those of TLS and of DNSSEC."""
+"""Encryption of the TLS and DNSSEC private keys that are stored in the replicated settings."""
 
 from __future__ import annotations
 
@@ -14,35 +14,39 @@ _CONTEXT: Final = "aspen 2026 private keys in settings v1"
 
 
 class Box:
-    """Encrypts the private keys in the replicated settings, with a key derived from the cluster secret."""
+    """Encrypts and decrypts private keys, using a key derived from the cluster secret."""
 
-    def __init__(self, cookies: ClusterSecrets) -> None:
-        self._cookies = cookies
+    def __init__(self, secrets: ClusterSecrets) -> None:
+        self._secrets = secrets
 
     def seal(self, name: str, value: bytes) -> bytes:
-        """Encrypt `value` for the setting `name`. The result differs each time."""
-        return bytes(_aead(self._cookies.current).encrypt(value, aad=name.encode()))
+        """Encrypt `value` and bind it to the setting `name`. A random nonce makes each result different."""
+        return bytes(_aead(self._secrets.current).encrypt(value, aad=name.encode()))
 
     def open(self, name: str, sealed: bytes) -> bytes:
-        """Decrypt a value. Raises `CertificateError` if it was sealed with another cluster secret, or for
-        another setting."""
-        for cookie in self._cookies.all:
-            if (value := _opened(cookie, name, sealed)) is not None:
+        """Decrypt the value of the setting `name`.
+
+        Raises `CertificateError` if it was encrypted with an unknown cluster secret or for another setting.
+        """
+        for secret in self._secrets.all:
+            if (value := _decrypt(secret, name, sealed)) is not None:
                 return value
-        raise CertificateError(f"the setting {name} was sealed with another cluster secret")
+        raise CertificateError(f"the setting {name} was encrypted with another cluster secret")
 
     def is_old(self, name: str, sealed: bytes) -> bool:
-        """Whether it was sealed with an older cluster secret that is still accepted."""
-        opens = any(_opened(cookie, name, sealed) is not None for cookie in self._cookies.all[1:])
-        return opens and _opened(self._cookies.current, name, sealed) is None
+        """Return True if the value was encrypted with an accepted cluster secret other than the current."""
+        other_secrets = self._secrets.all[1:]
+        if all(_decrypt(secret, name, sealed) is None for secret in other_secrets):
+            return False
+        return _decrypt(self._secrets.current, name, sealed) is None
 
 
-def _aead(cookie: ClusterSecret) -> nacl.secret.Aead:
-    return nacl.secret.Aead(cookie.derive(_CONTEXT))
+def _aead(secret: ClusterSecret) -> nacl.secret.Aead:
+    return nacl.secret.Aead(secret.derive(_CONTEXT))
 
 
-def _opened(cookie: ClusterSecret, name: str, sealed: bytes) -> bytes | None:
+def _decrypt(secret: ClusterSecret, name: str, sealed: bytes) -> bytes | None:
     try:
-        return _aead(cookie).decrypt(sealed, aad=name.encode())
+        return _aead(secret).decrypt(sealed, aad=name.encode())
     except (nacl.exceptions.CryptoError, nacl.exceptions.ValueError, nacl.exceptions.TypeError):
         return None

@@ -1,53 +1,99 @@
-"""TCP listeners, TLS and ACME."""
+"""Limits and timeouts for TCP listeners, TLS and ACME."""
 
 from typing import Final
 
-TCP_BACKLOG: Final = 4_096  # connections that the kernel holds before they are accepted
-TCP_ACCEPT_BATCH: Final = 128  # connections accepted in one iteration of the event loop
-TCP_POLL_BATCH: Final = 256  # connections of one listener that are served in one iteration
-TCP_KEEPALIVE_IDLE_S: Final = 120  # before the first probe; longer than iroh keeps its idle connection
+# --- TCP listeners --------------------------------------------------------------------------------
+
+# The listen backlog limits the connections that the kernel queues until they are accepted.
+TCP_BACKLOG: Final = 4_096
+# At most this many connections are accepted in one event loop iteration.
+TCP_ACCEPT_BATCH: Final = 128
+# At most this many connections of one listener are served in one event loop iteration.
+TCP_POLL_BATCH: Final = 256
+# The first keepalive probe is sent after this much idle time, which is longer than iroh keeps an idle
+# connection. Further probes follow at the interval, and the connection closes after this many go unanswered.
+TCP_KEEPALIVE_IDLE_S: Final = 120
 TCP_KEEPALIVE_INTERVAL_S: Final = 10
-TCP_KEEPALIVE_PROBES: Final = 3  # unanswered; then the connection is closed
-TCP_FLUSH_MS: Final = 60_000  # for a client to read what is still buffered when its connection is closed
-# The next two aren't final, so that tests can change them for the compiled pool.
-TCP_ACTIVE_CONNECTIONS: int = 8_192  # that aren't idle; beyond it, the oldest stalled one is closed
-TCP_EVICTION_GRACE_MS: int = 1_000  # A client may take this long before it counts as stalled.
+TCP_KEEPALIVE_PROBES: Final = 3
+# When a connection is closed, the client has this long to read the data that is still buffered.
+TCP_FLUSH_MS: Final = 60_000
+# The next two limits are not `Final`, so that tests can change them even when the pool is compiled.
+# With more active (non-idle) connections than this, the oldest stalled one is closed.
+TCP_ACTIVE_CONNECTIONS: int = 8_192
+# A client may take this long before it counts as stalled.
+TCP_EVICTION_GRACE_MS: int = 1_000
+
+# --- TLS ------------------------------------------------------------------------------------------
+
+# A TLS handshake must complete within this time.
 TLS_HANDSHAKE_MS: Final = 5_000
-TLS_HANDSHAKES: Final = 4_096  # at the same time, on one listener, including those that are queued
-TLS_HANDSHAKES_FILE_SHARE: Final = 1 / 8  # They also take at most this share of the file limit.
-TLS_HANDSHAKES_PER_CLIENT: Final = 256  # from one address or IPv6 /64; loopback and proxies are exempt
-TLS_NEW_BATCH: Final = 16  # new handshakes that are handed to the thread together
-TLS_BEGUN_BATCH: Final = 64  # the same for those that have begun, whose next step is usually cheap
-HEALTH_CHECKERS: Final = 256  # remembered addresses of health checks, whose handshakes go first
-HEALTH_CHECKER_RATE: Final = (10, 20)  # such handshakes of one address per second, and at once
-TLS_CLOSE_MS: Final = 2_000  # for a client to read the last bytes and close the connection
-TLS_REFRESH_MS: Final = 2_000  # between two checks for a new certificate
-TLS_FILE_BYTES: Final = 262_144  # a certificate or key file
+# One listener has at most this many handshakes in progress or queued. They may also use at most this share
+# of the file descriptor limit.
+TLS_HANDSHAKES: Final = 4_096
+TLS_HANDSHAKES_FILE_SHARE: Final = 1 / 8
+# One IPv4 address or IPv6 /64 may have this many handshakes at once. Loopback and proxies are exempt.
+TLS_HANDSHAKES_PER_CLIENT: Final = 256
+# New handshakes are passed to the TLS thread in batches of this size.
+TLS_NEW_BATCH: Final = 16
+# Handshakes that have already started use larger batches, because their next step is usually cheap.
+TLS_BEGUN_BATCH: Final = 64
+# This many addresses of health checkers are remembered, so that their handshakes can get priority.
+HEALTH_CHECKERS: Final = 256
+# Each of those addresses gets priority for this many handshakes per second, with this burst size.
+HEALTH_CHECKER_RATE: Final = (10, 20)
+# After a TLS shutdown, the client has this long to read the remaining data and close the connection.
+TLS_CLOSE_MS: Final = 2_000
+
+# --- Certificates ---------------------------------------------------------------------------------
+
+# A node checks for a new certificate at this interval.
+TLS_REFRESH_MS: Final = 2_000
+# The maximum size of a certificate or key file.
+TLS_FILE_BYTES: Final = 262_144
+# A chain may contain at most this many certificates.
 TLS_CHAIN_CERTIFICATES: Final = 16
+# A self-signed certificate is valid for this many days, and is renewed this many days before it expires.
 TLS_SELF_SIGNED_DAYS: Final = 397
-TLS_SELF_SIGNED_RENEW_DAYS: Final = 30  # before it expires
-ACME_CHECK_MS: Final = 5_000  # between two checks whether a certificate must be renewed
-ACME_RENEW_PART: Final = 1 / 3  # a certificate is renewed when this part of its life is left
+TLS_SELF_SIGNED_RENEW_DAYS: Final = 30
+
+# --- ACME -----------------------------------------------------------------------------------------
+
+# The leader checks at this interval whether the certificate needs to be renewed.
+ACME_CHECK_MS: Final = 5_000
+# A certificate is renewed when this fraction of its lifetime remains.
+ACME_RENEW_PART: Final = 1 / 3
+# A certificate with a lifetime shorter than this is instead renewed when half of it remains.
 ACME_SHORT_LIFE_S: Final = 10 * 86_400
-ACME_RENEW_SHORT_PART: Final = 1 / 2  # … for certificates with a shorter life than that
-ACME_RENEW_LATEST_PART: Final = 0.3  # … at the latest, whatever the authority suggests
-ACME_SUGGESTION_S: Final = 21_600  # between two requests for it, unless the authority says otherwise
+ACME_RENEW_SHORT_PART: Final = 1 / 2
+# Even if the CA suggests a later time, renewal starts when this fraction of the lifetime remains.
+ACME_RENEW_LATEST_PART: Final = 0.3
+# The CA's renewal information (ARI, RFC 9773) is polled at this interval, unless the CA requests another
+# interval. A requested interval is clamped to the minimum and maximum.
+ACME_SUGGESTION_S: Final = 21_600
 ACME_SUGGESTION_MIN_S: Final = 60
 ACME_SUGGESTION_MAX_S: Final = 86_400
-ACME_DNS_MS: Final = 3_000  # before the name servers are asked for the records of a challenge, each time
-ACME_DNS_MAX_MS: Final = 120_000  # for all of them to have these
-ACME_ORDER_MS: Final = 240_000  # from the order to the certificate
-ACME_REQUEST_MS: Final = 10_000  # for one request to the authority
-ACME_ALPN_NAMES: Final = 8  # that the authority checks with tls-alpn-01 at the same time
-ACME_POLL_MS: Final = 250  # before the state of an order is requested again; doubles
+# The name servers are polled for the dns-01 challenge records at this interval, until this timeout.
+ACME_DNS_MS: Final = 3_000
+ACME_DNS_MAX_MS: Final = 120_000
+# An order must produce a certificate within this time.
+ACME_ORDER_MS: Final = 240_000
+# The timeout for one request to the CA.
+ACME_REQUEST_MS: Final = 10_000
+# The CA is asked to validate at most this many names at once with tls-alpn-01.
+ACME_ALPN_NAMES: Final = 8
+# The status of an order is polled at an interval that doubles from the first value to the second.
+ACME_POLL_MS: Final = 250
 ACME_POLL_MAX_MS: Final = 4_000
-ACME_REASON_CHARS: Final = 500  # length of the authority's reason in messages
-ACME_RETRY_MIN_MS: Final = 300_000  # after a failure; doubles. Authorities allow few failures an hour
+# Error messages from the CA are truncated to this length.
+ACME_REASON_CHARS: Final = 500
+# The backoff after a failed order doubles from the minimum to the maximum. CAs allow few failures per hour.
+ACME_RETRY_MIN_MS: Final = 300_000
 ACME_RETRY_MAX_MS: Final = 21_600_000
-ACME_RETRY_AFTER_S: Final = 7 * 86_400  # … at most, whatever the authority asks for
+# A Retry-After header from the CA is capped at this value.
+ACME_RETRY_AFTER_S: Final = 7 * 86_400
 
 # These relations must hold however the values above are tuned.
-assert 3 * ACME_ALPN_NAMES < TLS_HANDSHAKES_PER_CLIENT  # an authority may connect several times for each
+assert 3 * ACME_ALPN_NAMES < TLS_HANDSHAKES_PER_CLIENT  # A CA may connect several times for each name.
 assert ACME_DNS_MAX_MS < ACME_ORDER_MS
-assert ACME_ORDER_MS < ACME_RETRY_MIN_MS  # the previous leader's order has ended by then
+assert ACME_ORDER_MS < ACME_RETRY_MIN_MS  # The previous leader's order must end before the next attempt.
 assert TLS_HANDSHAKES_PER_CLIENT < TLS_HANDSHAKES

@@ -202,16 +202,16 @@ class Driver(ABC, Generic[C]):
     """Runs all the QUIC connections of one UDP socket. Not thread-safe."""
 
     def __init__(
-        self, identity: Identity, *, in_all: int, per_client: int, handshakes: int, retry_above: int
+        self, identity: Identity, *, max_connections: int, per_client: int, handshakes: int, retry_above: int
     ) -> None:
         """Create a driver. Stateless reset tokens are derived from `identity`.
 
-        `in_all` and `per_client` limit the number of connections. With `handshakes` handshakes in progress, a
-        new one evicts the oldest. With `retry_above` in progress, new clients receive a Retry.
+        `max_connections` and `per_client` limit the number of connections. With `handshakes` handshakes in
+        progress, a new one evicts the oldest. With `retry_above` in progress, new clients receive a Retry.
         """
-        self.held: Guard[C] = Guard(in_all, per_client)
+        self.held: Guard[C] = Guard(max_connections, per_client)
         self._handshaking: Guard[C] = Guard(handshakes, handshakes, self._evict_handshake)
-        self._max_connections = in_all
+        self._max_connections = max_connections
         self._retry_above = retry_above
         self._retry = QuicRetryTokenHandler()
         self._by_id: dict[bytes, C] = {}

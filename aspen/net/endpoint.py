@@ -89,7 +89,7 @@ class Endpoint(Driver[NodeConnection]):
         """
         super().__init__(
             identity,
-            in_all=limits.NET_CONNECTIONS,
+            max_connections=limits.NET_CONNECTIONS,
             per_client=limits.NET_CONNECTIONS,
             handshakes=limits.NET_UNAUTHENTICATED,
             retry_above=limits.NET_RETRY_ABOVE,

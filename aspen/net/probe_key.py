@@ -20,7 +20,7 @@ from aspen.net.udp import SocketAddress, numeric, open_udp
 async def probe_key(address: Address, alpn: str) -> EndpointId | None:
     """Return the key of the node at an IP address and port, or None if no node responds in time."""
     # The prober neither accepts nor resets connections, so a throwaway identity is enough.
-    prober = _Prober(Identity.generate(), in_all=1, per_client=1, handshakes=1, retry_above=1)
+    prober = _Prober(Identity.generate(), max_connections=1, per_client=1, handshakes=1, retry_above=1)
     try:
         prober.listen(open_udp("::" if ":" in address[0] else "0.0.0.0", 0))  # noqa: S104  any source address
         async with asyncio.timeout(NET_DIAL_MS / 1_000):

@@ -1,1 +1,1 @@
-"""Logs, traces, metrics and profiles."""
+"""Logging, request tracing, metrics and profiling."""

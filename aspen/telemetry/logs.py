@@ -1,8 +1,10 @@
-"""Logging to standard error: as text on a terminal, else as JSON lines.
+"""Logging to standard error, as text on a terminal and as JSON lines otherwise.
 
-Code calls `structlog.get_logger("aspen.part").info("event", key=value)`. Libraries (aiohttp, aioquic,
-asyncio) log the same way. Secrets are replaced: values whose names suggest a secret, at any depth, and all
-texts that were passed to `never_show`.
+To log, call `structlog.get_logger("aspen.component").info("event", key=value)`. Messages from libraries such
+as aiohttp, aioquic and asyncio go through the same pipeline.
+
+Secrets are redacted. This applies to values whose names suggest a secret, at any nesting depth, and to every
+string that was passed to `never_show`.
 """
 
 from __future__ import annotations
@@ -21,14 +23,14 @@ from aspen.limits import LOG_SECRET_CHARS
 if "structlog" in sys.modules or "rich" in sys.modules:
     import structlog
 else:
-    # structlog would load rich to print exceptions, which `configure` turns into text before.
+    # Stop structlog from importing rich to render exceptions. `configure` formats them as plain text anyway.
     sys.modules["rich"] = None  # type: ignore[assignment]
     import structlog
 
     del sys.modules["rich"]
 
 REDACTED: Final = "[redacted]"
-# A value is secret if one of these words is in its name: `admin_token`, `X-Cookie`, `secretKey`.
+# A value is redacted if its name contains one of these words, as in `admin_token`, `X-Cookie` or `secretKey`.
 _SECRET_WORDS: Final = frozenset(
     {
         "authorization",
@@ -49,9 +51,9 @@ _SECRET_WORDS: Final = frozenset(
     }
 )
 _WORD: Final = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+(?![a-z])")
-# `Bearer …`, `cookie=…` and `token: …` in free text, such as an exception's message. A sentence after a colon
-# is no secret: "token: No such file", "cookie: it is empty".
-_IN_TEXT: Final = re.compile(
+# Matches `Bearer …`, `cookie=…` and `token: …` in free text, such as an exception message. It does not match
+# when a sentence follows the colon, as in "token: No such file" or "cookie: it is empty".
+_SECRET_IN_TEXT: Final = re.compile(
     r"""(?ix)
     \b( bearer\s+ (?!token\b)
       | (?<!without\ a\ )(?:admin_token|token|cluster_secret|cookie|secret_key|secret|password) ["']?\s*
@@ -60,40 +62,39 @@ _IN_TEXT: Final = re.compile(
     ( "[^"]*" | '[^']*' | [^\s,;)}\]]+ )
     """
 )
-_known: set[str] = set()
-"""The secrets of this process, which are replaced everywhere."""
-_members: dict[int, str] = {}
-_DEPTH: Final = 6  # of nested values looked into; anything deeper is replaced
+_secrets: set[str] = set()
+"""This process's secrets, which are redacted wherever they appear."""
+_member_names: dict[int, str] = {}
+_MAX_DEPTH: Final = 6  # Values that are nested more deeply are redacted without being inspected.
 
-# Below the level of warnings, they log their own internals.
+# These libraries log only their internals below the warning level.
 _QUIET_LIBRARIES: Final = ("aiohttp.access", "asyncio", "quic")
 
 
 def is_secret_name(name: str) -> bool:
-    """Whether a value under this name must not be shown."""
+    """Return True if a value with this name must be redacted."""
     return any(word.lower() in _SECRET_WORDS for word in _WORD.findall(name))
 
 
 def never_show(secrets: Iterable[str]) -> None:
-    """Replace these texts in all later log entries, except those that are short enough to be an ordinary
-    word."""
+    """Redact these strings from all future log entries, unless they are short enough to be ordinary words."""
     for text in secrets:
         if len(text) >= LOG_SECRET_CHARS:
-            _known.update(_spellings(text))
+            _secrets.update(_escaped_forms(text))
 
 
-def _spellings(text: str) -> set[str]:
-    """The text, and its forms in Python, JSON and URLs, which messages may contain."""
+def _escaped_forms(text: str) -> set[str]:
+    """Return the string and its Python, JSON and URL escapings, any of which may appear in a message."""
     return {text, repr(text)[1:-1], repr(text.encode())[2:-1], json.dumps(text)[1:-1], quote(text, safe="")}
 
 
 def redact(value: Any, depth: int = 0) -> Any:
-    """The value without secrets."""
+    """Return a copy of `value` with all secrets redacted."""
     if isinstance(value, str):
-        for secret in sorted(_known, key=len, reverse=True):
+        for secret in sorted(_secrets, key=len, reverse=True):
             value = value.replace(secret, REDACTED)
-        return _IN_TEXT.sub(rf"\1{REDACTED}", value)
-    if depth > _DEPTH:
+        return _SECRET_IN_TEXT.sub(rf"\1{REDACTED}", value)
+    if depth > _MAX_DEPTH:
         return REDACTED
     if isinstance(value, dict):
         return {
@@ -103,41 +104,41 @@ def redact(value: Any, depth: int = 0) -> Any:
     if isinstance(value, list | tuple | set | frozenset):
         return [redact(item, depth + 1) for item in value]
     if isinstance(value, bytes | bytearray | memoryview):
-        return f"{len(value)} bytes"  # raw bytes may be a key
+        return f"{len(value)} bytes"  # Raw bytes could be a key.
     if value is None or isinstance(value, int | float):
         return value
-    return redact(str(value))  # for instance an exception
+    return redact(str(value))  # For example, an exception.
 
 
 def redact_event(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """A structlog processor that applies `redact`. It must run after exceptions were turned into text."""
+    """Apply `redact` as a structlog processor. This must run after exceptions have been formatted."""
     for key, value in event.items():
         event[key] = REDACTED if is_secret_name(key) else redact(value)
     return event
 
 
 def members_are(names: Mapping[int, str]) -> None:
-    """Add the names of the cluster's members, by node id, to all later log entries that concern one."""
-    _members.clear()
-    _members.update(names)
+    """Set the members' names by node ID. Log entries that refer to a member then include its name."""
+    _member_names.clear()
+    _member_names.update(names)
 
 
-def _name_member(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    if name := _members.get(event.get("node_id") or event.get("leader") or 0):
+def _add_member_name(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    if name := _member_names.get(event.get("node_id") or event.get("leader") or 0):
         event.setdefault("name", name)
     return event
 
 
 def configure(log_format: LogFormat, level: LogLevel) -> None:
-    """Set up structlog and the standard library's logging. Call this once, at the start of a process."""
+    """Configure structlog and the standard library's logging. Call this once, when the process starts."""
     stream = sys.stderr
-    people = log_format is LogFormat.CONSOLE or (log_format is LogFormat.AUTO and stream.isatty())
+    use_console = log_format is LogFormat.CONSOLE or (log_format is LogFormat.AUTO and stream.isatty())
     shared: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
-        _name_member,
+        _add_member_name,
         structlog.stdlib.add_log_level,
         structlog.stdlib.add_logger_name,
-        structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if people else "iso", utc=not people),
+        structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if use_console else "iso", utc=not use_console),
         structlog.processors.StackInfoRenderer(),
     ]
     rendering: list[structlog.typing.Processor] = [
@@ -145,7 +146,7 @@ def configure(log_format: LogFormat, level: LogLevel) -> None:
         structlog.processors.format_exc_info,
         redact_event,
     ]
-    if people:
+    if use_console:
         rendering.append(structlog.dev.ConsoleRenderer(colors=stream.isatty(), pad_event_to=32))
     else:
         rendering.append(structlog.processors.JSONRenderer(default=str))

@@ -1,6 +1,6 @@
-"""Makes Prometheus metric families from the counters of a node's parts.
+"""Builds Prometheus metric families from the counters that a node's components keep.
 
-Names follow Prometheus' conventions: base units, and `_total` is added to the name of a counter.
+Names follow Prometheus conventions. They use base units, and `_total` is appended to counter names.
 """
 
 from __future__ import annotations
@@ -20,56 +20,61 @@ from aspen.telemetry.histogram import Histogram
 
 
 class Page(Collector):
-    """The metrics page of one node. Subclasses yield the metrics in `collect`, which each request calls.
-    There is no global registry, so one process can have several pages."""
+    """The base class for a metrics page. Subclasses implement `collect`, which is called on every scrape.
+
+    There is no global registry, so one process can serve several pages.
+    """
 
     def __init__(self) -> None:
         self._process = ProcessCollector(registry=None)
         DESCRIPTORS.keep_reserve()
 
     def render(self) -> bytes:
-        """All metrics in the text format."""
-        with DESCRIPTORS.lent():  # what the kernel knows of a process is read from files
+        """Return all metrics in the Prometheus text format."""
+        with DESCRIPTORS.lent():  # The process metrics are read from files.
             return generate_latest(self)
 
 
-def gauge(name: str, meaning: str, value: float) -> Metric:
-    return GaugeMetricFamily(name, meaning, value=value)
+def gauge(name: str, help_text: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, help_text, value=value)
 
 
-def counter(name: str, meaning: str, value: float) -> Metric:
-    return CounterMetricFamily(name, meaning, value=value)
+def counter(name: str, help_text: str, value: float) -> Metric:
+    return CounterMetricFamily(name, help_text, value=value)
 
 
 def counters(
-    name: str, meaning: str, label: str, counts: Mapping[str, float], known: Iterable[str] = ()
+    name: str, help_text: str, label: str, counts: Mapping[str, float], initial_labels: Iterable[str] = ()
 ) -> Metric:
-    """The label values in `known` are shown from the start, with 0. Otherwise a rate would miss their first
-    event."""
-    family = CounterMetricFamily(name, meaning, labels=[label])
-    for value, count in sorted({**dict.fromkeys(known, 0), **counts}.items()):
-        family.add_metric([value], count)
+    """Return a counter family with one label.
+
+    The label values in `initial_labels` are exported as 0 from the start. Otherwise `rate()` would miss their
+    first increment.
+    """
+    family = CounterMetricFamily(name, help_text, labels=[label])
+    for label_value, count in sorted({**dict.fromkeys(initial_labels, 0), **counts}.items()):
+        family.add_metric([label_value], count)
     return family
 
 
-def gauges(name: str, meaning: str, label: str, values: Mapping[str, float]) -> Metric:
-    family = GaugeMetricFamily(name, meaning, labels=[label])
-    for value, shown in values.items():
-        family.add_metric([value], shown)
+def gauges(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
+    family = GaugeMetricFamily(name, help_text, labels=[label])
+    for label_value, value in values.items():
+        family.add_metric([label_value], value)
     return family
 
 
-def histogram(name: str, meaning: str, found: Histogram) -> Metric:
-    return HistogramMetricFamily(name, meaning, cumulative(found.bounds, found.buckets), found.sum)
+def histogram(name: str, help_text: str, source: Histogram) -> Metric:
+    return HistogramMetricFamily(name, help_text, cumulative(source.bounds, source.buckets), source.sum)
 
 
-def histograms(name: str, meaning: str, label: str, found: Mapping[str, Histogram]) -> Metric:
-    family = HistogramMetricFamily(name, meaning, labels=[label])
-    for value, each in found.items():
-        family.add_metric([value], cumulative(each.bounds, each.buckets), each.sum)
+def histograms(name: str, help_text: str, label: str, sources: Mapping[str, Histogram]) -> Metric:
+    family = HistogramMetricFamily(name, help_text, labels=[label])
+    for label_value, source in sources.items():
+        family.add_metric([label_value], cumulative(source.bounds, source.buckets), source.sum)
     return family
 
 
 def cumulative(bounds: Sequence[float], buckets: Sequence[int]) -> list[Any]:
-    """Buckets in Prometheus' form: (upper bound, number of values up to it)."""
+    """Return the buckets as Prometheus expects them, in pairs of upper bound and cumulative count."""
     return list(zip([*map(repr, bounds), "+Inf"], accumulate(buckets), strict=True))

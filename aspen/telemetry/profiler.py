@@ -1,8 +1,9 @@
-"""A sampling profiler: records the stacks of a node's threads for a few seconds.
+"""A sampling profiler that records the stacks of a node's threads for a few seconds.
 
-A sample has the stacks of all threads that work. Threads that wait for events, tasks or a lock don't count,
-but those in a system call such as a sync do. The interpreter's lock delays samples, so their shares are
-reliable and their number isn't. Nothing is measured unless a profile is requested.
+Each sampling round records the stack of every busy thread. Threads that are waiting for events, tasks or a
+lock are skipped, but threads in a system call such as fsync are included. The GIL delays sampling, so the
+proportions of the samples are reliable but their absolute number is not. The profiler has no overhead unless
+a profile is requested.
 """
 
 from __future__ import annotations
@@ -20,92 +21,100 @@ import msgspec
 from aspen.base.aliases import DEPRECATED
 from aspen.limits import PROFILE_FRAMES, PROFILE_INTERVAL_MS, PROFILE_STACKS
 
-# The first match in a frame's file name decides to which part the sample belongs.
+_ZONE_LOGIC: Final = tuple(f"/aspen/zones/{name}/" for name in ("edit", "dnssec", "primary", "secondary"))
+_ROUTES: Final = ("/aspen/pkarr/", "/aspen/kv/", "/aspen/zones/routes/", "/aspen/zones/powerdns/")
+# A sample is attributed to the first component that matches the file name of a frame, innermost frame first.
 PARTS: Final = (
     ("verify", ("/aspen/pkarr/core/packet.py", "/nacl/", "/aspen/dns/wire/message.py")),
-    ("dns", ("/aspen/dns/",)),
+    ("dns", ("/aspen/dns/", *_ZONE_LOGIC)),
     ("lmdb", ("/aspen/state/", "/aspen/raft/node/storage.py", "/aspen/raft/node/writer.py", "/lmdb/")),
-    ("raft", ("/aspen/raft/", "/aspen/services/proposer.py")),
+    ("raft", ("/aspen/raft/", "/aspen/cluster/proposer.py")),
     ("quic", ("/aspen/net/", "/aioquic/")),
-    ("http", ("/aspen/http/", "/aspen/pkarr/", "/aiohttp/", "/multidict/", "/yarl/")),
+    ("http", ("/aspen/http/", *_ROUTES, "/aiohttp/", "/multidict/", "/yarl/")),
     ("loop", ("/asyncio/", "/uvloop/")),
 )
 OTHER: Final = "other"
 _WAITING: Final = frozenset({"wait", "select", "get", "poll", "_recv", "acquire", "accept", "_worker"})
 _ROOT: Final = str(Path(__file__).parents[2])
+_CLOCK_TICKS_PER_S: Final = 100  # USER_HZ, the unit of CPU times in /proc
 
 
 class FunctionShare(msgspec.Struct, frozen=True):
     name: str
-    """Module and function."""
+    """The function's module and qualified name."""
     place: str
-    """File and line where it begins."""
+    """The file and line where the function is defined."""
     own: int
-    """Samples in which the function itself was running."""
+    """The number of samples in which the function itself was running."""
     total: int
-    """… or a function that it had called."""
+    """The number of samples in which the function or one of its callees was running."""
 
 
 class Profile(msgspec.Struct, frozen=True):
     seconds: float
     looks: Annotated[int, DEPRECATED]
     samples: int
-    """Stacks counted. At each look several threads may work, or none."""
+    """The number of stacks recorded. Each round records one for every busy thread."""
     parts: dict[str, int]
-    """Samples by part of the program."""
+    """The number of samples for each component."""
     functions: list[FunctionShare]
-    """Those with the most samples of their own first."""
+    """The sampled functions, in descending order of `own`."""
     stacks: dict[str, int]
-    """Samples by stack: its functions, the outermost first, with semicolons between them."""
+    """The number of samples for each stack, written outermost function first and separated by semicolons."""
     cpu: dict[str, float]
-    """Processor seconds of each process meanwhile."""
+    """The CPU seconds that each process used during the profile."""
     # Nodes also send this struct to each other, in a format that has only `looks`. UNSET is not encoded.
     sampling_rounds: int | msgspec.UnsetType = msgspec.UNSET
     """How many times the threads were sampled."""
 
 
 def is_waiting(frame: FrameType) -> bool:
-    """Whether a thread waits for work."""
-    name, file = frame.f_code.co_name, frame.f_code.co_filename
+    """Return True if a thread is waiting for work, judging by its innermost frame."""
+    name = frame.f_code.co_name
+    file = frame.f_code.co_filename
     if name in _WAITING and "/lib/python" in file:
         return True
-    return name == "_take_over" and file.endswith("/aspen/raft/node/writer.py")  # its queue is empty
+    # The Raft writer thread blocks in this function while its queue is empty.
+    return name == "_take_over" and file.endswith("/aspen/raft/node/writer.py")
 
 
 def part_of(frame: FrameType | None) -> str:
-    """The part of the program that a stack belongs to, one of `PARTS` or `OTHER`."""
+    """Return the component that a stack belongs to, which is a name from `PARTS` or `OTHER`."""
     while frame is not None:
         file = frame.f_code.co_filename
-        for part, marks in PARTS:
-            if any(mark in file for mark in marks):
+        for part, patterns in PARTS:
+            if any(pattern in file for pattern in patterns):
                 return part
         frame = frame.f_back
     return OTHER
 
 
-def _at_work(resting: int | None) -> list[FrameType]:
-    """The innermost frames of the other threads that work. The thread `resting` is known not to."""
-    left_out, frames = (threading.get_ident(), resting), sys._current_frames()
-    return [frame for thread, frame in frames.items() if thread not in left_out and not is_waiting(frame)]
+def _busy_frames(idle_thread: int | None) -> list[FrameType]:
+    """Return the innermost frame of every other busy thread. `idle_thread` is already known to be idle."""
+    excluded = (threading.get_ident(), idle_thread)
+    frames = sys._current_frames()
+    return [frame for thread, frame in frames.items() if thread not in excluded and not is_waiting(frame)]
 
 
 def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Profile:
-    """Take samples for this time, or until `stop` is set. `pids` are the processes whose processor time is
-    reported."""
+    """Sample for `seconds` or until `stop` is set, and report the CPU time of the processes in `pids`."""
     interval_s = PROFILE_INTERVAL_MS / 1000
-    # While the main thread runs C code, its stack ends with the Python caller. So its processor time tells
-    # whether the event loop works or waits.
+    # While the main thread is in C code, its stack ends at the Python caller whether it is busy or not. Its
+    # CPU time shows whether the event loop is working or waiting.
     main = threading.main_thread().ident or 0
     clock = time.pthread_getcpuclockid(main)
-    used_s, count = time.clock_gettime(clock), 0
+    used_s = time.clock_gettime(clock)
+    rounds = 0
     parts: Counter[str] = Counter()
     stacks: Counter[tuple[CodeType, ...]] = Counter()
     cpu = {name: _cpu_s(pid) for name, pid in pids.items()}
-    began = time.monotonic()
-    while time.monotonic() - began < seconds and not stop.wait(interval_s):
-        count += 1
-        before_s, used_s = used_s, time.clock_gettime(clock)
-        for frame in _at_work(resting=None if used_s - before_s > interval_s / 10 else main):
+    started_at = time.monotonic()
+    while time.monotonic() - started_at < seconds and not stop.wait(interval_s):
+        rounds += 1
+        before_s = used_s
+        used_s = time.clock_gettime(clock)
+        is_main_busy = used_s - before_s > interval_s / 10
+        for frame in _busy_frames(idle_thread=None if is_main_busy else main):
             parts[part_of(frame)] += 1
             stack = _stack(frame)
             if stack not in stacks and len(stacks) >= PROFILE_STACKS:
@@ -115,8 +124,8 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
     for stack, samples in stacks.items():
         collapsed[";".join(map(_name, stack))] += samples
     return Profile(
-        seconds=round(time.monotonic() - began, 3),
-        looks=count,
+        seconds=round(time.monotonic() - started_at, 3),
+        looks=rounds,
         samples=stacks.total(),
         parts=dict(parts.most_common()),
         functions=_functions(stacks),
@@ -126,7 +135,7 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
 
 
 def _stack(frame: FrameType | None) -> tuple[CodeType, ...]:
-    """The functions of a stack, the outermost first."""
+    """Return the code objects of a stack, outermost first."""
     codes: list[CodeType] = []
     while frame is not None and len(codes) < PROFILE_FRAMES:
         codes.append(frame.f_code)
@@ -153,19 +162,20 @@ def _name(code: CodeType) -> str:
 
 
 def _file(code: CodeType) -> str:
-    """The file's path below the folder that its package is in."""
+    """Return the source file's path relative to the directory that contains its top-level package."""
     path = code.co_filename
-    for mark in ("/site-packages/", f"{_ROOT}/"):
-        if mark in path:
-            return path.partition(mark)[2]
+    for pattern in ("/site-packages/", f"{_ROOT}/"):
+        if pattern in path:
+            return path.partition(pattern)[2]
     library = path.partition("/lib/python")[2]
     return library.partition("/")[2] or path
 
 
 def _cpu_s(pid: int) -> float:
-    """Processor seconds of a process so far; 0 if the system doesn't report them."""
+    """Return the CPU seconds that a process has used, or 0 if that is unavailable."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return 0.0
-    return (int(fields[11]) + int(fields[12])) / 100
+    user_ticks, system_ticks = fields[11:13]  # utime and stime; see proc(5)
+    return (int(user_ticks) + int(system_ticks)) / _CLOCK_TICKS_PER_S

@@ -1,7 +1,7 @@
-"""Logs operations that took longer than `slow_operation_ms`, with the duration of their stages.
+"""Logs operations that take longer than `slow_operation_ms`, with the duration of each stage.
 
-On a slow machine all operations are slow, so the number of log entries is limited. The next entry has the
-number of those omitted.
+On an overloaded machine every operation is slow, so the log is rate-limited. The next entry that is logged
+reports how many were suppressed.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ log = structlog.get_logger("aspen.slow")
 
 
 class SlowLog:
-    """The log of one node. Any thread may call `note`."""
+    """One node's slow operation log. `note` may be called from any thread."""
 
     def __init__(self, threshold_ms: int = 0) -> None:
-        """0 disables the log."""
+        """Create the log. A threshold of 0 disables it."""
         self.threshold_s = threshold_ms / 1000 if threshold_ms else float("inf")
         self._limiter = RateLimiter(Rate(SLOW_LINES_PER_S, SLOW_LINES), peers=1)
         self._unlogged = 0
@@ -32,6 +32,7 @@ class SlowLog:
         if self._limiter.take(None, time.monotonic()) > 0:
             self._unlogged += 1
             return
-        unlogged, self._unlogged = self._unlogged, 0
-        told = {"unlogged": unlogged} if unlogged else {}
-        log.warning("slow operation", operation=operation, ms=round(elapsed_s * 1000, 1), **details, **told)
+        unlogged = self._unlogged
+        self._unlogged = 0
+        extra = {"unlogged": unlogged} if unlogged else {}
+        log.warning("slow_operation", operation=operation, ms=round(elapsed_s * 1000, 1), **details, **extra)

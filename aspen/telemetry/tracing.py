@@ -1,9 +1,11 @@
-"""Traces: the id of a request, and the times at which it reached each stage.
+"""Request tracing, which records a request's ID and the time at which it reached each stage.
 
-Every HTTP request has a `Trace` while it is answered. All code finds it in `CURRENT`, so functions needn't
-pass it on. The id of a *carried* trace is also written to the Raft log beside the request's command, and
-every member logs it when it applies the command (`raft.core.ports`). Only requests to which the client
-gave an id are carried, and only a few each second.
+Every HTTP request has a `Trace` while it is being handled. The trace is available in the context variable
+`CURRENT`, so it does not need to be passed around.
+
+The ID of a *carried* trace is also written to the Raft log along with the request's command, and every member
+logs it when applying the command (`raft.core.ports`). A trace is carried only if the client supplied the
+request ID, and only a few are carried each second.
 """
 
 from __future__ import annotations
@@ -22,10 +24,10 @@ _ID: Final = re.compile(rf"[A-Za-z0-9._:/+=@-]{{1,{REQUEST_ID_CHARS}}}")
 
 
 class Written(Protocol):
-    """Times of the transaction that applied an entry."""
+    """The timestamps of the transaction that applied a log entry."""
 
     handed_s: float
-    """When the entry, known to be committed, was passed to the writer thread."""
+    """When the committed entry was passed to the writer thread."""
     begun_s: float
     applied_s: float
     durable_s: float
@@ -37,34 +39,35 @@ class RequestClient(Protocol):
     def is_gone(self) -> bool: ...
 
     async def check(self) -> None:
-        """Raises `ConnectionResetError` if it has disconnected."""
+        """Raise `ConnectionResetError` if the client has disconnected."""
         ...
 
 
 class Trace(msgspec.Struct, eq=False):
-    """The trace of one request. Times are those of `time.monotonic`; 0 means not yet.
+    """The trace of one request. Timestamps come from `time.monotonic`, and are 0 until they are recorded.
 
-    Every request has one and few are ever read, so recording a time must be cheap.
+    Every request has a trace but few are ever read, so recording a timestamp must be cheap.
     """
 
     request_id: str
     carried: bool
     began_s: float
     received_s: float = 0.0
+    """When the request body was received."""
     verified_s: float = 0.0
-    """When the body was received, and when the packet in it was verified."""
+    """When the pkarr packet in the body was verified."""
     queued_s: float = 0.0
-    """When the request's last command was passed to a leader."""
+    """When the request's last command was passed to the leader."""
     written: Written | None = None
-    """The times after that."""
+    """The timestamps of the stages that follow `queued_s`."""
     streamed_s: float = 0.0
-    """How long the request lasted because the client wanted it to, such as a long poll."""
+    """The time that the request spent waiting at the client's request, as in a long poll."""
     client: RequestClient | None = None
-    """A write begins only if this client is still connected; None after the first write, or if it needn't
-    be."""
+    """The client that must still be connected for a write to start. It is None after the first write, or if
+    no check is needed."""
 
     def stages_ms(self, ended_s: float) -> dict[str, float]:
-        """The duration of each stage that the request has reached."""
+        """Return the duration of each stage that the request has completed."""
         ends = {"receive": self.received_s, "verify": self.verified_s, "queue": self.queued_s}
         if (written := self.written) is not None:
             ends |= {
@@ -83,28 +86,29 @@ class Trace(msgspec.Struct, eq=False):
 
 
 CURRENT: Final[ContextVar[Trace | None]] = ContextVar("aspen_trace", default=None)
-"""The trace of the request that is being answered."""
+"""The trace of the request that is currently being handled."""
 
 
 async def check_client() -> None:
-    """Call this before a write begins. Raises `ConnectionResetError` if the client has disconnected."""
+    """Raise `ConnectionResetError` if the client has disconnected. Call this before starting a write."""
     trace = CURRENT.get()
     if trace is not None and trace.client is not None:
         await trace.client.check()
 
 
 class RequestIds:
-    """Assigns ids to the requests of one listener."""
+    """Assigns IDs to the requests of one listener."""
 
     def __init__(self, prefix: str) -> None:
-        """`prefix` distinguishes this process's ids from those of others."""
+        """Create a generator whose `prefix` distinguishes this process's IDs from those of other
+        processes."""
         self._prefix = prefix + "-"
         self._count = count(1)
 
-    def of(self, given_untrusted: str | None) -> tuple[str, bool]:
-        """A request's id, and whether it is the client's. An invalid id of a client is ignored."""
-        if given_untrusted is not None and _ID.fullmatch(given_untrusted):
-            return given_untrusted, True
+    def of(self, header_untrusted: str | None) -> tuple[str, bool]:
+        """Return a request's ID and whether the client supplied it. An invalid client ID is ignored."""
+        if header_untrusted is not None and _ID.fullmatch(header_untrusted):
+            return header_untrusted, True
         return self.new(), False
 
     def new(self) -> str:

@@ -1,1 +1,1 @@
-"""TLS for clients: certificates, ACME, the TLS listener, DNS over QUIC."""
+"""TLS for client connections: certificates, ACME, the TLS listener and DNS over QUIC."""

@@ -1,14 +1,15 @@
-"""Certificates from an ACME authority (RFC 8555), for the whole cluster.
+"""Obtains and renews the cluster's certificate from an ACME CA (RFC 8555).
 
-The leader orders one certificate for the names of all members (`wanted.py`) and stores it, encrypted, in the
-replicated settings, from which every node loads it (`SharedCertificate`). There is only one order at a time.
-The settings also contain the order, its time and whether it failed. So every node can report a failure, and
-the next attempt, of this leader or another one, waits long enough and continues the same order. The account's
-key is stored there, too.
+The leader orders one certificate for the names of all members (see `order_selection`) and stores it,
+encrypted, in the replicated settings. Every node loads it from there (`SharedCertificate`).
 
-So are the responses to the authority's challenges, because it may connect to any node.
-`http/acme_challenge.py` answers HTTP-01 (RFC 8555 §8.3), and `AlpnAnswers` TLS-ALPN-01 (RFC 8737), with a
-certificate for clients that offer the authority's application protocol.
+The replicated settings also contain the account key and the latest order, with its time and whether it
+failed. This lets every node report a failure. It also lets the next attempt, even by a different leader,
+respect the backoff and resume the same order. Only one order is in progress at a time.
+
+Challenge responses are replicated too, because the CA may connect to any node. `http/acme_challenge.py`
+answers HTTP-01 (RFC 8555 §8.3). `AlpnAnswers` answers TLS-ALPN-01 (RFC 8737) by presenting a special
+certificate to clients that offer the `acme-tls/1` protocol.
 """
 
 from __future__ import annotations
@@ -51,67 +52,69 @@ log = structlog.get_logger("aspen.tls.acme")
 Kind = Literal["http-01", "tls-alpn-01", "dns-01"]
 
 CHALLENGE: Final = "tls/acme-challenge/"
-"""Settings with this prefix contain the responses, by the challenge's token."""
+"""The prefix of the settings that contain challenge responses. HTTP-01 responses are keyed by token."""
 _ALPN_CHALLENGE: Final = CHALLENGE + "alpn/"
-"""Settings with this prefix contain them by the server name that the authority requests (RFC 6066 §3)."""
+"""The prefix for TLS-ALPN-01 responses, keyed by the server name that the CA requests (RFC 6066 §3)."""
 
 DNS_CHALLENGE: Final = CHALLENGE + "dns/"
-"""Settings with this prefix name the records with responses, as `<name>/<text>`, so that any leader can
-remove them."""
+"""The prefix of the settings that track DNS-01 records as `<name>/<text>`, so any leader can remove them."""
 
 ALPN: Final = "acme-tls/1"
-_OFFERED: Final = bytes((len(ALPN),)) + ALPN.encode()  # as a ClientHello has it (RFC 7301 §3.1)
+_ALPN_WIRE: Final = bytes((len(ALPN),)) + ALPN.encode()  # as encoded in a ClientHello (RFC 7301 §3.1)
 _ACME_IDENTIFIER: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 _OCTET_STRING_OF_32: Final = b"\x04\x20"
 
 
 class ChallengeRecords(Protocol):
-    """Writes TXT records at `_acme-challenge.<name>`. Raises `CertificateError`, `ProposalError`."""
+    """Manages TXT records at `_acme-challenge.<name>`. Methods raise `CertificateError` or
+    `ProposalError`."""
 
     async def add(self, name: str, text: str) -> None: ...
 
     async def remove(self, name: str, text: str) -> None: ...
 
     async def lacking(self, name: str, text: str) -> Sequence[str]:
-        """The name servers that answer without the record."""
+        """Return the name servers whose responses do not contain the record."""
 
 
 class AlpnAnswers:
-    """Provides the TLS contexts that answer TLS-ALPN-01, on any node."""
+    """Provides the TLS contexts with which any node can answer a TLS-ALPN-01 challenge."""
 
     def __init__(self, settings: LmdbSettings, proposer: Proposer) -> None:
         self._settings = settings
         self._proposer = proposer
 
     def context(self, hello: bytes) -> Coroutine[Any, Any, ssl.SSLContext] | None:
-        """Provides the context for a connection with this ClientHello; None if the client isn't a CA."""
-        return self._challenge_context() if _OFFERED in hello else None
+        """Return a coroutine that creates the context for a CA's ClientHello, or None for other clients."""
+        return self._challenge_context() if _ALPN_WIRE in hello else None
 
     async def _challenge_context(self) -> ssl.SSLContext:
         with suppress(ProposalError):
-            await self._proposer.barrier(Consistency.CONSISTENT)  # the answer may be a moment old
+            await self._proposer.barrier(Consistency.CONSISTENT)  # The response may have just been written.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        # The callback runs in a thread, so the store is read here.
-        context.sni_callback = partial(self._choose, self._settings.under(_ALPN_CHALLENGE))
+        # The callback runs in the TLS thread, so read the settings now.
+        context.sni_callback = partial(self._select_certificate, self._settings.under(_ALPN_CHALLENGE))
         return context
 
-    def _choose(
+    def _select_certificate(
         self,
         challenges: dict[str, bytes],
         connection: ssl.SSLSocket | ssl.SSLObject,
         name: str | None,
         _context: ssl.SSLContext,
     ) -> int | None:
-        """Choose the certificate for the requested name, or end the handshake with an alert."""
-        found = challenges.get(_ALPN_CHALLENGE + name.lower()) if name else None
-        if found is None:
+        """Select the certificate for the requested name, or abort the handshake with an alert."""
+        response = challenges.get(_ALPN_CHALLENGE + name.lower()) if name else None
+        if response is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-        connection.context = certificates.server_context(_proof(*found.decode().split()), (ALPN,))
+        connection.context = certificates.server_context(
+            _challenge_certificate(*response.decode().split()), (ALPN,)
+        )
         return None
 
 
-def _proof(name: str, key_authorization: str) -> Bundle:
-    """The certificate with the response (RFC 8737 §3)."""
+def _challenge_certificate(name: str, key_authorization: str) -> Bundle:
+    """Build the certificate that contains the challenge response (RFC 8737 §3)."""
     digest = hashlib.sha256(key_authorization.encode()).digest()
     extension = x509.UnrecognizedExtension(_ACME_IDENTIFIER, _OCTET_STRING_OF_32 + digest)
     key = ec.generate_private_key(ec.SECP256R1())
@@ -119,136 +122,142 @@ def _proof(name: str, key_authorization: str) -> Bundle:
 
 
 class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
-    """An order, as stored in the settings."""
+    """An ACME order, as stored in the replicated settings."""
 
     wanted: WantedCertificate
     at_ms: int
-    """When a leader last worked on it."""
+    """When a leader last worked on the order."""
     url: str = ""
-    """Empty until the authority has accepted the order, and after its certificate was stored."""
+    """The order's URL. It is empty before the CA accepts the order and after the certificate is stored."""
     key_pem: bytes = b""
-    """The key of the new certificate."""
+    """The private key for the new certificate."""
     pause_ms: int = 0
-    """The least time from `at_ms` to the next try, if the authority limits the rate of requests."""
+    """The minimum time from `at_ms` to the next attempt, if the CA has imposed a rate limit."""
     failed: bool = False
-    """Whether the last attempt failed, and its certificate is still needed."""
+    """Whether the last attempt failed and the certificate is still needed."""
 
 
 async def fulfil(
-    authority: Authority, begun: StoredOrder, kind: Kind, proposer: Proposer, records: ChallengeRecords
+    authority: Authority, stored: StoredOrder, kind: Kind, proposer: Proposer, records: ChallengeRecords
 ) -> bytes:
-    """Do the remaining steps of an order. Returns the chain in PEM. `kind` is the challenge that proves the
-    names.
+    """Complete an order, using challenges of type `kind`, and return the certificate chain in PEM format.
 
-    Each request is a separate call in a thread. Threads can't be interrupted, so the caller sets a timeout.
+    The caller must apply a timeout. Threads cannot be cancelled, so each request is a separate thread call.
     Raises `CertificateError` and `ProposalError`.
     """
-    pause_ms = limits.ACME_POLL_MS
-    proving = False
+    poll_ms = limits.ACME_POLL_MS
+    challenges_sent = False
     while True:
-        order = await to_thread(authority.order, begun.url)
+        order = await to_thread(authority.order, stored.url)
         if order.status == "valid":
             return await to_thread(authority.certificate, order)
         if order.status == "invalid":
-            raise CertificateError(f"ACME: {await _reason(authority, order)}")
+            raise CertificateError(f"ACME: {await _failure_reason(authority, order)}")
         if order.status == "ready":
-            await to_thread(authority.finalize, order, begun.key_pem, begun.wanted.names)
-            pause_ms = limits.ACME_POLL_MS
-        elif order.status == "pending" and not proving:
-            await _prove(authority, order, kind, proposer, records)
-            proving = True
-        await asyncio.sleep(pause_ms / 1_000)
-        pause_ms = min(2 * pause_ms, limits.ACME_POLL_MAX_MS)
+            await to_thread(authority.finalize, order, stored.key_pem, stored.wanted.names)
+            poll_ms = limits.ACME_POLL_MS
+        elif order.status == "pending" and not challenges_sent:
+            await _respond_to_challenges(authority, order, kind, proposer, records)
+            challenges_sent = True
+        await asyncio.sleep(poll_ms / 1_000)
+        poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
 
 
-async def _prove(
+async def _respond_to_challenges(
     authority: Authority, order: Order, kind: Kind, proposer: Proposer, records: ChallengeRecords
 ) -> None:
-    """Make every node answer the authority's challenges, then tell the authority that they are ready."""
-    answered, texts = [], []
+    """Publish the challenge responses to every node, and then ask the CA to validate them."""
+    answered = []
+    txt_records = []
     for url in order.authorizations:
         authorization = await to_thread(authority.authorization, url)
         if authorization.status != "pending":
-            continue  # proved by an earlier order
+            continue  # An earlier order has already validated this name.
         name = authorization.identifier.value
-        challenge = next((one for one in authorization.challenges if one.type == kind), None)
+        challenge = next((offer for offer in authorization.challenges if offer.type == kind), None)
         if challenge is None:
-            offered = ", ".join(one.type for one in authorization.challenges)
-            reason = f"{name} can't be proved with {kind}; the authority offers {offered}"
+            offered = ", ".join(offer.type for offer in authorization.challenges)
+            reason = f"{name} can't be validated with {kind}; the CA offers {offered}"
             raise CertificateError(f"ACME: {reason}")
         response = authority.key_authorization(challenge.token)
         if kind == "dns-01":  # RFC 8555 §8.4
             text = urlsafe_b64encode(hashlib.sha256(response.encode()).digest()).decode().rstrip("=")
             await proposer.propose(SettingPut(f"{DNS_CHALLENGE}{name}/{text}", b""))
             await records.add(name, text)
-            texts.append((name, text))
+            txt_records.append((name, text))
         elif kind == "http-01":
             await proposer.propose(SettingPut(CHALLENGE + challenge.token, response.encode()))
         else:
-            asked_for = ip_address(name).reverse_pointer if is_address(name) else name  # RFC 8738 §6
-            await proposer.propose(SettingPut(_ALPN_CHALLENGE + asked_for, f"{name} {response}".encode()))
+            server_name = ip_address(name).reverse_pointer if is_address(name) else name  # RFC 8738 §6
+            await proposer.propose(SettingPut(_ALPN_CHALLENGE + server_name, f"{name} {response}".encode()))
         answered.append((url, challenge))
-    if texts:
-        await _published(records, texts)
-    for at, (_, challenge) in enumerate(answered):
-        if kind == "tls-alpn-01" and at >= limits.ACME_ALPN_NAMES:
-            # The authority's handshakes may come from one address, and a listener limits those of a client.
-            await _checked(authority, answered[at - limits.ACME_ALPN_NAMES][0])
-        await to_thread(authority.ready, challenge)
+    if txt_records:
+        await _wait_for_propagation(records, txt_records)
+    for index, (_, challenge) in enumerate(answered):
+        if kind == "tls-alpn-01" and index >= limits.ACME_ALPN_NAMES:
+            # The CA may connect from a single address, so stay below the per-client handshake limit.
+            earlier_url, _ = answered[index - limits.ACME_ALPN_NAMES]
+            await _wait_for_validation(authority, earlier_url)
+        await to_thread(authority.request_validation, challenge)
 
 
-async def _checked(authority: Authority, url: str) -> None:
-    """Wait until the authority has decided on an authorization."""
-    pause_ms = limits.ACME_POLL_MS
+async def _wait_for_validation(authority: Authority, url: str) -> None:
+    """Wait until an authorization is no longer pending."""
+    poll_ms = limits.ACME_POLL_MS
     while (await to_thread(authority.authorization, url)).status == "pending":
-        await asyncio.sleep(pause_ms / 1_000)
-        pause_ms = min(2 * pause_ms, limits.ACME_POLL_MAX_MS)
+        await asyncio.sleep(poll_ms / 1_000)
+        poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
 
 
-async def _published(records: ChallengeRecords, texts: Sequence[tuple[str, str]]) -> None:
-    """Wait until secondaries have the records, too: the authority may ask any name server."""
-    deadline, before = time.monotonic() + limits.ACME_DNS_MAX_MS / 1_000, list[str]()
+async def _wait_for_propagation(records: ChallengeRecords, txt_records: Sequence[tuple[str, str]]) -> None:
+    """Wait until the secondaries also serve the records, because the CA may query any name server."""
+    deadline = time.monotonic() + limits.ACME_DNS_MAX_MS / 1_000
+    logged_servers: list[str] = []
     while True:
         await asyncio.sleep(limits.ACME_DNS_MS / 1_000)
-        found = await asyncio.gather(*(records.lacking(name, text) for name, text in texts))
-        servers = sorted({server for lacking in found for server in lacking})
+        results = await asyncio.gather(*(records.lacking(name, text) for name, text in txt_records))
+        servers = sorted({server for lacking in results for server in lacking})
         if not servers:
             return
         if time.monotonic() >= deadline:
             raise CertificateError(f"name servers lack the record for dns-01: {', '.join(servers)}")
-        if servers != before:
-            log.warning("name servers lack the record for dns-01; waiting", servers=servers)
-            before = servers
+        if servers != logged_servers:
+            log.warning("acme_waiting_for_dns", servers=servers, reason="name servers lack the dns-01 record")
+            logged_servers = servers
 
 
-async def _reason(authority: Authority, order: Order) -> str:
-    """Why an order failed: the names that could not be proved, or else the error of the whole order."""
+async def _failure_reason(authority: Authority, order: Order) -> str:
+    """Explain why an order failed, using the errors for individual names or else the order's own error."""
     problems = []
     for url in order.authorizations:
         authorization = await to_thread(authority.authorization, url)
         name = authorization.identifier.value
-        problems += [f"{name}: {one.error.detail}" for one in authorization.challenges if one.error]
+        problems += [
+            f"{name}: {challenge.error.detail}" for challenge in authorization.challenges if challenge.error
+        ]
     if not problems and order.error is not None:
         problems = [order.error.detail]
     reason = "; ".join(problems)[: limits.ACME_REASON_CHARS]
-    return reason or "the order is invalid, and the authority doesn't say why"
+    return reason or "the order is invalid, and the CA gave no reason"
 
 
 def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
-    """The time in seconds since 1970. The authority's suggestion counts, unless it is dangerously late."""
-    life_s = bundle.not_after_s - bundle.not_before_s
+    """Return the Unix time at which to renew. Follow the CA's suggestion unless it is dangerously late."""
+    lifetime_s = bundle.not_after_s - bundle.not_before_s
     if suggested_s is not None:
-        return min(suggested_s, bundle.not_after_s - limits.ACME_RENEW_LATEST_PART * life_s)
-    part = limits.ACME_RENEW_SHORT_PART if life_s < limits.ACME_SHORT_LIFE_S else limits.ACME_RENEW_PART
-    return bundle.not_after_s - part * life_s
+        return min(suggested_s, bundle.not_after_s - limits.ACME_RENEW_LATEST_PART * lifetime_s)
+    fraction = (
+        limits.ACME_RENEW_SHORT_PART if lifetime_s < limits.ACME_SHORT_LIFE_S else limits.ACME_RENEW_PART
+    )
+    return bundle.not_after_s - fraction * lifetime_s
 
 
 @dataclass(slots=True)
 class _Stopwatch:
-    """Measures the time since a wall-clock timestamp, so that a wrong clock never prolongs a wait.
+    """Measures the time since a wall-clock timestamp in such a way that a wrong clock never extends a wait.
 
-    The timestamp may be another leader's, so only the wall clock can tell its age. A large step of that clock
-    in either direction ends the wait, and the monotonic clock ends it at the latest.
+    The timestamp may come from another leader, so only the wall clock can determine its age. A large step of
+    the wall clock in either direction ends the wait, and the monotonic clock provides an upper bound.
     """
 
     _since_ms: int | None = None
@@ -263,28 +272,28 @@ class _Stopwatch:
 
 @dataclass(slots=True)
 class _Suggestion:
-    """When the CA suggests to renew the certificate with this serial (RFC 9773)."""
+    """The CA's suggested renewal time for the certificate with this serial number (ARI, RFC 9773)."""
 
     serial: int
     at_s: float | None = None
-    """In seconds since 1970."""
-    asked_at_ms: int = 0
-    ask_after_ms: int = 0
+    """The suggestion as a Unix time, or None if there is none."""
+    fetched_at_ms: int = 0
+    refresh_after_ms: int = 0
     stopwatch: _Stopwatch = field(default_factory=_Stopwatch)
 
     def is_outdated(self, now_ms: int) -> bool:
-        return self.stopwatch.elapsed_ms(self.asked_at_ms, now_ms) >= self.ask_after_ms
+        return self.stopwatch.elapsed_ms(self.fetched_at_ms, now_ms) >= self.refresh_after_ms
 
 
 ACCOUNT: Final = "tls/acme-account/"
-"""Settings with this prefix contain the account's key, sealed, by the authority's fingerprint."""
+"""The prefix of the settings that contain encrypted account keys, keyed by a hash of the CA's URL."""
 ORDER: Final = "tls/acme-order"
-"""The setting with the latest order, sealed."""
+"""The setting that contains the latest order, encrypted."""
 
 
 @dataclass(eq=False, repr=False)
 class AcmeDuty:
-    """A duty of the leader: order the certificate, and renew it in time."""
+    """The periodic leader task that orders the certificate and renews it before it expires."""
 
     name = "acme"
     interval_ms = limits.ACME_CHECK_MS
@@ -292,121 +301,125 @@ class AcmeDuty:
     _https: HttpsConfig
     _proposer: Proposer
     _settings: LmdbSettings
-    _box: Box
+    _encryptor: Box
     _records: ChallengeRecords
     _requests: Callable[[], Sequence[WantedCertificate]]
-    """What the members ask for, including this one, in the order of their node ids."""
+    """Returns the certificate requests of all members, including this one, sorted by node ID."""
 
     def __post_init__(self) -> None:
-        self._wanted = self._reconciled()
-        """It is updated between orders only."""
+        self._wanted = self._merge_requests()
+        """The certificate to order. This changes only between orders."""
         self._suggestion = _Suggestion(-1)
         self._since_order = _Stopwatch()
-        self._tries = 0
-        """Orders since the last usable certificate."""
+        self._attempts = 0
+        """The number of orders since there was last a usable certificate."""
         self.orders = 0
-        """Orders that this node has attempted."""
+        """The number of orders that this node has attempted."""
         self.failures = 0
-        """Those of them that failed."""
+        """The number of those orders that failed."""
 
     @property
     def last_order_failed(self) -> bool:
-        """Whether the cluster still needs a certificate whose last order failed. Followers know this, too."""
+        """Whether the last order failed and its certificate is still needed. This also works on followers."""
         order = self._stored_order
         return order is not None and order.failed
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """See `Duty`. Errors of the authority are logged; the pauses between attempts grow."""
-        self._wanted = self._reconciled()
-        await self._seal_anew()
-        if await self._is_time(now_ms):
-            await self._proposer.barrier(Consistency.CONSISTENT)  # an earlier leader may have done it
-            self._wanted = self._reconciled()
-            if await self._is_time(now_ms):
+        """Order a certificate if one is due. Errors from the CA are logged and retried with backoff."""
+        self._wanted = self._merge_requests()
+        await self._reencrypt()
+        if await self._should_order(now_ms):
+            # A previous leader may already have obtained it, so catch up and check again.
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            self._wanted = self._merge_requests()
+            if await self._should_order(now_ms):
                 await self._order(now_ms)
         return False
 
-    def _reconciled(self) -> WantedCertificate:
+    def _merge_requests(self) -> WantedCertificate:
         stored = self._stored_certificate
         current = None if stored is None else Issuer(stored.authority, stored.profile)
         return reconcile(self._requests(), current)
 
-    async def _seal_anew(self) -> None:
-        """While the cluster secret is being changed: seal the values again with the new one."""
+    async def _reencrypt(self) -> None:
+        """Re-encrypt the stored values with the new cluster secret during a rotation."""
         for name in (CERTIFICATE, self._account_name, ORDER):
             sealed = self._settings.get(name)
-            if sealed is not None and self._box.is_old(name, sealed):
-                await self._put_sealed(name, self._box.open(name, sealed))
-                log.info("sealed under the new cookie", setting=name)
+            if sealed is not None and self._encryptor.is_old(name, sealed):
+                await self._put_sealed(name, self._encryptor.open(name, sealed))
+                log.info("acme_setting_reencrypted", setting=name)
 
-    # --- when -----------------------------------------------------------------------------------
+    # --- scheduling -----------------------------------------------------------------------------
 
-    async def _is_time(self, now_ms: int) -> bool:
+    async def _should_order(self, now_ms: int) -> bool:
         if not await self._is_due(now_ms):
-            self._tries = 0
-            await self._forget_failure()
+            self._attempts = 0
+            await self._clear_failure()
             return False
-        begun = self._begun
-        if begun is None:
+        stored = self._resumable_order
+        if stored is None:
             return True
-        return self._since_order.elapsed_ms(begun.at_ms, now_ms) >= max(self._pause_ms, begun.pause_ms)
+        return self._since_order.elapsed_ms(stored.at_ms, now_ms) >= max(self._backoff_ms, stored.pause_ms)
 
-    async def _forget_failure(self) -> None:
-        """A failed order no longer matters: a mistyped name was removed, or a wrong clock was corrected."""
+    async def _clear_failure(self) -> None:
+        """Clear a failure that no longer matters, for example because a mistyped name was removed."""
         if self.last_order_failed:
-            await self._proposer.barrier(Consistency.CONSISTENT)  # don't overwrite a newer order
+            await self._proposer.barrier(Consistency.CONSISTENT)  # Avoid overwriting a newer order.
             if (order := self._stored_order) is not None:
-                await self._remember(order, failed=False)
+                await self._save_order(order, failed=False)
 
     @property
-    def _pause_ms(self) -> int:
-        """Time between two orders."""
-        return int(min(limits.ACME_RETRY_MIN_MS * 2 ** max(self._tries - 1, 0), limits.ACME_RETRY_MAX_MS))
+    def _backoff_ms(self) -> int:
+        """The current backoff between orders."""
+        return int(min(limits.ACME_RETRY_MIN_MS * 2 ** max(self._attempts - 1, 0), limits.ACME_RETRY_MAX_MS))
 
     async def _is_due(self, now_ms: int) -> bool:
-        """Whether a new certificate is needed: from another authority, for more names, or for more time."""
-        wanted, current = self._wanted, self._current
+        """Return True if the certificate is missing, due for renewal, or has the wrong issuer or names."""
+        wanted = self._wanted
+        current = self._current
         if current is None:
             return True
         profile, bundle = current
         if profile != wanted.profile or not set(wanted.names) <= set(bundle.names):
             return True
-        certificate, now_s = bundle.chain[0], now_ms / 1_000
+        certificate = bundle.chain[0]
+        now_s = now_ms / 1_000
         if certificate.serial_number != self._suggestion.serial:
             self._suggestion = _Suggestion(certificate.serial_number)
         if now_s < bundle.not_after_s and self._suggestion.is_outdated(now_ms):
-            after_s = await self._ask_suggestion(certificate) or limits.ACME_SUGGESTION_S
+            after_s = await self._fetch_suggestion(certificate) or limits.ACME_SUGGESTION_S
             after_s = min(max(after_s, limits.ACME_SUGGESTION_MIN_S), limits.ACME_SUGGESTION_MAX_S)
-            self._suggestion.asked_at_ms = now_ms
-            self._suggestion.ask_after_ms = after_s * 1_000
+            self._suggestion.fetched_at_ms = now_ms
+            self._suggestion.refresh_after_ms = after_s * 1_000
         return now_s >= renew_at_s(bundle, self._suggestion.at_s)
 
-    async def _ask_suggestion(self, certificate: x509.Certificate) -> int:
-        """Returns after how many seconds to ask again; 0 if the authority doesn't say."""
+    async def _fetch_suggestion(self, certificate: x509.Certificate) -> int:
+        """Fetch the CA's renewal information. Return the seconds until the next poll, or 0 if unspecified."""
         try:
             renewal, after_s = await to_thread((await self._connect()).renewal, certificate)
         except CertificateError as error:
-            log.info("the authority suggests no time for the renewal", reason=str(error))
+            log.info("acme_renewal_info_unavailable", reason=str(error))
             return 0
         if renewal is not None:
-            start, end = renewal.window.start, renewal.window.end
-            # The time in the window depends on the certificate, so that every leader chooses the same.
-            part = certificate.serial_number % 1_000 / 1_000
-            self._suggestion.at_s = start.timestamp() + (end.timestamp() - start.timestamp()) * part
+            start = renewal.window.start
+            end = renewal.window.end
+            # Derive the point in the window from the serial number, so that every leader picks the same one.
+            fraction = certificate.serial_number % 1_000 / 1_000
+            self._suggestion.at_s = start.timestamp() + (end.timestamp() - start.timestamp()) * fraction
             if renewal.explanation:
-                log.info("the authority suggests a time for the renewal", at=start, why=renewal.explanation)
+                log.info("acme_renewal_suggested", at=start, why=renewal.explanation)
         return after_s
 
     @property
     def _stored_certificate(self) -> SharedCertificate | None:
         try:
-            return certificates.opened(self._box, self._settings.get(CERTIFICATE) or b"")
+            return certificates.decrypt_certificate(self._encryptor, self._settings.get(CERTIFICATE) or b"")
         except CertificateError:
             return None
 
     @property
     def _current(self) -> tuple[str | None, Bundle] | None:
-        """The latest certificate from this authority, and its profile."""
+        """The profile and bundle of the stored certificate, provided that it is from the wanted CA."""
         stored = self._stored_certificate
         if stored is None or stored.authority != self._wanted.authority:
             return None
@@ -418,89 +431,94 @@ class AcmeDuty:
     @property
     def _stored_order(self) -> StoredOrder | None:
         try:
-            content = self._box.open(ORDER, self._settings.get(ORDER) or b"")
+            content = self._encryptor.open(ORDER, self._settings.get(ORDER) or b"")
             return msgspec.msgpack.decode(content, type=StoredOrder)
         except (CertificateError, *UNDECODABLE):
             return None
 
     @property
-    def _begun(self) -> StoredOrder | None:
-        """The latest order, if it was for the present names, authority and profile."""
+    def _resumable_order(self) -> StoredOrder | None:
+        """The latest order, provided that it is for the currently wanted names, CA and profile."""
         order = self._stored_order
         return order if order is not None and order.wanted == self._wanted else None
 
-    # --- an order -------------------------------------------------------------------------------
+    # --- ordering -------------------------------------------------------------------------------
 
     async def _order(self, now_ms: int) -> None:
-        begun = self._begun or StoredOrder(self._wanted, now_ms)
-        # First, so that nothing is ordered that couldn't be stored.
-        begun = await self._remember(begun, at_ms=now_ms, pause_ms=0)
-        began = time.monotonic()
-        self._tries += 1
+        stored = self._resumable_order or StoredOrder(self._wanted, now_ms)
+        # Write first, to avoid ordering a certificate that could not be stored.
+        stored = await self._save_order(stored, at_ms=now_ms, pause_ms=0)
+        started_at = time.monotonic()
+        self._attempts += 1
         self.orders += 1
-        log.info("ordering a certificate", authority=self._wanted.authority, names=self._wanted.names)
+        log.info("acme_order_started", authority=self._wanted.authority, names=self._wanted.names)
         try:
             async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
-                await self._obtain(begun)
+                await self._obtain(stored)
         except RateLimited as error:
-            pause_ms = int((time.monotonic() - began + error.retry_after_s) * 1_000)
-            await self._failed(begun, str(error), pause_ms)
+            pause_ms = int((time.monotonic() - started_at + error.retry_after_s) * 1_000)
+            await self._record_failure(stored, str(error), pause_ms)
         except (CertificateError, ProposalError) as error:
-            await self._failed(begun, str(error))
+            await self._record_failure(stored, str(error))
         except TimeoutError:
-            await self._failed(begun, f"no certificate within {limits.ACME_ORDER_MS // 1_000} seconds")
-        except Exception as error:  # a defect, or a broken installation of the ACME library
-            await self._failed(begun, repr(error))
+            await self._record_failure(
+                stored, f"no certificate within {limits.ACME_ORDER_MS // 1_000} seconds"
+            )
+        except Exception as error:  # This is a bug, or a broken installation of the ACME library.
+            await self._record_failure(stored, repr(error))
             raise
         for name in self._settings.under(CHALLENGE):
             if name.startswith(DNS_CHALLENGE):
                 try:
                     await self._records.remove(*name[len(DNS_CHALLENGE) :].split("/"))
-                except CertificateError as error:  # the zone is gone
-                    log.warning("a record of an ACME challenge was not removed", reason=str(error))
+                except CertificateError as error:  # The zone no longer exists.
+                    log.warning("acme_challenge_cleanup_failed", reason=str(error))
             await self._proposer.propose(SettingDelete(name))
 
-    async def _failed(self, begun: StoredOrder, reason: str, pause_ms: int = 0) -> None:
-        """`pause_ms` is the wait that the CA's rate limit demands."""
+    async def _record_failure(self, stored: StoredOrder, reason: str, pause_ms: int = 0) -> None:
+        """Log and store a failure. `pause_ms` is the delay that the CA's rate limit requires."""
         self.failures += 1
-        log.error("no certificate", reason=reason, next_try_s=max(self._pause_ms, pause_ms) // 1_000)
-        await self._remember(self._begun or begun, pause_ms=pause_ms, failed=True)
+        log.error("acme_order_failed", reason=reason, next_try_s=max(self._backoff_ms, pause_ms) // 1_000)
+        await self._save_order(self._resumable_order or stored, pause_ms=pause_ms, failed=True)
 
-    async def _obtain(self, begun: StoredOrder) -> None:
-        """Raises `CertificateError` for every error at the authority."""
+    async def _obtain(self, stored: StoredOrder) -> None:
+        """Place or resume the order and store its certificate. CA errors raise `CertificateError`."""
         authority = await self._connect()
         contact = (self._https.letsencrypt_contact or "").removeprefix("mailto:")
-        await to_thread(authority.sign_in, contact, self._https.acme_binding if self._is_own_ca else None)
-        wanted, current = self._wanted, self._current
-        if not await _is_open(authority, begun):
+        await to_thread(
+            authority.register, contact, self._https.acme_binding if self._uses_configured_ca else None
+        )
+        wanted = self._wanted
+        current = self._current
+        if not await _can_resume(authority, stored):
             replaced = None if current is None else current[1].chain[0]
             url = await to_thread(authority.new_order, wanted.names, wanted.profile, replaced)
             key = ec.generate_private_key(ec.SECP256R1())
-            begun = await self._remember(begun, url=url, key_pem=key_pem(key))
-        chain_pem = await fulfil(authority, begun, self._https.acme_challenge, self._proposer, self._records)
-        bundle = Bundle.parse(chain_pem, begun.key_pem)
+            stored = await self._save_order(stored, url=url, key_pem=key_pem(key))
+        chain_pem = await fulfil(authority, stored, self._https.acme_challenge, self._proposer, self._records)
+        bundle = Bundle.parse(chain_pem, stored.key_pem)
         shared = SharedCertificate(wanted.authority, bundle.chain_pem, bundle.key_pem, wanted.profile)
         await self._put_sealed(CERTIFICATE, msgspec.msgpack.encode(shared))
-        await self._remember(begun, url="", key_pem=b"", failed=False)
+        await self._save_order(stored, url="", key_pem=b"", failed=False)
 
     async def _connect(self) -> Authority:
         account_key = await self._account_key()
-        ca_file = self._https.acme_ca_file if self._is_own_ca else None
-        return await to_thread(_session, self._wanted.authority, account_key, ca_file)
+        ca_file = self._https.acme_ca_file if self._uses_configured_ca else None
+        return await to_thread(_create_client, self._wanted.authority, account_key, ca_file)
 
     @property
-    def _is_own_ca(self) -> bool:
-        """Whether this node's trust root and account binding are meant for the CA that the cluster uses."""
+    def _uses_configured_ca(self) -> bool:
+        """Whether the cluster uses this node's configured CA, so its trust root and account binding apply."""
         return self._wanted.authority == self._https.directory_url
 
-    # --- what the settings hold -----------------------------------------------------------------
+    # --- replicated settings --------------------------------------------------------------------
 
     @property
     def _account_name(self) -> str:
         return ACCOUNT + fingerprint(self._wanted.authority.encode())
 
     async def _account_key(self) -> bytes:
-        """The account's key in PEM. The first leader creates it."""
+        """Return the account key in PEM format, creating it if no leader has done so yet."""
         name = self._account_name
         if self._settings.get(name) is None:
             new = key_pem(ec.generate_private_key(ec.SECP256R1()))
@@ -508,32 +526,34 @@ class AcmeDuty:
             await self._proposer.barrier(Consistency.CONSISTENT)
         sealed = self._settings.get(name)
         if sealed is None:
-            raise CertificateError("the account's key was not stored")
-        return self._box.open(name, sealed)
+            raise CertificateError("the ACME account key could not be stored")
+        return self._encryptor.open(name, sealed)
 
-    async def _remember(self, begun: StoredOrder, **changes: Any) -> StoredOrder:
-        changed = msgspec.structs.replace(begun, **changes)
+    async def _save_order(self, stored: StoredOrder, **changes: Any) -> StoredOrder:
+        changed = msgspec.structs.replace(stored, **changes)
         await self._put_sealed(ORDER, msgspec.msgpack.encode(changed))
         return changed
 
     async def _put_sealed(self, name: str, value: bytes, *, only_if_absent: bool = False) -> None:
-        await self._proposer.propose(SettingPut(name, self._box.seal(name, value), only_if_absent))
+        await self._proposer.propose(SettingPut(name, self._encryptor.seal(name, value), only_if_absent))
 
 
-def _session(directory_url: str, account_key: bytes, ca_file: str | None) -> Authority:
-    """Blocks. The first call imports the `acme` library, which takes a while."""
+def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) -> Authority:
+    """Create a client for the CA. This blocks, and the first call also imports the slow `acme` library."""
     from aspen.tls.acme_client import Authority
 
     return Authority(directory_url, account_key, ca_file)
 
 
-async def _is_open(authority: Authority, begun: StoredOrder) -> bool:
-    """Whether the authority still has this order. It has just answered other requests, so an error means that
-    it hasn't."""
-    if not begun.url:
+async def _can_resume(authority: Authority, stored: StoredOrder) -> bool:
+    """Return True if the CA still has this order and it is not invalid.
+
+    The CA has just answered other requests, so an error is taken to mean that the order no longer exists.
+    """
+    if not stored.url:
         return False
     try:
-        order = await to_thread(authority.order, begun.url)
+        order = await to_thread(authority.order, stored.url)
     except RateLimited:
         raise
     except CertificateError:

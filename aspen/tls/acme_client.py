@@ -1,7 +1,7 @@
-"""The leader's requests to a certificate authority (RFC 8555, RFC 9773). Each method is one request.
+"""A blocking ACME client (RFC 8555, RFC 9773), which the leader uses to talk to the CA.
 
-The optional `acme` library signs the requests. It blocks and its import takes a while, so import this module
-only when it is needed, and in a thread.
+Requests are signed by the optional `acme` library. It blocks and is slow to import, so import this module
+only when it is needed, and from a thread.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from aspen.limits import ACME_REASON_CHARS, ACME_REQUEST_MS, ACME_RETRY_AFTER_S
 from aspen.tls.certificates import general_name
 
 _T = TypeVar("_T")
-_BINDING_WANTED: Final = "urn:ietf:params:acme:error:externalAccountRequired"
+_BINDING_REQUIRED: Final = "urn:ietf:params:acme:error:externalAccountRequired"
 _RATE_LIMITED: Final = "urn:ietf:params:acme:error:rateLimited"
 
 
@@ -50,7 +50,7 @@ class Identifier(msgspec.Struct, frozen=True):
 
 
 class AcmeChallenge(msgspec.Struct, frozen=True):
-    """A way to prove control of a name (RFC 8555 §8)."""
+    """A method of proving control of a name (RFC 8555 §8)."""
 
     type: str
     url: str
@@ -59,7 +59,7 @@ class AcmeChallenge(msgspec.Struct, frozen=True):
 
 
 class Authorization(msgspec.Struct, frozen=True):
-    """Whether control of a name was proved (§7.1.4)."""
+    """The validation status of one name (RFC 8555 §7.1.4)."""
 
     status: str
     identifier: Identifier
@@ -67,7 +67,7 @@ class Authorization(msgspec.Struct, frozen=True):
 
 
 class Order(msgspec.Struct, frozen=True):
-    """§7.1.3."""
+    """A request for a certificate, and its status (RFC 8555 §7.1.3)."""
 
     status: str
     authorizations: list[str]
@@ -77,7 +77,7 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class Window(msgspec.Struct, frozen=True):
-    """The time in which the authority wants a certificate renewed (RFC 9773 §4.2)."""
+    """The period in which the CA suggests renewing a certificate (RFC 9773 §4.2)."""
 
     start: datetime.datetime
     end: datetime.datetime
@@ -93,7 +93,7 @@ class _Meta(msgspec.Struct, frozen=True):
 
 
 class _Directory(msgspec.Struct, frozen=True, rename="camel"):
-    """§7.1.1."""
+    """The CA's directory of endpoint URLs (RFC 8555 §7.1.1)."""
 
     new_nonce: str
     new_account: str
@@ -103,7 +103,7 @@ class _Directory(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class _Payload(JSONDeSerializable):
-    """The content of a request, in the form that the library signs."""
+    """Wraps a request body in the interface that the `acme` library needs for signing."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self._fields = fields
@@ -117,12 +117,15 @@ class _Payload(JSONDeSerializable):
 
 
 class Authority:
-    """A session with one authority. Every method blocks and raises `CertificateError`."""
+    """A client for one CA. Its methods block, and raise `CertificateError` on failure."""
 
     def __init__(self, directory_url: str, account_key: bytes, ca_file: str | None = None) -> None:
-        """`account_key` is in PEM. `ca_file` has the trusted CA certificates, if the authority isn't publicly
-        trusted."""
-        with _failures():
+        """Fetch the CA's directory.
+
+        `account_key` is in PEM format. `ca_file` contains the root certificates for a CA whose own HTTPS
+        certificate is not publicly trusted.
+        """
+        with _convert_errors():
             self._key = JWK.load(account_key)
             self._network = acme.client.ClientNetwork(
                 self._key,
@@ -131,101 +134,103 @@ class Authority:
                 user_agent=f"aspen/{__version__}",
                 timeout=ACME_REQUEST_MS // 1_000,
             )
-            self._network.session.hooks["response"].append(_check_limit)
-            self._directory = _read(self._network.get(directory_url), _Directory)
+            self._network.session.hooks["response"].append(_check_rate_limit)
+            self._directory = _decode(self._network.get(directory_url), _Directory)
 
-    def sign_in(self, contact: str, binding: tuple[str, str] | None) -> None:
-        """Create the account, unless the authority already has one with this key (§7.3). `binding` is the key
-        id and the key (base64url) for external account binding (§7.3.4)."""
-        wanted: dict[str, Any] = {"termsOfServiceAgreed": True}
+    def register(self, contact: str, binding: tuple[str, str] | None) -> None:
+        """Create the account, or look it up if the CA already has one for this key (§7.3).
+
+        `binding` contains the key ID and the base64url HMAC key for external account binding (§7.3.4).
+        """
+        fields: dict[str, Any] = {"termsOfServiceAgreed": True}
         if contact:
-            wanted["contact"] = [f"mailto:{address}" for address in contact.split(",")]
+            fields["contact"] = [f"mailto:{address}" for address in contact.split(",")]
         if binding is not None:
             directory = acme.messages.Directory({"newAccount": self._directory.new_account})
-            with _failures():
-                wanted["externalAccountBinding"] = acme.messages.ExternalAccountBinding.from_data(
+            with _convert_errors():
+                fields["externalAccountBinding"] = acme.messages.ExternalAccountBinding.from_data(
                     self._key.public_key(), *binding, directory
                 )
-        url = self._make(self._directory.new_account, wanted)
+        url = self._create(self._directory.new_account, fields)
         self._network.account = acme.messages.RegistrationResource(body=acme.messages.Registration(), uri=url)
 
     def new_order(self, names: Sequence[str], profile: str | None, replaced: x509.Certificate | None) -> str:
-        """Order a certificate. Returns the order's URL. `replaced` is the certificate that it replaces."""
+        """Place an order and return its URL. `replaced` is the certificate that is being renewed, if any."""
         identifiers = [{"type": "ip" if is_address(name) else "dns", "value": name} for name in names]
-        wanted: dict[str, Any] = {"identifiers": identifiers}
+        fields: dict[str, Any] = {"identifiers": identifiers}
         if profile is not None:
             profiles = self._directory.meta.profiles
             if profile not in profiles:
                 offered = ", ".join(sorted(profiles)) or "none"
-                raise CertificateError(f"the authority has no profile {profile!r}; its profiles: {offered}")
-            wanted["profile"] = profile
+                raise CertificateError(f"the CA has no profile {profile!r}; its profiles: {offered}")
+            fields["profile"] = profile
         replaces = certificate_id(replaced) if replaced is not None and self._directory.renewal_info else None
         if replaces is not None:
             try:
-                return self._make(self._directory.new_order, wanted | {"replaces": replaces})
+                return self._create(self._directory.new_order, fields | {"replaces": replaces})
             except CertificateError as error:
-                # It may be replaced already, or of another account (RFC 9773 §5): then it's a new one.
+                # The certificate may already have been replaced, or may belong to another account
+                # (RFC 9773 §5). In that case, place an ordinary order.
                 if not isinstance(error.__cause__, acme.errors.Error):
                     raise
-        return self._make(self._directory.new_order, wanted)
+        return self._create(self._directory.new_order, fields)
 
     def order(self, url: str) -> Order:
-        return _read(self._post(url), Order)
+        return _decode(self._post(url), Order)
 
     def authorization(self, url: str) -> Authorization:
-        return _read(self._post(url), Authorization)
+        return _decode(self._post(url), Authorization)
 
     def key_authorization(self, token: str) -> str:
-        """The response to a challenge (§8.1)."""
+        """Return the key authorization, which is the response to a challenge (§8.1)."""
         return f"{token}.{b64encode(self._key.thumbprint()).decode()}"
 
-    def ready(self, challenge: AcmeChallenge) -> None:
-        """Tell the authority that it can check the response to `challenge` (§7.5.1)."""
+    def request_validation(self, challenge: AcmeChallenge) -> None:
+        """Tell the CA that the response to `challenge` is ready to be validated (§7.5.1)."""
         self._post(challenge.url, {})
 
     def finalize(self, order: Order, key_pem: bytes, names: Sequence[str]) -> None:
         """Send the certificate signing request (§7.4)."""
-        wanted = x509.SubjectAlternativeName([general_name(name) for name in names])
+        alt_names = x509.SubjectAlternativeName([general_name(name) for name in names])
         builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
-        with _failures():
+        with _convert_errors():
             key = cast(ec.EllipticCurvePrivateKey, serialization.load_pem_private_key(key_pem, None))
-            request = builder.add_extension(wanted, critical=False).sign(key, hashes.SHA256())
+            request = builder.add_extension(alt_names, critical=False).sign(key, hashes.SHA256())
         der = request.public_bytes(serialization.Encoding.DER)
         self._post(order.finalize, {"csr": b64encode(der).decode()})
 
     def certificate(self, order: Order) -> bytes:
-        """The chain in PEM (§7.4.2)."""
+        """Download the certificate chain in PEM format (§7.4.2)."""
         return self._post(order.certificate).content
 
     def renewal(self, certificate: x509.Certificate) -> tuple[Renewal | None, int]:
-        """When to renew the certificate, and after how many seconds to ask again, if the authority says so
-        (RFC 9773)."""
+        """Return a certificate's renewal information, if any, and its Retry-After in seconds (RFC 9773)."""
         name = certificate_id(certificate)
         if self._directory.renewal_info is None or name is None:
             return None, 0
-        with _failures():
+        with _convert_errors():
             response = self._network.get(f"{self._directory.renewal_info}/{name}")
-        renewal = _read(response, Renewal)
+        renewal = _decode(response, Renewal)
         is_valid = renewal.window.start < renewal.window.end
-        return renewal if is_valid else None, _retry_after_s(response)
+        return (renewal if is_valid else None), _retry_after_s(response)
 
-    def _make(self, url: str, fields: dict[str, Any]) -> str:
-        """Make the authority create a resource. Returns its URL."""
-        made = self._post(url, fields).headers.get("Location")
-        if made is None:
-            raise CertificateError(f"ACME: {url} answered without a Location")
-        return str(made)
+    def _create(self, url: str, fields: dict[str, Any]) -> str:
+        """Create a resource at the CA and return its URL."""
+        location = self._post(url, fields).headers.get("Location")
+        if location is None:
+            raise CertificateError(f"ACME: the response from {url} has no Location header")
+        return str(location)
 
     def _post(self, url: str, fields: dict[str, Any] | None = None) -> requests.Response:
-        """Send a signed request. Without `fields` it fetches a resource (§6.3)."""
+        """Send a signed request. Without `fields`, this is a POST-as-GET that fetches a resource (§6.3)."""
         payload = None if fields is None else _Payload(fields)
-        with _failures():
+        with _convert_errors():
             return self._network.post(url, payload, new_nonce_url=self._directory.new_nonce)
 
 
 def certificate_id(certificate: x509.Certificate) -> str | None:
-    """The authority's identifier of a certificate (RFC 9773 §4.1); None if the certificate doesn't name its
-    issuer."""
+    """Return a certificate's ARI identifier (RFC 9773 §4.1), or None if it has no authority key
+    identifier."""
     try:
         issuer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     except (x509.ExtensionNotFound, ValueError):
@@ -233,21 +238,23 @@ def certificate_id(certificate: x509.Certificate) -> str | None:
     if issuer.key_identifier is None:
         return None
     serial = certificate.serial_number
-    octets = serial.to_bytes(serial.bit_length() // 8 + 1, "big")  # with room for the sign, as DER has it
+    octets = serial.to_bytes(serial.bit_length() // 8 + 1, "big")  # DER requires room for a sign bit.
     return f"{b64encode(issuer.key_identifier).decode()}.{b64encode(octets).decode()}"
 
 
-def _read(response: requests.Response, kind: type[_T]) -> _T:
-    """Raises `CertificateError`."""
+def _decode(response: requests.Response, kind: type[_T]) -> _T:
+    """Decode a JSON response. Raises `CertificateError` if it is invalid."""
     try:
         return msgspec.json.decode(response.content, type=kind)
     except UNDECODABLE as error:
-        raise CertificateError(f"ACME: {response.url} sent an unreadable answer: {error}") from None
+        raise CertificateError(f"ACME: {response.url} sent an invalid response: {error}") from None
 
 
-def _check_limit(response: requests.Response, *_: Any, **_options: Any) -> None:
-    """Called by `requests` for each answer. The errors of the `acme` library lack `Retry-After`. Raises
-    `RateLimited`."""
+def _check_rate_limit(response: requests.Response, *_: Any, **_options: Any) -> None:
+    """Raise `RateLimited` if a response reports a rate limit.
+
+    This is a `requests` response hook, because the `acme` library's exceptions omit `Retry-After`.
+    """
     if response.ok:
         return
     try:
@@ -260,7 +267,7 @@ def _check_limit(response: requests.Response, *_: Any, **_options: Any) -> None:
 
 
 def _retry_after_s(response: requests.Response) -> int:
-    """Of a number or a date (RFC 9110 §10.2.3); 0 if there is neither."""
+    """Return the Retry-After delay, given as seconds or as a date (RFC 9110 §10.2.3), or 0 if absent."""
     text = response.headers.get("Retry-After", "")
     try:
         after_s = int(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - time.time()
@@ -270,14 +277,14 @@ def _retry_after_s(response: requests.Response) -> int:
 
 
 @contextmanager
-def _failures() -> Iterator[None]:
-    """Raise `CertificateError` instead of the library's errors."""
+def _convert_errors() -> Iterator[None]:
+    """Convert the library's exceptions to `CertificateError`."""
     try:
         yield
     except (acme.errors.Error, josepy.errors.Error, OSError, ValueError, KeyError) as error:
         reason = str(error)
         if error.args and isinstance(response := error.args[0], requests.Response):
             reason = f"{response.url} answered {response.status_code}"
-        elif getattr(error, "typ", None) == _BINDING_WANTED:
+        elif getattr(error, "typ", None) == _BINDING_REQUIRED:
             reason = f"acme_eab_kid and acme_eab_hmac_key are needed: {reason}"
         raise CertificateError(f"ACME: {reason[:ACME_REASON_CHARS]}") from error

@@ -1,10 +1,11 @@
-"""The node's public certificate, used for HTTPS, DNS over TLS and DNS over QUIC.
+"""Manages the certificate that the node presents for HTTPS, DNS over TLS and DNS over QUIC.
 
-A *source* provides it: the node itself (`SelfSigned`), files (`Files`), or the cluster (`Shared`), whose
-leader orders it (`acme.py`). `Certificates` checks the source every few seconds and creates new TLS contexts
-after a change. Open connections keep their certificate, new ones use the new one. If the new certificate is
-unusable (half-written files, a key that doesn't match), this is logged once and the previous one stays in
-use.
+The certificate comes from one of three sources: the node itself (`SelfSigned`), files on disk (`Files`), or
+the cluster (`Shared`), whose leader orders it through ACME (`acme.py`).
+
+`Certificates` polls the source every few seconds and creates new TLS contexts when the certificate changes.
+Existing connections are not affected. If a new certificate is unusable, for example because its files are
+half written or its key does not match, the error is logged once and the previous certificate stays in use.
 """
 
 from __future__ import annotations
@@ -38,25 +39,26 @@ from aspen.identity.key_encryption import Box
 from aspen.telemetry.metrics import counter, gauge
 
 if TYPE_CHECKING:
-    from aspen.state.settings import LmdbSettings
+    from aspen.stat.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.tls")
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 
 _DAY_S: Final = 86_400
+_MFD_CLOEXEC: Final = 1
 
 
 class Bundle(NamedTuple):
     """A certificate, its intermediate certificates, and its private key."""
 
     chain: tuple[x509.Certificate, ...]
-    """The node's own certificate comes first."""
+    """The certificate chain, starting with the leaf certificate."""
     private_key: PrivateKey
 
     @classmethod
     def parse(cls, chain_pem_untrusted: bytes, key_pem_untrusted: bytes) -> Bundle:
-        """Read PEM (RFC 7468). Raises `CertificateError`."""
+        """Parse and validate a chain and a key in PEM format (RFC 7468). Raises `CertificateError`."""
         try:
             chain = tuple(x509.load_pem_x509_certificates(chain_pem_untrusted))
             public_key = chain[0].public_key()
@@ -66,7 +68,7 @@ class Bundle(NamedTuple):
             raise CertificateError(f"more than {limits.TLS_CHAIN_CERTIFICATES} certificates in the chain")
         try:
             private_key = serialization.load_pem_private_key(key_pem_untrusted, None)
-        except (ValueError, TypeError, UnsupportedAlgorithm) as error:  # TypeError: a password is needed
+        except (ValueError, TypeError, UnsupportedAlgorithm) as error:  # TypeError means it needs a password.
             detail = "it is encrypted" if isinstance(error, TypeError) else "it is not PEM, or damaged"
             raise CertificateError(f"the private key can't be read: {detail}") from None
         if not isinstance(private_key, PrivateKey):
@@ -89,22 +91,22 @@ class Bundle(NamedTuple):
 
     @property
     def not_after_s(self) -> float:
-        """Seconds since 1970."""
+        """The expiry time as a Unix timestamp."""
         return self.chain[0].not_valid_after_utc.timestamp()
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The DNS names and addresses in the certificate (RFC 5280 §4.2.1.6)."""
+        """The DNS names and IP addresses that the certificate covers (RFC 5280 §4.2.1.6)."""
         try:
-            found = self.chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            alt_names = self.chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except (x509.ExtensionNotFound, ValueError):
             return ()
-        addresses = (str(address) for address in found.get_values_for_type(x509.IPAddress))
-        return (*found.get_values_for_type(x509.DNSName), *addresses)
+        addresses = (str(address) for address in alt_names.get_values_for_type(x509.IPAddress))
+        return (*alt_names.get_values_for_type(x509.DNSName), *addresses)
 
 
 def key_pem(private_key: PrivateKey) -> bytes:
-    """The key in PKCS #8, not encrypted. Seal it, or write it to a file of mode 0600."""
+    """Return the key as unencrypted PKCS #8. Encrypt it before storing it, or use a file with mode 0600."""
     return private_key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
@@ -112,32 +114,32 @@ def key_pem(private_key: PrivateKey) -> bytes:
 
 class CertificateSource(Protocol):
     def load(self, now_s: float) -> Bundle | None:
-        """The certificate at wall-clock time `now_s`; None if it is the one that was loaded last.
+        """Return the certificate to use at Unix time `now_s`, or None if it has not changed.
 
-        This is called on the event loop, so it must be quick. Raises `CertificateError`.
+        This runs on the event loop, so it must be fast. Raises `CertificateError`.
         """
 
 
 class Certificates:
-    """The present certificate and its TLS contexts."""
+    """Keeps the current certificate and its TLS contexts up to date."""
 
     def __init__(self, source: CertificateSource) -> None:
-        """Raises `CertificateError` if there is no certificate."""
+        """Load the initial certificate. Raises `CertificateError` if there is none."""
         self._source = source
         self._tasks = Tasks()
-        self._problem: str | None = None
+        self._last_error: str | None = None
         self._expiry_logged_s = -float("inf")
         self.loads = 0
-        """How often the certificate was replaced since the start."""
+        """The number of certificates loaded since startup."""
         self.failures = 0
-        """How often a new certificate was unusable."""
+        """The number of attempts that found an unusable certificate."""
         first = source.load(time.time())
         if first is None:
             raise CertificateError("there is no certificate")
-        self._adopt(first)
+        self._install(first)
 
     def context(self, *alpn: str) -> ssl.SSLContext:
-        """The server's TLS context for these application protocols, preferred first (RFC 7301).
+        """Return the server's TLS context for these ALPN protocols (RFC 7301), in order of preference.
 
         Call this for each connection, because the context changes with the certificate.
         """
@@ -146,42 +148,42 @@ class Certificates:
         return self._contexts[alpn]
 
     def refresh(self) -> bool:
-        """Check the source. Returns whether there is a new certificate."""
+        """Poll the source, and return True if a new certificate was loaded."""
         now_s = time.time()
         try:
             new = self._source.load(now_s)
             if new is not None:
-                server_context(new, ())  # OpenSSL must be able to use it before it replaces anything
+                server_context(new, ())  # Make sure that OpenSSL accepts it before replacing the old one.
         except CertificateError as error:
             self.failures += 1
-            if str(error) != self._problem:
-                self._problem = str(error)
-                log.error("certificate not replaced", reason=self._problem)
+            if str(error) != self._last_error:
+                self._last_error = str(error)
+                log.error("certificate_reload_failed", reason=self._last_error)
             return False
-        self._problem = None
+        self._last_error = None
         if new is not None:
-            self._adopt(new)
+            self._install(new)
         if now_s > self.bundle.not_after_s and time.monotonic() - self._expiry_logged_s > _DAY_S:
             self._expiry_logged_s = time.monotonic()
-            log.error("the certificate has expired", names=list(self.bundle.names))
+            log.error("certificate_expired", names=list(self.bundle.names))
         return new is not None
 
     def start(self) -> None:
-        """Check the source every few seconds from now on."""
-        self._tasks.start(self._keep_fresh(), "certificates")
+        """Start polling the source in the background."""
+        self._tasks.start(self._poll(), "certificates")
 
     async def stop(self) -> None:
         await self._tasks.stop()
 
-    async def _keep_fresh(self) -> None:
+    async def _poll(self) -> None:
         while True:
             await asyncio.sleep(limits.TLS_REFRESH_MS / 1_000)
             try:
                 self.refresh()
             except Exception:
-                log.exception("looking for a new certificate failed")
+                log.exception("certificate_check_failed")
 
-    def _adopt(self, bundle: Bundle) -> None:
+    def _install(self, bundle: Bundle) -> None:
         self.bundle = bundle
         self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
         self.loads += 1
@@ -190,19 +192,19 @@ class Certificates:
 
 
 def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
-    """TLS 1.2 and 1.3 (RFC 9325). Raises `CertificateError`."""
+    """Create a server context for TLS 1.2 and 1.3 (RFC 9325). Raises `CertificateError`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     # All enabled ciphers are strong, so the client may choose the one that is fastest for it.
     context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    # Each session ticket costs a tenth of a handshake. A client that resumes gets a new one.
+    # Each session ticket costs a tenth of a handshake. One is enough, because resuming issues a new one.
     context.num_tickets = 1
     if alpn:
         context.set_alpn_protocols(list(alpn))
-    # OpenSSL wants a file, and keys must not be written to disk. So the file is in memory.
-    # Pythons that are built for older systems, such as conda's, lack `os.memfd_create`. 1 is MFD_CLOEXEC.
-    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", 1)
+    # OpenSSL needs a file, but the key must not be written to disk, so use an in-memory file. Python builds
+    # that target older systems, such as conda's, lack `os.memfd_create`.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
@@ -216,68 +218,75 @@ def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
 
 
 def certificate_metrics(certificates: Certificates) -> Iterator[Metric]:
-    meaning = "When the certificate in use expires, in seconds since 1970."
-    yield gauge("aspen_tls_certificate_not_after_timestamp_seconds", meaning, certificates.bundle.not_after_s)
-    meaning = "When the certificate in use became valid, in seconds since 1970."
     yield gauge(
-        "aspen_tls_certificate_not_before_timestamp_seconds", meaning, certificates.bundle.not_before_s
+        "aspen_tls_certificate_not_after_timestamp_seconds",
+        "Unix time at which the current certificate expires.",
+        certificates.bundle.not_after_s,
+    )
+    yield gauge(
+        "aspen_tls_certificate_not_before_timestamp_seconds",
+        "Unix time at which the current certificate became valid.",
+        certificates.bundle.not_before_s,
     )
     yield counter("aspen_tls_certificate_loads", "Certificates loaded.", certificates.loads)
-    meaning = "Certificates that could not be loaded."
-    yield counter("aspen_tls_certificate_failures", meaning, certificates.failures)
+    yield counter(
+        "aspen_tls_certificate_failures", "Failed attempts to load a certificate.", certificates.failures
+    )
 
 
-_BACKDATED: Final = datetime.timedelta(hours=1)  # for clients whose clock is behind
+_BACKDATED: Final = datetime.timedelta(hours=1)  # Allows for clients with a slow clock.
 _COMMON_NAME_CHARS: Final = 64  # RFC 5280, ub-common-name
 
 
 class SelfSigned:
-    """A self-signed certificate, stored in the node's data directory.
+    """A `CertificateSource` that keeps a self-signed certificate in the node's data directory.
 
     The key never changes, so that clients can pin it. The certificate is renewed before it expires, and when
     the names change.
     """
 
     def __init__(self, directory: Path, names: Sequence[str]) -> None:
-        """`names` are domain names and IP addresses."""
+        """Create a source for `names`, which may contain both domain names and IP addresses."""
         self._certificate_file = directory / "self-signed.pem"
         self._key_file = directory / "self-signed.key"
         self._names = tuple(dict.fromkeys(name.lower().rstrip(".") for name in names)) or ("localhost",)
         self._bundle: Bundle | None = None
 
     def load(self, now_s: float) -> Bundle | None:
-        """See `CertificateSource`. Raises `CertificateError` if the data directory can't be used."""
+        """Load or renew the certificate. Raises `CertificateError` if the data directory is unusable."""
         if self._bundle is not None and not self._is_due(self._bundle, now_s):
             return None
         try:
-            self._bundle = self._stored(now_s) or self._create(now_s)
+            self._bundle = self._load_stored(now_s) or self._create(now_s)
         except OSError as error:
             raise CertificateError(f"{self._key_file.parent}: {error.strerror}") from None
         return self._bundle
 
     def _is_due(self, bundle: Bundle, now_s: float) -> bool:
         if now_s < bundle.not_before_s:
-            return True  # it was created while the clock was ahead
+            return True  # The certificate was created while the clock was ahead.
         return bundle.not_after_s - now_s < limits.TLS_SELF_SIGNED_RENEW_DAYS * _DAY_S
 
-    def _stored(self, now_s: float) -> Bundle | None:
+    def _load_stored(self, now_s: float) -> Bundle | None:
         try:
             bundle = Bundle.parse(_read_bounded(self._certificate_file), _read_bounded(self._key_file))
         except FileNotFoundError:
             return None
         except CertificateError as error:
-            log.warning("the self-signed certificate is made anew", reason=str(error))
+            log.warning("self_signed_certificate_regenerated", reason=str(error))
             return None
-        return None if self._is_due(bundle, now_s) or set(bundle.names) != set(self._names) else bundle
+        if self._is_due(bundle, now_s) or set(bundle.names) != set(self._names):
+            return None
+        return bundle
 
     def _create(self, now_s: float) -> Bundle:
         self._key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        private_key = self._key()
+        private_key = self._load_or_create_key()
         bundle = Bundle((make_self_signed(private_key, self._names, now_s),), private_key)
         replace_file(self._certificate_file, bundle.chain_pem)
         return bundle
 
-    def _key(self) -> ec.EllipticCurvePrivateKey:
+    def _load_or_create_key(self) -> ec.EllipticCurvePrivateKey:
         with suppress(FileNotFoundError, CertificateError, ValueError, TypeError):
             stored = serialization.load_pem_private_key(_read_bounded(self._key_file), None)
             if isinstance(stored, ec.EllipticCurvePrivateKey):
@@ -293,11 +302,13 @@ def make_self_signed(
     now_s: float,
     critical: Sequence[x509.ExtensionType] = (),
 ) -> x509.Certificate:
-    """Create a server certificate for `names`, valid for `TLS_SELF_SIGNED_DAYS` (RFC 5280). `critical` are
-    extensions that clients must understand."""
-    begins = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
-    common = next((name for name in names if len(name) <= _COMMON_NAME_CHARS), "aspen")
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common)])
+    """Create a server certificate for `names` that is valid for `TLS_SELF_SIGNED_DAYS` (RFC 5280).
+
+    The extensions in `critical` are added and marked as critical.
+    """
+    start = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
+    common_name = next((name for name in names if len(name) <= _COMMON_NAME_CHARS), "aspen")
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     usage = x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,
@@ -315,8 +326,8 @@ def make_self_signed(
         .issuer_name(subject)
         .public_key(private_key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begins - _BACKDATED)
-        .not_valid_after(begins + datetime.timedelta(days=limits.TLS_SELF_SIGNED_DAYS))
+        .not_valid_before(start - _BACKDATED)
+        .not_valid_after(start + datetime.timedelta(days=limits.TLS_SELF_SIGNED_DAYS))
         .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)
@@ -328,7 +339,7 @@ def make_self_signed(
 
 
 def general_name(name: str) -> x509.GeneralName:
-    """A domain name or an IP address in the form for certificates (RFC 5280 §4.2.1.6)."""
+    """Convert a domain name or IP address to a subject alternative name (RFC 5280 §4.2.1.6)."""
     try:
         return x509.IPAddress(ip_address(name))
     except ValueError:
@@ -336,91 +347,94 @@ def general_name(name: str) -> x509.GeneralName:
 
 
 class Files:
-    """A PEM chain and a PEM key in files that another program maintains (certbot, a configuration tool)."""
+    """A `CertificateSource` for PEM files that another program, such as certbot, maintains."""
 
     def __init__(self, certificate_file: Path, key_file: Path) -> None:
         self._files = (certificate_file, key_file)
-        self._seen: object = None
+        self._loaded: object = None
 
     def load(self, now_s: float) -> Bundle | None:
-        """Two files can't be replaced at the same time. Until both are new, the key doesn't
-        match, which raises `CertificateError`."""
+        """Reload the files if either has changed.
+
+        The two files cannot be replaced atomically. While only one is new, the key does not match and this
+        raises `CertificateError`.
+        """
         try:
-            states = [file.stat() for file in self._files]
-            seen = [(state.st_ino, state.st_mtime_ns, state.st_size) for state in states]
-            if seen == self._seen:
+            stats = [file.stat() for file in self._files]
+            versions = [(stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
+            if versions == self._loaded:
                 return None
             bundle = Bundle.parse(*(_read_bounded(file) for file in self._files))
         except OSError as error:
             raise CertificateError(f"{error.filename}: {error.strerror}") from None
         except CertificateError as error:
             raise CertificateError(f"{self._files[0]}, {self._files[1]}: {error}") from None
-        self._seen = seen
+        self._loaded = versions
         return bundle
 
 
 def _read_bounded(file: Path) -> bytes:
-    with open(file, "rb") as opened:
-        content = opened.read(limits.TLS_FILE_BYTES + 1)
+    with open(file, "rb") as stream:
+        content = stream.read(limits.TLS_FILE_BYTES + 1)
     if len(content) > limits.TLS_FILE_BYTES:
         raise CertificateError(f"{file} is longer than {limits.TLS_FILE_BYTES} bytes")
     return content
 
 
 CERTIFICATE: Final = "tls/certificate"
-"""The setting with the certificate."""
+"""The replicated setting that contains the cluster's certificate."""
 
 
 class SharedCertificate(msgspec.Struct, frozen=True, array_like=True):
-    """The content of the setting, before it is sealed."""
+    """The decrypted contents of the `CERTIFICATE` setting."""
 
     authority: str
-    """URL of the ACME directory."""
+    """The URL of the CA's ACME directory."""
     chain_pem: bytes
     key_pem: bytes
     profile: str | None = None
-    """The requested certificate profile of the authority."""
+    """The certificate profile that was requested from the CA."""
 
     @property
     def bundle(self) -> Bundle:
-        """Raises `CertificateError`."""
+        """The parsed certificate and key. Raises `CertificateError` if they are invalid."""
         return Bundle.parse(self.chain_pem, self.key_pem)
 
 
 class Shared:
-    """A `CertificateSource`: the cluster's certificate, else that of `fallback`."""
+    """A `CertificateSource` for the cluster's certificate. It uses `fallback` until there is one."""
 
-    def __init__(self, settings: LmdbSettings, box: Box, fallback: CertificateSource) -> None:
+    def __init__(self, settings: LmdbSettings, encryptor: Box, fallback: CertificateSource) -> None:
         self._settings = settings
-        self._box = box
+        self._encryptor = encryptor
         self._fallback = fallback
-        self._seen: bytes | None = None
+        self._loaded: bytes | None = None
 
     @property
     def is_fallback(self) -> bool:
         """Whether the cluster's certificate hasn't been loaded yet."""
-        return self._seen is None
+        return self._loaded is None
 
     def load(self, now_s: float) -> Bundle | None:
         sealed = self._settings.get(CERTIFICATE)
         if sealed is None:
             return self._fallback.load(now_s)
-        if sealed == self._seen:
+        if sealed == self._loaded:
             return None
         try:
-            bundle = opened(self._box, sealed).bundle
+            bundle = decrypt_certificate(self._encryptor, sealed).bundle
         except CertificateError:
-            # At the start there must be some certificate.
-            if self._seen is not None or (first := self._fallback.load(now_s)) is None:
+            # A node needs some certificate in order to start, so use the fallback on the first load.
+            if self._loaded is not None or (first := self._fallback.load(now_s)) is None:
                 raise
             return first
-        self._seen = sealed
+        self._loaded = sealed
         return bundle
 
 
-def opened(box: Box, sealed: bytes) -> SharedCertificate:
-    """Raises `CertificateError`."""
+def decrypt_certificate(encryptor: Box, sealed: bytes) -> SharedCertificate:
+    """Decrypt and decode the `CERTIFICATE` setting. Raises `CertificateError`."""
     try:
-        return msgspec.msgpack.decode(box.open(CERTIFICATE, sealed), type=SharedCertificate)
+        return msgspec.msgpack.decode(encryptor.open(CERTIFICATE, sealed), type=SharedCertificate)
     except UNDECODABLE as error:
         raise CertificateError(f"the setting {CERTIFICATE} can't be read: {error}") from None

@@ -1,12 +1,14 @@
 """The DNS over QUIC server (RFC 9250).
 
-Clients aren't authenticated, so there are limits on connections in total, per client, and in the handshake.
-0-RTT is off: no session tickets are issued.
+Clients are not authenticated, so the server limits the total number of connections, the number per client and
+the number in the handshake. 0-RTT is disabled, because no session tickets are issued.
 
-Each query has its own bidirectional stream: two bytes of length, the message (id 0), the end of the stream.
-The answer has the same form. Other data ends the connection with `DOQ_PROTOCOL_ERROR` (§4.3.3). There are
-time limits for the handshake, for a query from its first to its last byte, and between queries, even if the
-client sends keep-alives.
+Each query uses a separate bidirectional stream. It consists of a two-byte length and a DNS message with ID 0,
+followed by the end of the stream. The response has the same format. Any other data closes the connection with
+`DOQ_PROTOCOL_ERROR` (§4.3.3).
+
+Timeouts apply to the handshake, to receiving each query, and to the idle time between queries. QUIC
+keep-alives do not extend the idle timeout.
 """
 
 from __future__ import annotations
@@ -37,11 +39,11 @@ log = structlog.get_logger("aspen.dns.doq")
 
 ALPN: Final = "doq"
 _LENGTH_BYTES: Final = 2
-_STREAM_IS_OVER: Final = (RuntimeError, ValueError)  # aioquic raises them after a stream's end or reset
+_STREAM_CLOSED_ERRORS: Final = (RuntimeError, ValueError)  # raised by aioquic for an ended or reset stream
 
 
 class DoqError(IntEnum):
-    """RFC 9250 §8.4."""
+    """The DoQ error codes (RFC 9250 §8.4)."""
 
     NO_ERROR = 0x0
     INTERNAL_ERROR = 0x1
@@ -54,21 +56,24 @@ class DoqConnection(Connection):
     def __init__(self, quic: QuicPipe, address: SocketAddress, now: float, server: DoqServer) -> None:
         super().__init__(quic, address, now)
         self.delayed: set[asyncio.Task[None]] = set()
-        """Answers that take their time: one for each stream at most."""
-        self.news = asyncio.Event()
-        """Set when the client's datagrams may have made room for more of them."""
-        self._answers, self._mark = server.answers, server.mark
+        """The tasks that are producing deferred responses, at most one per stream."""
+        self.activity = asyncio.Event()
+        """Set when datagrams arrive, because their acknowledgements may have freed send buffer space."""
+        self._answers = server.answers
+        self._mark = server.mark
         self._client = packed_address(address)
-        self._asked_at = now
+        self._last_query_at = now
         self._queries: dict[int, tuple[float, bytearray]] = {}
-        """Incomplete queries by stream, with the time of their first byte; the oldest first."""
+        """The incomplete query on each stream and the arrival time of its first byte, oldest first."""
         self._sending: set[int] = set()
-        """Streams whose query is complete, until both sides have finished them."""
+        """The streams that have a complete query and that both sides have not yet finished."""
 
     def receive(self, datagram_untrusted: bytes, address: SocketAddress, now: float) -> None:
-        # Forget finished streams only between datagrams. While a datagram's events are handled, a stream may
-        # be finished although its FIN is still queued, which would then look like the end of a new query.
-        self._sending = {each for each in self._sending if not self.quic.is_stream_finished(each)}
+        # Forget finished streams only between datagrams. During event processing, a stream can be finished
+        # while its FIN event is still queued, and that event would then look like the end of a new query.
+        self._sending = {
+            stream_id for stream_id in self._sending if not self.quic.is_stream_finished(stream_id)
+        }
         super().receive(datagram_untrusted, address, now)
 
     def _on_error(self, reason: str) -> None:
@@ -78,9 +83,12 @@ class DoqConnection(Connection):
     def _expires_at(self) -> float:
         if self.state is State.HANDSHAKE:
             return self.opened_at + limits.TLS_HANDSHAKE_MS / 1_000
-        quiet_at = self._asked_at + limits.DOQ_QUIET_MS / 1_000
+        idle_deadline = self._last_query_at + limits.DOQ_QUIET_MS / 1_000
         oldest = next(iter(self._queries.values()), None)
-        return quiet_at if oldest is None else min(oldest[0] + limits.DNS_TCP_READ_MS / 1_000, quiet_at)
+        if oldest is None:
+            return idle_deadline
+        first_byte_at, _ = oldest
+        return min(first_byte_at + limits.DNS_TCP_READ_MS / 1_000, idle_deadline)
 
     def _on_expired(self) -> None:
         if self._queries or self.state is State.HANDSHAKE:
@@ -91,44 +99,45 @@ class DoqConnection(Connection):
     def _handle_event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.StreamDataReceived):
             try:
-                self._stream_data(event.stream_id, event.data, event.end_stream, now)
+                self._handle_stream_data(event.stream_id, event.data, event.end_stream, now)
             except Exception:
-                log.exception("a DoQ connection failed")  # a defect; other connections continue
+                log.exception("doq_connection_failed")  # Confine the bug to this connection.
                 self.close(DoqError.INTERNAL_ERROR)
         elif isinstance(event, events.StreamReset) and event.stream_id in self._queries:
-            # The client cancels its query (§4.3.1). aioquic answers STOP_SENDING with a reset itself.
+            # The client cancelled its query (§4.3.1). aioquic handles STOP_SENDING itself, with a reset.
             del self._queries[event.stream_id]
-            with suppress(*_STREAM_IS_OVER):
+            with suppress(*_STREAM_CLOSED_ERRORS):
                 self.quic.reset_stream(event.stream_id, DoqError.REQUEST_CANCELLED)
         elif isinstance(event, events.HandshakeCompleted):
-            self.state, self._asked_at = State.OPEN, now
+            self.state = State.OPEN
+            self._last_query_at = now
 
-    def _stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool, now: float) -> None:
-        if stream_id % 4 != 0:  # RFC 9000 §2.1: not a bidirectional stream of the client's
-            self.close(DoqError.PROTOCOL_ERROR, "a unidirectional stream")
+    def _handle_stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool, now: float) -> None:
+        if stream_id % 4 != 0:  # This is not a client-initiated bidirectional stream (RFC 9000 §2.1).
+            self.close(DoqError.PROTOCOL_ERROR, "unidirectional streams are not allowed")
             return
         if stream_id in self._sending:
             if data_untrusted:
-                self.close(DoqError.PROTOCOL_ERROR, "a second query on a stream")
+                self.close(DoqError.PROTOCOL_ERROR, "more than one query on a stream")
             return
         _, query = self._queries.setdefault(stream_id, (now, bytearray()))
         query += data_untrusted
-        whole = _LENGTH_BYTES + int.from_bytes(query[:_LENGTH_BYTES], "big")
-        if len(query) > whole:
-            self.close(DoqError.PROTOCOL_ERROR, "octets after the query")
-        elif len(query) == whole:
+        expected_size = _LENGTH_BYTES + int.from_bytes(query[:_LENGTH_BYTES], "big")
+        if len(query) > expected_size:
+            self.close(DoqError.PROTOCOL_ERROR, "trailing data after the query")
+        elif len(query) == expected_size:
             del self._queries[stream_id]
-            self._asked_at = now
+            self._last_query_at = now
             self._reply(stream_id, bytes(query[_LENGTH_BYTES:]))
         elif ended:
-            self.close(DoqError.PROTOCOL_ERROR, "the stream ended inside a query")
+            self.close(DoqError.PROTOCOL_ERROR, "the stream ended in the middle of a query")
 
     def _reply(self, stream_id: int, query_untrusted: bytes) -> None:
         if query_untrusted[:2] != b"\x00\x00":
-            self.close(DoqError.PROTOCOL_ERROR, "the message id is not 0")
+            self.close(DoqError.PROTOCOL_ERROR, "the message ID is not 0")
             return
         if TCP_KEEPALIVE in (option_codes(query_untrusted) or ()):
-            self.close(DoqError.PROTOCOL_ERROR, "edns-tcp-keepalive")
+            self.close(DoqError.PROTOCOL_ERROR, "edns-tcp-keepalive is not allowed")
             return
         answers = self._answers
         self._sending.add(stream_id)
@@ -141,9 +150,9 @@ class DoqConnection(Connection):
         elif reply is None:
             self.close(DoqError.PROTOCOL_ERROR, "not a query")
         elif self._unacknowledged_bytes + len(reply) > limits.DOQ_SEND_BYTES:
-            self.close(DoqError.EXCESSIVE_LOAD, "too many answers are not taken")
+            self.close(DoqError.EXCESSIVE_LOAD, "too many unacknowledged responses")
         else:
-            with suppress(*_STREAM_IS_OVER):  # the client has cancelled the query
+            with suppress(*_STREAM_CLOSED_ERRORS):  # The client has cancelled the query.
                 self.quic.send_stream_data(stream_id, _framed(reply), end_stream=True)
 
     @property
@@ -154,35 +163,37 @@ class DoqConnection(Connection):
         assert self._answers.defer is not None
 
         async def send(reply: bytes) -> None:
-            await self._room()
-            self._asked_at = time.monotonic()
+            await self._wait_for_send_space()
+            self._last_query_at = time.monotonic()
             try:
                 self.quic.send_stream_data(stream_id, _framed(self._answers.pad(query, reply)))
-            except _STREAM_IS_OVER:
+            except _STREAM_CLOSED_ERRORS:
                 raise ConnectionResetError("the client cancelled the query") from None
             self._mark(self)
 
         try:
             await self._answers.defer(query, self.address, self._answers.noting(send))
         except Exception as error:
-            if not isinstance(error, ConnectionError):  # else the client has gone, or cancelled the query
+            # A ConnectionError only means that the client disconnected or cancelled the query.
+            if not isinstance(error, ConnectionError):
                 log.warning("answer_cut_off", client=client_of(self.address), error=repr(error))
-            with suppress(*_STREAM_IS_OVER):
-                self.quic.reset_stream(stream_id, DoqError.INTERNAL_ERROR)  # so that the client notices
+            with suppress(*_STREAM_CLOSED_ERRORS):
+                self.quic.reset_stream(stream_id, DoqError.INTERNAL_ERROR)
         else:
-            with suppress(*_STREAM_IS_OVER):
+            with suppress(*_STREAM_CLOSED_ERRORS):
                 self.quic.send_stream_data(stream_id, b"", end_stream=True)
         self._mark(self)
 
-    async def _room(self) -> None:
-        """Wait until the client has received enough of the earlier data. Raises `ConnectionError`."""
+    async def _wait_for_send_space(self) -> None:
+        """Wait until the client has acknowledged enough of the earlier data. Raises `ConnectionError`."""
         try:
-            async with asyncio.timeout(limits.DNS_TCP_WRITE_MS / 1_000):  # some datagrams acknowledge nothing
+            # One timeout covers the whole loop, because a datagram does not necessarily acknowledge anything.
+            async with asyncio.timeout(limits.DNS_TCP_WRITE_MS / 1_000):
                 while self._unacknowledged_bytes > limits.DOQ_SEND_BYTES // 4:
-                    self.news.clear()
-                    await self.news.wait()
+                    self.activity.clear()
+                    await self.activity.wait()
         except TimeoutError:
-            raise ConnectionResetError("the client doesn't receive the answer") from None
+            raise ConnectionResetError("the client is not reading the response") from None
 
 
 def _framed(message: bytes) -> bytes:
@@ -193,12 +204,13 @@ class DoqServer(Driver[DoqConnection]):
     def __init__(self, answers: MessageAnswers, certificates: Certificates, identity: Identity) -> None:
         super().__init__(
             identity,
-            in_all=limits.DOQ_CONNECTIONS,
+            max_connections=limits.DOQ_CONNECTIONS,
             per_client=limits.DOQ_CONNECTIONS_PER_CLIENT,
             handshakes=limits.DOQ_HANDSHAKES,
             retry_above=limits.DOQ_RETRY_ABOVE,
         )
-        self.answers, self._certificates = answers, certificates
+        self.answers = answers
+        self._certificates = certificates
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> DoqConnection:
         bundle = self._certificates.bundle
@@ -211,7 +223,7 @@ class DoqServer(Driver[DoqConnection]):
             certificate_chain=list(bundle.chain[1:]),
             private_key=bundle.private_key,
         )
-        # No unidirectional stream may be opened: one is enough to see that it was.
+        # Unidirectional streams are forbidden. QUIC permits one, so that the violation can be detected here.
         quic = QuicPipe(settings, self._reset_tokens, ids, streams=(limits.DOQ_STREAMS, 1))
         return DoqConnection(quic, address, now, self)
 
@@ -220,7 +232,7 @@ class DoqServer(Driver[DoqConnection]):
         self.drop(connection)
 
     def _dispatch(self, connection: DoqConnection) -> None:
-        connection.news.set()
+        connection.activity.set()
 
     def _removed(self, connection: DoqConnection) -> None:
         for task in connection.delayed:

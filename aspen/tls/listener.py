@@ -1,20 +1,20 @@
-"""A TCP listener for TLS connections (RFC 8446), which keeps handshakes from starving the event loop.
+"""A TLS listener (RFC 8446) that keeps handshakes from starving the event loop.
 
 A handshake costs as much CPU time as several requests, and after a restart all clients reconnect at once.
-So connections are accepted promptly, but each step of a handshake waits in a queue for a thread. OpenSSL
-releases the interpreter lock, so Raft, DNS and established connections run meanwhile. The thread only
-computes, on buffers that nothing else touches until it is done; all I/O stays on the event loop.
+Connections are therefore accepted promptly, but each handshake step is queued for a worker thread. OpenSSL
+releases the GIL, so Raft, DNS and established connections keep running. The thread only does computation, on
+buffers that nothing else touches until it has finished. All I/O stays on the event loop.
 
 There are three queues:
 
-- handshakes that have begun. They are completed in every other batch, so that their requests arrive together
-  and share a Raft entry;
-- new ones of clients with priority, so that health checks pass during a storm;
-- all other new ones.
+- Handshakes that have already started. Every second batch is taken from this queue, so that they complete
+  together and their requests can share a Raft entry.
+- New handshakes from priority clients, so that health checks pass during a reconnection storm.
+- All other new handshakes.
 
-Handshakes have a deadline, and limits in total and per client. Under overload, the oldest one that hasn't
-begun is dropped, which wastes no work. After the handshake, the protocol that fits the ALPN (RFC 7301) takes
-over.
+Handshakes are subject to a deadline, a total limit and a per-client limit. Under overload, the oldest one
+that has not started is dropped, which wastes no work. After the handshake, the connection is handed to the
+application protocol that was negotiated with ALPN (RFC 7301).
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ from aspen.tls.transport import RECORD_BYTES, TlsSession, TlsTransport
 log = structlog.get_logger("aspen.tls")
 
 MakeProtocol = Callable[[str | None], asyncio.Protocol]
-"""Makes the protocol for a connection from its ALPN, which is None if the client named no known one."""
+"""Creates a connection's protocol from the negotiated ALPN name, which is None if there was no match."""
 
-Choose = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
-"""Examines a ClientHello. For a client that only wants to see a certificate, as a CA does for TLS-ALPN-01, it
-returns a coroutine that provides the context. For all others it returns None."""
+SelectChallenge = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
+"""Inspects a ClientHello. For a CA that is validating a TLS-ALPN-01 challenge, it returns a coroutine that
+produces the TLS context. For all other clients it returns None."""
 
 _RECORD_HEADER_BYTES: Final = 5  # RFC 8446 §5.1
 _HANDSHAKE_RECORD: Final = 22
@@ -54,38 +54,38 @@ _Queue = OrderedDict["_Handshake", None]
 
 
 class TlsListener:
-    """Use it from one event loop."""
+    """Accepts TCP connections and runs their TLS handshakes. Not thread-safe."""
 
     def __init__(
         self,
         context: Callable[[], ssl.SSLContext],
         make_protocol: MakeProtocol,
-        choose: Choose | None = None,
+        choose: SelectChallenge | None = None,
         clients: Clients | None = None,
     ) -> None:
-        """`context` is called for each connection."""
+        """Create a listener. `context` is called for each connection to get the current TLS context."""
         self.context = context
         self.make_protocol = make_protocol
         self.choose = choose
         self._clients = clients or Clients()
         self._capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
-        self.handshakes = Guard(self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, end_oldest=_Handshake.abort)
-        self._begun: _Queue = OrderedDict()
+        self.handshakes = Guard(self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort)
+        self._started: _Queue = OrderedDict()
         self._priority: _Queue = OrderedDict()
         self._others: _Queue = OrderedDict()
         self._thread = ThreadPoolExecutor(1, "aspen-tls")
         self._batch: asyncio.Future[list[_Outcome]] | None = None
         """The batch that the thread is working on."""
-        self._begun_are_next = False
+        self._started_are_next = False
         self._dispatching: asyncio.Handle | None = None
         self._acceptor = Acceptor(lambda: _Handshake(self))
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
-        """Listen on a bound socket, which `close` closes. Returns its address."""
+        """Listen on a bound socket and return its address. `close` closes the socket."""
         return self._acceptor.start(sock)
 
     async def close(self) -> None:
-        """Stop accepting, and end all handshakes. Established connections stay open."""
+        """Stop accepting and abort all handshakes. Established connections stay open."""
         self._acceptor.close()
         for handshake in self.handshakes:
             handshake.abort()
@@ -95,7 +95,8 @@ class TlsListener:
 
     def admit(self, handshake: _Handshake) -> bool:
         client = self._clients.limited_as(handshake.host)
-        # If the queue is short, the listener is full of stalled handshakes, and the guard ends the oldest.
+        # When full, drop the oldest handshake that has not started. If few are queued, the listener must be
+        # full of stalled handshakes instead, and the guard evicts the oldest of those.
         if len(self.handshakes) >= self._capacity and len(self._others) > self._capacity // 2:
             self.handshakes.refused += 1
             next(iter(self._others)).abort()
@@ -103,15 +104,15 @@ class TlsListener:
 
     def release(self, handshake: _Handshake) -> None:
         self.handshakes.release(handshake)
-        for queue in (self._begun, self._priority, self._others):
+        for queue in (self._started, self._priority, self._others):
             queue.pop(handshake, None)
 
     def enqueue(self, handshake: _Handshake) -> None:
         """Schedule the handshake's next step."""
         if handshake in self._priority or handshake in self._others:
             return
-        if handshake.has_begun:
-            self._begun[handshake] = None
+        if handshake.has_started:
+            self._started[handshake] = None
         elif self._clients.takes_priority(handshake.host):
             self._priority[handshake] = None
         else:
@@ -120,7 +121,7 @@ class TlsListener:
             self._dispatching = asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        """Give the thread a batch of steps, if it is free. A handover for each step would cost too much."""
+        """Pass a batch of steps to the thread if it is idle. Passing them one by one would cost too much."""
         self._dispatching = None
         if self._batch is not None or not (handshakes := self._next_batch()):
             return
@@ -129,16 +130,16 @@ class TlsListener:
         self._batch.add_done_callback(partial(self._batch_done, handshakes))
 
     def _next_batch(self) -> list[_Handshake]:
-        if self._begun_are_next and self._begun:
-            self._begun_are_next = False
-            return self._dequeue(limits.TLS_BEGUN_BATCH, self._begun)
-        self._begun_are_next = True
+        if self._started_are_next and self._started:
+            self._started_are_next = False
+            return self._dequeue(limits.TLS_BEGUN_BATCH, self._started)
+        self._started_are_next = True
         new = self._dequeue(limits.TLS_NEW_BATCH, self._priority, self._others)
-        return new or self._dequeue(limits.TLS_BEGUN_BATCH, self._begun)
+        return new or self._dequeue(limits.TLS_BEGUN_BATCH, self._started)
 
-    def _dequeue(self, most: int, *queues: _Queue) -> list[_Handshake]:
+    def _dequeue(self, limit: int, *queues: _Queue) -> list[_Handshake]:
         handshakes: list[_Handshake] = []
-        while len(handshakes) < most and (queue := next(filter(None, queues), None)):
+        while len(handshakes) < limit and (queue := next(filter(None, queues), None)):
             handshake, _ = queue.popitem(last=False)
             try:
                 handshake.create_session()
@@ -165,7 +166,7 @@ class _Outcome(Enum):
 
 
 def _advance(sessions: list[TlsSession]) -> list[_Outcome]:
-    """Continue each handshake as far as its data allows. This runs in a thread."""
+    """Advance each handshake as far as the received data allows. This runs in the worker thread."""
     outcomes = []
     for session in sessions:
         try:
@@ -180,7 +181,7 @@ def _advance(sessions: list[TlsSession]) -> list[_Outcome]:
 
 
 class _Handshake(asyncio.Protocol):
-    """The protocol of a TCP connection until its handshake is complete."""
+    """The asyncio protocol that handles a TCP connection until its TLS handshake is complete."""
 
     _tcp: asyncio.Transport
     host: str
@@ -194,10 +195,10 @@ class _Handshake(asyncio.Protocol):
         self._session: TlsSession | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._challenge: asyncio.Task[ssl.SSLContext] | None = None
-        """For a client that only wants to see a certificate, the task that provides the context."""
+        """The task that produces the TLS context if the client is validating a TLS-ALPN-01 challenge."""
 
     @property
-    def has_begun(self) -> bool:
+    def has_started(self) -> bool:
         return self._session is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -209,14 +210,14 @@ class _Handshake(asyncio.Protocol):
             self._tcp.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._leave()
+        self._release()
 
     def data_received(self, data: bytes) -> None:
         self._received += data
         if len(self._received) > _RECORD_HEADER_BYTES + RECORD_BYTES:
             self._tcp.pause_reading()
         if not self._has_hello:
-            if _lacks_first_record(self._received):
+            if _is_first_record_incomplete(self._received):
                 return
             self._has_hello = True
             choose = self._listener.choose
@@ -231,9 +232,9 @@ class _Handshake(asyncio.Protocol):
             self._listener.enqueue(self)
 
     def eof_received(self) -> bool:
-        """A client may have sent the end of its handshake and a request before it closed."""
+        """Handle EOF, keeping any unprocessed data, which may complete the handshake and hold a request."""
         self._has_eof = True
-        if not (self._is_in_thread or (self.has_begun and self._received)):
+        if not (self._is_in_thread or (self.has_started and self._received)):
             self.abort()
         return True
 
@@ -241,10 +242,10 @@ class _Handshake(asyncio.Protocol):
         if self._session is None:
             context = self._listener.context() if self._challenge is None else self._challenge.result()
             self._session = TlsSession(context)
-            self._set_deadline()  # The time in the queue isn't the client's fault.
+            self._set_deadline()  # Time spent in the queue does not count against the client.
 
     def begin_step(self) -> TlsSession:
-        """Pass on what has arrived. The session belongs to a thread until `end_step`."""
+        """Feed the received data to the session, which then belongs to the thread until `end_step`."""
         assert self._session is not None
         self._session.incoming.write(self._received)
         self._received.clear()
@@ -267,12 +268,12 @@ class _Handshake(asyncio.Protocol):
             self.abort()
 
     def _establish(self, session: TlsSession) -> None:
-        self._leave()
+        self._release()
         self._tcp.resume_reading()
         if self._challenge is None:
             protocol = self._listener.make_protocol(session.ssl.selected_alpn_protocol())
         else:
-            protocol = _CloseAtOnce()
+            protocol = _CloseImmediately()
         transport = TlsTransport(self._tcp, session, protocol)
         transport.start()
         if self._received:
@@ -281,12 +282,12 @@ class _Handshake(asyncio.Protocol):
             transport.eof_received()
 
     def fail(self) -> None:
-        """A bug costs only this connection. Call this while the exception is being handled."""
-        log.exception("a TLS handshake failed")
+        """Log the exception that is being handled and abort, so that a bug affects only this connection."""
+        log.exception("tls_handshake_failed")
         self.abort()
 
     def abort(self) -> None:
-        self._leave()
+        self._release()
         self._tcp.abort()
 
     def _set_deadline(self) -> None:
@@ -294,7 +295,7 @@ class _Handshake(asyncio.Protocol):
             self._deadline.cancel()
         self._deadline = asyncio.get_running_loop().call_later(limits.TLS_HANDSHAKE_MS / 1_000, self.abort)
 
-    def _leave(self) -> None:
+    def _release(self) -> None:
         self._listener.release(self)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -303,13 +304,13 @@ class _Handshake(asyncio.Protocol):
             self._challenge.cancel()
 
 
-class _CloseAtOnce(asyncio.Protocol):
+class _CloseImmediately(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
 
 
-def _lacks_first_record(received: bytearray) -> bool:
-    """Whether more must arrive for the ClientHello to be complete. False if the client doesn't speak TLS."""
+def _is_first_record_incomplete(received: bytearray) -> bool:
+    """Return True if the first TLS record is incomplete, and False if it is complete or is not TLS."""
     if len(received) < _RECORD_HEADER_BYTES:
         return True
     length = int.from_bytes(received[3:_RECORD_HEADER_BYTES], "big")

@@ -1,7 +1,7 @@
-"""Which certificate a cluster orders, when its members have different ACME settings.
+"""Decides which certificate a cluster orders when its members have different ACME settings.
 
-All members serve one certificate, so the order must not depend on which of them leads. Each member publishes
-what its settings ask for, and `reconcile` combines these requests.
+All members serve the same certificate, so the order must not depend on which member is the leader. Each
+member publishes the certificate that its settings call for, and `reconcile` merges these requests.
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ class Issuer(NamedTuple):
 
 
 class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
+    """The CA, names and profile of a certificate to order."""
+
     authority: str
-    """URL of the ACME directory."""
+    """The URL of the CA's ACME directory."""
     names: tuple[str, ...]
     profile: str | None
 
@@ -34,7 +36,7 @@ class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
 
 
 def wanted_by(https: HttpsConfig | None) -> WantedCertificate | None:
-    """What a node's settings ask for; None if they don't use ACME."""
+    """Return the certificate that a node's settings call for, or None if they do not use ACME."""
     if https is None or https.mode is not CertMode.LETS_ENCRYPT:
         return None
     names = [name.lower().rstrip(".") for name in https.domains]
@@ -43,11 +45,11 @@ def wanted_by(https: HttpsConfig | None) -> WantedCertificate | None:
 
 
 def reconcile(requests: Sequence[WantedCertificate], current: Issuer | None) -> WantedCertificate:
-    """One certificate for the names of all members, whose requests are in the order of their node ids.
+    """Merge the members' requests, sorted by node ID, into one certificate that covers all their names.
 
-    If they disagree on the CA or the profile, any other CA wins over Let's Encrypt's staging CA, which
-    clients don't trust. Next, the issuer of the current certificate stays until no member asks for it.
+    If they disagree on the CA or profile, any CA is preferred over Let's Encrypt's staging CA, which clients
+    do not trust. After that, the issuer of the current certificate is preferred while any member requests it.
     """
-    chosen = max(requests, key=lambda each: (each.authority != _STAGING, each.issuer == current))
-    names = dict.fromkeys(name for each in requests for name in each.names)
+    chosen = max(requests, key=lambda request: (request.authority != _STAGING, request.issuer == current))
+    names = dict.fromkeys(name for request in requests for name in request.names)
     return WantedCertificate(chosen.authority, tuple(names), chosen.profile)

@@ -1,10 +1,10 @@
-"""An established TLS connection: the protocol of a TCP transport, and the transport of HTTP or DNS.
+"""The TLS layer of an established connection, between the TCP transport and the HTTP or DNS protocol.
 
     TcpTransport ◄──► TlsTransport ◄──► application protocol
 
-Nothing is buffered here. What arrives is decrypted and delivered at once, and what is written is encrypted
-and passed on at once, so flow control is that of the TCP transport. OpenSSL's memory buffers never shrink,
-so data passes through them one record at a time. That keeps an idle connection small.
+This layer does no buffering. Incoming data is decrypted and delivered immediately, and outgoing data is
+encrypted and written immediately, so flow control is left to the TCP transport. OpenSSL's memory buffers
+never shrink, so data passes through them one record at a time to keep idle connections small.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from typing import Any, Final, cast
 from aspen import limits
 
 RECORD_BYTES: Final = 16_384
-"""The most plaintext in one record (RFC 8446 §5.1)."""
+"""The maximum size of the plaintext in one record (RFC 8446 §5.1)."""
 
 _DETACHED: Final[asyncio.Protocol] = asyncio.Protocol()
-"""Replaces the protocol of a closed transport. Without the reference cycle, both are freed at once."""
+"""Replaces a closed transport's protocol. This breaks the reference cycle, so both are freed promptly."""
 
 _Data = bytes | bytearray | memoryview
 
 
 class TlsSession:
-    """OpenSSL's state of one connection, and the buffers of ciphertext on either side of it."""
+    """OpenSSL's state for one connection, with its buffers of incoming and outgoing ciphertext."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self.incoming = ssl.MemoryBIO()
@@ -35,10 +35,10 @@ class TlsSession:
 
 
 class TlsTransport:
-    """An asyncio transport and protocol by its behaviour: a compiled class can't inherit from those."""
+    """Acts as both an asyncio transport and a protocol. A compiled class cannot inherit from either."""
 
     def __init__(self, tcp: asyncio.Transport, session: TlsSession, protocol: asyncio.Protocol) -> None:
-        """The session's handshake must be complete."""
+        """Wrap a session whose handshake is complete."""
         self._tcp = tcp
         self._session = session
         self._protocol = protocol
@@ -46,18 +46,18 @@ class TlsTransport:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Take over the TCP transport, and deliver what arrived with the end of the handshake."""
+        """Take over the TCP transport, and deliver any data that arrived with the end of the handshake."""
         self._tcp.set_protocol(cast(asyncio.Protocol, self))
         self._protocol.connection_made(cast(asyncio.Transport, self))
         self._deliver()
 
-    # --- the protocol of the TCP transport ----------------------------------------------------
+    # --- protocol interface, called by the TCP transport --------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        for piece in _pieces(data):
+        for chunk in _split_into_records(data):
             if self._is_closing:
                 return
-            self._session.incoming.write(piece)
+            self._session.incoming.write(chunk)
             self._deliver()
 
     def _deliver(self) -> None:
@@ -69,17 +69,17 @@ class TlsTransport:
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLError:
-                self._send_ciphertext()  # the alert
+                self._send_ciphertext()  # Send the alert.
                 self.abort()
                 return
             if plaintext:
                 self._protocol.data_received(plaintext)
             else:
-                self.eof_received()  # the client's close_notify
+                self.eof_received()  # The client sent close_notify.
         self._send_ciphertext()  # OpenSSL answers some records itself, such as a key update.
 
     def eof_received(self) -> bool:
-        """As with asyncio's TLS transport, the connection can't stay half open."""
+        """Close the connection. Like asyncio's TLS transport, this one does not support half-closing."""
         if not self._is_closing:
             self._protocol.eof_received()
             self._send_close_notify()
@@ -100,7 +100,7 @@ class TlsTransport:
         self._protocol = _DETACHED
         protocol.connection_lost(exc)
 
-    # --- the transport of the application protocol --------------------------------------------
+    # --- transport interface, called by the application protocol ------------------------------
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "ssl_object":
@@ -123,10 +123,10 @@ class TlsTransport:
         return self._tcp.get_write_buffer_size()
 
     def write(self, data: _Data) -> None:
-        for piece in _pieces(data):
+        for chunk in _split_into_records(data):
             if self.is_closing():
                 return
-            self._session.ssl.write(piece)
+            self._session.ssl.write(chunk)
             self._send_ciphertext()
 
     def is_closing(self) -> bool:
@@ -152,7 +152,7 @@ class TlsTransport:
         if self._is_closing:
             return
         self._is_closing = True
-        with suppress(ssl.SSLError):  # It would go on to wait for the client's close_notify.
+        with suppress(ssl.SSLError):  # `unwrap` raises because it wants the client's close_notify.
             self._session.ssl.unwrap()
         self._send_ciphertext()
 
@@ -162,7 +162,7 @@ class TlsTransport:
             self._tcp.write(outgoing.read())
 
 
-def _pieces(data: _Data) -> list[_Data]:
+def _split_into_records(data: _Data) -> list[_Data]:
     if len(data) <= RECORD_BYTES:
         return [data] if data else []
     view = memoryview(data)
