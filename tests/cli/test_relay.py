@@ -37,7 +37,7 @@ async def test_an_endpoint_id_is_allowed_in_either_spelling():
     lines = [Line(f"http://{address}", key, None) for key in (one, two, Identity.generate())]
     try:
         await until(lambda: lines[0].client.connected and lines[1].client.connected)
-        await lines[2].fails("knows none of its secrets")
+        await lines[2].fails("has no valid cluster secret")
     finally:
         relay.terminate()
         await asyncio.gather(relay.wait(), *(line.client.stop() for line in lines))

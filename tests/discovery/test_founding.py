@@ -159,7 +159,7 @@ def test_node_ids_that_are_given_are_kept_and_two_of_a_kind_are_in_the_way():
     core = hearing(A, B, C, node_ids={A: 2, C: 2})
     core.tick(2_000, ALL)
     assert not sent(core, Propose)
-    assert "same node id" in core.in_the_way
+    assert "same node ID" in core.in_the_way
 
 
 def test_nodes_that_wait_for_another_size_do_not_count():
@@ -238,7 +238,7 @@ def test_a_member_that_has_lost_its_memory_is_no_member_by_word_of_others():
     ids=lambda message: type(message).__name__,
 )
 def test_garbage_and_what_is_out_of_bounds_is_none_of_its_messages(message):
-    says = None if isinstance(message, bytes) else "not a message about founding"
+    says = None if isinstance(message, bytes) else "invalid bootstrap message"
     with pytest.raises(InputError, match=says):
         bootstrap.decode(message if isinstance(message, bytes) else bootstrap.encode(message))
 

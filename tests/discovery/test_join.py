@@ -201,12 +201,12 @@ def test_what_was_learnt_stands_behind_what_is_configured(tmp_path):
 
 
 async def test_who_is_turned_away_is_told_why(nodes, member, refused):
-    await refused("malformed", "copied whole", ticket=signed(member)[:-9] + "1")
-    await refused("malformed", 'a ticket begins with "aspen"', ticket="x" + signed(member))
-    await refused("forged", "signature isn't its issuer's", ticket=stretched(member))
-    await refused("forged", "is no member of this cluster", ticket=reissued(member, STRANGER))
-    await refused("expired", "s ago: ask for a new one", ticket=reissued(member, STRANGER, -4_000))
-    await refused("not_yet", "compare the machines' clocks", ticket=reissued(member, STRANGER, 3_000))
+    await refused("malformed", "copied all of it", ticket=signed(member)[:-9] + "1")
+    await refused("malformed", 'a ticket must start with "aspen"', ticket="x" + signed(member))
+    await refused("forged", "signature is invalid", ticket=stretched(member))
+    await refused("forged", "is not a member of this cluster", ticket=reissued(member, STRANGER))
+    await refused("expired", "s ago; request a new one", ticket=reissued(member, STRANGER, -4_000))
+    await refused("not_yet", "check the clocks", ticket=reissued(member, STRANGER, 3_000))
     await refused("node_id_taken", "another member's", node_id=1)
     plain = member.discovery.ticket()
     await refused("foreign", "another secret", ticket=plain, cookie=OTHER_COOKIE)
@@ -242,8 +242,8 @@ async def test_a_removed_node_stays_out_and_no_ticket_that_it_may_have_seen_lets
 
     nodes.copy_key("two", "again")
     await refused("removed", "removed from the cluster", "again")
-    await refused("forged", "no member of this cluster", ticket=its_own)
-    await refused("forged", "names a node that was removed since", ticket=seen)
+    await refused("forged", "not a member of this cluster", ticket=its_own)
+    await refused("forged", "which has since been removed", ticket=seen)
     assert (await nodes.start("new", ticket=signed(member))).node_id == 3  # no id is given twice
 
 

@@ -60,9 +60,9 @@ def test_a_signed_ticket_holds_for_its_time(term, life_s):
 def test_an_issuer_can_not_stretch_its_life():
     signed(life_s=1).check(verify, NOW_S)
     for life_s in (0, TICKET_LIFE_MAX_S + 1):
-        with pytest.raises(TicketError, match="a ticket lives"):
+        with pytest.raises(TicketError, match="lifetime must be"):
             signed(life_s=life_s)
-    with pytest.raises(TicketError, match="longer life"):
+    with pytest.raises(TicketError, match="lifetime exceeds"):
         replace(signed(), expires_at_s=NOW_S + TICKET_LIFE_MAX_S + 1).check(lambda *_: True, NOW_S)
 
 
@@ -78,16 +78,16 @@ def test_a_flipped_bit_is_never_let_in(position, bit):
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("", "begins with"),
-        ("consul-join-token", "begins with"),
-        ("aspen", "ends inside its version"),
-        ("aspen!!!", "isn't base32"),
-        (text_of(octets_of(PLAIN.encode()[5:])[:-2]), "cut off"),
-        (PLAIN.encode() + "aaaaaaaa", "too many"),
-        (PLAIN.encode()[:-1] + "z", "copied whole"),
+        ("", "must start with"),
+        ("consul-join-token", "must start with"),
+        ("aspen", "truncated in the version"),
+        ("aspen!!!", "not valid base32"),
+        (text_of(octets_of(PLAIN.encode()[5:])[:-2]), "truncated"),
+        (PLAIN.encode() + "aaaaaaaa", "trailing bytes"),
+        (PLAIN.encode()[:-1] + "z", "copied all of it"),
         (text_of(b"\x07" + b"x" * 60), "version 7"),
         ("aspen" + "a" * limits.TICKET_CHARS, "at most"),
-        ("aspensigned" + PLAIN.encode()[5:], "ends inside the ticket's term"),
+        ("aspensigned" + PLAIN.encode()[5:], "truncated in the validity period"),
     ],
 )
 def test_what_is_no_ticket_is_told_why(text, reason):
@@ -110,7 +110,7 @@ def test_requests_are_bounded():
     wrong = [JoinRequest("", -1, ()), JoinRequest("", RAFT_NODE_ID + 1, ()), JoinRequest("x" * 9_000, 0, ())]
     wrong += [JoinRequest("", 0, told) for told in ((("", 1),), (("h", 0),), (("h", 1),) * 17)]
     for request in wrong:
-        with pytest.raises(InputError, match="not a request to join"):
+        with pytest.raises(InputError, match="invalid join request"):
             join.decode_request(join.encode(request))
 
 

@@ -156,7 +156,7 @@ def test_one_survivor_of_three_becomes_a_cluster_again(old, tmp_path):
         node.start()
     for node in (back, other):
         node.wait_answers()
-    wait_until(lambda: "peer refused" in left.log(), "they have knocked")
+    wait_until(lambda: "peer_refused" in left.log(), "they have knocked")
     assert (left.says("leader_id"), left.roles()) == (left.node_id, {left.node_id: "voter"})
     # One of them alone is told that it was removed, and nothing of it is heard.
     other.kill()

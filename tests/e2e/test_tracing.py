@@ -75,7 +75,7 @@ def test_what_is_slow_is_logged_with_its_stages(slow_cluster):
 
     def put_is_slow() -> dict[str, Any] | None:
         answer = node.request("PUT", "/v1/kv/slow", b"v")
-        slow = lines(node, event="slow operation", operation="http")
+        slow = lines(node, event="slow_operation", operation="http")
         return next((line for line in slow if line["request_id"] == answer.headers["x-request-id"]), None)
 
     slow = wait_until(put_is_slow, "a PUT that takes a millisecond", 20)

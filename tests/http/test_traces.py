@@ -58,7 +58,7 @@ async def test_slow_operations_are_logged_within_bounds(turn_clock, nodes, slow_
     slow = [line for line in told if line.get("operation") == "http"]
     expected = [(2_001, None)] * 3 + [(2_250, 2), (2_250, None)]
     assert [(line["ms"], line.get("unlogged")) for line in slow] == (expected if slow_ms else [])
-    assert all((line["event"], line["log_level"]) == ("slow operation", "warning") for line in slow)
+    assert all((line["event"], line["log_level"]) == ("slow_operation", "warning") for line in slow)
 
 
 async def test_a_followed_or_slow_request_says_what_it_was(turn_clock, nodes):
@@ -72,7 +72,7 @@ async def test_a_followed_or_slow_request_says_what_it_was(turn_clock, nodes):
         await slow
         await node.get("/")
     told = [line for line in told if "path" in line]
-    assert [line["event"] for line in told] == ["request answered", "slow operation"]
+    assert [line["event"] for line in told] == ["request answered", "slow_operation"]
     assert all(line["request_id"] == "one" and len(line["path"]) == 200 for line in told)
 
 

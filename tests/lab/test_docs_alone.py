@@ -77,12 +77,12 @@ def test_a_file_is_checked(request, alone):
 
 def test_a_relay_by_itself(request, alone):
     by_variable = "aspen relay --listen 0.0.0.0:3340 --name relay.example.com"
-    relay = alone.start(by_variable, "relay started", ASPEN_COOKIE=COOKIE)
+    relay = alone.start(by_variable, "relay_started", ASPEN_COOKIE=COOKIE)
     assert '"status"' in alone.run("curl -sf http://192.0.2.1:3340/healthz")
     relay.stop()
     alone.write("/etc/aspen/cookie", COOKIE)
     command, ask_it = only_block(request).splitlines()
-    relay = alone.start(command, "relay started")
+    relay = alone.start(command, "relay_started")
     assert "aspen_relay_" in alone.run(ask_it)
     relay.stop()
 

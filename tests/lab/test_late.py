@@ -125,7 +125,7 @@ def test_relay_waits_for_a_late_address(host, tmp_path, request):
     request.addfinalizer(relay.kill)
     wait_until(lambda: WAITING in log.read_text(), "the relay waits for its address")
     host.ip(f"addr add {LATE}/24 dev lan")
-    wait_until(lambda: "relay started" in log.read_text(), "the relay starts")
+    wait_until(lambda: "relay_started" in log.read_text(), "the relay starts")
 
 
 def test_dual_stack_node_is_ready_without_ipv6(host, node, notified):

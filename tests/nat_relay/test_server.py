@@ -224,7 +224,7 @@ async def test_what_is_not_for_a_relay_is_told_apart_and_metrics_need_a_place_th
     status, text = await get(there.address, "/relay")
     assert (status, json.loads(text)["error"]) == (426, "upgrade_required")
     assert json.loads((await get(there.address, "/healthz"))[1])["status"] == "healthy"
-    for admin, says in ((ALL, "is not loopback: set a token"), (there.address, "can't listen")):
+    for admin, says in ((ALL, "is not a loopback address; set a token"), (there.address, "can't listen")):
         with pytest.raises(ConfigError, match=says):
             await relay(LOOPBACK, admin)
 

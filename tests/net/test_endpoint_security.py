@@ -143,7 +143,7 @@ async def test_a_kind_of_refusal_is_logged_once_a_minute_without_secrets(turn_cl
             await b.refuses("malformed", count)
         (await station(1, cookie=OTHER_COOKIE)).knows(b).send(b, b"x")
         await b.refuses("wrong_cookie")
-    lines = [line for line in logs if line["event"] == "peer refused" and not line["dialled"]]
+    lines = [line for line in logs if line["event"] == "peer_refused" and not line["dialled"]]
     told = [(line["code"], line["unlogged"]) for line in lines]
     assert told == [("malformed", 0), ("malformed", 4), ("wrong_cookie", 0)]
     for secret in (COOKIE, OTHER_COOKIE, b.identity.seed.hex(), repr(b.identity.seed)):

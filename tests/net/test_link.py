@@ -94,7 +94,7 @@ async def test_a_link_that_was_hung_up_keeps_nothing_of_its_relay(station):
     relay.works = False
     with structlog.testing.capture_logs() as told:
         await a.knows(b).tells(b)
-    assert "peer has a direct path" not in [entry["event"] for entry in told]
+    assert "direct_path_established" not in [entry["event"] for entry in told]
 
 
 def drained(queue: asyncio.Queue) -> list:
@@ -182,7 +182,7 @@ async def test_a_slow_direct_dial_leaves_nothing_of_one_through_a_relay_that(
                 wire(datagram, to)
             await passes(1)
         assert (a.paths(), a.holds().connections, b.heard.qsize()) == ({"direct"}, 1, 1)
-    assert "peer has a direct path" not in [entry["event"] for entry in told]
+    assert "direct_path_established" not in [entry["event"] for entry in told]
 
 
 @pytest.mark.parametrize("seed", range(4))

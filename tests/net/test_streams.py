@@ -142,7 +142,7 @@ async def test_closing_with_data_unread_stops_the_sender(a, b, ends):
     sending = await flood(far)
     await near.send(b"enough")
     near.close()
-    await is_cut(sending, "no more")
+    await is_cut(sending, "stopped reading")
     assert await read_all(far) == [b"enough"]  # this direction has a clean end
     await is_cut(near.receive())
     await is_cut(near.send(b"late"))
@@ -175,7 +175,7 @@ async def test_a_node_that_expects_no_streams_cuts_them(station, a):
 
 async def test_few_streams_are_open_at_one_time_and_many_after_each_other(a, b):
     pairs = [await a.knows(b).opens(b) for _ in range(NET_STREAMS)]
-    await is_cut(a.channel.open_stream(b.id), "open already")
+    await is_cut(a.channel.open_stream(b.id), "already open")
     for _ in range(5 * NET_STREAMS):
         for stream in pairs.pop(0):
             stream.close()
@@ -187,7 +187,7 @@ async def test_few_streams_are_open_at_one_time_and_many_after_each_other(a, b):
 
 async def test_a_stream_to_a_peer_that_cannot_be_reached_fails_in_time(a, b, nowhere, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_DIAL_MS", 200)
-    await is_cut(a.channel.open_stream(b.id), "no way")
+    await is_cut(a.channel.open_stream(b.id), "no route")
     a.book.add(b.id, nowhere, "manual")
     await is_cut(a.channel.open_stream(b.id))
     await is_cut(a.channel.open_stream(a.id))
@@ -230,7 +230,7 @@ async def test_streams_of_unknown_kinds_or_stopped_before_their_data_are_ignored
 
 async def test_a_frame_that_is_too_large_or_cut_short_cuts_its_stream(b, rude):
     rude.write(4, KIND_FRAMES + (SNAPSHOT_FRAME_BYTES + 1).to_bytes(4, "big"))
-    await is_cut((await b.opened.get())[1].receive(), "bytes, over")
+    await is_cut((await b.opened.get())[1].receive(), "exceeds the limit")
     assert await soon(rude.resets.get()) == 4
     rude.write(8, KIND_FRAMES + b"\x00\x00\x00\x09short", ends=True)
-    await is_cut((await b.opened.get())[1].receive(), "inside a frame")
+    await is_cut((await b.opened.get())[1].receive(), "in the middle of a frame")

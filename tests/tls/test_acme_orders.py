@@ -194,12 +194,12 @@ async def test_with_an_authority_that_is_not_there_the_wait_has_a_bound(capsys):
         for expected in range(1, 12):
             await failing.run(at_ms + expected * ACME_RETRY_MAX_MS, 0)
             assert failing.failures == expected
-        assert "no certificate" in capsys.readouterr().out
+        assert "acme_order_failed" in capsys.readouterr().out
 
         stored = msgspec.msgpack.encode((absent.url, bundle.chain_pem, bundle.key_pem))
         cluster.put(CERTIFICATE, cluster.seal(CERTIFICATE, stored))
         await duty(cluster, absent).run(at_ms, 0)
-        assert "the authority suggests no time" in capsys.readouterr().out
+        assert "acme_renewal_info_unavailable" in capsys.readouterr().out
         assert cluster.served.bundle.chain == bundle.chain
 
 

@@ -83,7 +83,7 @@ class SimNode:
         """Keep addresses, as the service does."""
         for event in self.core.events():
             match type(event).__name__:
-                case "Heard":
+                case "Heard" | "AnnouncementReceived":
                     self.address_book[event.announcement.endpoint_id] = event.announcement.addresses
                 case "Told":
                     self.address_book[event.peer.endpoint_id] = event.peer.addresses

@@ -65,7 +65,7 @@ class Line:
         self.client.start()
 
     async def fails(self, because: str) -> None:
-        await until(lambda: because in self.client.problem, because)
+        await until(lambda: because in self.client.last_error, because)
 
     async def tells(self, other, datagram: bytes = b"hello") -> None:
         self.client.send(other.id, datagram)

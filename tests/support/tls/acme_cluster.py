@@ -11,7 +11,7 @@ from aspen.identity import ClusterSecret, ClusterSecrets
 from aspen.identity.key_encryption import Box
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.tls.acme import AcmeDuty
-from aspen.tls.certificates import Bundle, make_self_signed, opened
+from aspen.tls.certificates import Bundle, decrypt_certificate, make_self_signed
 from aspen.tls.order_selection import wanted_by
 from tests.support.state.one_member import OneMember
 from tests.support.state.real_node import COOKIE
@@ -51,7 +51,7 @@ class Cluster(OneMember):
     @property
     def served(self):
         """The stored certificate."""
-        return opened(self.box, self.get(CERTIFICATE))
+        return decrypt_certificate(self.box, self.get(CERTIFICATE))
 
 
 def duty(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeDuty:
