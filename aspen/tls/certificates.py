@@ -39,7 +39,7 @@ from aspen.identity.key_encryption import Box
 from aspen.telemetry.metrics import counter, gauge
 
 if TYPE_CHECKING:
-    from aspen.stat.settings import LmdbSettings
+    from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.tls")
 

@@ -43,7 +43,7 @@ log = structlog.get_logger("aspen.tls")
 MakeProtocol = Callable[[str | None], asyncio.Protocol]
 """Creates a connection's protocol from the negotiated ALPN name, which is None if there was no match."""
 
-SelectChallenge = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
+Choose = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
 """Inspects a ClientHello. For a CA that is validating a TLS-ALPN-01 challenge, it returns a coroutine that
 produces the TLS context. For all other clients it returns None."""
 
@@ -60,7 +60,7 @@ class TlsListener:
         self,
         context: Callable[[], ssl.SSLContext],
         make_protocol: MakeProtocol,
-        choose: SelectChallenge | None = None,
+        choose: Choose | None = None,
         clients: Clients | None = None,
     ) -> None:
         """Create a listener. `context` is called for each connection to get the current TLS context."""
