@@ -30,7 +30,7 @@ async def get(address: tuple[str, int], path: str = "/metrics", **headers: str) 
 async def test_datagrams_go_to_whom_they_are_for_and_all_is_counted(relay, line):
     there = await relay(limits={"clients": 7})
     one, two, three = [await line(there) for _ in range(3)]
-    stranger = await line(there, cookie="the cookie of another cluster", fails="knows none of its secrets")
+    stranger = await line(there, cookie="the cookie of another cluster", fails="has no valid cluster secret")
     await stranger.client.stop()
     await one.tells(two, b"hello")
     await two.tells(one, bytes(RELAY_DATAGRAM_BYTES))
@@ -68,10 +68,10 @@ async def test_a_relay_takes_either_cookie_but_no_removed_node_not_even_one_that
 async def test_without_a_cookie_only_those_on_the_list_are_let_in_while_there_is_room(relay, line):
     there = await relay(endpoint_ids=[ONE.endpoint_id])
     await line(there, ONE, cookie=None)
-    await line(there, TWO, cookie=None, fails="knows none of its secrets")
+    await line(there, TWO, cookie=None, fails="has no valid cluster secret")
     there = await relay(limits={"clients": 1})
     await line(there)
-    await line(there, fails="this relay has 1 clients already")
+    await line(there, fails="limit of 1 clients")
 
 
 @pytest.mark.parametrize(
