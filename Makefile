@@ -62,7 +62,7 @@ test-quick: $(VENV)/.installed-test
 	$(BIN)/$(PYTEST) -m "not long" --quick $(ARGS)
 
 test-installed: export PYTHONSAFEPATH := 1
-test-installed: wheel $(VENV)/.test-programs
+test-installed: wheel $(VENV)/.test-programs build/clients/.installed
 	$(INSTALLED)/bin/$(PYTEST) -m "long or installed" --loop asyncio $(ARGS)
 
 lint: $(VENV)/.installed-test
@@ -157,6 +157,11 @@ $(VENV)/.installed-test: $(NEEDED) | $(VENV)/bin/pip
 	@echo "Installing the Python packages that tests need; this can take two minutes."
 	@$(INSTALL) --editable '.[test]'
 	@touch $@ $(VENV)/.installed
+
+build/clients/.installed: tests/clients.txt scripts/test-clients.sh | $(VENV)/bin/pip
+	@echo "Installing certbot, octoDNS, Ansible and dnsviz, which tests run as clients."
+	@scripts/test-clients.sh $(VENV) $(@D)
+	@touch $@
 
 $(VENV)/.test-programs: scripts/test-programs.sh | $(VENV)/bin/pip
 	@scripts/test-programs.sh

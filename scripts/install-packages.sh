@@ -5,7 +5,7 @@ set -euo pipefail
 
 venv=$1
 shift
-constraints="$(cd "$(dirname "$0")/.." && pwd)/constraints.txt"
+constraints=${CONSTRAINTS:-"$(cd "$(dirname "$0")/.." && pwd)/constraints.txt"}
 export PIP_CONSTRAINT=$constraints PIP_BUILD_CONSTRAINT=$constraints PIP_DISABLE_PIP_VERSION_CHECK=1
 # An editable install compiles nothing (pyproject.toml): it needs no compiler's packages.
 export HATCH_BUILD_NO_HOOKS=true

@@ -5,7 +5,8 @@ set -euo pipefail
 
 packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecutils knot knot-dnsutils nsd bind9 unbound
   pebble lego curl ca-certificates procps openssl systemd dbus iproute2 mount util-linux nftables prometheus jq
-  chromium-headless-shell etcd-server etcd-client pdns-server pdns-backend-sqlite3 nginx caddy haproxy ddclient inadyn)
+  chromium-headless-shell etcd-server etcd-client pdns-server pdns-backend-sqlite3 nginx caddy haproxy ddclient inadyn
+  kea-dhcp-ddns-server util-linux-extra)
 command -v npm >/dev/null || packages+=(nodejs npm)
 
 if ! command -v dpkg-query >/dev/null; then
@@ -35,5 +36,7 @@ apt-get update -qq >/dev/null || true
 apt-get install -y -qq --no-install-recommends "${missing[@]}" </dev/null >/dev/null ||
   echo "Not all could be installed; tests that need them are skipped."
 for package in "${missing[@]}"; do
-  case "$package" in nginx | caddy | haproxy | ddclient | inadyn) systemctl --quiet disable "$package" 2>/dev/null || true ;; esac
+  case "$package" in
+    nginx | caddy | haproxy | ddclient | inadyn | kea-dhcp-ddns-server) systemctl --quiet disable "$package" 2>/dev/null || true ;;
+  esac
 done

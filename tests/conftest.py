@@ -22,6 +22,11 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
+from tests.support import REPOSITORY
+from tests.support.skips import StrictSkips
+
+CLIENT_PROGRAMS = REPOSITORY / "build/clients/programs"
+"""Where scripts/test-clients.sh puts certbot, octoDNS, Ansible and dnsviz."""
 COSTS = Path(__file__).with_name("costs.txt")
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
@@ -45,6 +50,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--costs", action="store_true", help=f"write what each file took into {COSTS.name}")
     parser.addoption("--quick", action="store_true", help=f"leave out the files that {COSTS.name} lists")
     parser.addoption("--loop", choices=LOOPS, default="uvloop", help="the event loop in http/ and net/")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if hasattr(config, "workerinput"):
+        return
+    os.environ["PATH"] = f"{CLIENT_PROGRAMS}{os.pathsep}{os.environ['PATH']}"
+    if os.environ.get("STRICT_SKIPS"):
+        config.pluginmanager.register(StrictSkips())
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -67,8 +67,6 @@ def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
     ((creating, *scripts),) = blocks_for(request).values()
     (script,) = (each for each in scripts if f"\n{program} " in each)
     zone, node = "example.com", cluster.leader()
-    if program == "certbot" and "dns-pdns" not in shell(node, tmp_path, "certbot --help all"):
-        pytest.skip("certbot-dns-pdns is not installed")
     node.request("DELETE", f"/v1/zones/{zone}")  # the other program's
     node.told("zone", "create", zone, "--ns", NS)
     script = with_token(node, tmp_path, creating.replace("certificates", program), script)
@@ -117,12 +115,7 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
         (tmp_path / "zones" / f"{zone}.yaml").write_text(json.dumps(records))
         return shell(node, tmp_path, script)
 
-    try:
-        sync(cluster.leader())
-    except AssertionError as error:
-        if "Unknown provider class" in str(error):
-            pytest.skip("octodns-powerdns is not installed")
-        raise
+    sync(cluster.leader())
     assert answer(cluster, f"www.{zone}", "A") == ["192.0.2.1"]
     node = kill_leader(cluster)
     assert "No changes were planned" in sync(node)

@@ -108,8 +108,6 @@ def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
     with running_pebble(tmp_path, 1, node.dns_port) as pebble:
         command, settings = client(node, pebble, secret, tmp_path)
         done = run(*command, **settings)
-        if "unrecognized arguments: --dns-rfc2136" in done.stderr:
-            pytest.skip("certbot-dns-rfc2136 is not installed")
         assert done.returncode == 0, done.stdout + done.stderr
     assert "_acme-challenge" not in aspen(node, "record", "list", ZONE)
 
@@ -117,6 +115,7 @@ def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
 # --- other programs in Python and Debian ---------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("octodns-sync"), reason="needs octodns and octodns-bind")
 def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     server = {"host": "127.0.0.1", "port": node.dns_port, "key_name": "k", "key_secret": secret_of(node)}
@@ -149,6 +148,7 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     } <= set(aspen(node, "record", "list", ZONE).splitlines())
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("ansible"), reason="needs ansible")
 def test_ansible_sets_a_record_once(node):
     given = {"server": "127.0.0.1", "port": node.dns_port, "zone": ZONE, "record": "www"}
@@ -157,12 +157,11 @@ def test_ansible_sets_a_record_once(node):
     command = ["ansible", "localhost", "-m", "community.general.nsupdate", "-a", json.dumps(given)]
     for changed in ("CHANGED", "SUCCESS"):
         done = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable)
-        if "couldn't resolve module" in done.stdout + done.stderr:
-            pytest.skip("needs the collection community.general")
         assert f"localhost | {changed}" in done.stdout, done.stdout + done.stderr
     assert texts(node.dig(f"www.{ZONE}.", "A"), "A") == given["value"]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("kea-dhcp-ddns"), reason="needs kea-dhcp-ddns-server")
 def test_kea_registers_a_lease(node, tmp_path):
     host, port = f"host.{ZONE}.", free_port()

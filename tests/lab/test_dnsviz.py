@@ -2,7 +2,7 @@
 its keys exchanged, and at each stage of another rollover.
 
 It asks the servers of all zones from the root on. So it runs on a host without a network, where the root zone
-is one of ours, too. On Debian 12, dnsviz 0.11 works in an environment of Python 3.12 with pygraphviz.
+is one of ours, too.
 """
 
 import asyncio
@@ -57,8 +57,6 @@ async def judge(world: SignedWorld, host: Host, anchor: Path) -> None:
 
     async def dnsviz(*arguments: str, given: str = "") -> str:
         done = await asyncio.to_thread(host.run_unchecked, "dnsviz", *arguments, given=given, timeout_s=120)
-        if "pygraphviz" in done.stderr or "AttributeError: CLASS" in done.stderr:
-            pytest.skip("dnsviz doesn't work with the pygraphviz or the Python 3.11.2 of Debian 12")
         assert done.returncode == 0, done.stderr
         return done.stdout
 

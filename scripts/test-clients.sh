@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# Installs the third-party Python programs that tests run as clients: certbot, octoDNS, Ansible and dnsviz.
+# They get an environment of their own, so that their dependencies can't conflict with Aspen's.
+#
+#   test-clients.sh VENV FOLDER    VENV is the development environment; tests find the programs in FOLDER/programs
+set -euo pipefail
+
+venv=$1
+folder=$2
+cd "$(dirname "$0")/.."
+
+rm -rf "$folder"
+"$venv/bin/python" -m venv "$folder"
+CONSTRAINTS=$PWD/tests/clients.txt scripts/install-packages.sh "$folder" --requirement tests/clients.txt
+
+# dnsviz deep-copies enum members that dnspython creates on demand, which fails in Debian 12's Python 3.11.2.
+# Later versions of Python return the member itself.
+site_packages=$(echo "$folder"/lib/python3*/site-packages)
+echo 'import enum; enum.Enum.__deepcopy__ = lambda member, memo: member' >"$site_packages/enum_deepcopy.pth"
+
+mkdir "$folder/programs"
+for program in ansible certbot dnsviz octodns-sync; do
+  ln -s "../bin/$program" "$folder/programs/"
+done
