@@ -29,6 +29,7 @@ NAMES: Final = (
     "commands",
     "dns",
     "kv",
+    "learners",
     "net",
     "put",
     "shares",

@@ -58,6 +58,7 @@ SECTIONS: Final = {
     "put": "Writes",
     "kv": "Reads of keys over HTTP, etcd's through its JSON gateway",
     "net": "Connections between nodes, beside TCP without encryption",
+    "learners": "Learners",
     "snapshot": "A snapshot of a million packets to a member",
     "backup": "A backup of a million packets",
 }
@@ -112,7 +113,20 @@ STORM_MEANS: Final = {
     **_probe_rows("put", "another client's PUT over HTTPS"),
 }
 
+
+def _learner_rows(count: int) -> dict[str, str]:
+    prefix = f"learners_{count}_leader"
+    return {
+        f"{prefix}_idle_cpu_percent": f"CPU use of an idle leader, 3 voters, {count} learners, % of a core",
+        f"{prefix}_loaded_cpu_percent": "… at 30 writes per second, % of a core",
+        f"{prefix}_cpu_ms_per_write": "… CPU time per write, ms",
+    }
+
+
 MEANS: Final = {
+    **_learner_rows(0),
+    **_learner_rows(4),
+    **_learner_rows(13),
     **_put_rows("relay_tls", "a new TLS connection each"),
     "relay_renewal_rps": "renewals per second, a new TLS connection with a session ticket each",
     "relay_renewal_cpu_us": "… server CPU per PUT, µs",
