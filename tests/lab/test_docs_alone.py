@@ -80,7 +80,7 @@ def test_a_relay_by_itself(request, alone):
     relay = alone.start(by_variable, "relay_started", ASPEN_COOKIE=COOKIE)
     assert '"status"' in alone.run("curl -sf http://192.0.2.1:3340/healthz")
     relay.stop()
-    alone.write("/etc/aspen/cookie", COOKIE)
+    alone.write("/etc/aspen/cluster-secret", COOKIE)
     command, ask_it = only_block(request).splitlines()
     relay = alone.start(command, "relay_started")
     assert "aspen_relay_" in alone.run(ask_it)
