@@ -1,1 +1,1 @@
-"""The TCP server side that HTTP, DNS and TLS share: accepting, the transport, and connection limits."""
+"""The TCP server code that HTTP, DNS and TLS share: the accept loop, the transport and connection limits."""

@@ -1,7 +1,8 @@
 """Accepts TCP connections in batches.
 
 uvloop's `create_server` accepts one connection per iteration of the event loop, so on a busy node new clients
-wait behind all existing ones. That matters because every publication of an iroh endpoint is a new connection.
+wait behind all existing ones. This matters because iroh endpoints open a new connection whenever they
+publish.
 """
 
 from __future__ import annotations
@@ -30,19 +31,19 @@ class Acceptor:
         self._retry: asyncio.TimerHandle | None = None
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
-        """Listen on a bound socket, which `close` closes. Returns its address."""
+        """Listen on a bound socket and return its address. `close` closes the socket."""
         self._socket = sock
         sock.setblocking(False)
         _set_inherited_options(sock)
         sock.listen(limits.TCP_BACKLOG)
         self._poller = Poller()
-        self._poller.join()
+        self._poller.acquire()
         self._listen(sock, self._poller)
         host, port = sock.getsockname()[:2]
         return host, port
 
     def close(self) -> None:
-        """Stop accepting. Connections that were accepted stay open."""
+        """Stop accepting. Existing connections stay open."""
         if self._retry is not None:
             self._retry.cancel()
         if self._socket is not None:
@@ -50,7 +51,7 @@ class Acceptor:
             self._socket.close()
             self._socket = None
         if self._poller is not None:
-            self._poller.leave()
+            self._poller.release()
             self._poller = None
 
     def _listen(self, listening: socket.socket, poller: Poller) -> None:
@@ -63,10 +64,10 @@ class Acceptor:
             except BlockingIOError:
                 return
             except ConnectionError:
-                continue  # The client left before it was accepted.
+                continue  # The client disconnected before it was accepted.
             except OSError as error:
                 # Out of file descriptors or memory. The socket stays readable, so back off.
-                log.warning("can't accept", reason=str(error))
+                log.warning("accept_failed", reason=str(error))
                 poller.loop.remove_reader(listening.fileno())
                 self._retry = poller.loop.call_later(_RETRY_S, self._listen, listening, poller)
                 return
@@ -74,9 +75,9 @@ class Acceptor:
 
 
 def _set_inherited_options(listening: socket.socket) -> None:
-    """Accepted sockets inherit these options, which saves system calls for each connection.
+    """Set the options that accepted sockets inherit, which saves system calls for each connection.
 
-    TCP keepalive frees the connections of clients that vanish without closing them, as mobile ones do.
+    TCP keepalive frees the connections of clients that vanish without closing them, as mobile clients do.
     """
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

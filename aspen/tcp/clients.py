@@ -1,4 +1,4 @@
-"""Decides which limits apply to the client of a connection."""
+"""Classifies TCP clients by address, for per-client limits and for handshake priority."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ _MAPPED: Final = "::ffff:"
 
 
 class Clients:
-    """The methods take the host of a socket's peer address. They run for each connection, so they parse it
-    only if they must."""
+    """Classifies clients by the host part of their socket address.
+
+    The methods run for every connection, so they avoid parsing the address when they can.
+    """
 
     def __init__(self, proxies: Sequence[IPv4Network | IPv6Network] = ()) -> None:
         self._proxies = tuple(proxies)
@@ -25,8 +27,10 @@ class Clients:
         self._priority_rate = RateLimiter(Rate(*limits.HEALTH_CHECKER_RATE))
 
     def limited_as(self, host: str) -> str | None:
-        """The client whose limits a connection counts against. None for loopback addresses and trusted
-        proxies, which stand for many clients."""
+        """Return the key under which a connection counts towards the per-client limits.
+
+        Return None for loopback addresses and trusted proxies, which represent many clients.
+        """
         host = host.removeprefix(_MAPPED)
         if host.startswith("127.") or self._is_trusted(host):
             return None
@@ -36,10 +40,10 @@ class Clients:
         keep_latest(self._health_checkers, host, None, limits.HEALTH_CHECKERS)
 
     def takes_priority(self, host: str) -> bool:
-        """Whether a new connection goes before others, because it may be a health check.
+        """Return True if a new connection should be served first, because it may be a health check.
 
-        That applies to localhost, trusted proxies, and addresses that have checked before. Anybody can become
-        one of the latter, so their priority has a rate limit.
+        This applies to localhost, trusted proxies, and addresses that have made a health check before. Any
+        client can make a health check, so priority for those addresses is rate-limited.
         """
         if host in self._health_checkers and not self._priority_rate.take(host, time.monotonic()):
             return True

@@ -1,8 +1,8 @@
-"""Waits for the connections of one listener, with an epoll instance of its own.
+"""Polls the connections of one listener with a dedicated epoll instance.
 
-The event loop watches only this instance. Registering a socket with uvloop and removing it again takes seven
-system calls and a handle; here it takes two calls. One callback of the loop serves a bounded batch of
-sockets, so thousands of clients that send at the same moment can't hold up Raft.
+The event loop watches only the epoll descriptor. Registering and unregistering a socket with uvloop takes
+seven system calls and a handle, whereas here it takes two system calls. Each event loop callback serves a
+limited batch of sockets, so thousands of clients that send at the same moment cannot delay Raft.
 """
 
 from __future__ import annotations
@@ -20,26 +20,26 @@ _BROKEN: Final[int] = select.EPOLLERR | select.EPOLLHUP
 
 
 class Poller:
-    """It closes itself when its last user has left: connections may outlive their listener."""
+    """An epoll instance that is reference-counted, because connections can outlive their listener."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self._epoll = select.epoll()
         self._callbacks: dict[int, Callable[[int], None]] = {}
-        self._users = 0
+        self._references = 0
         self.loop.add_reader(self._epoll.fileno(), self._dispatch)
 
-    def join(self) -> None:
-        self._users += 1
+    def acquire(self) -> None:
+        self._references += 1
 
-    def leave(self) -> None:
-        self._users -= 1
-        if not self._users:
+    def release(self) -> None:
+        self._references -= 1
+        if not self._references:
             self.loop.remove_reader(self._epoll.fileno())
             self._epoll.close()
 
     def watch(self, fd: int, events: int, callback: Callable[[int], None]) -> None:
-        """Call `callback` with the events that are ready. A broken connection is ready for all of them."""
+        """Call `callback` with the events that are ready. A broken connection reports all events as ready."""
         if fd in self._callbacks:
             self._epoll.modify(fd, events)
         else:

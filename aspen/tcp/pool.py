@@ -1,13 +1,14 @@
-"""Bounds the open connections of a server, and decides which one is closed to make room for another.
+"""Limits a server's open connections, and decides which one to evict to make room for a new one.
 
-Refusing new clients when a server is full would let idle connections lock everybody out. A server may close
-an idle connection at any time (RFC 9112 §9.5, RFC 7766 §6.2.3), so the pool evicts instead, in this order:
+If a full server rejected new clients, idle connections could lock everyone out. A server may close an idle
+connection at any time (RFC 9112 §9.5, RFC 7766 §6.2.3), so the pool instead evicts, in this order:
 
-1. the connection that has been idle the longest;
-2. the oldest one that is waiting for its client: for a first request, for the rest of one, or for it to read.
+1. The connection that has been idle the longest.
+2. The oldest stalled connection, which is one that is waiting for its client to send a first request, to
+   finish a request, or to read a response.
 
-A new connection is refused only if all others are being served. Active connections have buffers, so there
-is a second, lower bound on their number.
+A new connection is rejected only if all the others are being served. Active connections use buffer memory, so
+their number has a second, smaller limit.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ from aspen import limits
 
 class Evictable(Protocol):
     def waits_for_client(self) -> bool:
-        """Whether it is up to the client to make progress."""
+        """Return True if the connection cannot make progress until the client sends or reads."""
         ...
 
     def evict(self) -> None:
-        """Close the socket at once."""
+        """Close the socket immediately."""
         ...
 
 
@@ -34,8 +35,11 @@ C = TypeVar("C", bound=Evictable)
 
 
 class ConnectionPool(Generic[C]):
-    """Each connection is *new* until its first byte, then alternately *active* and *idle*. Each of the three
-    tables maps its connections to the time at which they entered it, oldest first."""
+    """Tracks the state of a server's connections.
+
+    A connection is *new* until its first byte arrives, and then alternates between *active* and *idle*. Each
+    state has a table that maps its connections to the time at which they entered the state, oldest first.
+    """
 
     def __init__(self, capacity: int, per_client: int) -> None:
         self.capacity = capacity
@@ -52,7 +56,7 @@ class ConnectionPool(Generic[C]):
         return len(self._clients)
 
     def __iter__(self) -> Iterator[C]:
-        """Connections may be released during the iteration."""
+        """Iterate over a snapshot of the connections, which may be released during the iteration."""
         return iter(list(self._clients))
 
     @property
@@ -63,17 +67,19 @@ class ConnectionPool(Generic[C]):
         return [*self._new, *self._active]
 
     def idle_before(self, time_s: float) -> list[C]:
-        """The connections that have been idle since before a time of `time.monotonic`."""
-        found = []
+        """Return the connections that have been idle since before `time_s`, a `time.monotonic` value."""
+        connections = []
         for connection, since_s in self._idle.items():
             if since_s >= time_s:
                 break
-            found.append(connection)
-        return found
+            connections.append(connection)
+        return connections
 
     def admit(self, connection: C, client: str | None) -> bool:
-        """Add a new connection, if there is room or room can be made. The client None has no limit of its
-        own."""
+        """Add a connection, evicting another if necessary. Return False if there is no room.
+
+        The per-client limit does not apply if `client` is None.
+        """
         if not self._make_room(client):
             self.refused += 1
             return False
@@ -84,7 +90,7 @@ class ConnectionPool(Generic[C]):
         return True
 
     def mark_active(self, connection: C) -> None:
-        """Call this when a request begins to arrive."""
+        """Mark a connection as active when a request starts to arrive."""
         if self._idle.pop(connection, None) is None and self._new.pop(connection, None) is None:
             return
         if len(self._active) >= limits.TCP_ACTIVE_CONNECTIONS:
@@ -92,12 +98,12 @@ class ConnectionPool(Generic[C]):
         self._active[connection] = time.monotonic()
 
     def mark_idle(self, connection: C) -> None:
-        """Call this when all requests have been answered."""
+        """Mark a connection as idle when all its requests have been answered."""
         if self._active.pop(connection, None) is not None:
             self._idle[connection] = time.monotonic()
 
     def release(self, connection: C) -> None:
-        """Does nothing if the connection was refused or has been released."""
+        """Remove a connection. Do nothing if it was rejected or has already been released."""
         if connection not in self._clients:
             return
         client = self._clients.pop(connection)
@@ -110,26 +116,26 @@ class ConnectionPool(Generic[C]):
                 del self._by_client[client]
 
     def _make_room(self, client: str | None) -> bool:
-        own = self._by_client.get(client, []) if client is not None else []
-        if len(own) >= self._per_client:
-            idle = [connection for connection in own if connection in self._idle]
+        client_connections = self._by_client.get(client, []) if client is not None else []
+        if len(client_connections) >= self._per_client:
+            idle = [connection for connection in client_connections if connection in self._idle]
             return self._evict(min(idle, key=self._idle.__getitem__, default=None))
         if len(self._clients) < self.capacity:
             return True
         if self._idle:
             return self._evict(next(iter(self._idle)))
-        # A connection always waits for its client for a round trip or two.
+        # Allow a grace period, because every connection waits for its client for a round trip or two.
         before_s = time.monotonic() - limits.TCP_EVICTION_GRACE_MS / 1_000
-        silent = next(iter(self._new), None)
-        if silent is not None and self._new[silent] < before_s:
-            return self._evict(silent)
+        oldest_new = next(iter(self._new), None)
+        if oldest_new is not None and self._new[oldest_new] < before_s:
+            return self._evict(oldest_new)
         return self._evict(self._oldest_stalled(before_s))
 
     def _oldest_stalled(self, before_s: float) -> C | None:
-        """The oldest connection that has been active since before a time and is waiting for its client.
+        """Return the oldest connection that has been active since before `before_s` and is stalled.
 
-        Those that are being served get a second chance at the end of the table, so that the next search
-        doesn't pass over them again.
+        Connections that are being served are moved to the end of the table, so that the next search does not
+        have to skip them again.
         """
         for _ in range(len(self._active)):
             connection, since_s = next(iter(self._active.items()))
@@ -142,7 +148,7 @@ class ConnectionPool(Generic[C]):
         return None
 
     def _evict(self, connection: C | None) -> bool:
-        """Returns whether there was a connection to evict."""
+        """Evict `connection` and return True, or return False if it is None."""
         if connection is None:
             return False
         self.release(connection)

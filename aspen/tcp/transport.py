@@ -1,10 +1,10 @@
 """An asyncio transport for an accepted socket.
 
-The event loop offers its own transport for such a socket only through a coroutine. The task for it, and the
-iterations of the loop until the first read, cost more than a whole PUT.
+The event loop can create its own transport for such a socket only through a coroutine. The task for that
+coroutine, and the loop iterations before the first read, cost more than handling a whole PUT request.
 
-This module is compiled, so the class can't inherit from `asyncio.Transport`. Like uvloop's transports, it is
-one by its behaviour.
+This module is compiled, so the class cannot inherit from `asyncio.Transport`. Like uvloop's transports, it
+only implements the same interface.
 """
 
 from __future__ import annotations
@@ -22,21 +22,24 @@ from aspen.tcp.poller import READ, WRITE, Poller
 log = structlog.get_logger("aspen.tcp")
 
 _READ_BYTES: Final = 65_536
-_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)  # saves the system call that makes a socket non-blocking
+_DONT_WAIT: Final = int(socket.MSG_DONTWAIT)  # Saves the system call that makes a socket non-blocking.
 _HIGH_WATER_BYTES: Final = 65_536
 _DETACHED: Final[asyncio.Protocol] = asyncio.Protocol()
-"""Replaces the protocol of a closed transport. Without the reference cycle, both are freed at once."""
+"""Replaces a closed transport's protocol. This breaks the reference cycle, so both are freed promptly."""
 
 
 class TcpTransport:
-    """`write` sends at once what the kernel takes, and buffers the rest. The protocol is told to pause while
-    that buffer is above its high-water mark, and to resume when it is empty."""
+    """The transport for one TCP connection.
+
+    `write` sends as much as the kernel accepts and buffers the rest. The protocol's writing is paused when
+    the buffer exceeds its high-water mark, and resumed when the buffer is empty.
+    """
 
     def __init__(self, poller: Poller, sock: socket.socket, peer: Any, protocol: asyncio.Protocol) -> None:
         self._poller = poller
         self._socket = sock
         self._fd = sock.fileno()
-        """-1 after the socket has been closed."""
+        """The socket's file descriptor, or -1 after it has been closed."""
         self._peer = peer
         self._protocol = protocol
         self._unsent = bytearray()
@@ -47,18 +50,18 @@ class TcpTransport:
         self._has_eof = False
         """Whether the client has closed its sending side."""
         self._wants_eof = False
-        """Whether our sending side is to be closed once the buffer is empty."""
+        """Whether to shut down our sending side once the buffer is empty."""
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        self._poller.join()
+        self._poller.acquire()
         try:
             self.resume_reading()
             self._protocol.connection_made(cast(asyncio.Transport, self))
         except Exception as error:
             self._fail(error)
         if self._is_reading:
-            self._read()  # On a busy node, the request has arrived by now.
+            self._read()  # On a busy node, the request has usually arrived by now.
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "peername":
@@ -73,7 +76,7 @@ class TcpTransport:
         self._protocol = cast(asyncio.Protocol, protocol)
 
     def _watch(self) -> None:
-        """Tell the poller what this transport is waiting for now."""
+        """Update the events that the poller watches for this socket."""
         events = (READ if self._is_reading else 0) | (WRITE if self._unsent else 0)
         if events:
             self._poller.watch(self._fd, events, self._ready)
@@ -149,7 +152,7 @@ class TcpTransport:
                 self._socket.shutdown(socket.SHUT_WR)
 
     def _send(self, data: bytes | bytearray | memoryview) -> int:
-        """Returns how many bytes the kernel has taken."""
+        """Send without blocking, and return the number of bytes that the kernel accepted."""
         try:
             return self._socket.send(data, _DONT_WAIT)
         except BlockingIOError:
@@ -193,7 +196,7 @@ class TcpTransport:
         self._close_socket(None)
 
     def _fail(self, error: Exception) -> None:
-        """A bug in the protocol costs only this connection."""
+        """Log an exception from the protocol and close, so that a bug affects only this connection."""
         log.error("connection_failed", exc_info=error)
         self._close_socket(error)
 
@@ -204,7 +207,7 @@ class TcpTransport:
         self._is_reading = False
         self._unsent.clear()
         self._poller.unwatch(self._fd)
-        self._poller.leave()
+        self._poller.release()
         if self._timer is not None:
             self._timer.cancel()
         self._fd = -1

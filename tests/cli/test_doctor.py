@@ -191,7 +191,9 @@ def test_a_relay_is_asked_whether_it_knows_the_cookie(doctor, tmp_path):
     with running_relay(tmp_path / "log", ASPEN_COOKIE=COOKIE) as port:
         toml = f'{OWN}iroh.relay_url = "http://127.0.0.1:{port}"'
         assert re.search("ok relay: .*accepts the cluster secret", doctor(toml))
-        assert re.search("problem relay: .*has no valid cluster secret", doctor(toml.replace("horse", "mule")))
+        assert re.search(
+            "problem relay: .*has no valid cluster secret", doctor(toml.replace("horse", "mule"))
+        )
 
 
 # --- a running node ---------------------------------------------------------------------------

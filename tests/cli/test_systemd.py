@@ -83,7 +83,7 @@ def test_sockets_by_name_and_kind(bound):
 
 def test_sockets_that_nobody_could_serve(bound):
     for name, kinds, says in (
-        ("aspen.socket", [SOCK_STREAM], "known names .* dns, http, admin, https, dot, doq"),
+        ("aspen.socket", [SOCK_STREAM], "is one of dns, http, admin, https, dot, doq"),
         ("doq", [SOCK_STREAM], "wrong kind"),
         ("http", [SOCK_DGRAM], "wrong kind"),
         ("dns", [SOCK_DGRAM], "needs both"),

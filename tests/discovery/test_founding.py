@@ -167,7 +167,7 @@ def test_nodes_that_wait_for_another_size_do_not_count():
     core.receive(C, Here(5, 0, ()), 0)
     core.tick(2_000, ALL)
     assert core.here == 2
-    assert "waits for a cluster of 5" in core.in_the_way
+    assert "expects a cluster of 5" in core.in_the_way
 
 
 def test_of_more_nodes_than_it_can_keep_in_mind_it_keeps_the_lowest():
