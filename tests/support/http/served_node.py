@@ -215,7 +215,7 @@ class Nodes:
             if until is not None:
                 await until.wait()
 
-        for module in ("dns.primary.importing", "http.zones.routes", "http.server.sse"):
+        for module in ("zones.edit.importing", "zones.routes.routes", "http.server.sse"):
             self._patch.setattr(f"aspen.{module}.Pace", lambda: Pace(lambda: next(now), sleep))
         return rests
 
