@@ -4,48 +4,135 @@ from typing import Final
 
 from aspen.limits.format import DNSSEC_LEAST_S
 
-DNSSEC_SIGNATURE_S: Final = 21 * 86_400  # maximum validity of a signature
-DNSSEC_SPREAD_S: Final = 10 * 86_400  # up to so much less: each name has its own time in this period
-DNSSEC_REFRESH_S: Final = 10 * 86_400  # a signature is renewed when it has less than this left
-DNSSEC_EXPIRE_S: Final = DNSSEC_REFRESH_S - 86_400  # longest EXPIRE of a signed zone; signatures last longer
-DNSSEC_AHEAD_S: Final = 21_600  # … together with those that will have less so soon
-DNSSEC_INCEPTION_S: Final = 3_600  # signatures are valid from so long ago: validators' clocks may be late
+# --- Signature lifetimes --------------------------------------------------------------------------
+
+# A signature is valid for at most `DNSSEC_SIGNATURE_S`. Each name subtracts a different amount of up to
+# `DNSSEC_SPREAD_S`, so that a zone's signatures don't all expire together.
+DNSSEC_SIGNATURE_S: Final = 21 * 86_400
+DNSSEC_SPREAD_S: Final = 10 * 86_400
+
+# A signature is renewed when its remaining validity drops below this.
+DNSSEC_REFRESH_S: Final = 10 * 86_400
+
+# Signatures that will be due within this time are renewed in the same batch.
+DNSSEC_AHEAD_S: Final = 21_600
+
+# The longest safe SOA EXPIRE for a signed zone. A secondary's copy then expires before its signatures do.
+DNSSEC_EXPIRE_S: Final = DNSSEC_REFRESH_S - 86_400
+
+# Signatures are backdated by this much, because a validator's clock may be slow.
+DNSSEC_INCEPTION_S: Final = 3_600
+
+# Warnings begin this long before the signatures of a presigned zone expire.
+DNSSEC_WARN_S: Final = 3 * 86_400
+
+# --- Key rollovers --------------------------------------------------------------------------------
+
+# The TTL of the DNSKEY, CDS and CDNSKEY records.
 DNSSEC_DNSKEY_TTL_S: Final = 3_600
-DNSSEC_PROPAGATION_S: Final = 3_600  # until every member has a change
-DNSSEC_CLOCKS_S: Final = 600  # between the clocks of one leader and the next
-DNSSEC_RSA_KEYS: Final = 64  # that stay ready to sign when their ring changes
-DNSSEC_CACHED_S: Final = 7 * 86_400  # resolvers keep nothing longer, whatever its TTL
-DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_CACHED_S  # of one stage of a rollover, for caches
-DNSSEC_DS_TTL_S: Final = 86_400  # of a DS whose TTL isn't known
-DNSSEC_DS_CHECK_MS: Final = 21_600_000  # between two looks at the DS of a zone without rollovers
-DNSSEC_LIFETIME_S: Final = 14 * 86_400  # the shortest one of a key: exchanging it takes up to ten days
+
+# The time allowed for a change to reach every member of the cluster.
+DNSSEC_PROPAGATION_S: Final = 3_600
+
+# The clock difference allowed between one leader and the next.
+DNSSEC_CLOCKS_S: Final = 600
+
+# Resolvers are assumed to cache nothing for longer than this, regardless of its TTL.
+DNSSEC_CACHED_S: Final = 7 * 86_400
+
+# The longest time that one rollover stage waits for caches to expire.
+DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_CACHED_S
+
+# The TTL assumed for a DS record whose real TTL is unknown.
+DNSSEC_DS_TTL_S: Final = 86_400
+
+# The DS record of a zone without a rollover in progress is checked at this interval.
+DNSSEC_DS_CHECK_MS: Final = 21_600_000
+
+# The allowed range for a key's lifetime. The minimum leaves room for a rollover, which takes up to ten days.
+DNSSEC_LIFETIME_S: Final = 14 * 86_400
 DNSSEC_LIFETIME_MAX_S: Final = 100 * 366 * 86_400
-DNSSEC_PARENT_MIN_S: Final = 600  # between two questions to the servers of one parent zone; doubled each time
+
+# The interval between queries to a parent zone's servers starts at the minimum and doubles each time.
+DNSSEC_PARENT_MIN_S: Final = 600
 DNSSEC_PARENT_MAX_S: Final = 3_600
+
+# At most this many of a zone's nameservers are queried.
 DNSSEC_PARENT_SERVERS: Final = 32
-DNSSEC_PARENT_ZONES: Final = 16  # whose parents are asked at the same time
-DNSSEC_ROLLOVER_MS: Final = 60_000  # between two looks at what the rollovers of keys wait for
-DNSSEC_TRIES: Final = 16  # attempts at a change while others change the zone
-DNSSEC_CONFLICT_MS: Final = 5  # before the second attempt; grows with each
-DNSSEC_WAITING: Final = 8_192  # changes of one zone that wait on one node
-DNSSEC_BATCH_CHANGES: Final = 200  # changes of different requests in one command
-DNSSEC_INLINE_CHANGES: Final = 20  # a larger change is signed in a thread
-DNSSEC_SIGN_NAMES: Final = 8  # signed before other tasks have their turn
-DNSSEC_SIGN_MS: Final = 1_800_000  # for signing a whole zone
-DNSSEC_ONLINE_S: Final = 2 * 86_400  # validity of a signature that is made while answering
-DNSSEC_ONLINE_STEP_S: Final = 86_400  # then it is replaced
-DNSSEC_ONLINE_CACHE: Final = 32_768  # such signatures in each process: at most 25 MB
-DNSSEC_ONLINE_CACHED_S: Final = 86_400  # resolvers keep nothing from an origin longer
-DNSSEC_ONLINE_REPLIES: Final = 16_384  # kept in each UDP worker, with their packets: at most 15 MB
-DNSSEC_ONLINE_PER_S: Final = 2_000  # new ones by UDP in each process; beyond, clients are sent to TCP
-DNSSEC_LOOK_NAMES: Final = 50  # checked for old signatures before other tasks have their turn
-DNSSEC_RENEW_NAMES: Final = 100  # names signed again by one command
-DNSSEC_FIRST_LOOK_MS: Final = 5_000  # after the start of a node that leads, or is the first time to lead
-DNSSEC_RENEW_MS: Final = 600_000  # between two checks for old signatures
-DNSSEC_WARN_S: Final = 3 * 86_400  # before signatures of a presigned zone expire
-DNSSEC_HASHES: Final = 4_096  # NSEC3 hashes of names that are kept
-DNSSEC_ITERATIONS: Final = 150  # of NSEC3: with more, validators take a zone for unsigned
-DNSSEC_SEAL_MS: Final = 5_000  # between two checks for keys encrypted with the previous cluster secret
+
+# The parents of this many zones can be queried concurrently.
+DNSSEC_PARENT_ZONES: Final = 16
+
+# At this interval, the leader checks whether any rollover can advance.
+DNSSEC_ROLLOVER_MS: Final = 60_000
+
+# --- Signing changes ------------------------------------------------------------------------------
+
+# A signed change that conflicts with a concurrent change is attempted this many times. The random backoff is
+# up to `DNSSEC_CONFLICT_MS` times the number of conflicts so far.
+DNSSEC_TRIES: Final = 16
+DNSSEC_CONFLICT_MS: Final = 5
+
+# A node queues at most this many changes for one signed zone.
+DNSSEC_WAITING: Final = 8_192
+
+# Changes from different requests are batched into one command up to this many.
+DNSSEC_BATCH_CHANGES: Final = 200
+
+# A command with more changes than this is signed in a thread.
+DNSSEC_INLINE_CHANGES: Final = 20
+
+# Signing a whole zone yields to the event loop after this many names.
+DNSSEC_SIGN_NAMES: Final = 8
+
+# How long a client waits for a whole zone to be signed.
+DNSSEC_SIGN_MS: Final = 1_800_000
+
+# This many loaded RSA keys are cached, so that they aren't validated again whenever their key ring changes.
+DNSSEC_RSA_KEYS: Final = 64
+
+# --- Online signing -------------------------------------------------------------------------------
+
+# An online signature is valid for `DNSSEC_ONLINE_S`, and is replaced after `DNSSEC_ONLINE_STEP_S`.
+DNSSEC_ONLINE_S: Final = 2 * 86_400
+DNSSEC_ONLINE_STEP_S: Final = 86_400
+
+# Each process caches this many online signatures, which use at most 25 MB.
+DNSSEC_ONLINE_CACHE: Final = 32_768
+
+# Resolvers cache no answer from a pkarr origin for longer than this.
+DNSSEC_ONLINE_CACHED_S: Final = 86_400
+
+# Each UDP worker caches this many signed replies with their pkarr packets, which use at most 15 MB.
+DNSSEC_ONLINE_REPLIES: Final = 16_384
+
+# Each process creates at most this many signatures per second for UDP. Further clients are sent to TCP.
+DNSSEC_ONLINE_PER_S: Final = 2_000
+
+# --- Maintenance ----------------------------------------------------------------------------------
+
+# At this interval, the leader checks for signatures that are due for renewal.
+DNSSEC_RENEW_MS: Final = 600_000
+
+# A node runs its first check this long after it first becomes the leader.
+DNSSEC_FIRST_LOOK_MS: Final = 5_000
+
+# A scan of a zone's signatures yields to the event loop after this many names.
+DNSSEC_LOOK_NAMES: Final = 50
+
+# One command renews the signatures of about this many names.
+DNSSEC_RENEW_NAMES: Final = 100
+
+# At this interval, the leader checks for keys that are encrypted with the previous cluster secret.
+DNSSEC_SEAL_MS: Final = 5_000
+
+# --- NSEC3 ----------------------------------------------------------------------------------------
+
+# This many NSEC3 hashes are cached.
+DNSSEC_HASHES: Final = 4_096
+
+# The maximum number of extra NSEC3 hash iterations. Validators treat a zone with more as unsigned.
+DNSSEC_ITERATIONS: Final = 150
 
 # These relations must hold however the values above are tuned.
 assert DNSSEC_ONLINE_STEP_S < DNSSEC_ONLINE_S < DNSSEC_CACHED_S

@@ -4,114 +4,327 @@ from typing import Final
 
 from aspen.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES
 
-DNS_TRANSFERS: Final = 16  # zone transfers at the same time
-DNS_TRANSFER_WAIT_MS: Final = 5_000  # for another transfer to end; then SERVFAIL: the secondary tries again
-DNS_TRANSFER_RECORDS: Final = 50  # written before other tasks have their turn
-DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384  # target size; compression pointers reach no further
-DNS_IXFR_BYTES: Final = 32 * 1_048_576  # memory for differences; beyond, the whole zone is transferred
-DNS_TRANSFER_AHEAD_BYTES: Final = 1_048_576  # received before it is read
-DNS_TRANSFER_KEPT_BYTES: Final = 1_048_576  # of a whole zone that arrives; a larger one is in a file
-DNS_TRANSFER_CONNECT_MS: Final = 5_000  # to the primary that a zone comes from
-DNS_TRANSFER_SILENCE_MS: Final = 15_000  # for this primary to send the next message
-DNS_TRANSFER_MS: Final = 7_200_000  # for all messages
-DNS_TRANSFER_BYTES_PER_S: Final = 1_000  # … or fewer bytes than this, on average
-DNS_REFUSED_RECORD_CHARS: Final = 120  # length of a refused record in the answer and the log
-DNS_UPDATES_REMEMBERED: Final = 4_096  # so that a retransmitted update isn't carried out again
-DNS_UPDATES_UNSIGNED_MS: Final = 15_000  # for unsigned updates, which are recognized by sender and id alone
-DNS_UPDATES_REMEMBERED_MS: Final = 600_000  # twice TSIG_FUDGE_S: a signature is valid for no longer
+# --- Outgoing zone transfers ----------------------------------------------------------------------
+
+# A node serves this many transfers concurrently. Another request waits this long for a free slot and then
+# gets SERVFAIL, so that the secondary retries.
+DNS_TRANSFERS: Final = 16
+DNS_TRANSFER_WAIT_MS: Final = 5_000
+
+# A transfer yields to the event loop after encoding this many records.
+DNS_TRANSFER_RECORDS: Final = 50
+
+# The target size of a transfer message. Compression pointers can't reach beyond this offset.
+DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
+
+# --- Incoming zone transfers ----------------------------------------------------------------------
+
+# The diffs of an IXFR may use this much memory. Beyond that, the client falls back to AXFR.
+DNS_IXFR_BYTES: Final = 32 * 1_048_576
+
+# The size of the receive buffer for data that hasn't been parsed yet.
+DNS_TRANSFER_AHEAD_BYTES: Final = 1_048_576
+
+# A full transfer is buffered in memory up to this size, and in a temporary file beyond it.
+DNS_TRANSFER_KEPT_BYTES: Final = 1_048_576
+
+# The timeout for connecting to a primary.
+DNS_TRANSFER_CONNECT_MS: Final = 5_000
+
+# A transfer fails if the primary sends nothing for this long, or sends more slowly than this on average.
+DNS_TRANSFER_SILENCE_MS: Final = 15_000
+DNS_TRANSFER_BYTES_PER_S: Final = 1_000
+
+# The timeout for a whole transfer.
+DNS_TRANSFER_MS: Final = 7_200_000
+
+# --- Dynamic updates ------------------------------------------------------------------------------
+
+# A refused record is truncated to this length in the response and in the log.
+DNS_REFUSED_RECORD_CHARS: Final = 120
+
+# A node remembers this many updates, so that it doesn't apply a retransmission again.
+DNS_UPDATES_REMEMBERED: Final = 4_096
+
+# An unsigned update is remembered only briefly, because nothing but its sender and message identify it.
+DNS_UPDATES_UNSIGNED_MS: Final = 15_000
+
+# A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
+DNS_UPDATES_REMEMBERED_MS: Final = 600_000
+
+# --- TSIG -----------------------------------------------------------------------------------------
+
+# The allowed lengths of a key's name and secret.
 TSIG_KEY_NAME_CHARS: Final = 253
 TSIG_SECRET_MIN_BYTES: Final = 16
 TSIG_SECRET_BYTES: Final = 512
-TSIG_FILE_BYTES: Final = 65_536  # a key file on standard input
-ALIASES: Final = 1_000  # names with ALIAS in the cluster
-ALIAS_CHANGES: Final = 1_000  # records of several such names, written into a zone by one command
-ALIAS_CHECK_MS: Final = 1_000  # between two looks of the leader at their targets
-ALIAS_RETRY_MS: Final = 60_000  # before one that the zone refuses is tried again
-ALIAS_TTL_S: Final = 60  # maximum TTL of their addresses, unless the ALIAS has another
-TSIG_KEY_RULES: Final = 64  # that limit one key to names and types
-TSIG_ALGORITHM_CHARS: Final = 64  # length of an unknown algorithm's name in answers and logs
-NOTIFY_DELAY_MS: Final = 200  # changes within this time share one NOTIFY
-NOTIFY_IN_FLIGHT: Final = 64  # waiting for an answer at the same time
-NOTIFY_RETRY_MIN_MS: Final = 1_000  # before the first repetition; doubles (RFC 1996 §3.6)
+
+# The maximum size of a key file read from standard input.
+TSIG_FILE_BYTES: Final = 65_536
+
+# A key can have this many rules that restrict it to certain names and record types.
+TSIG_KEY_RULES: Final = 64
+
+# The name of an unknown algorithm is truncated to this length in responses and logs.
+TSIG_ALGORITHM_CHARS: Final = 64
+
+# The permitted clock difference between the signer and the verifier (RFC 8945 §10).
+TSIG_FUDGE_S: Final = 300
+
+# A transfer may have this many unsigned messages between two signed ones (RFC 8945 §5.3.1).
+TSIG_UNSIGNED: Final = 99
+
+# --- ALIAS records --------------------------------------------------------------------------------
+
+# The maximum number of ALIAS records in the cluster.
+ALIASES: Final = 1_000
+
+# Address updates for the aliases of a zone are batched into commands of about this many changes.
+ALIAS_CHANGES: Final = 1_000
+
+# The leader resolves all ALIAS targets at this interval.
+ALIAS_CHECK_MS: Final = 1_000
+
+# An alias whose update failed is retried after this delay.
+ALIAS_RETRY_MS: Final = 60_000
+
+# The default TTL of an ALIAS, which caps the TTL of its addresses.
+ALIAS_TTL_S: Final = 60
+
+# --- NOTIFY ---------------------------------------------------------------------------------------
+
+# Changes within this time are coalesced into one NOTIFY.
+NOTIFY_DELAY_MS: Final = 200
+
+# At most this many NOTIFY messages await a response at any time.
+NOTIFY_IN_FLIGHT: Final = 64
+
+# An unanswered NOTIFY is retransmitted with exponential backoff (RFC 1996 §3.6).
+NOTIFY_RETRY_MIN_MS: Final = 1_000
 NOTIFY_RETRY_MAX_MS: Final = 60_000
 NOTIFY_TRIES: Final = 8
-TSIG_FUDGE_S: Final = 300  # RFC 8945 §10
-TSIG_UNSIGNED: Final = 99  # messages of a transfer between two signed ones (RFC 8945 §5.3.1)
-DYNDNS_NAMES: Final = 20  # in one request of /nic/update
-DYNDNS_PER_S: Final = 2  # such requests from one address
-DYNDNS_BURST: Final = 60  # … at once, after a pause
+
+# Incoming NOTIFY messages for a zone within this time are recorded as one.
+ZONE_NOTICE_MS: Final = 50
+
+# The minimum interval between recording two NOTIFY messages for a zone. Each costs a write and a refresh.
+ZONE_NOTICES_APART_MS: Final = 500
+
+# --- dyndns2 --------------------------------------------------------------------------------------
+
+# One request to /nic/update can update this many names.
+DYNDNS_NAMES: Final = 20
+
+# The rate limit for requests from one client address.
+DYNDNS_PER_S: Final = 2
+DYNDNS_BURST: Final = 60
+
+# The TTL of the address records that such a request sets.
 DYNDNS_TTL_S: Final = 60
+
+# --- Editing --------------------------------------------------------------------------------------
+
+# The default TTL of a zone's records.
 ZONE_TTL_DEFAULT_S: Final = 3_600
-ZONE_BATCH_RECORDS: Final = 100  # in one change by `ZoneClient`; those of larger ones are read in a thread
-ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576  # all records of the names that one command changes
-ZONE_STAGE_KEEP_MS: Final = 10_000  # interval of empty chunks that keep an import alive while it is signed
-ZONE_STAGE_RETRIES: Final = 20  # of a chunk whose outcome is unknown, or while there is no leader
+
+# `ZoneClient` sends up to this many records in one change. The server parses larger changes in a thread.
+ZONE_BATCH_RECORDS: Final = 100
+
+# One edit command can contain this many changes, which take about half a second to apply.
+ZONE_EDIT_CHANGES: Final = 15_000
+
+# A signed change or an IXFR diff can contain this many records, which take about half a second to apply.
+ZONE_STEP_RECORDS: Final = 40_000
+
+# The names that one command changes may have this many bytes of stored records in total.
+ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
+
+# A change that doesn't fit in one command is applied by rewriting the zone. The zone may have this many
+# records, and the rewrite is attempted this many times if concurrent changes interfere.
+ZONE_REWRITE_RECORDS: Final = 100_000
+ZONE_REWRITE_TRIES: Final = 3
+
+# A dry run lists this many changed RRsets, and only counts the rest.
+DRY_RUN_RRSETS: Final = 1_000
+
+# The maximum size of a zone or a set of changes sent to the PowerDNS-compatible API.
+POWERDNS_BODY_BYTES: Final = 4 * 1_048_576
+
+# A node caches this many parsed transfer and update ACLs.
+ZONE_ACLS_CACHED: Final = 1_024
+
+# --- Imports --------------------------------------------------------------------------------------
+
+# The maximum size of an uploaded zone file or an incoming transfer.
+ZONE_IMPORT_BYTES: Final = 512 * 1_048_576
+
+# An upload fails if the client sends no data for this long.
+ZONE_IMPORT_PIECE_MS: Final = 60_000
+
+# While an import is being signed, empty chunks at this interval keep it from expiring.
+ZONE_STAGE_KEEP_MS: Final = 10_000
+
+# A chunk is retried if its outcome is unknown or there is no leader.
+ZONE_STAGE_RETRIES: Final = 20
 ZONE_STAGE_RETRY_MS: Final = 250
-ZONE_IMPORT_BYTES: Final = 512 * 1_048_576  # a master file over HTTP
-ZONE_IMPORT_PIECE_MS: Final = 60_000  # for a client to send the next part of a master file
-ZONE_PAGE: Final = 1_000  # zones, or names of a zone, in one answer
-ZONE_PAGE_RECORDS: Final = 20_000  # records in one answer, before those of the last name
-ZONE_SLICE: Final = 50  # zones listed before other tasks have their turn
-ZONE_EXPORT_LINES: Final = 50  # written before other tasks have their turn
-ZONE_SEARCH_MS: Final = 10_000  # for a search, with its wait for those before it
+
+# At this interval, the leader checks for replaced contents and abandoned imports to delete.
+ZONE_COLLECT_MS: Final = 1_000
+
+# An import yields to the event loop after parsing this many bytes or records.
+MASTER_PIECE_BYTES: Final = 4_096
+MASTER_PIECE_RECORDS: Final = 64
+
+# The maximum size of one entry in a zone file, including its comments and line breaks.
+MASTER_ENTRY_BYTES: Final = 262_144
+
+# One $GENERATE directive can produce this many records.
+MASTER_GENERATED_RECORDS: Final = 1_000_000
+
+# The maximum nesting depth of $INCLUDE directives.
+MASTER_INCLUDE_DEPTH: Final = 16
+
+# An import stops after this many errors.
+MASTER_MISTAKES: Final = 50
+
+# An import lists this many warnings, and only counts the rest.
+MASTER_WARNINGS: Final = 50
+
+# --- Listing and search ---------------------------------------------------------------------------
+
+# One response lists at most this many zones, or names of a zone.
+ZONE_PAGE: Final = 1_000
+
+# A page ends with the name at which it reaches this many records.
+ZONE_PAGE_RECORDS: Final = 20_000
+
+# Long loops over zones, names or RRsets yield to the event loop after this many items.
+ZONE_SLICE: Final = 50
+
+# An export yields to the event loop after this many lines.
+ZONE_EXPORT_LINES: Final = 50
+
+# `aspen zone show` prints at most this many records.
+ZONE_SHOWN_RECORDS: Final = 100
+
+# The timeout for a search of zones, including the time spent queued behind other searches.
+ZONE_SEARCH_MS: Final = 10_000
+
+# The maximum number of results of a zone search, and the maximum length of its pattern.
 ZONE_SEARCH_RESULTS: Final = 10_000
-ZONE_SEARCH_CHARS: Final = 255  # of its pattern
-SEARCH_HITS: Final = 200  # of /v1/search: in zones, in keys, and in packets
-SEARCH_PART_MS: Final = 3_000  # for its keys, and for its packets
-SEARCH_VALUE_CHARS: Final = 200  # of the value of a key or packet that it shows
-POWERDNS_BODY_BYTES: Final = 4 * 1_048_576  # a zone, or changes of one
-ZONE_CHECK_MS: Final = 600_000  # for a check of a whole zone
-ZONE_CHECK_NAMES: Final = 5  # checked before other tasks have their turn
-ZONE_CHECK_FINDINGS: Final = 200  # listed by one check
-ZONE_CHECK_UNASKED: Final = 100_000  # records of an imported zone that is checked at once, in about 2 s
-DRY_RUN_RRSETS: Final = 1_000  # listed by a dry run; others are counted
-ZONE_CHECK_DATA_CHARS: Final = 120  # length of a record's data in a finding
-ZONE_CHECK_TARGETS: Final = 4_096  # host names whose addresses a check remembers
-ZONE_ACLS_CACHED: Final = 1_024  # Parsed transfer and update ACLs that a node keeps.
-ZONE_REFRESHES: Final = 128  # of followed zones at the same time; as many of zones that failed before
-ZONE_REFRESHES_BEGUN: Final = 16  # … of them that began less than this time ago: most are over by then
+ZONE_SEARCH_CHARS: Final = 255
+
+# /v1/search returns up to this many hits each for zones, key-value entries and pkarr packets.
+SEARCH_HITS: Final = 200
+
+# /v1/search spends at most this long on key-value entries, and as long again on pkarr packets.
+SEARCH_PART_MS: Final = 3_000
+
+# The values in its results are truncated to this length.
+SEARCH_VALUE_CHARS: Final = 200
+
+# --- Zone checks ----------------------------------------------------------------------------------
+
+# The timeout for checking a whole zone.
+ZONE_CHECK_MS: Final = 600_000
+
+# A check yields to the event loop after this many names.
+ZONE_CHECK_NAMES: Final = 5
+
+# A check lists at most this many findings of each severity.
+ZONE_CHECK_FINDINGS: Final = 200
+
+# An imported zone with up to this many records is checked automatically, which takes about 2 seconds.
+ZONE_CHECK_UNASKED: Final = 100_000
+
+# Record data is truncated to this length in a finding.
+ZONE_CHECK_DATA_CHARS: Final = 120
+
+# A check caches the address lookups of this many host names.
+ZONE_CHECK_TARGETS: Final = 4_096
+
+# --- Secondary zones ------------------------------------------------------------------------------
+
+# This many healthy zones can be refreshed concurrently. Zones whose last refresh failed have a separate pool
+# of the same size.
+ZONE_REFRESHES: Final = 128
+
+# At most this many refreshes of each pool may be in their first second at once. Most finish in that time, and
+# a slower one frees its slot.
+ZONE_REFRESHES_BEGUN: Final = 16
 ZONE_REFRESH_BEGUN_MS: Final = 1_000
-ZONE_REFRESHES_WHOLE: Final = 2  # … that store a whole zone that has arrived; as many of large zones
-ZONE_REFRESH_LATE_MS: Final = 30_000  # behind REFRESH and RETRY; then health names the zone
-ZONE_REFRESH_LONG_MS: Final = 5_000  # after a refresh that took longer and failed, the zone rests …
-ZONE_REFRESH_REST: Final = 3  # … for so many times this time
-ZONE_REFRESH_REST_MS: Final = 300_000  # … at most
-ZONE_REFRESH_MIN_S: Final = 2  # between two refreshes, whatever the SOA says
-ZONE_REFRESH_DELAY_MS: Final = 50  # changes of the state within this time are looked at together
-LOOKS_REST: Final = 10  # times as long as looking at all zones took, before they are looked at again
-ZONE_REFRESH_RETRY_MS: Final = 1_000  # after a refresh that failed in this cluster, not at the primary
-METRICS_FOLLOWED_ZONES: Final = 100  # with their age in the metrics, the oldest ones
-ZONE_NOTICES_APART_MS: Final = 500  # between two stored ones of a zone: each costs a write and a refresh
-ZONE_NOTICE_MS: Final = 50  # NOTIFY messages for a zone within this time are stored together
-CATALOG_CHECK_MS: Final = 500  # between two checks whether the catalog zone lacks a zone
-CATALOG_CHANGES: Final = 1_000  # zones added or removed there by one command
-ZONE_STEP_RECORDS: Final = 40_000  # in one signed change or one diff from a primary: applied in 0.5 s
-MASTER_PIECE_BYTES: Final = 4_096  # read before other tasks have their turn
-MASTER_PIECE_RECORDS: Final = 64  # … and records
-MASTER_ENTRY_BYTES: Final = 262_144  # one entry of a master file with its comments and line ends
-MASTER_GENERATED_RECORDS: Final = 1_000_000  # by one $GENERATE
-MASTER_INCLUDE_DEPTH: Final = 16  # files that include each other
-MASTER_MISTAKES: Final = 50  # errors listed; then reading ends
-MASTER_WARNINGS: Final = 50  # listed; the others are counted
-ZONE_COLLECT_MS: Final = 1_000  # between two checks for such zones
-ZONE_EDIT_CHANGES: Final = 15_000  # in one command with an author: applied in half a second
-ZONE_REWRITE_RECORDS: Final = 100_000  # of a zone that is written anew for a change beyond one command
-ZONE_REWRITE_TRIES: Final = 3  # … while others change it
-HISTORY_MS: Final = 90 * 86_400_000  # an entry is kept
-HISTORY_ZONE_ENTRIES: Final = 10_000  # of one zone; more while its last week has an import or a deletion
-HISTORY_ZONE_BYTES: Final = 16 * 1_048_576  # … likewise; several of the largest steps
-HISTORY_BYTES: Final = 512 * 1_048_576  # entries of all zones
-HISTORY_KEPT_MS: Final = 7 * 86_400_000  # replaced and deleted contents are kept
-HISTORY_KEPT_RECORDS: Final = ZONE_RECORDS  # … of all zones; the largest one fits
-HISTORY_CHECK_MS: Final = 60_000  # between two checks of these bounds
-HISTORY_PAGE: Final = 100  # entries in one answer
-HISTORY_SHOWN_RECORDS: Final = 100  # removed by each of them, and as many added
-HISTORY_ROW_CHARS: Final = 80  # of a change's records in a row of `aspen zone log`
-UNDO_RETRY_MS: Final = 30_000  # so long an undo, or a change with `was`, starts again if the zone has changed
-HISTORY_FORGET_ENTRIES: Final = 2_000  # removed by one command
-ZONE_SHOWN_RECORDS: Final = 100  # by `aspen zone show`
+
+# This many full transfers of small zones can be stored concurrently, and the same number of large zones.
+ZONE_REFRESHES_WHOLE: Final = 2
+
+# The health check reports a zone whose refresh is overdue by REFRESH + RETRY plus this margin.
+ZONE_REFRESH_LATE_MS: Final = 30_000
+
+# If a refresh fails after more than `ZONE_REFRESH_LONG_MS`, the zone backs off for a multiple of the time
+# that it took, up to a maximum.
+ZONE_REFRESH_LONG_MS: Final = 5_000
+ZONE_REFRESH_REST: Final = 3
+ZONE_REFRESH_REST_MS: Final = 300_000
+
+# The minimum interval between scheduled refreshes, regardless of the SOA timers.
+ZONE_REFRESH_MIN_S: Final = 2
+
+# State changes within this time are handled by one scan for due zones.
+ZONE_REFRESH_DELAY_MS: Final = 50
+
+# After scanning all zones, sleep for this multiple of the scan's duration.
+LOOKS_REST: Final = 10
+
+# The delay before retrying a refresh that failed in this cluster rather than at the primary.
+ZONE_REFRESH_RETRY_MS: Final = 1_000
+
+# The metrics report the age of this many secondary zones, choosing the least recently refreshed.
+METRICS_FOLLOWED_ZONES: Final = 100
+
+# --- The catalog zone -----------------------------------------------------------------------------
+
+# At this interval, the leader checks whether the catalog needs updating.
+CATALOG_CHECK_MS: Final = 500
+
+# One command adds or removes at most this many member zones.
+CATALOG_CHANGES: Final = 1_000
+
+# --- History and undo -----------------------------------------------------------------------------
+
+# History entries are retained for this long.
+HISTORY_MS: Final = 90 * 86_400_000
+
+# The size limits of one zone's history, which has room for several of the largest changes. They may be
+# exceeded to retain an import or a deletion from the last week.
+HISTORY_ZONE_ENTRIES: Final = 10_000
+HISTORY_ZONE_BYTES: Final = 16 * 1_048_576
+
+# The size limit of all zones' histories together.
+HISTORY_BYTES: Final = 512 * 1_048_576
+
+# Copies of replaced and deleted zones are retained for this long, up to this many records in total. A zone of
+# the maximum size fits.
+HISTORY_KEPT_MS: Final = 7 * 86_400_000
+HISTORY_KEPT_RECORDS: Final = ZONE_RECORDS
+
+# The leader enforces these limits at this interval.
+HISTORY_CHECK_MS: Final = 60_000
+
+# One command removes at most this many entries.
+HISTORY_FORGET_ENTRIES: Final = 2_000
+
+# One response lists this many entries, each with up to this many removed and this many added records.
+HISTORY_PAGE: Final = 100
+HISTORY_SHOWN_RECORDS: Final = 100
+
+# `aspen zone log` truncates a change's records to this width.
+HISTORY_ROW_CHARS: Final = 80
+
+# An undo, or a change with `expected` records, is retried for this long if concurrent changes interfere.
+UNDO_RETRY_MS: Final = 30_000
 
 # These relations must hold however the values above are tuned.
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
-assert 3 * 2 * ZONE_REFRESHES_WHOLE < ZONE_STAGES  # records, signatures, NSEC3; and room for imports
+# Each transfer in the two pools uses up to three stages (records, signatures, NSEC3). Imports need some too.
+assert 3 * 2 * ZONE_REFRESHES_WHOLE < ZONE_STAGES

@@ -1,8 +1,10 @@
-"""How much of a zone a command rewrites, so that none holds the writers of a cluster for long.
+"""Limits how much of a zone one command may rewrite, so that no command blocks the cluster's writes for long.
 
-All records of a name stand in one value (`aspen.state.zones.content`), which is read and written whole. So a
-few changes at each of many large names are much work. The bound is checked where a command is proposed,
-never where it is applied: what is in the log must be applied by all alike.
+All records of a name are stored in one value (see `aspen.state.zones.content`), which is always read and
+written as a whole. So a few changes to each of many large names add up to a lot of work.
+
+The limit is checked when a command is proposed, never when it is applied: every member must apply the
+commands in the log identically.
 """
 
 from __future__ import annotations
@@ -17,8 +19,10 @@ from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
 
 def check_work(store: TableStore, command: Command) -> None:
-    """Raises `CommandTooLarge` for a command of too many records, or that names records of too much size, by
-    this replica."""
+    """Raise `CommandTooLarge` if a command has too many records, or touches names that store too much data.
+
+    The stored sizes are taken from the local replica.
+    """
     if isinstance(command, zones.ZoneBy):
         command = command.command
     if isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):
@@ -39,16 +43,18 @@ def check_work(store: TableStore, command: Command) -> None:
     with store.read() as txn:
         tables = ZoneTables(store, txn)
         if isinstance(command, zones.ZoneStage | zones.ZoneChunk):
-            found: StageInfo | ZoneInfo | None = tables.stage(command.stage_id)
+            target: StageInfo | ZoneInfo | None = tables.stage(command.stage_id)
         else:
-            found = tables.info(command.apex)
-        if found is None:
+            target = tables.info(command.apex)
+        if target is None:
             return
-        prefix, end, size = content_prefix(found.content_id), -len(command.apex), 0
+        prefix = content_prefix(target.content_id)
+        end = -len(command.apex)
+        size = 0
         for owner in owners:
             size += len(txn.get(prefix + name_key(owner[:end]), db=tables.rrsets) or b"")
             if size > ZONE_REWRITTEN_BYTES and len(owners) > 1:
                 raise CommandTooLarge(
-                    f"the names of this change hold more than {ZONE_REWRITTEN_BYTES} bytes of records: "
+                    f"the names in this change have more than {ZONE_REWRITTEN_BYTES} bytes of records: "
                     "change fewer names at a time"
                 )

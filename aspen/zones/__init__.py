@@ -1,1 +1,4 @@
-"""Changes to zones: editing, DNSSEC, and the primary and secondary roles. `aspen.dns` answers from them."""
+"""Everything that changes zones: editing, DNSSEC management, and the primary and secondary roles.
+
+Queries are answered by `aspen.dns`, which only reads zones.
+"""

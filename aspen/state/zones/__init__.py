@@ -1,1 +1,8 @@
-"""Authored zones in the replicated state."""
+"""Zones in the replicated state: their commands, storage format and readers.
+
+A zone's records are stored as a *content*, a set of records under a numeric ID. A signed zone has further
+contents for its DNSSEC records. An import fills a new content, called a *stage* while it is incomplete, and
+then switches the zone to it.
+
+The `reason` texts in the results of commands are part of the replicated format, so they must not change.
+"""

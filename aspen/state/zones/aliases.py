@@ -1,4 +1,7 @@
-"""How an ALIAS is stored: as the setting `alias/<zone> <name>` (`aspen.zones.edit.aliases`)."""
+"""The storage format of ALIAS records. Each is a setting named `alias/<zone> <name>`.
+
+`aspen.zones.edit.aliases` explains how they work.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +18,20 @@ from aspen.dns.zones.rules import ZoneRecord
 PREFIX: Final = "alias/"
 
 
-class _Stored(msgspec.Struct, frozen=True):
+class _StoredAlias(msgspec.Struct, frozen=True):
     target: str
     ttl: int
 
 
 class Alias(msgspec.Struct, frozen=True):
     apex: bytes
-    """Of the zone that it was written into. There may be another one below it that has the owner, too."""
+    """The zone that the alias belongs to. A child zone may contain the same owner name."""
     owner: bytes
-    """Folded wire name."""
+    """The name in lower-cased wire format."""
     target: str
-    """Absolute."""
+    """The target as an absolute name."""
     ttl: int
-    """Maximum TTL of the addresses."""
+    """The maximum TTL of the addresses."""
 
     @property
     def folded_target(self) -> bytes:
@@ -40,20 +43,23 @@ class Alias(msgspec.Struct, frozen=True):
 
     @property
     def value(self) -> bytes:
-        """Of its setting."""
-        return msgspec.json.encode(_Stored(self.target, self.ttl))
+        """The encoded value of the alias's setting."""
+        return msgspec.json.encode(_StoredAlias(self.target, self.ttl))
 
 
 def alias_setting(apex: bytes, owner: bytes = b"") -> str:
-    """The setting of an alias, or the prefix of all those of a zone. A space in a name is written `\\032`."""
+    """Return the name of an alias's setting or, without `owner`, the prefix for all aliases of a zone.
+
+    The space is an unambiguous separator, because a space in a name is escaped as `\\032`.
+    """
     return f"{PREFIX}{name_to_text(apex)} {name_to_text(owner) if owner else ''}"
 
 
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
     for name, value in settings:
         try:
-            stored = msgspec.json.decode(value, type=_Stored)
+            stored = msgspec.json.decode(value, type=_StoredAlias)
         except UNDECODABLE:
-            continue  # a later version has stored it in another form
+            continue  # A newer version has stored it in a different format.
         apex, _, owner = name[len(PREFIX) :].partition(" ")
         yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl)

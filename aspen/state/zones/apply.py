@@ -1,8 +1,9 @@
-"""Applies the commands for whole zones: create, configure, delete, import, and remove unused contents. Also
-has the refusals that all handlers of zones share.
+"""Applies the commands that create, configure, delete, import and garbage-collect zones.
 
-An import writes a new content chunk by chunk, and checks each. The last command makes it current by
-exchanging ids, so readers see either the old content or the new one.
+This module also defines the rejections and checks that all zone command handlers share.
+
+An import writes a new content chunk by chunk, validating each chunk. The final command activates it by
+switching the zone's content ID, so readers see either the old records or the new ones, never a mixture.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneNumbers, ZoneTable
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
 SIGNING_KEY: Final = "dnssec/key/{}"
-"""The setting with a zone's encrypted private keys, by zone id."""
+"""The name of the setting that holds a zone's encrypted private keys. Format it with the zone ID."""
 
 
 class Refused(Exception):
-    """Raised by a handler that has written nothing: `result` is that of the command."""
+    """Raised by a handler, before it has written anything, to end the command with `result`."""
 
     def __init__(self, result: ZoneResult) -> None:
         super().__init__(result.reason)
@@ -53,22 +54,22 @@ class Refused(Exception):
 
 
 class RecordRefused(Refused):
-    """A record of a command breaks a rule. `at` is its place, or -1."""
+    """A record in a command breaks a rule. `at` is the record's index, or -1 if it isn't known."""
 
     def __init__(self, at: int, error: ZoneRuleError) -> None:
         super().__init__(ZoneResult(ZoneStatus.REFUSED, at=at, rule=error.rule, reason=error.reason))
 
 
 Handler = Callable[[ApplyContext, ZoneTables, Any], ZoneResult]
-"""May raise `Refused` or `ZoneRuleError` before it writes anything."""
+"""Applies one type of command. It may raise `Refused` or `ZoneRuleError`, but only before it writes."""
 
 
 def handlers(by_command: Mapping[type, Handler]) -> dict[type, Callable[[ApplyContext, Any], ZoneResult]]:
-    """The handlers, with a result for every command."""
-    return {kind: partial(_handled, handler) for kind, handler in by_command.items()}
+    """Wrap each handler so that it returns rejections as results instead of raising them."""
+    return {command_type: partial(_run_handler, handler) for command_type, handler in by_command.items()}
 
 
-def _handled(handler: Handler, context: ApplyContext, command: Any) -> ZoneResult:
+def _run_handler(handler: Handler, context: ApplyContext, command: Any) -> ZoneResult:
     try:
         return handler(context, ZoneTables(context.store, context.txn), command)
     except ZoneRuleError as error:
@@ -88,14 +89,14 @@ LOST: Final = ZoneResult(
 
 
 def changed_meanwhile(numbers: ZoneNumbers) -> ZoneResult:
-    """The result for a command that was made for an earlier serial. It must be made again."""
+    """Return the result for a command that was built for an earlier serial and must be rebuilt."""
     return ZoneResult(
         ZoneStatus.CONFLICT, numbers.serial, reason="the zone has changed meanwhile", rcode=_SERVFAIL
     )
 
 
 def copy_of(primaries: Sequence[str]) -> ZoneResult:
-    """The result for a change of a zone that follows these primaries."""
+    """Return the result for an attempt to edit a secondary zone with these primaries."""
     primary = primaries[0].partition("#")[0]
     reason = (
         f"this zone is a copy of that at {primary}: change it there, or `aspen zone unfollow` it here first"
@@ -104,7 +105,7 @@ def copy_of(primaries: Sequence[str]) -> ZoneResult:
 
 
 def existing(tables: ZoneTables, apex: bytes) -> ZoneInfo:
-    """Raises `Refused` if there is no such zone."""
+    """Return a zone's metadata. Raises `Refused` if there is no such zone."""
     info = tables.info(apex)
     if info is None:
         raise Refused(NO_ZONE)
@@ -112,7 +113,7 @@ def existing(tables: ZoneTables, apex: bytes) -> ZoneInfo:
 
 
 def editable(tables: ZoneTables, apex: bytes) -> ZoneInfo:
-    """Raises `Refused` if there is no such zone, or it is a copy."""
+    """Return a zone's metadata. Raises `Refused` if there is no such zone, or it is a secondary zone."""
     info = existing(tables, apex)
     if info.primaries:
         raise Refused(copy_of(info.primaries))
@@ -120,7 +121,7 @@ def editable(tables: ZoneTables, apex: bytes) -> ZoneInfo:
 
 
 def replaceable(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | None:
-    """The zone that a new one replaces, if there is one. Raises `Refused` if there may be no new one."""
+    """Return the zone that a new zone would replace, if any. Raises `Refused` if it can't be created."""
     if tables.info(apex) is None:
         if tables.count() >= ZONES:
             raise Refused(TOO_MANY)
@@ -133,13 +134,17 @@ def replaceable(tables: ZoneTables, apex: bytes, replace: bool) -> ZoneInfo | No
 def find_stages(
     tables: ZoneTables, apex: bytes, *staged: StagedContent | None
 ) -> tuple[list[bytes], list[StageInfo]]:
-    """The ids and stages of those that aren't None. Raises `Refused` if a part of one is missing."""
-    ids, stages = [], []
-    for each in filter(None, staged):
-        stage = tables.stage(each.stage_id)
-        if stage is None or (stage.apex, stage.next_sequence) != (apex, each.chunks):
+    """Look up the given stages, skipping None, and return their IDs and metadata.
+
+    Raises `Refused` if a stage or one of its chunks is missing.
+    """
+    ids = []
+    stages = []
+    for content in filter(None, staged):
+        stage = tables.stage(content.stage_id)
+        if stage is None or (stage.apex, stage.next_sequence) != (apex, content.chunks):
             raise Refused(LOST)
-        ids.append(each.stage_id)
+        ids.append(content.stage_id)
         stages.append(stage)
     return ids, stages
 
@@ -172,7 +177,7 @@ def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDe
 
 
 def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneStage | ZoneChunk) -> ZoneResult:
-    """Add a chunk to an import. A chunk that was added before is ignored."""
+    """Add a chunk to an import. A duplicate chunk is ignored."""
     stage = tables.stage(command.stage_id)
     if stage is None:
         if command.sequence:
@@ -193,7 +198,7 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     added = _add_records(content, command.records, complete=False, other_ttls=other_ttls)
     content.flush()
     if not command.sequence:
-        tables.new_id()
+        tables.new_id()  # Allocate the content ID only now that the first chunk has been accepted.
     records = stage.records + added
     stage = StageInfo(stage.apex, stage.content_id, stage.next_sequence + 1, records, context.time_ms)
     tables.put_stage(command.stage_id, stage)
@@ -215,9 +220,16 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
             return changed_meanwhile(before)
         advance_serial(content, before.serial)
         new = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
-    apex, serial, ids = stage.apex, content.serial(), [command.stage_id]
     return serve_contents(
-        context, tables, apex, new, serial, stage.records, changed=[content], stage_ids=ids, plain_import=True
+        context,
+        tables,
+        stage.apex,
+        new,
+        content.serial(),
+        stage.records,
+        changed=[content],
+        stage_ids=[command.stage_id],
+        plain_import=True,
     )
 
 
@@ -249,55 +261,58 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
 def _add_records(
     content: Content, records: Iterable[ZoneRecord], *, complete: bool, other_ttls: list[int] | None = None
 ) -> int:
-    """Add the records of a new content. Returns the number of new ones. Raises `RecordRefused`.
+    """Add records to a new content, and return how many weren't there already. Raises `RecordRefused`.
 
-    An RRset gets the lowest TTL of its records, and `other_ttls` the places of records with another one.
-    Without `other_ttls`, such records are refused, as is what `check_record` takes only when `lenient`.
+    If `other_ttls` is given, validation is lenient: an RRset with mixed TTLs gets the lowest one, and the
+    indexes of the mismatched records are appended to the list. Otherwise mixed TTLs are rejected, and so are
+    records that `check_record` only accepts when `lenient`.
     """
     lenient = other_ttls is not None
-    last: dict[bytes, int] = {}
-    """Owner → place of its last record, which an error about the name refers to."""
-    gathered: dict[bytes, dict[int, tuple[int, list[bytes]]]] = {}
-    """Owner → type → the TTL of the RRset and its new records."""
-    for at, record in enumerate(records):
+    # The index of each owner's last record. Errors about the name as a whole are attributed to it.
+    last_index: dict[bytes, int] = {}
+    # The TTL and new RDATA of each RRset, keyed by owner and type.
+    by_owner: dict[bytes, dict[int, tuple[int, list[bytes]]]] = {}
+    for index, record in enumerate(records):
         owner, rrtype, ttl, rdata = record
         try:
             check_record(record, content.apex, lenient=lenient)
         except ZoneRuleError as error:
-            raise RecordRefused(at, error) from None
-        last[owner] = at
-        rrsets = gathered.get(owner)
+            raise RecordRefused(index, error) from None
+        last_index[owner] = index
+        rrsets = by_owner.get(owner)
         if rrsets is None:
-            rrsets = gathered[owner] = {kind: (rrset.ttl, []) for kind, rrset in content.get(owner).items()}
-        there = rrsets.get(rrtype)
-        if there is None:
+            rrsets = by_owner[owner] = {kind: (rrset.ttl, []) for kind, rrset in content.get(owner).items()}
+        pending = rrsets.get(rrtype)
+        if pending is None:
             rrsets[rrtype] = (ttl, [rdata])
             continue
-        there[1].append(rdata)
-        if there[0] != ttl:
+        rrset_ttl, rdatas = pending
+        rdatas.append(rdata)
+        if rrset_ttl != ttl:
             if other_ttls is None:
-                reason = f"the records of one RRset have one TTL (RFC 2181 §5.2): {there[0]} or {ttl}"
-                raise RecordRefused(at, ZoneRuleError("rrset-ttl", reason))
-            other_ttls.append(at)
-            rrsets[rrtype] = (min(there[0], ttl), there[1])
-    before = count_records(content.get(owner) for owner in gathered)
-    for owner, rrsets in gathered.items():
+                reason = f"the records of one RRset have one TTL (RFC 2181 §5.2): {rrset_ttl} or {ttl}"
+                raise RecordRefused(index, ZoneRuleError("rrset-ttl", reason))
+            other_ttls.append(index)
+            rrsets[rrtype] = (min(rrset_ttl, ttl), rdatas)
+    before = count_records(content.get(owner) for owner in by_owner)
+    for owner, rrsets in by_owner.items():
         old = content.get(owner)
         node = {kind: with_records(kind, ttl, old.get(kind), new) for kind, (ttl, new) in rrsets.items()}
         content.put(owner, node)
     if complete:
-        last.setdefault(content.apex, -1)
-    check_names(content, last, complete=complete, lenient=lenient)
-    return count_records(content.get(owner) for owner in gathered) - before
+        last_index.setdefault(content.apex, -1)
+    check_names(content, last_index, complete=complete, lenient=lenient)
+    return count_records(content.get(owner) for owner in by_owner) - before
 
 
-def check_names(content: Content, last: Mapping[bytes, int], *, complete: bool, lenient: bool) -> None:
-    """`Content.check` for each owner, given with the place of its last record. Raises `RecordRefused`."""
-    for owner, at in last.items():
+def check_names(content: Content, last_index: Mapping[bytes, int], *, complete: bool, lenient: bool) -> None:
+    """Run `Content.check` on each owner in `last_index`. Raises `RecordRefused` with its last record's
+    index."""
+    for owner, index in last_index.items():
         try:
             content.check(owner, complete=complete, lenient=lenient)
         except ZoneRuleError as error:
-            raise RecordRefused(at, error) from None
+            raise RecordRefused(index, error) from None
 
 
 HANDLERS: Final = handlers(

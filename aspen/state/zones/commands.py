@@ -1,21 +1,21 @@
-"""Commands that change authored zones, and their results.
+"""The commands that change zones, and their results.
 
 - **Records** are changed by `ZoneUpdate` for dynamic updates (RFC 2136), and by `ZoneEdit` for operators.
-  Either makes all of its changes, or none.
-- **A whole zone** is imported in chunks (`ZoneChunk`), which aren't served yet. `ZoneActivate` then makes
-  them the zone's content, and `ZoneCollect` removes the old one in parts.
-- **Zones that follow primaries** begin and end this by `ZoneFollow`, and change by `ZoneRefresh` only.
-- **Signed zones** are changed by `ZoneStep` and `ZoneSign`, which contain the signatures. Other commands that
-  change records get `CONFLICT`.
-- **Presigned zones**, which another server has signed, are replaced whole by `ZonePresigned`, or follow that
-  server's changes by `ZoneStep`.
-- **The history** gets an entry for each command that stands in a `ZoneBy`. `ZoneRestore` brings a deleted
-  zone back, and `ZoneForget` removes what is old.
+  Both are atomic.
+- **An import** is uploaded as a series of `ZoneChunk` commands, which stage the records without serving them.
+  `ZoneActivate` then makes them the zone's content, and `ZoneCollect` deletes the old content in batches.
+- **Secondary zones** are created and promoted by `ZoneFollow`. Only `ZoneRefresh` changes their records.
+- **Signed zones** are changed by `ZoneStep` and `ZoneSign`, which include the signatures. Other commands that
+  change records fail with `CONFLICT`.
+- **Presigned zones**, which another server has signed, are replaced as a whole by `ZonePresigned`, or track
+  that server's changes with `ZoneStep`.
+- **The history** gets an entry for each command that is wrapped in a `ZoneBy`. `ZoneRestore` restores a
+  deleted zone, and `ZoneForget` removes old entries.
 
-While a cluster is at level 1 (`aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead of
-`ZoneEdit` and `ZoneChunk`.
+While a cluster is at feature level 1 (see `aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead
+of `ZoneEdit` and `ZoneChunk`.
 
-Names are folded wire names, RDATA is uncompressed.
+All names are in lower-cased wire format, and RDATA is uncompressed.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ from aspen.state.settings import SettingDelete, SettingPut, validate_setting_com
 
 STAGE_ID_BYTES: Final = 16
 OPEN_TTL: Final = -1
-"""The TTL of an `ADD` in a `ZoneEdit` without one: the RRset keeps its TTL, a new one gets the zone's
-default."""
+"""Marks an `ADD` in a `ZoneEdit` that specifies no TTL. An existing RRset keeps its TTL, and a new RRset gets
+the zone's default."""
 
 
 class PrerequisiteKind(IntEnum):
-    """RFC 2136 §2.4."""
+    """The prerequisites of a dynamic update (RFC 2136 §2.4)."""
 
     RRSET_EXISTS = 1
     RRSET_IS = 2
-    """Value dependent: the RRset has exactly these RDATAs; TTLs don't count."""
+    """The RRset has exactly these RDATAs ("value dependent"). TTLs are ignored."""
     RRSET_ABSENT = 3
     NAME_IN_USE = 4
-    """The name has at least one record: an empty non-terminal is not in use."""
+    """The name has at least one record. An empty non-terminal is not in use."""
     NAME_NOT_IN_USE = 5
 
 
@@ -54,16 +54,16 @@ class Prerequisite(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     owner: bytes
     rrtype: int = 0
     rdatas: tuple[bytes, ...] = ()
-    """Only for `RRSET_IS`."""
+    """Used only for `RRSET_IS`."""
 
 
 class ChangeKind(IntEnum):
-    """RFC 2136 §2.5."""
+    """The operations of a dynamic update (RFC 2136 §2.5)."""
 
     ADD = 1
     DELETE_RRSET = 2
     DELETE_NAME = 3
-    """All RRsets of the name; at the apex, all but SOA and NS."""
+    """Delete all RRsets of the name. At the apex, SOA and NS are kept."""
     DELETE_RECORD = 4
 
 
@@ -72,12 +72,12 @@ class RecordUpdate(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     owner: bytes
     rrtype: int = 0
     ttl: int = 0
-    """Only for `ADD`. The whole RRset gets it (RFC 2181 §5.2)."""
+    """Used only for `ADD`. It becomes the TTL of the whole RRset (RFC 2181 §5.2)."""
     rdata: bytes = b""
 
 
 class ZoneCreate(msgspec.Struct, frozen=True, tag=40, array_like=True, forbid_unknown_fields=True):
-    """Create a zone with these records, which include SOA and NS."""
+    """Create a zone with these records, which must include SOA and NS."""
 
     apex: bytes
     settings: ZoneSettings
@@ -90,25 +90,25 @@ class ZoneConfigure(msgspec.Struct, frozen=True, tag=41, array_like=True, forbid
 
 
 class ZoneDelete(msgspec.Struct, frozen=True, tag=42, array_like=True, forbid_unknown_fields=True):
-    """Delete a zone, but not the zones below it."""
+    """Delete a zone. Its child zones are not affected."""
 
     apex: bytes
 
 
 class ZoneUpdate(msgspec.Struct, frozen=True, tag=43, array_like=True, forbid_unknown_fields=True):
-    """Change records of one zone if all prerequisites hold: all of the changes, or none."""
+    """Atomically change the records of one zone, provided that all prerequisites are met."""
 
     apex: bytes
     prerequisites: tuple[Prerequisite, ...] = ()
     changes: tuple[RecordUpdate, ...] = ()
     strict: bool = False
-    """Used for operators at level 1: changes that break a rule are refused, and TTLs have narrower limits.
-    Without it, changes are ignored as in RFC 2136 §3.4.2 (other data beside a CNAME, deletion of the last NS,
-    …)."""
+    """If False, invalid changes are silently ignored as RFC 2136 §3.4.2 requires, such as adding data next to
+    a CNAME or deleting the last NS record. If True, they are rejected and TTLs have narrower limits. Strict
+    mode is used for operators' edits at feature level 1."""
 
 
 class ZoneStage(msgspec.Struct, frozen=True, tag=44, array_like=True, forbid_unknown_fields=True):
-    """As `ZoneChunk`, but the records of one RRset must have one TTL."""
+    """The predecessor of `ZoneChunk`. It requires all records of an RRset to have the same TTL."""
 
     stage_id: bytes
     apex: bytes
@@ -117,12 +117,12 @@ class ZoneStage(msgspec.Struct, frozen=True, tag=44, array_like=True, forbid_unk
 
 
 class ZoneActivate(msgspec.Struct, frozen=True, tag=45, array_like=True, forbid_unknown_fields=True):
-    """Make the `chunks` chunks of an import the content of the zone."""
+    """Make a staged import the content of the zone. `chunks` is the number of chunks that it must have."""
 
     stage_id: bytes
     chunks: int
     settings: ZoneSettings | None = None
-    """None: unchanged, or the defaults for a new zone."""
+    """None keeps the current settings, or uses the defaults for a new zone."""
     replace: bool = True
     """Whether an existing zone may be replaced."""
 
@@ -132,20 +132,20 @@ class ZoneAbandon(msgspec.Struct, frozen=True, tag=46, array_like=True, forbid_u
 
 
 class ZoneCollect(msgspec.Struct, frozen=True, tag=47, array_like=True, forbid_unknown_fields=True):
-    """End abandoned imports, and remove `names` names of unused contents."""
+    """Expire abandoned imports, and delete up to `names` names from contents that are no longer used."""
 
     names: int = format.ZONE_COLLECT_NAMES
 
 
 class ZoneEdit(msgspec.Struct, frozen=True, tag=48, array_like=True, forbid_unknown_fields=True):
-    """Change records of one zone for an operator. If one change breaks a rule, none is made."""
+    """Atomically change the records of one zone for an operator. Any broken rule rejects the whole edit."""
 
     apex: bytes
     changes: tuple[RecordUpdate, ...]
 
 
 class ZoneChunk(msgspec.Struct, frozen=True, tag=49, array_like=True, forbid_unknown_fields=True):
-    """A chunk of an import, which begins with chunk 0. It isn't served before `ZoneActivate`.
+    """Stage one chunk of an import. Chunks are numbered from 0, and aren't served until `ZoneActivate`.
 
     If records of one RRset have different TTLs, the RRset gets the lowest (RFC 2181 §5.2).
     """
@@ -157,20 +157,18 @@ class ZoneChunk(msgspec.Struct, frozen=True, tag=49, array_like=True, forbid_unk
 
 
 class ZoneStep(msgspec.Struct, frozen=True, tag=50, array_like=True, forbid_unknown_fields=True):
-    """Change a signed zone from one serial to the next: records and signatures, as in an IXFR (RFC 1995
-    §4)."""
+    """Apply a diff of records and signatures to a signed zone, as in an IXFR (RFC 1995 §4)."""
 
     apex: bytes
     zone_id: int
     serial: int
-    """The serial that the signatures were made for. If the zone has another one, nothing is changed."""
+    """The serial that the diff is based on. The command fails if the zone has a different serial."""
     removed: tuple[ZoneRecord, ...]
     added: tuple[ZoneRecord, ...]
     keys: bytes = b""
-    """The private keys, sealed, that sign the zone from now on; empty: the same as before."""
+    """The encrypted private keys that sign the zone from now on, or empty to keep the current keys."""
     child: ZoneCreate | ZoneActivate | ZoneDelete | None = None
-    """What happens to a zone below at the same time. Both happen, or nothing; the result is that of this
-    command."""
+    """A command for a child zone that is applied atomically with this diff. Its result is returned."""
 
 
 class StagedContent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -179,8 +177,7 @@ class StagedContent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class ZoneSign(msgspec.Struct, frozen=True, tag=51, array_like=True, forbid_unknown_fields=True):
-    """Serve a zone with signatures that were sent as `ZoneChunk`s. Then apply `removed` and `added`, as in a
-    `ZoneStep`."""
+    """Activate signatures that were staged with `ZoneChunk`, then apply a diff as `ZoneStep` does."""
 
     apex: bytes
     zone_id: int
@@ -189,109 +186,116 @@ class ZoneSign(msgspec.Struct, frozen=True, tag=51, array_like=True, forbid_unkn
     removed: tuple[ZoneRecord, ...]
     added: tuple[ZoneRecord, ...]
     keys: bytes = b""
-    """As in `ZoneStep`."""
+    """See `ZoneStep.keys`."""
     content: StagedContent | None = None
-    """An import's, which replaces the records."""
+    """A staged import that replaces the zone's records."""
     settings: ZoneSettings | None = None
 
 
 class ZonePresigned(msgspec.Struct, frozen=True, tag=53, array_like=True, forbid_unknown_fields=True):
-    """Serve a zone that another server has signed. Its records and signatures were sent as `ZoneChunk`s."""
+    """Activate a zone that another server has signed. Its records and signatures must have been staged."""
 
     apex: bytes
     content: StagedContent
     signatures: StagedContent
     expires_s: int = 0
-    """When the first signature expires."""
+    """When the earliest signature expires."""
     nsec3: StagedContent | None = None
     """The NSEC3 records with their signatures."""
     nsec3param: bytes = b""
-    """RDATA. Set with `nsec3`."""
+    """The RDATA of the NSEC3PARAM record. Set it together with `nsec3`."""
     settings: ZoneSettings | None = None
-    """As in `ZoneActivate`."""
+    """See `ZoneActivate.settings`."""
     replace: bool = True
-    """As in `ZoneActivate`."""
+    """See `ZoneActivate.replace`."""
 
 
 class ZoneUnsign(msgspec.Struct, frozen=True, tag=52, array_like=True, forbid_unknown_fields=True):
-    """Serve a zone without signatures."""
+    """Remove a zone's signatures."""
 
     apex: bytes
     serial: int = 0
-    """If the zone has another one, nothing is changed; 0: whatever it has."""
+    """If not 0, the command fails unless the zone has this serial."""
 
 
 class StagedZone(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A whole zone from a primary."""
+    """The staged contents of a full zone transfer."""
 
     records: StagedContent
     signatures: StagedContent | None = None
-    """DNSSEC records; None for an unsigned zone."""
+    """The DNSSEC records, or None for an unsigned zone."""
     nsec3: StagedContent | None = None
     nsec3param: bytes = b""
-    """As in `ZonePresigned`."""
+    """See `ZonePresigned.nsec3param`."""
     expires_s: int = 0
-    """When the first signature expires."""
+    """When the earliest signature expires."""
 
 
 class ZoneFollow(msgspec.Struct, frozen=True, tag=56, array_like=True, forbid_unknown_fields=True):
-    """Begin to follow primaries, with the records that one has sent. Without `content`, exchange the
-    primaries of a zone that has some; an empty list makes it an ordinary zone."""
+    """Create a secondary zone from a transfer, or change the primaries of an existing secondary zone.
+
+    Without `content`, only the primaries change. An empty list promotes the zone to a primary zone.
+    """
 
     apex: bytes
     primaries: tuple[str, ...]
-    """As `notification.parse_target` reads them."""
+    """In the format that `notification.parse_target` accepts."""
     content: StagedZone | None = None
     replace: bool = False
-    """Whether an ordinary zone may be replaced."""
+    """Whether an existing primary zone may be replaced."""
 
 
 class ZoneRefresh(msgspec.Struct, frozen=True, tag=57, array_like=True, forbid_unknown_fields=True):
-    """The result of a refresh of a zone that follows primaries (RFC 1034 §4.3.5): it is the primary's current
-    one, or becomes it by a whole `content` (AXFR) or a difference (IXFR)."""
+    """Record a successful refresh of a secondary zone (RFC 1034 §4.3.5).
+
+    It carries a full `content` for an AXFR, a diff for an IXFR, or neither if the zone was up to date.
+    """
 
     apex: bytes
     zone_id: int
     serial: int
-    """The zone's serial when the refresh began. If it has another one, nothing is changed."""
+    """The zone's serial when the refresh began. The command fails if the serial has changed since."""
     notices: int
-    """As in `FollowState` when the refresh began."""
+    """The value of `FollowState.notices` when the refresh began."""
     content: StagedZone | None = None
     removed: tuple[ZoneRecord, ...] = ()
     added: tuple[ZoneRecord, ...] = ()
 
 
 class ZoneNotice(msgspec.Struct, frozen=True, tag=58, array_like=True, forbid_unknown_fields=True):
-    """What else there is to know of a zone that follows primaries."""
+    """Update the status of a secondary zone: a NOTIFY was received, a refresh failed, or the zone expired."""
 
     apex: bytes
     zone_id: int
     notified: bool = False
     """A primary has sent NOTIFY."""
     expired: bool = False
-    """The zone has expired: it isn't served until the next `ZoneRefresh`."""
+    """The zone has expired, and isn't served until the next `ZoneRefresh`."""
     error: str = ""
     """Why the last refresh failed."""
 
 
 class ZoneRestore(msgspec.Struct, frozen=True, tag=81, array_like=True, forbid_unknown_fields=True):
-    """Serve a deleted zone again as it was: id, serial, records, signatures, keys, settings, primaries."""
+    """Restore a deleted zone with its ID, serial, records, signatures, keys, settings and primaries."""
 
     apex: bytes
     number: int
-    """Of the deletion's entry in the history."""
+    """The number of the history entry that records the deletion."""
 
 
 class ZoneForget(msgspec.Struct, frozen=True, tag=82, array_like=True, forbid_unknown_fields=True):
-    """Remove the oldest of a zone's history, by the numbers of entries."""
+    """Remove the oldest part of a zone's history."""
 
     apex: bytes
     entries_before: int
+    """Entries with a lower number are removed."""
     kept_before: int
-    """These entries may stay, but lose the contents that they replaced or deleted."""
+    """Entries with a lower number lose their retained copy of the zone, even if the entry remains."""
 
 
 class Way(StrEnum):
+    """The interface through which a change was made."""
+
     HTTP = "http"
     POWERDNS = "powerdns"
     DYNDNS = "dyndns"
@@ -302,30 +306,36 @@ class Way(StrEnum):
 
 class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     who: str
-    """`token NAME`, `admin token`, `this machine`, `key NAME`, an address, or `this process`."""
+    """One of `token NAME`, `admin token`, `this machine`, `key NAME`, `this process`, or an IP address."""
     way: Way
 
 
-_OfRecords = ZoneUpdate | ZoneEdit | ZoneStep | ZoneRefresh
-_OfWholeZones = ZoneCreate | ZoneDelete | ZoneActivate | ZoneSign | ZonePresigned | ZoneFollow | ZoneRestore
-AuthoredCommand = _OfRecords | _OfWholeZones
+_RecordCommand = ZoneUpdate | ZoneEdit | ZoneStep | ZoneRefresh
+_WholeZoneCommand = (
+    ZoneCreate | ZoneDelete | ZoneActivate | ZoneSign | ZonePresigned | ZoneFollow | ZoneRestore
+)
+AuthoredCommand = _RecordCommand | _WholeZoneCommand
 
 
 class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
-    """Carry out a command and change the zone's ALIAS, all or none, and enter it into the zone's history. A
-    `ZoneEdit` within it may have as many bytes as a `ZoneStep`."""
+    """Apply a command and its ALIAS changes atomically, and record them in the zone's history.
+
+    A `ZoneEdit` inside this command may be as large as a `ZoneStep`.
+    """
 
     command: AuthoredCommand
     author: Author
     serial: int | None = None
-    """If the zone has another one, the result is `PREREQUISITE`."""
+    """If set, the command fails with `PREREQUISITE` unless the zone has this serial."""
     aliases: tuple[SettingPut | SettingDelete, ...] = ()
     displaced: tuple[ZoneRecord, ...] = ()
-    """Addresses that those of a new ALIAS will replace. The entry lists them as removed."""
+    """The address records that a new ALIAS will overwrite. The history entry lists them as removed."""
 
 
-_OfStages = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
-ZoneCommand = AuthoredCommand | _OfStages | ZoneConfigure | ZoneUnsign | ZoneNotice | ZoneBy | ZoneForget
+_StagingCommand = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
+ZoneCommand = (
+    AuthoredCommand | _StagingCommand | ZoneConfigure | ZoneUnsign | ZoneNotice | ZoneBy | ZoneForget
+)
 
 
 class ZoneStatus(StrEnum):
@@ -338,34 +348,33 @@ class ZoneStatus(StrEnum):
     """The import was abandoned, or a chunk is missing."""
     LIMIT = "limit"
     CONFLICT = "zone_changed"
-    """The command was made for another serial, or the zone is signed and the command has no signatures."""
+    """The command was built for a different serial, or it lacks the signatures that a signed zone needs."""
 
 
 class ZoneResult(msgspec.Struct, frozen=True):
-    """The result of a command. Unless it is `DONE`, nothing was changed."""
+    """The result of a zone command. Unless the status is `DONE`, nothing was changed."""
 
     status: ZoneStatus
     serial: int = 0
     """The zone's serial after the command."""
     changed: int = 0
-    """The number of added and removed records. For an import, the records so far; for `ZoneCollect`, the
-    removed names."""
+    """The number of records added and removed. For a chunk, it is the number of records staged so far. For
+    `ZoneCollect`, it is the number of names deleted."""
     at: int = -1
-    """The place of the refused prerequisite, change or record, from 0."""
+    """The index of the prerequisite, change or record that was rejected, or -1."""
     rule: str = ""
     """The short name of the broken rule."""
     reason: str = ""
     rcode: int = 0
-    """The RCODE for a DNS update (RFC 2136 §2.2)."""
+    """The RCODE with which to answer a dynamic update (RFC 2136 §2.2)."""
     more: bool = False
-    """For `ZoneCollect`: whether there is more to remove."""
+    """True if `ZoneCollect` has more to delete."""
     other_ttls: tuple[int, ...] = ()
-    """For a chunk: the places of records whose TTL differed from that of their RRset, from 0. Empty for a
-    repeated chunk."""
+    """The indexes of a chunk's records whose TTL differed from their RRset's. Empty for a duplicate chunk."""
 
 
 def validate_zone_command(command: ZoneCommand) -> None:
-    """Check what doesn't depend on the zone. Raises `CommandError`."""
+    """Run the checks that don't depend on the zone's state. Raises `CommandError`."""
     match command:
         case ZoneCreate(records=records):
             _check_settings(command.settings)
@@ -374,33 +383,34 @@ def validate_zone_command(command: ZoneCommand) -> None:
             _check_settings(command.settings)
         case ZoneUpdate(prerequisites=prerequisites, changes=changes):
             size = sum(map(_record_bytes, changes))
-            size += sum(len(each.owner) + sum(map(len, each.rdatas)) for each in prerequisites)
+            size += sum(len(check.owner) + sum(map(len, check.rdatas)) for check in prerequisites)
             _check_size(len(prerequisites) + len(changes), size, "prerequisites and changes")
         case ZoneEdit(changes=changes):
             _check_size(len(changes), sum(map(_record_bytes, changes)), "changes")
         case ZoneStage(records=records) | ZoneChunk(records=records):
-            most, most_bytes = format.ZONE_STAGE_RECORDS, format.ZONE_STAGE_BYTES
-            if len(records) > most or sum(map(_record_bytes, records)) > most_bytes:
-                raise CommandError(f"a chunk has at most {most} records of {most_bytes} bytes in all")
+            max_count = format.ZONE_STAGE_RECORDS
+            max_bytes = format.ZONE_STAGE_BYTES
+            if len(records) > max_count or sum(map(_record_bytes, records)) > max_bytes:
+                raise CommandError(f"a chunk has at most {max_count} records of {max_bytes} bytes in all")
         case ZoneStep(child=child):
-            _check_step(command)
+            _check_diff(command)
             if child is not None:
                 validate_zone_command(child)
         case ZoneSign():
-            _check_step(command)
+            _check_diff(command)
             _check_settings(command.settings)
         case ZoneFollow(primaries=primaries):
             _check_entries(primaries, "a zone", "primaries")
         case ZoneRefresh():
-            _check_step(command)
+            _check_diff(command)
         case ZoneNotice(error=error) if len(error) > format.ZONE_REFRESH_ERROR_CHARS:
             raise CommandError(f"the reason has at most {format.ZONE_REFRESH_ERROR_CHARS} characters")
         case ZoneBy():
-            _check_by(command)
+            _check_attributed(command)
         case ZoneRestore(apex=apex, number=number):
-            _check_entry(apex, number)
+            _check_history_numbers(apex, number)
         case ZoneForget(apex=apex):
-            _check_entry(apex, command.entries_before, command.kept_before)
+            _check_history_numbers(apex, command.entries_before, command.kept_before)
         case ZoneCollect(names=names) if not 1 <= names <= format.ZONE_COLLECT_NAMES:
             raise CommandError(f"1 to {format.ZONE_COLLECT_NAMES} names are collected at a time")
     stage_id = getattr(command, "stage_id", None)
@@ -408,11 +418,12 @@ def validate_zone_command(command: ZoneCommand) -> None:
         raise CommandError(f"an import's id is {STAGE_ID_BYTES} bytes")
 
 
-def _check_by(by: ZoneBy) -> None:
-    if not 1 <= len(by.author.who) <= format.HISTORY_AUTHOR_CHARS:
+def _check_attributed(wrapper: ZoneBy) -> None:
+    if not 1 <= len(wrapper.author.who) <= format.HISTORY_AUTHOR_CHARS:
         raise CommandError(f"an author's name has 1 to {format.HISTORY_AUTHOR_CHARS} characters")
-    command, size = by.command, sum(map(_record_bytes, by.displaced))
-    for alias in by.aliases:
+    command = wrapper.command
+    size = sum(map(_record_bytes, wrapper.displaced))
+    for alias in wrapper.aliases:
         validate_setting_command(alias)
         size += len(alias.name) + (len(alias.value) if isinstance(alias, SettingPut) else 0)
     if isinstance(command, ZoneEdit):
@@ -425,7 +436,7 @@ def _check_by(by: ZoneBy) -> None:
         raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")
 
 
-def _check_entry(apex: bytes, *numbers: int) -> None:
+def _check_history_numbers(apex: bytes, *numbers: int) -> None:
     if not 1 <= len(apex) <= format.DNS_NAME_BYTES or min(numbers) < 0:
         raise CommandError("no zone's history has such an entry")
 
@@ -434,17 +445,17 @@ def _record_bytes(record: ZoneRecord | RecordUpdate) -> int:
     return len(record.owner) + len(record.rdata)
 
 
-def _check_size(count: int, size: int, what: str) -> None:
+def _check_size(count: int, size: int, noun: str) -> None:
     if count > format.ZONE_UPDATE_CHANGES or size > format.ZONE_UPDATE_BYTES:
         raise CommandError(
-            f"at most {format.ZONE_UPDATE_CHANGES} {what} of {format.ZONE_UPDATE_BYTES} bytes in one command"
+            f"at most {format.ZONE_UPDATE_CHANGES} {noun} of {format.ZONE_UPDATE_BYTES} bytes in one command"
         )
 
 
-def _check_step(step: ZoneStep | ZoneSign | ZoneRefresh) -> None:
-    if not isinstance(step, ZoneRefresh) and len(step.keys) > format.SETTING_VALUE_BYTES:
+def _check_diff(command: ZoneStep | ZoneSign | ZoneRefresh) -> None:
+    if not isinstance(command, ZoneRefresh) and len(command.keys) > format.SETTING_VALUE_BYTES:
         raise CommandError(f"sealed keys have at most {format.SETTING_VALUE_BYTES} bytes")
-    if sum(map(_record_bytes, (*step.removed, *step.added))) > format.ZONE_STEP_BYTES:
+    if sum(map(_record_bytes, (*command.removed, *command.added))) > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(
             f"with its signatures, this change has more than {format.ZONE_STEP_BYTES} "
             "bytes of records: change fewer at a time"
@@ -461,7 +472,8 @@ def _check_settings(settings: ZoneSettings | None) -> None:
             _check_entries(value, name, "entries")
 
 
-def _check_entries(entries: tuple[str, ...], whose: str, what: str) -> None:
-    most, chars = format.ZONE_SETTING_ENTRIES, format.ZONE_SETTING_CHARS
-    if len(entries) > most or any(len(entry) > chars for entry in entries):
-        raise CommandError(f"{whose} has at most {most} {what} of {chars} characters")
+def _check_entries(entries: tuple[str, ...], subject: str, noun: str) -> None:
+    max_count = format.ZONE_SETTING_ENTRIES
+    max_chars = format.ZONE_SETTING_CHARS
+    if len(entries) > max_count or any(len(entry) > max_chars for entry in entries):
+        raise CommandError(f"{subject} has at most {max_count} {noun} of {max_chars} characters")

@@ -1,16 +1,16 @@
-"""The records of zones on disk: table `rrsets`, one pair for each name that has records.
-
-::
+"""The on-disk format of zone records. The `rrsets` table has one entry for each name that has records::
 
     content id u64 ‖ owner  →  RRset, RRset, …  by ascending type
     RRset: type u16 ‖ TTL u32 ‖ count u16 ‖ count × (length u16 ‖ RDATA)
 
-A *content* is one zone's records; an import writes another content beside the one in use. `owner`
-is relative to the apex, its labels from the root down with a zero octet between them, so keys
-stand in canonical order (RFC 4034 §6.1) and what is below a name follows it. Octets 0 and 1 inside
-a label are escaped as 1 1 and 1 2, which keeps the order.
+A *content* is one complete set of a zone's records. An import writes a new content alongside the active one.
+A *node* is all RRsets of one name.
 
-`Content` gathers the changes of one command and writes them in the end, or doesn't.
+`owner` is relative to the apex. Its labels are stored in reverse order, separated by a zero octet, so keys
+sort in canonical order (RFC 4034 §6.1) and a name is followed directly by its descendants. The octets 0 and 1
+inside a label are escaped as 1 1 and 1 2, which preserves that order.
+
+`Content` buffers the changes of one command in memory, so that they can be validated before they are written.
 """
 
 from __future__ import annotations
@@ -31,10 +31,13 @@ from aspen.state.store.environment import Txn, pairs_under
 
 _U64: Final = struct.Struct(">Q")
 _RRSET: Final = struct.Struct(">HIH")
+_TTL_OFFSET: Final = 2
+_COUNT_OFFSET: Final = 6
 _RRSET_BYTES: Final = 8
+_LENGTH_BYTES: Final = 2
 _new_tuple: Final = tuple.__new__
 _SEPARATOR: Final = b"\0"
-_QUESTIONED: Final = b"\xc0\x0c"  # an owner: a pointer to the question's name
+_QNAME_POINTER: Final = b"\xc0\x0c"  # A compression pointer to the name in the question section.
 _CLASS_IN: Final = b"\x00\x01"
 _ABSENT: Final[Node] = {}
 _END: Final = b"", b""
@@ -45,10 +48,10 @@ def content_prefix(content_id: int) -> bytes:
 
 
 def name_key(relative: bytes) -> bytes:
-    """The key of a relative name (folded; `b""` is the apex)."""
+    """Encode a lower-cased relative name as a key. The apex is `b""`."""
     label = relative[1:]
     if label.isalnum() and len(label) == relative[0]:
-        return label  # as nearly always: in the middle of every query
+        return label  # Fast path for a single plain label. This function runs for every query.
     labels = []
     offset = 0
     while offset < len(relative):
@@ -56,13 +59,13 @@ def name_key(relative: bytes) -> bytes:
         labels.append(relative[offset + 1 : end])
         offset = end
     labels.reverse()
-    if b"\0" in relative or b"\1" in relative:  # as content, or as a length
+    if b"\0" in relative or b"\1" in relative:  # This also matches length octets, which is harmless.
         labels = [label.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1") for label in labels]
     return _SEPARATOR.join(labels)
 
 
 def name_of_key(key: bytes) -> bytes:
-    """The relative name that a key stands for."""
+    """Decode a key into a relative name. This is the inverse of `name_key`."""
     if not key:
         return b""
     labels = key.split(_SEPARATOR)
@@ -82,60 +85,74 @@ def encode_node(node: Node) -> bytes:
 
 def decode_node(value: bytes) -> dict[int, RRset]:
     node: dict[int, RRset] = {}
-    offset, end = 0, len(value)
+    offset = 0
+    end = len(value)
     while offset < end:
         rrtype, ttl, count = _RRSET.unpack_from(value, offset)
         offset += _RRSET_BYTES
         rdatas = []
         for _ in range(count):
-            start = offset + 2
+            start = offset + _LENGTH_BYTES
             offset = start + (value[offset] << 8 | value[offset + 1])
             rdatas.append(value[start:offset])
-        # As `RRset(ttl, …)`, which takes twice as long: in the middle of every query.
+        # This runs for every query, and is twice as fast as calling `RRset(ttl, …)`.
         node[rrtype] = _new_tuple(RRset, (ttl, tuple(rdatas)))
     return node
 
 
 def find_rrsig(value: bytes, rrtype: int) -> bytes:
-    """The signature for a type in an encoded node of DNSSEC records, which begins with the RRSIGs; empty if
-    there is none or several."""
+    """Return the RRSIG that covers `rrtype`, or empty bytes if there is none or more than one.
+
+    `value` is an encoded node of DNSSEC records. Its first RRset is the RRSIG RRset, which is sorted by the
+    type covered.
+    """
     covered = rrtype.to_bytes(2, "big")
-    offset = _RRSET.size
-    for left in range(value[offset - 2] << 8 | value[offset - 1], 0, -1):
-        start = offset + 2
+    offset = _RRSET_BYTES
+    count = value[_COUNT_OFFSET] << 8 | value[_COUNT_OFFSET + 1]
+    for remaining in range(count, 0, -1):
+        start = offset + _LENGTH_BYTES
         offset = start + (value[offset] << 8 | value[offset + 1])
         if value.startswith(covered, start):
-            return b"" if left > 1 and value.startswith(covered, offset + 2) else value[start:offset]
+            has_another = remaining > 1 and value.startswith(covered, offset + _LENGTH_BYTES)
+            return b"" if has_another else value[start:offset]
     return b""
 
 
 def ready_records(value: bytes, rrtype: int) -> Ready | None:
-    """`ZoneReader.ready` from an encoded node."""
-    found = NO_DATA
-    at, end = 0, len(value)
-    while at < end:
-        kind = value[at] << 8 | value[at + 1]
-        if kind in (NS, CNAME):
+    """Convert one RRset of an encoded node directly to wire format, for `ZoneReader.ready`.
+
+    Returns the record count and the records, or `NO_DATA` if the node lacks the type. Returns None if the
+    query needs the general path, because the node has an NS or CNAME or the RRset is too large for UDP.
+    """
+    result = NO_DATA
+    offset = 0
+    end = len(value)
+    while offset < end:
+        stored_type = value[offset] << 8 | value[offset + 1]
+        if stored_type in (NS, CNAME):
             return None
-        head = b""
-        if kind == rrtype:
-            head = _QUESTIONED + value[at : at + 2] + _CLASS_IN + value[at + 2 : at + 6]
-        count, records = value[at + 6] << 8 | value[at + 7], b""
-        at += _RRSET_BYTES
+        header = b""  # The owner, type, class and TTL. It stays empty for an RRset that is skipped.
+        if stored_type == rrtype:
+            type_field = value[offset : offset + _TTL_OFFSET]
+            ttl_field = value[offset + _TTL_OFFSET : offset + _COUNT_OFFSET]
+            header = _QNAME_POINTER + type_field + _CLASS_IN + ttl_field
+        count = value[offset + _COUNT_OFFSET] << 8 | value[offset + _COUNT_OFFSET + 1]
+        records = b""
+        offset += _RRSET_BYTES
         for _ in range(count):
-            start = at
-            at += 2 + (value[at] << 8 | value[at + 1])
-            if head:
-                records += head + value[start:at]
+            start = offset
+            offset += _LENGTH_BYTES + (value[offset] << 8 | value[offset + 1])
+            if header:
+                records += header + value[start:offset]
                 if len(records) > DNS_UDP_EDNS_BYTES:
                     return None
-        if head:
-            found = count, records
-    return found
+        if header:
+            result = count, records
+    return result
 
 
 def read_node(txn: Txn, table: Any, prefix: bytes, relative: bytes) -> Node | None:
-    """The node of a relative name in the content of that prefix: empty for an empty non-terminal."""
+    """Return a name's node, an empty node for an empty non-terminal, or None if the name doesn't exist."""
     key = prefix + name_key(relative)
     value = txn.get(key, None, table)
     if value is not None:
@@ -144,7 +161,7 @@ def read_node(txn: Txn, table: Any, prefix: bytes, relative: bytes) -> Node | No
 
 
 def has_below(txn: Txn, table: Any, key: bytes) -> bool:
-    """Whether there are names below that of a key, which isn't the apex."""
+    """Return True if the name with this key has descendants. The key must not be the apex's."""
     below = key + _SEPARATOR
     cursor = txn.cursor(table)
     return bool(cursor.set_range(below) and cursor.key().startswith(below))
@@ -153,8 +170,7 @@ def has_below(txn: Txn, table: Any, key: bytes) -> bool:
 def walk_content(
     txn: Txn, table: Any, content_id: int, after: bytes | None = None
 ) -> Iterator[tuple[bytes, Node]]:
-    """(relative name, node) of every name that has records, in canonical order; after a relative name,
-    or from the apex on."""
+    """Yield (relative name, node) pairs in canonical order, starting at the apex or after `after`."""
     prefix = content_prefix(content_id)
     cursor = txn.cursor(db=table)
     found = cursor.set_range(prefix if after is None else prefix + name_key(after) + _SEPARATOR)
@@ -166,24 +182,24 @@ def walk_content(
         found = cursor.next()
 
 
-def changed_names(one: Txn, other: Txn, table: Any, content_id: int) -> Iterator[bytes]:
-    """Relative names whose records in a content differ between two read transactions."""
+def changed_names(first_txn: Txn, second_txn: Txn, table: Any, content_id: int) -> Iterator[bytes]:
+    """Yield the relative names whose records differ between two read transactions."""
     prefix = content_prefix(content_id)
-    walks = [pairs_under(txn, table, prefix) for txn in (one, other)]
+    walks = [pairs_under(txn, table, prefix) for txn in (first_txn, second_txn)]
     pairs = [next(walk, _END) for walk in walks]
     while keys := [key for key, _ in pairs if key]:
-        first = min(keys)
+        smallest = min(keys)
         if pairs[0] != pairs[1]:
-            yield name_of_key(first[len(prefix) :])
-        for at, walk in enumerate(walks):
-            if pairs[at][0] == first:
-                pairs[at] = next(walk, _END)
+            yield name_of_key(smallest[len(prefix) :])
+        for index, walk in enumerate(walks):
+            if pairs[index][0] == smallest:
+                pairs[index] = next(walk, _END)
 
 
 class Content:
-    """One content, with the changes of the current command.
+    """A view of one content that buffers the changes of the current command.
 
-    `put` changes a node in memory, `check` checks the rules, and `flush` writes all changed nodes.
+    `put` changes a node in memory, `check` validates it, and `flush` writes all changed nodes.
     """
 
     def __init__(self, txn: Txn, table: Any, content_id: int, apex: bytes) -> None:
@@ -192,23 +208,23 @@ class Content:
         self._prefix = content_prefix(content_id)
         self.apex = apex
         self._stored: dict[bytes, Node] = {}
-        """The stored nodes by owner; empty if there is none."""
+        """A cache of the stored nodes, keyed by owner. A name without records has an empty node."""
         self._changed: dict[bytes, Node] = {}
         self._keys: dict[bytes, bytes] = {}
-        # What `check` works out, until something changes again.
+        # Indexes built by `check`. They are valid until the next `put`.
         self._changed_by_key: dict[bytes, Node] = {}
         self._keys_with_records: list[bytes] = []
-        """Of the changed names, in order."""
+        """The sorted keys of the changed names that have records."""
         self._without_dname: set[bytes] = set()
-        """Keys of names that have no DNAME, neither at themselves nor above."""
+        """The keys of names that are known to have no DNAME at or above them."""
 
     def get(self, owner: bytes) -> Node:
-        """The records of an owner (an absolute name in the zone), empty if it has none."""
+        """Return the node of an absolute name, including buffered changes. It is empty if there is none."""
         changed = self._changed.get(owner)
         return self.stored(owner) if changed is None else changed
 
     def stored(self, owner: bytes) -> Node:
-        """The stored records of an owner, without the changes."""
+        """Return the stored node of an absolute name, ignoring buffered changes."""
         node = self._stored.get(owner)
         if node is None:
             value = self._txn.get(self._key(owner), db=self._table)
@@ -216,11 +232,11 @@ class Content:
         return node
 
     def serial(self) -> int:
-        """The serial in the SOA, with the changes."""
+        """Return the SOA serial, including buffered changes."""
         return soa_serial(self.get(self.apex)[SOA].rdatas[0])
 
     def lay_over(self, owner: bytes, node: Node) -> None:
-        """Treat these RRsets as stored, too. For changes that are worked out, and never flushed."""
+        """Treat these RRsets as if they were stored too. Use this only on a view that is never flushed."""
         self._stored[owner] = {**self.stored(owner), **node}
 
     def put(self, owner: bytes, node: Node) -> None:
@@ -228,15 +244,15 @@ class Content:
         self._changed_by_key.clear()
 
     def changed(self) -> list[bytes]:
-        """The owners whose records differ from what is stored, in canonical order."""
+        """Return the owners whose records differ from the stored ones, in canonical order."""
         different = [owner for owner, node in self._changed.items() if node != self.stored(owner)]
         return sorted(different, key=self._key)
 
     def check(self, owner: bytes, *, complete: bool = True, lenient: bool = False) -> None:
         """Check the rules for a changed owner. Raises `ZoneRuleError`.
 
-        During an import, the content isn't `complete`: its apex may still lack SOA and NS. `lenient` as for
-        `check_record`.
+        Pass `complete=False` during an import, when the apex may still lack SOA and NS records. `lenient` has
+        the same meaning as for `check_record`.
         """
         node = self.get(owner)
         if node or owner == self.apex:
@@ -263,21 +279,22 @@ class Content:
                 self._txn.delete(self._key(owner), db=self._table)
 
     def below(self, owner: bytes) -> list[bytes]:
-        """All names below an owner that have records, or had some before they were changed."""
+        """Return all descendants of `owner` that have records, or had them before the buffered changes."""
         prefix = self._key(owner) + (_SEPARATOR if self._relative(owner) else b"")
-        names = {each for each in self._changed if each != owner and self._key(each).startswith(prefix)}
+        names = {name for name in self._changed if name != owner and self._key(name).startswith(prefix)}
         names.update(self._name(key) for key, _ in pairs_under(self._txn, self._table, prefix))
         return sorted(names - {owner}, key=self._key)
 
     def before(self, owner: bytes) -> bytes | None:
-        """The stored name before this one in canonical order."""
+        """Return the stored name that precedes `owner` in canonical order."""
         cursor = self._txn.cursor(db=self._table)
         found = cursor.prev() if cursor.set_range(self._key(owner)) else cursor.last()
         return self._name(cursor.key()) if found and cursor.key().startswith(self._prefix) else None
 
     def after(self, owner: bytes) -> bytes | None:
-        """The stored name after this one in canonical order."""
-        cursor, key = self._txn.cursor(db=self._table), self._key(owner)
+        """Return the stored name that follows `owner` in canonical order."""
+        cursor = self._txn.cursor(db=self._table)
+        key = self._key(owner)
         found = cursor.set_range(key)
         if found and cursor.key() == key:
             found = cursor.next()
@@ -298,34 +315,36 @@ class Content:
         self._without_dname.clear()
 
     def _is_cut(self, owner: bytes) -> bool:
-        """Whether the name is delegated: what lies below it is glue."""
+        """Return True if the name is a zone cut, so that the records below it are glue."""
         return owner != self.apex and NS in self.get(owner)
 
     def _dname_above(self, owner: bytes) -> bytes | None:
-        """The nearest name above that has a DNAME."""
-        key, apex = self._key(owner), len(self._prefix)
-        passed: list[bytes] = []
-        while len(key) > apex:
-            # What stands before the last separator is the key of the name above.
-            key = key[: max(apex, key.rfind(_SEPARATOR, apex))]
+        """Return the closest ancestor that has a DNAME, if any."""
+        key = self._key(owner)
+        apex_end = len(self._prefix)
+        visited: list[bytes] = []
+        while len(key) > apex_end:
+            # Cut the key at its last separator to get the parent's key.
+            key = key[: max(apex_end, key.rfind(_SEPARATOR, apex_end))]
             if key in self._without_dname:
-                break  # names share most of what is above them: each is looked at once
+                break  # Names share most of their ancestors, so check each ancestor only once.
             node = self._changed_by_key.get(key)
             if node is None:
                 value = self._txn.get(key, db=self._table)
                 node = _ABSENT if value is None else decode_node(value)
             if DNAME in node:
                 return self._name(key)
-            passed.append(key)
-        self._without_dname.update(passed)
+            visited.append(key)
+        self._without_dname.update(visited)
         return None
 
     def _any_below(self, owner: bytes) -> bytes | None:
-        """A name below that has records."""
+        """Return any descendant that has records, or None."""
         prefix = self._key(owner) + (_SEPARATOR if self._relative(owner) else b"")
-        # What is below a name follows it. The apex has no separator behind it, so its own key comes first.
-        place = bisect_left(self._keys_with_records, prefix)
-        for key in self._keys_with_records[place : place + 2]:
+        # Descendants follow a name in key order. The apex's prefix also matches the apex itself, so check two
+        # keys.
+        index = bisect_left(self._keys_with_records, prefix)
+        for key in self._keys_with_records[index : index + 2]:
             if key.startswith(prefix) and (name := self._name(key)) != owner:
                 return name
         for key, _ in pairs_under(self._txn, self._table, prefix):

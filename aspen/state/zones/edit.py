@@ -1,7 +1,7 @@
-"""The records of one name while a command changes them.
+"""Edits the records of one name in memory while a command is applied.
 
-The RDATAs of an RRset stand in canonical order (`aspen.dns.zones.zone.RRset`), so a change finds its place by
-bisection: k changes of an RRset of n records read about k log n of them, not k times all.
+The RDATAs of an RRset are kept in canonical order (see `aspen.dns.wire.rrset.RRset`), so each change can use
+binary search. Making k changes to an RRset of n records takes about k log n comparisons rather than k * n.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, canonical_rdata, make_rrset
 
 
-class _Draft:
+class _MutableRRset:
     """An RRset that is being changed."""
 
     __slots__ = ("rdatas", "ttl")
@@ -27,35 +27,37 @@ _EMPTY: Final = RRset(0, ())
 
 
 class NodeEdit:
-    """Changes one node. `node` returns the result. The original node isn't changed."""
+    """A mutable copy of one node. Call `node` to get the result."""
 
     __slots__ = ("rrsets",)
 
     def __init__(self, node: Node) -> None:
-        self.rrsets: dict[int, RRset | _Draft] = dict(node)
-        """By type. Callers may delete some."""
+        self.rrsets: dict[int, RRset | _MutableRRset] = dict(node)
+        """The RRsets by type. Callers may delete entries."""
 
     def add(self, rrtype: int, ttl: int, rdata: bytes) -> bool:
-        """Add a record. The RRset gets its TTL. If the record exists in another case, it gets the new one.
-        Returns whether it is new."""
-        draft = self._draft(rrtype)
-        draft.ttl = ttl
-        place, is_there = _find(rrtype, draft.rdatas, canonical_rdata(rrtype, rdata))
-        if is_there:
-            draft.rdatas[place] = rdata
+        """Add a record and set the RRset's TTL to `ttl`. Return True if the record is new.
+
+        An existing record that differs only in case is replaced.
+        """
+        mutable = self._make_mutable(rrtype)
+        mutable.ttl = ttl
+        index, exists = _find(rrtype, mutable.rdatas, canonical_rdata(rrtype, rdata))
+        if exists:
+            mutable.rdatas[index] = rdata
         else:
-            draft.rdatas.insert(place, rdata)
-        return not is_there
+            mutable.rdatas.insert(index, rdata)
+        return not exists
 
     def delete_record(self, rrtype: int, canonical: bytes) -> bool:
-        """Delete a record, given by its canonical RDATA. Returns whether it existed."""
-        place, is_there = _find(rrtype, self.rrsets.get(rrtype, _EMPTY).rdatas, canonical)
-        if is_there:
-            draft = self._draft(rrtype)
-            del draft.rdatas[place]
-            if not draft.rdatas:
+        """Delete the record with this canonical RDATA. Return True if it existed."""
+        index, exists = _find(rrtype, self.rrsets.get(rrtype, _EMPTY).rdatas, canonical)
+        if exists:
+            mutable = self._make_mutable(rrtype)
+            del mutable.rdatas[index]
+            if not mutable.rdatas:
                 del self.rrsets[rrtype]
-        return is_there
+        return exists
 
     def node(self) -> Node:
         return {
@@ -63,28 +65,28 @@ class NodeEdit:
             for rrtype, rrset in self.rrsets.items()
         }
 
-    def _draft(self, rrtype: int) -> _Draft:
+    def _make_mutable(self, rrtype: int) -> _MutableRRset:
         rrset = self.rrsets.get(rrtype, _EMPTY)
         if isinstance(rrset, RRset):
-            rrset = self.rrsets[rrtype] = _Draft(rrset)
+            rrset = self.rrsets[rrtype] = _MutableRRset(rrset)
         return rrset
 
 
-def with_records(rrtype: int, ttl: int, there: RRset | None, rdatas: list[bytes]) -> RRset:
-    """`make_rrset` of the existing records and new ones: of two that differ in case, the first stays."""
-    if there is None:
+def with_records(rrtype: int, ttl: int, existing: RRset | None, rdatas: list[bytes]) -> RRset:
+    """Return an RRset with `rdatas` added. Of two records that differ only in case, the first is kept."""
+    if existing is None:
         return make_rrset(rrtype, ttl, rdatas)
     if not rdatas:
-        return there if there.ttl == ttl else RRset(ttl, there.rdatas)
-    all_of_them = list(there.rdatas)
+        return existing if existing.ttl == ttl else RRset(ttl, existing.rdatas)
+    merged = list(existing.rdatas)
     for rdata in rdatas:
-        place, is_there = _find(rrtype, all_of_them, canonical_rdata(rrtype, rdata))
-        if not is_there:
-            all_of_them.insert(place, rdata)
-    return RRset(ttl, tuple(all_of_them))
+        index, exists = _find(rrtype, merged, canonical_rdata(rrtype, rdata))
+        if not exists:
+            merged.insert(index, rdata)
+    return RRset(ttl, tuple(merged))
 
 
 def _find(rrtype: int, rdatas: list[bytes] | tuple[bytes, ...], canonical: bytes) -> tuple[int, bool]:
-    """The place of a record in its RRset, and whether it exists."""
-    place = bisect_left(rdatas, canonical, key=lambda rdata: canonical_rdata(rrtype, rdata))
-    return place, place < len(rdatas) and canonical_rdata(rrtype, rdatas[place]) == canonical
+    """Return the index at which a record belongs in its RRset, and whether it is already there."""
+    index = bisect_left(rdatas, canonical, key=lambda rdata: canonical_rdata(rrtype, rdata))
+    return index, index < len(rdatas) and canonical_rdata(rrtype, rdatas[index]) == canonical

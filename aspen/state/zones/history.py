@@ -1,14 +1,15 @@
-"""The history of zones: who changed which records, when, and by which way. `ZoneHistory` reads it.
+"""The zone history, which records who changed which records, when, and through which interface.
 
-It stands in table `zone_changes` behind the differences, because a new table would change the hash by which
-members of two versions compare their states. It belongs to the zone's name, so it outlives the zone::
+The history is keyed by the zone's name, so it outlives the zone. It is stored in the `zone_changes` table,
+after the IXFR diffs. A separate table would change the state hash, which members running different versions
+must agree on::
 
-    0xFF "h" ‖ apex               → Span: which entries there are
+    0xFF "h" ‖ apex               → Span: the range of existing entries
     0xFF "e" ‖ apex ‖ number u64  → Entry
-    0xFF "k" ‖ apex ‖ number u64  → Kept: what that entry replaced or deleted
+    0xFF "k" ‖ apex ‖ number u64  → Kept: the copy of the zone that this entry replaced or deleted
 
-Only commands within a `ZoneBy` leave entries. What nodes derive has none: signatures, the addresses of an
-ALIAS, delegations, the catalog, challenges for certificates. So the serials of entries have gaps.
+Only commands wrapped in a `ZoneBy` create entries. Automatic changes don't: signatures, ALIAS addresses,
+delegations, the catalog, and ACME challenges. That is why the serials of consecutive entries can have gaps.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _NUMBER_BYTES: Final = 8
 class Kind(StrEnum):
     CHANGED = "changed"
     CREATED = "created"
-    """By an import, too."""
+    """The zone was created, possibly by an import."""
     IMPORTED = "imported"
     """All records were replaced."""
     DELETED = "deleted"
@@ -45,13 +46,13 @@ class Kind(StrEnum):
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """The beginning of an `Entry`."""
+    """The leading fields of an `Entry`, which can be decoded without its records."""
 
     number: int
-    """Counts the entries of a name, from 1."""
+    """The entry's position in the history of this zone name, starting at 1."""
     serial: int
-    """The zone's serial afterwards. `DELETED` and `RESTORED` repeat the one that the zone had, and a new
-    zone of the same name begins again."""
+    """The zone's serial after the change. It isn't unique: `DELETED` and `RESTORED` repeat the zone's last
+    serial, and a new zone with the same name starts over."""
     at_ms: int
     author: Author
     kind: Kind
@@ -59,28 +60,30 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 class Entry(Head, frozen=True, array_like=True):
     records: int
-    """How many the zone had afterwards, or when it was deleted."""
+    """The number of records in the zone after the change, or at the time of its deletion."""
     listed: bool
-    """Whether `removed` and `added` are complete. Otherwise they have only ALIAS, and `ZoneHistory.before`
-    may have the records."""
+    """True if `removed` and `added` are complete. Otherwise they contain only ALIAS records, and
+    `ZoneHistory.before` may have the earlier records."""
     removed: tuple[ZoneRecord, ...]
     added: tuple[ZoneRecord, ...]
-    """As in an IXFR: if an RRset's TTL has changed, both have all of its records. The SOA is there only if
-    more than its serial has changed. `ZoneHistory` adds records of the type `ALIAS`."""
+    """As in an IXFR, a TTL change removes and re-adds all records of the RRset. The SOA is included only if
+    more than its serial changed. `ZoneHistory` adds `ALIAS` records when it reads the entry."""
     aliases: tuple[tuple[str, bytes, bytes], ...] = ()
-    """Their settings: name, value before, value afterwards; empty for none."""
+    """The changed alias settings as (name, old value, new value). An empty value means that there is none."""
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True):
+    """The range of entry numbers that exist for one zone name."""
+
     first: int = 1
     end: int = 1
     """The number of the next entry."""
     size: int = 0
-    """Bytes of keys and entries."""
+    """The total size of the entries and their keys, in bytes."""
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True):
-    """A zone as it was before an entry. Its contents aren't collected."""
+    """A retained copy of a zone as it was before an entry. Its contents are not garbage-collected."""
 
     at_ms: int
     info: ZoneInfo
@@ -89,11 +92,11 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     deleted: bool
     follow: FollowState | None = None
     delegation: tuple[ZoneRecord, ...] = ()
-    """What a signed parent zone lost with it."""
+    """The records that a signed parent zone removed when the zone was deleted."""
 
 
-def _key(kind: bytes, apex: bytes, number: int) -> bytes:
-    return kind + apex + number.to_bytes(_NUMBER_BYTES, "big")
+def _key(prefix: bytes, apex: bytes, number: int) -> bytes:
+    return prefix + apex + number.to_bytes(_NUMBER_BYTES, "big")
 
 
 class HistoryTable:
@@ -118,22 +121,24 @@ class HistoryTable:
         return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=Entry)
 
     def size(self, apex: bytes, number: int) -> int:
-        """What an entry counts in `Span.size`."""
+        """Return the number of bytes that an entry contributes to `Span.size`."""
         key = _key(_ENTRY, apex, number)
         return len(key) + len(self._txn.get(key, db=self._table))
 
     def append(self, apex: bytes, span: Span, entry: Entry) -> None:
-        key, value = _key(_ENTRY, apex, span.end), encode(entry)
+        key = _key(_ENTRY, apex, span.end)
+        value = encode(entry)
         self._txn.put(key, value, db=self._table)
-        longer = Span(span.first, span.end + 1, span.size + len(key) + len(value))
-        self._txn.put(_SPAN + apex, encode(longer), db=self._table)
+        extended = Span(span.first, span.end + 1, span.size + len(key) + len(value))
+        self._txn.put(_SPAN + apex, encode(extended), db=self._table)
 
     def remove_before(self, apex: bytes, number: int) -> None:
         span = self.span(apex)
-        first, size = min(max(number, span.first), span.end), span.size
-        for each in range(span.first, first):
-            size -= self.size(apex, each)
-            self._txn.delete(_key(_ENTRY, apex, each), db=self._table)
+        first = min(max(number, span.first), span.end)
+        size = span.size
+        for expired in range(span.first, first):
+            size -= self.size(apex, expired)
+            self._txn.delete(_key(_ENTRY, apex, expired), db=self._table)
         if first == span.end:
             self._txn.delete(_SPAN + apex, db=self._table)
         else:
@@ -144,7 +149,7 @@ class HistoryTable:
         return None if value is None else decode(value, type=Kept)
 
     def all_kept(self, apex: bytes = b"") -> Iterator[tuple[bytes, int, Kept]]:
-        """With apex and number: those of one name, or of all; each name's oldest first."""
+        """Yield (apex, entry number, copy) for one zone name, or for all. Each name's oldest comes first."""
         for key, value in pairs_under(self._txn, self._table, _KEPT + apex):
             number = int.from_bytes(key[-_NUMBER_BYTES:], "big")
             yield key[len(_KEPT) : -_NUMBER_BYTES], number, decode(value, type=Kept)
@@ -157,22 +162,27 @@ class HistoryTable:
 
 
 class ZoneHistory(AbstractContextManager["ZoneHistory"]):
-    """One version of a name's history and of its zone, in the local replica. It holds a read transaction,
-    which the readers that it returns share: use `with` for it, and not for them."""
+    """A consistent snapshot of a zone and its history in the local replica.
+
+    It holds a read transaction, so use it in a `with` block. The zone readers that it returns share that
+    transaction, and must not be used in `with` blocks themselves.
+    """
 
     def __init__(self, store: TableStore, apex: bytes) -> None:
-        self._store, self._txn, self.apex = store, store.read(), apex
+        self._store = store
+        self._txn = store.read()
+        self.apex = apex
         self._table = HistoryTable(store, self._txn)
         self.span = self._table.span(apex)
         info = ZoneTables(store, self._txn).info(apex)
         self.zone = None if info is None else LmdbZone(store, self._txn, apex, info)
-        """As it is now; None if there is none."""
+        """The current zone, or None if it doesn't exist."""
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self._txn.abort()
 
     def entries(self, before: int | None = None) -> Iterator[Entry]:
-        """The newest first: all, or those before a number."""
+        """Yield the entries, newest first, optionally only those with a number below `before`."""
         end = self.span.end if before is None else min(before, self.span.end)
         for number in range(end - 1, self.span.first - 1, -1):
             entry = self._table.entry(self.apex, number)
@@ -185,10 +195,10 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
             yield entry
 
     def kept(self, entry: Entry) -> Kept | None:
-        """None unless the entry replaced or deleted contents that are still there."""
+        """Return the copy of the zone that the entry replaced or deleted, if it is still retained."""
         return self._table.kept(self.apex, entry.number)
 
     def before(self, entry: Entry) -> LmdbZone | None:
-        """The records that `kept` stands for, to be read by `node` and `walk`."""
+        """Return a reader for the entry's retained copy, if any. It supports only `node` and `walk`."""
         kept = self.kept(entry)
         return None if kept is None else LmdbZone(self._store, self._txn, self.apex, kept.info)

@@ -1,17 +1,16 @@
-"""Reads the zones of the local replica (`aspen.dns.zones.zone.Zones`, `ZoneReader`).
+"""Reads zones from the local replica. Implements `Zones` and `ZoneReader` of `aspen.dns.zones.zone`.
 
-The list of zones is cached, and read again only when `zones_version` has changed; changes of records don't
-affect it.
+The list of zones is cached, and only reloaded when `zones_version` changes. Record changes don't affect it.
 
-A reader of a zone holds a read transaction, so it sees one version of the data, and LMDB can't reuse the
-pages of that version. A coroutine that waits after it has read therefore uses a block, whose end ends the
-transaction::
+A zone reader holds a read transaction, so it sees a consistent snapshot. LMDB can't reuse the snapshot's
+pages until the transaction ends. A coroutine that awaits after reading must therefore use a `with` block,
+which ends the transaction on exit::
 
-    with zones.existing(apex) as zone: ...  # raises if there is none
-    with zones.reading(apex) as zone: ...  # None if there is none
+    with zones.existing(apex) as zone: ...  # Raises if there is no such zone.
+    with zones.reading(apex) as zone: ...  # Gives None if there is no such zone.
 
-Without a block, the transaction ends with the last reference to the reader.
-`zones.info(apex)` has a zone's id, settings and primaries without a transaction.
+Without a `with` block, the transaction ends when the last reference to the reader is dropped.
+`zones.info(apex)` returns a zone's ID, settings and primaries without holding a transaction.
 """
 
 from __future__ import annotations
@@ -54,12 +53,12 @@ from aspen.state.zones.tables import (
 )
 
 CATALOG_SETTING: Final = "catalog-zone"
-"""The setting with the apex of the catalog zone."""
+"""The name of the setting that holds the apex of the catalog zone."""
 _ID_BYTES: Final = len(content_prefix(0))
 
 
 class LmdbZone:
-    """One version of a zone (`aspen.dns.zones.zone.ZoneReader`), with the fields of its `ZoneInfo`."""
+    """A snapshot of one zone. It implements `ZoneReader` and exposes the fields of the zone's `ZoneInfo`."""
 
     def __init__(self, store: TableStore, txn: Txn, apex: bytes, info: ZoneInfo) -> None:
         self._store = store
@@ -74,7 +73,8 @@ class LmdbZone:
         self.expired = info.expired
         self.presigned = info.presigned
         self.signatures_id = info.signatures_id
-        """Changes whenever the whole zone is signed again; 0 for an unsigned zone."""
+        """The content ID of the DNSSEC records, or 0 if unsigned. It changes when the whole zone is
+        signed."""
 
     def __enter__(self) -> LmdbZone:
         return self
@@ -91,7 +91,7 @@ class LmdbZone:
 
     @property
     def edition(self) -> object:
-        # Every change of records moves the serial.
+        # Every record change increments the serial, so this value identifies one version of the zone.
         numbers = self.numbers()
         return self._info, numbers.serial, numbers.changed_at_ms
 
@@ -102,7 +102,7 @@ class LmdbZone:
         return read_node(self._txn, self._rrsets, self._prefix, relative)
 
     def ready(self, owner: bytes, rrtype: int) -> Ready | None:
-        """`ZoneReader.ready`. A datagram's answer takes this one read."""
+        """Implement `ZoneReader.ready`, the fast path that answers a UDP query with a single read."""
         key = self._prefix + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
         if value is not None:
@@ -110,11 +110,11 @@ class LmdbZone:
         return NO_DATA if has_below(self._txn, self._rrsets, key) else NO_NAME
 
     def draft(self) -> Content:
-        """Its records, for changes that are worked out and never written."""
+        """Return an in-memory view for trying out changes. It must never be flushed."""
         return Content(self._txn, self._rrsets, self._info.content_id, self.apex)
 
     def walk(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
-        """Owners and their records in canonical order, from the apex or after an owner."""
+        """Yield (owner, node) pairs in canonical order, starting at the apex or after `after`."""
         relative = None if after is None else after[: len(after) - len(self.apex)]
         return self._walk(self._info.content_id, relative)
 
@@ -127,12 +127,14 @@ class LmdbZone:
 
     @property
     def signed(self) -> LmdbZone | None:
-        """`aspen.dns.zones.zone.SignedZone`; None for an unsigned zone."""
+        """This zone as an `aspen.dns.zones.zone.SignedZone`, or None if it is unsigned."""
         return self if self.signatures_id else None
 
     def dnssec_node(self, owner: bytes) -> Node:
-        """The DNSSEC records of a name: RRSIG, NSEC and, at the apex, DNSKEY. Empty for a name without
-        records, or below a delegation."""
+        """Return a name's DNSSEC records: RRSIG, NSEC and, at the apex, DNSKEY.
+
+        The node is empty for a name that has no records or is below a delegation.
+        """
         if not self.signatures_id:
             return {}
         key = content_prefix(self.signatures_id) + name_key(owner[: len(owner) - len(self.apex)])
@@ -140,19 +142,21 @@ class LmdbZone:
         return {} if value is None else decode_node(value)
 
     def rrsig(self, owner: bytes, rrtype: int) -> bytes:
-        """The signature of an RRset; empty if there is none or several."""
+        """Return the signature of an RRset, or empty bytes if it has none or more than one."""
         key = content_prefix(self.signatures_id) + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
         return b"" if value is None else find_rrsig(value, rrtype)
 
     def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
-        """The previous name with an NSEC, and its DNSSEC records. They prove that there is no name in
-        between. Only for signed zones."""
+        """Return the preceding name in the NSEC chain of a signed zone, with its DNSSEC records.
+
+        Its NSEC record proves that no name exists between it and the next name in the chain.
+        """
         key, value = self._cursor_before(name).item()
         return name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)
 
     def gap(self, name: bytes) -> bytes:
-        """A value that is equal for exactly those names that lie between the same two names of the chain."""
+        """Return a value that is equal for two names exactly if the same NSEC or NSEC3 record covers both."""
         if self.nsec3param:
             return self.nsec3(hash_name(name, self.nsec3param))[0][0]
         key: bytes = self._cursor_before(name).key()
@@ -160,22 +164,24 @@ class LmdbZone:
 
     @property
     def nsec3param(self) -> bytes:
-        """How the names of the NSEC3 chain are hashed; empty for a zone with NSEC."""
+        """The RDATA of the NSEC3PARAM record, or empty bytes if the zone uses NSEC."""
         return b"" if self.presigned is None else self.presigned.nsec3param
 
     def nsec3(self, hashed: bytes) -> tuple[tuple[bytes, Node], bool]:
-        """The NSEC3 record of a hash, or the one before it, by owner; and whether it is the hash's own."""
-        cursor, prefix = self._txn.cursor(self._rrsets), content_prefix(self._info.nsec3_id)
+        """Return the (owner, node) of the NSEC3 record that matches or covers a hash, and True if it
+        matches."""
+        cursor = self._txn.cursor(self._rrsets)
+        prefix = content_prefix(self._info.nsec3_id)
         found = cursor.set_range(prefix + hashed)
-        has_own = found and cursor.key() == prefix + hashed
-        if not has_own and not (found and cursor.prev() and cursor.key().startswith(prefix)):
-            # Before the first one is the last.
+        is_match = found and cursor.key() == prefix + hashed
+        if not is_match and not (found and cursor.prev() and cursor.key().startswith(prefix)):
+            # The chain wraps around, so the last record covers the hashes before the first.
             if cursor.set_range(content_prefix(self._info.nsec3_id + 1)):
                 cursor.prev()
             else:
                 cursor.last()
         key, value = cursor.item()
-        return (name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)), has_own
+        return (name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)), is_match
 
     def _cursor_before(self, name: bytes) -> Any:
         cursor = self._txn.cursor(self._rrsets)
@@ -187,41 +193,42 @@ class LmdbZone:
         return cursor
 
     def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
-        """The names with DNSSEC records, in canonical order."""
+        """Yield the names that have DNSSEC records, with those records, in canonical order."""
         return self._walk(self.signatures_id)
 
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
-        """The NSEC3 records with their signatures, by owner."""
+        """Yield the NSEC3 records with their signatures, ordered by owner."""
         return self._walk(self._info.nsec3_id)
 
     def walk_served(self) -> Iterator[tuple[bytes, Node]]:
-        """As `walk`, with the DNSSEC records."""
+        """Like `walk`, but include the DNSSEC records."""
         dnssec = self.walk_dnssec()
-        ahead = next(dnssec, None)
+        next_signed = next(dnssec, None)
         for owner, node in self.walk():
-            if ahead is not None and ahead[0] == owner:
-                node = {**node, **ahead[1]}
-                ahead = next(dnssec, None)
+            if next_signed is not None and next_signed[0] == owner:
+                node = {**node, **next_signed[1]}
+                next_signed = next(dnssec, None)
             yield owner, node
         yield from self.walk_nsec3()
 
     @property
     def followed(self) -> FollowedZone | None:
-        """None for a zone that follows no primary."""
+        """The zone's status as a secondary zone, or None if it is a primary zone."""
         state = ZoneTables(self._store, self._txn).follow_state(self.zone_id)
-        return None if state is None else _followed(self.apex, self._info, state)
+        return None if state is None else _secondary_zone(self.apex, self._info, state)
 
     def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
-        """The differences from `serial` to the current one, the oldest first (RFC 1995); None if they aren't
-        stored any more."""
+        """Return the IXFR diffs since `serial`, oldest first, or None if they are no longer stored."""
         return ZoneTables(self._store, self._txn).differences(self.zone_id, serial)
 
     def kept_differences(self) -> Iterator[ZoneDifference]:
-        """All stored differences, the oldest first."""
+        """Yield all stored IXFR diffs, oldest first."""
         return ZoneTables(self._store, self._txn).kept_differences(self.zone_id)
 
 
 class FollowedZone(NamedTuple):
+    """A secondary zone and its refresh status."""
+
     apex: bytes
     zone_id: int
     primaries: tuple[str, ...]
@@ -229,12 +236,12 @@ class FollowedZone(NamedTuple):
     state: FollowState
 
 
-def _followed(apex: bytes, info: ZoneInfo, state: FollowState) -> FollowedZone:
+def _secondary_zone(apex: bytes, info: ZoneInfo, state: FollowState) -> FollowedZone:
     return FollowedZone(apex, info.zone_id, info.primaries, info.expired, state)
 
 
 class ZoneSummary(NamedTuple):
-    """A zone in a list of zones."""
+    """One entry in a listing of zones."""
 
     apex: bytes
     zone_id: int
@@ -243,27 +250,28 @@ class ZoneSummary(NamedTuple):
     records: int
     changed_at_ms: int
     followed: FollowedZone | None = None
-    """None for a zone that follows no primary."""
+    """None for a primary zone."""
 
 
 class LmdbZones:
-    """The zones of the local replica (`aspen.dns.zones.zone.Zones`)."""
+    """The zones of the local replica. It implements `aspen.dns.zones.zone.Zones`."""
 
     def __init__(self, store: TableStore) -> None:
         self.store = store
         self._version = -1
         self._index: dict[bytes, ZoneInfo] = {}
-        # What `announced` and `followed` have returned: few zones change between two calls.
+        # The last results of `announced` and `followed`. Few zones change between calls, so most are reused.
         self._announced: dict[bytes, NotifyingZone] = {}
         self._followed: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
-        """With what it was made of."""
+        """Each result is stored with the encoded state and the metadata that it was built from."""
 
     def count(self) -> int:
-        """The number of zones, enabled or not."""
+        """Return the number of zones, including disabled ones."""
         self._begin()
         return len(self._index)
 
     def find(self, name: bytes) -> LmdbZone | None:
+        """Return the closest enabled zone that contains `name`, if any."""
         txn = self._begin()
         index = self._index
         for offset in label_offsets(name) if index else ():
@@ -278,19 +286,19 @@ class LmdbZones:
         return None if info is None else LmdbZone(self.store, txn, apex, info)
 
     def existing(self, apex: bytes) -> LmdbZone:
-        """Raises `ZoneError.NotFound`."""
+        """Return a zone. Raises `ZoneError.NotFound` if it doesn't exist."""
         zone = self.get(apex)
         if zone is None:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         return zone
 
     def reading(self, apex: bytes) -> AbstractContextManager[LmdbZone | None]:
-        """As `get`, for a `with` block."""
+        """Like `get`, but for use in a `with` statement."""
         zone = self.get(apex)
         return nullcontext() if zone is None else zone
 
     def info(self, apex: bytes) -> ZoneInfo | None:
-        """What is known of a zone beside its records. It may be kept."""
+        """Return a zone's metadata. It holds no transaction, so it is safe to keep."""
         self._begin()
         return self._index.get(apex)
 
@@ -299,29 +307,38 @@ class LmdbZones:
         return apex in self._index
 
     def below(self, apex: bytes) -> list[bytes]:
-        """The apexes of the zones below a name, enabled or not, in canonical order."""
+        """Return the apexes of all zones below a name, including disabled ones, in canonical order."""
         with self.store.read() as txn:
             return list(ZoneTables(self.store, txn).below(apex))
 
     def summaries(self, after: bytes | None = None, limit: int | None = None) -> list[ZoneSummary]:
-        """A page of zones in the order of their names, after the zone `after`."""
-        found: list[ZoneSummary] = []
+        """Return a page of zones in name order, starting after the zone `after`."""
+        summaries: list[ZoneSummary] = []
         with self.store.read() as txn:
             tables = ZoneTables(self.store, txn)
             for apex, info in islice(tables.infos(after), limit):
-                serial, records, at_ms = tables.numbers(info.zone_id)[:3]
+                numbers = tables.numbers(info.zone_id)
                 state = tables.follow_state(info.zone_id) if info.primaries else None
-                followed = None if state is None else _followed(apex, info, state)
-                found.append(ZoneSummary(apex, info.zone_id, info.settings, serial, records, at_ms, followed))
-        return found
+                followed = None if state is None else _secondary_zone(apex, info, state)
+                summary = ZoneSummary(
+                    apex,
+                    info.zone_id,
+                    info.settings,
+                    numbers.serial,
+                    numbers.records,
+                    numbers.changed_at_ms,
+                    followed,
+                )
+                summaries.append(summary)
+        return summaries
 
     def signed(self) -> list[bytes]:
-        """The apexes of the zones that Aspen signs."""
+        """Return the apexes of the zones that Aspen signs."""
         self._begin()
         return [apex for apex, info in self._index.items() if info.signatures_id and info.presigned is None]
 
     def presigned(self, *, followed: bool = True) -> dict[bytes, Presigned]:
-        """The zones that another server has signed, by apex."""
+        """Return the presigned zones by apex. Secondary zones are included if `followed` is set."""
         self._begin()
         return {
             apex: info.presigned
@@ -330,26 +347,32 @@ class LmdbZones:
         }
 
     def changes(self) -> int:
-        """A number that changes with every serial and setting of a zone."""
-        return self._sum(VERSION, SERIALS)
+        """Return a counter that changes whenever any zone's serial or settings change."""
+        return self._sum_counters(VERSION, SERIALS)
 
     def announced(self) -> list[NotifyingZone]:
-        """The enabled zones with secondaries to notify. Those that name none have those of the catalog."""
-        tables, known = ZoneTables(self.store, self._begin()), self._announced
+        """Return the enabled zones that have secondaries to notify.
+
+        A zone without its own `notify` setting inherits the catalog zone's.
+        """
+        tables = ZoneTables(self.store, self._begin())
+        previous = self._announced
         catalog = self._index.get(self.catalog() or b"")
-        others = () if catalog is None else catalog.settings.notify
-        self._announced = now = {}
+        default_targets = () if catalog is None else catalog.settings.notify
+        current: dict[bytes, NotifyingZone] = {}
+        self._announced = current
         for apex, info in self._index.items():
-            settings = info.settings
-            if settings.enabled and (targets := settings.notify or others):
-                found, serial = known.get(apex), tables.serial(info.zone_id)
-                if found is None or found.serial != serial or found.targets is not targets:
-                    found = NotifyingZone(apex, targets, serial)
-                now[apex] = found
-        return list(now.values())
+            targets = info.settings.notify or default_targets
+            if info.settings.enabled and targets:
+                zone = previous.get(apex)
+                serial = tables.serial(info.zone_id)
+                if zone is None or zone.serial != serial or zone.targets is not targets:
+                    zone = NotifyingZone(apex, targets, serial)
+                current[apex] = zone
+        return list(current.values())
 
     def secondaries(self, apex: bytes) -> tuple[str, ...]:
-        """Those that `announced` names for a zone."""
+        """Return a zone's NOTIFY targets, which it may inherit from the catalog zone."""
         self._begin()
         catalog = self._index.get(self.catalog() or b"")
         return self._index[apex].settings.notify or (() if catalog is None else catalog.settings.notify)
@@ -357,57 +380,66 @@ class LmdbZones:
     # --- the catalog zone ---------------------------------------------------------------------
 
     def catalog(self, *, existing: bool = True) -> bytes | None:
-        """The apex of the catalog zone; None if there is none. It may have been deleted unless it must be
-        `existing`."""
+        """Return the apex of the catalog zone, or None if there is none.
+
+        With `existing=False`, the configured apex is returned even if the zone has been deleted.
+        """
         apex = LmdbSettings(self.store).get(CATALOG_SETTING)
         return apex if apex is None or not existing or self.has(apex) else None
 
     def transfer_settings(self, apex: bytes) -> ZoneSettings:
-        """The settings that say who may transfer a zone. If its own name nobody, those of the catalog do."""
+        """Return the settings that control who may transfer a zone.
+
+        A zone whose own settings allow nobody inherits the catalog zone's.
+        """
         self._begin()
-        own = self._index[apex].settings
-        if own.transfer_acl or own.transfer_keys or (catalog := self.catalog()) is None:
-            return own
-        return self._index[catalog].settings
+        settings = self._index[apex].settings
+        if settings.transfer_acl or settings.transfer_keys:
+            return settings
+        catalog = self.catalog()
+        return settings if catalog is None else self._index[catalog].settings
 
     def enabled(self) -> dict[bytes, int]:
-        """The enabled zones with their ids."""
+        """Return the ID of each enabled zone, keyed by apex."""
         self._begin()
         return {apex: info.zone_id for apex, info in self._index.items() if info.settings.enabled}
 
     def version(self) -> int:
-        """A number that changes when a zone is created, deleted or configured."""
-        return self._sum(VERSION)
+        """Return a counter that changes whenever a zone is created, deleted or configured."""
+        return self._sum_counters(VERSION)
 
-    def _sum(self, *words: bytes) -> int:
+    def _sum_counters(self, *names: bytes) -> int:
         with self.store.read() as txn:
-            return sum(map(ZoneTables(self.store, txn).word, words))
+            return sum(map(ZoneTables(self.store, txn).word, names))
 
-    # --- zones that follow primaries ----------------------------------------------------------
+    # --- secondary zones ----------------------------------------------------------------------
 
     def follow_changes(self) -> int:
-        """A number that changes with the result of `followed`."""
-        return self._sum(VERSION, FOLLOWS)
+        """Return a counter that changes whenever the result of `followed` changes."""
+        return self._sum_counters(VERSION, FOLLOWS)
 
     def followed(self) -> list[FollowedZone]:
-        tables, known = ZoneTables(self.store, self._begin()), self._followed
-        self._followed = now = {}
+        """Return all secondary zones with their refresh status."""
+        tables = ZoneTables(self.store, self._begin())
+        previous = self._followed
+        current: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
+        self._followed = current
         for apex, info in self._index.items():
             if info.primaries and (value := tables.follow_value(info.zone_id)) is not None:
-                found = known.get(apex)
-                if found is None or found[0] != value or found[1] is not info:
-                    found = value, info, _followed(apex, info, decode_follow_state(value))
-                now[apex] = found
-        return [zone for _, _, zone in now.values()]
+                cached = previous.get(apex)
+                if cached is None or cached[0] != value or cached[1] is not info:
+                    cached = value, info, _secondary_zone(apex, info, decode_follow_state(value))
+                current[apex] = cached
+        return [zone for _, _, zone in current.values()]
 
     def imports(self, apex: bytes) -> list[StageInfo]:
-        """The running imports."""
+        """Return the imports in progress for a zone."""
         with self.store.read() as txn:
             stages = ZoneTables(self.store, txn).stages()
         return [stage for _, stage in stages if stage.apex == apex]
 
     def staged(self, stage_id: bytes, owner: bytes) -> Node | None:
-        """What a running import has brought for a name."""
+        """Return the records that an import in progress has staged for a name."""
         with self.store.read() as txn:
             stage = ZoneTables(self.store, txn).stage(stage_id)
             relative = None if stage is None else relative_to(owner, stage.apex)
@@ -416,7 +448,7 @@ class LmdbZones:
             return read_node(txn, self.store.tables["rrsets"], content_prefix(stage.content_id), relative)
 
     def has_garbage(self, before_ms: int) -> bool:
-        """Whether a replaced content, or an import without a chunk since then, must be removed."""
+        """Return True if an unused content needs deleting, or an import has been idle since `before_ms`."""
         with self.store.read() as txn:
             tables = ZoneTables(self.store, txn)
             return tables.first_garbage() is not None or any(
@@ -424,22 +456,22 @@ class LmdbZones:
             )
 
     def _begin(self) -> Txn:
-        """A read transaction. The list of zones is read again if it has changed."""
+        """Start a read transaction, and refresh the cached list of zones if it has changed."""
         txn = self.store.read()
         tables = ZoneTables(self.store, txn)
         version = tables.word(VERSION)
         if version != self._version:
-            self._take_up(tables)
+            self._refresh_index(tables)
             self._version = version
         return txn
 
-    def _take_up(self, tables: ZoneTables) -> None:
-        """Read the changed zones again, or all if it isn't known which have changed."""
-        moved = tables.moved_since(self._version) if self._version >= 0 else None
-        if moved is None:
+    def _refresh_index(self, tables: ZoneTables) -> None:
+        """Reload the zones that have changed, or all zones if it isn't known which ones have."""
+        changed = tables.moved_since(self._version) if self._version >= 0 else None
+        if changed is None:
             self._index = dict(tables.infos())
             return
-        for apex in moved:
+        for apex in changed:
             info = tables.info(apex)
             if info is None:
                 self._index.pop(apex, None)
@@ -448,18 +480,18 @@ class LmdbZones:
 
 
 class MomentZones(LmdbZones):
-    """As `LmdbZones`, but with one read transaction for many queries, for UDP workers.
+    """A variant of `LmdbZones` for UDP workers, which shares one read transaction among many queries.
 
-    The transaction begins with the first query after a `release`. LMDB can't reuse the pages that it sees, so
-    call `release` after each change of the data, and every second. Its readers share the transaction, so they
-    aren't for `with` blocks.
+    The transaction starts with the first query after a `release`. LMDB can't reuse pages while it is open, so
+    call `release` after every change to the data, and at least once a second. The zone readers share the
+    transaction, so they must not be used in `with` blocks.
     """
 
     def __init__(self, store: TableStore) -> None:
         super().__init__(store)
         self._txn: Txn | None = None
         self._readers: dict[bytes, LmdbZone] = {}
-        """The readers of this transaction, by apex."""
+        """The zone readers for the current transaction, keyed by apex."""
 
     def release(self) -> None:
         """End the transaction."""

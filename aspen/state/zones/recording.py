@@ -1,8 +1,10 @@
-"""Applies the commands of the history (`aspen.state.zones.history`): `ZoneBy`, `ZoneRestore`, `ZoneForget`.
+"""Applies the commands that write the zone history: `ZoneBy`, `ZoneRestore` and `ZoneForget`.
 
-`ZoneBy` applies the command within it unchanged, and then looks at what that has done to the zone. No bound
-of the history is applied here: the leader decides what is forgotten (`aspen.zones.edit.history_expiry`), so a
-later version may have other bounds.
+`ZoneBy` applies the wrapped command unchanged, then inspects its effect on the zone to build the history
+entry (see `aspen.state.zones.history`).
+
+No retention limit is enforced here. The leader decides what to expire (`aspen.zones.edit.history_expiry`), so
+that a later version can use different limits.
 """
 
 from __future__ import annotations
@@ -33,60 +35,99 @@ from aspen.state.zones.serving import advance_serial, difference_of, serve_chang
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 
 _Records = tuple[ZoneRecord, ...]
+_SERIAL_BYTES: Final = 4
 
 
-def other_serial(wanted: int, serial: int) -> ZoneResult:
-    reason = f"the zone has serial {serial} now, not {wanted}"
+def other_serial(expected: int, serial: int) -> ZoneResult:
+    """Return the result for a conditional change that expected a different serial."""
+    reason = f"the zone has serial {serial} now, not {expected}"
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
-def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> ZoneResult:
-    # What a signed parent zone does for a zone below is derived: the entry is that zone's.
-    command = by.command.child if isinstance(by.command, ZoneStep) and by.command.child else by.command
+def apply_zone_by(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) -> ZoneResult:
+    # If a signed parent's diff wraps a command for a child zone, the entry belongs to the child. The parent's
+    # change is automatic.
+    command = (
+        wrapper.command.child
+        if isinstance(wrapper.command, ZoneStep) and wrapper.command.child
+        else wrapper.command
+    )
     subject = tables.stage(command.stage_id) if isinstance(command, ZoneActivate) else command
     if subject is None:
         return LOST
     apex = subject.apex
     old = tables.info(apex)
     before = tables.numbers(0 if old is None else old.zone_id)
-    if by.serial is not None and tables.serial(existing(tables, apex).zone_id) != by.serial:
-        return other_serial(by.serial, before.serial)
+    if wrapper.serial is not None and tables.serial(existing(tables, apex).zone_id) != wrapper.serial:
+        return other_serial(wrapper.serial, before.serial)
     settings = context.store.tables["settings"]
     keys_name = SIGNING_KEY.format(0 if old is None else old.zone_id).encode()
     keys = context.txn.get(keys_name, db=settings)
-    follow = tables.follow_state(old.zone_id) if old is not None and old.primaries else None
-    result = HANDLERS[type(by.command)](context, by.command)
+    secondary_state = tables.follow_state(old.zone_id) if old is not None and old.primaries else None
+    result = HANDLERS[type(wrapper.command)](context, wrapper.command)
     if result.status is not ZoneStatus.DONE:
         return result
 
-    aliases, new = _change_aliases(context, by), tables.info(apex)
+    aliases = _change_aliases(context, wrapper)
+    new = tables.info(apex)
     if aliases and new is not None and isinstance(command, ZoneEdit) and result.serial == before.serial:
-        result = ZoneResult(ZoneStatus.DONE, _move_serial(context, tables, apex, new))
-    kind, kept, difference = Kind.CHANGED, None, context.zone_difference if command is by.command else None
+        result = ZoneResult(ZoneStatus.DONE, _bump_serial(context, tables, apex, new))
+    kind = Kind.CHANGED
+    kept = None
+    difference = context.zone_difference if command is wrapper.command else None
     if old is None:
         kind = Kind.RESTORED if isinstance(command, ZoneRestore) else Kind.CREATED
     elif new is None:
         kind = Kind.DELETED
-        lost = _authored(by.command.apex, by.command.removed) if isinstance(by.command, ZoneStep) else ()
-        kept = Kept(context.time_ms, old, before.serial, before.records, True, follow, _without_soa(lost))
-        if keys is not None:  # they keep their name, so that a new cluster secret seals them again
+        delegation = (
+            _user_records(wrapper.command.apex, wrapper.command.removed)
+            if isinstance(wrapper.command, ZoneStep)
+            else ()
+        )
+        kept = Kept(
+            context.time_ms,
+            old,
+            before.serial,
+            before.records,
+            True,
+            secondary_state,
+            _without_soa(delegation),
+        )
+        # Put the deleted keys back under their usual name, so that a cluster secret rotation re-encrypts
+        # them.
+        if keys is not None:
             context.txn.put(keys_name, keys, db=settings)
     elif new.content_id != old.content_id:
         kind = Kind.IMPORTED
-        if difference is None and not isinstance(command, ZoneRefresh):  # a copy's records are its primary's
+        # A secondary zone's old records aren't retained, because they belong to its primary.
+        if difference is None and not isinstance(command, ZoneRefresh):
             unsigned = ZoneInfo(old.zone_id, old.content_id, old.settings)
             kept = Kept(context.time_ms, unsigned, before.serial, before.records, False)
     elif difference is None:
         return result
 
-    is_step = isinstance(command, ZoneStep)
-    removed, added = ((), ()) if difference is None else _listed(apex, difference, is_step=is_step)
+    is_signed_diff = isinstance(command, ZoneStep)
+    removed, added = (
+        ((), ()) if difference is None else _entry_records(apex, difference, is_signed_diff=is_signed_diff)
+    )
     if difference is not None and not (removed or added or aliases):
         return result
     history = HistoryTable(context.store, context.txn)
-    span, after = history.span(apex), before if new is None else tables.numbers(new.zone_id)
-    head = span.end, after.serial, context.time_ms, by.author, kind, after.records, difference is not None
-    history.append(apex, span, Entry(*head, removed + by.displaced, added, aliases))
+    span = history.span(apex)
+    after = before if new is None else tables.numbers(new.zone_id)
+    entry = Entry(
+        number=span.end,
+        serial=after.serial,
+        at_ms=context.time_ms,
+        author=wrapper.author,
+        kind=kind,
+        records=after.records,
+        listed=difference is not None,
+        removed=removed + wrapper.displaced,
+        added=added,
+        aliases=aliases,
+    )
+    history.append(apex, span, entry)
     if kept is not None:
         history.put_kept(apex, span.end, kept)
         for content_id in kept.info.contents:
@@ -94,46 +135,70 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, by: ZoneBy) -> Zone
     return result
 
 
-def _change_aliases(context: ApplyContext, by: ZoneBy) -> tuple[tuple[str, bytes, bytes], ...]:
-    """Returns `Entry.aliases`."""
-    changed, table = [], context.store.tables["settings"]
-    for command in by.aliases:
+def _change_aliases(context: ApplyContext, wrapper: ZoneBy) -> tuple[tuple[str, bytes, bytes], ...]:
+    """Apply the alias changes, and return those that had an effect in the format of `Entry.aliases`."""
+    changed = []
+    table = context.store.tables["settings"]
+    for command in wrapper.aliases:
         before = context.txn.get(command.name.encode(), b"", table)
         apply_setting(context, command)
-        if (after := context.txn.get(command.name.encode(), b"", table)) != before:
+        after = context.txn.get(command.name.encode(), b"", table)
+        if after != before:
             changed.append((command.name, before, after))
     return tuple(changed)
 
 
-def _move_serial(context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo) -> int:
-    """Give a change of ALIAS alone a serial, by which people can name it."""
-    content, numbers = tables.content(info.content_id, apex), tables.numbers(info.zone_id)
+def _bump_serial(context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo) -> int:
+    """Increment the serial for a change that only affects aliases, so that users can refer to the change."""
+    content = tables.content(info.content_id, apex)
+    numbers = tables.numbers(info.zone_id)
     serial = advance_serial(content, numbers.serial)
-    moved = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-    serve_changes(context, tables, info, numbers, ZoneDifference(numbers.serial, serial, *moved), [content])
+    diff = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+    serve_changes(context, tables, info, numbers, ZoneDifference(numbers.serial, serial, *diff), [content])
     return serial
 
 
-def _listed(apex: bytes, difference: ZoneDifference, *, is_step: bool) -> tuple[_Records, _Records]:
-    """`Entry.removed` and `Entry.added`. Keys that change in an author's step are other providers'."""
-    removed = _authored(apex, difference.removed, with_keys=is_step)
-    added = _authored(apex, difference.added, with_keys=is_step)
-    at = -SOA_NUMBERS_BYTES
-    soas = {(ttl, data[:at], data[at + 4 :]) for _, rrtype, ttl, data in removed + added if rrtype == SOA}
-    return (removed, added) if len(soas) > 1 else (_without_soa(removed), _without_soa(added))
+def _entry_records(
+    apex: bytes, difference: ZoneDifference, *, is_signed_diff: bool
+) -> tuple[_Records, _Records]:
+    """Return `Entry.removed` and `Entry.added` for a diff, omitting automatically maintained records.
+
+    Key records are kept if `is_signed_diff`: in a user's change to a signed zone, they belong to other
+    providers.
+    """
+    removed = _user_records(apex, difference.removed, with_keys=is_signed_diff)
+    added = _user_records(apex, difference.added, with_keys=is_signed_diff)
+    # Keep the SOA records only if they differ in more than the serial.
+    serial_start = -SOA_NUMBERS_BYTES
+    serial_end = serial_start + _SERIAL_BYTES
+    soas = {
+        (ttl, rdata[:serial_start], rdata[serial_end:])
+        for _, rrtype, ttl, rdata in removed + added
+        if rrtype == SOA
+    }
+    if len(soas) > 1:
+        return removed, added
+    return _without_soa(removed), _without_soa(added)
 
 
 def _without_soa(records: _Records) -> _Records:
-    return tuple([each for each in records if each.rrtype != SOA])
+    return tuple([record for record in records if record.rrtype != SOA])
 
 
-def _authored(apex: bytes, records: _Records, *, with_keys: bool = False) -> _Records:
-    also = KEY_TYPES if with_keys else frozenset()
-    return tuple([each for each in records if part_of(each, apex) is Part.RECORDS or each.rrtype in also])
+def _user_records(apex: bytes, records: _Records, *, with_keys: bool = False) -> _Records:
+    extra_types = KEY_TYPES if with_keys else frozenset()
+    return tuple(
+        [
+            record
+            for record in records
+            if part_of(record, apex) is Part.RECORDS or record.rrtype in extra_types
+        ]
+    )
 
 
 def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneRestore) -> ZoneResult:
-    history, apex = HistoryTable(context.store, context.txn), command.apex
+    history = HistoryTable(context.store, context.txn)
+    apex = command.apex
     replaceable(tables, apex, replace=False)
     kept = history.kept(apex, command.number)
     if kept is None or not kept.deleted:
@@ -145,7 +210,8 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
 
 
 def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneForget) -> ZoneResult:
-    history, apex = HistoryTable(context.store, context.txn), command.apex
+    history = HistoryTable(context.store, context.txn)
+    apex = command.apex
     for _, number, kept in list(history.all_kept(apex)):
         if number < max(command.entries_before, command.kept_before):
             history.put_kept(apex, number, None)
@@ -157,8 +223,8 @@ def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneFo
     return ZoneResult(ZoneStatus.DONE)
 
 
-_OWN: Final = handlers(
+_HISTORY_HANDLERS: Final = handlers(
     {ZoneBy: apply_zone_by, ZoneRestore: apply_zone_restore, ZoneForget: apply_zone_forget}
 )
-HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _OWN
-"""Of all commands of zones."""
+HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _HISTORY_HANDLERS
+"""The handlers of all zone commands."""

@@ -1,7 +1,7 @@
-"""Applies the commands for zones that follow primaries: `ZoneFollow`, `ZoneRefresh`, `ZoneNotice`.
+"""Applies the commands for secondary zones: `ZoneFollow`, `ZoneRefresh` and `ZoneNotice`.
 
-The leader transfers such a zone (`aspen.zones.secondary.refresh`) and proposes what it received. The copy
-keeps the serial of its primary. Other commands that would change its records are refused (`apply.copy_of`).
+The leader transfers the zone (see `aspen.zones.secondary.refresh`) and proposes what it received. A secondary
+zone keeps its primary's serial. Any other command that would change its records is rejected.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from aspen.state.zones.tables import FollowState, Presigned, ZoneInfo, ZoneNumbe
 
 
 def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
-    apex, primaries = command.apex, command.primaries
+    apex = command.apex
+    primaries = command.primaries
     if command.content is None:
-        return _exchange_primaries(context, tables, command)
+        return _set_primaries(context, tables, command)
     old = tables.info(apex)
     if old is None and tables.count() >= ZONES:
         return apply.TOO_MANY
@@ -35,17 +36,17 @@ def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFo
             return apply.EXISTS
         if old.signatures_id and old.presigned is None:
             raise ZoneRuleError("signed", "this zone is signed here: `aspen zone unsecure` it first")
-    result = _replace(context, tables, apex, old, primaries, command.content)
-    _refreshed(context, tables, apex, 0)
+    result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)
+    _record_refresh(context, tables, apex, 0)
     return result
 
 
-def _exchange_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
+def _set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
     info = apply.existing(tables, command.apex)
     state = tables.follow_state(info.zone_id)
     if state is None:
         raise ZoneRuleError("not-followed", "this zone follows no other server")
-    # The leader asks the new primaries at once, as after a NOTIFY.
+    # Count the change as a NOTIFY, so that the leader queries the new primaries immediately.
     after = msgspec.structs.replace(state, notices=state.notices + 1) if command.primaries else None
     tables.put_follow_state(info.zone_id, after)
     expired = info.expired and bool(command.primaries)
@@ -62,13 +63,13 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
         return apply.changed_meanwhile(numbers)
     result = ZoneResult(ZoneStatus.DONE, numbers.serial)
     if command.content is not None:
-        result = _replace(context, tables, apex, info, info.primaries, command.content)
+        result = _apply_full_transfer(context, tables, apex, info, info.primaries, command.content)
     elif command.removed or command.added:
-        result = _change(context, tables, info, numbers, command)
+        result = _apply_diff(context, tables, info, numbers, command)
     if info.expired and command.content is None:
         tables.put_info(apex, msgspec.structs.replace(info, expired=False))
         context.dns_changed = True
-    _refreshed(context, tables, apex, command.notices)
+    _record_refresh(context, tables, apex, command.notices)
     return result
 
 
@@ -88,8 +89,8 @@ def apply_zone_notice(context: ApplyContext, tables: ZoneTables, command: ZoneNo
     return ZoneResult(ZoneStatus.DONE, tables.numbers(info.zone_id).serial)
 
 
-def _refreshed(context: ApplyContext, tables: ZoneTables, apex: bytes, handled: int) -> None:
-    """Store that the zone is the primary's current one."""
+def _record_refresh(context: ApplyContext, tables: ZoneTables, apex: bytes, handled: int) -> None:
+    """Record a successful refresh, which covers the first `handled` NOTIFY messages."""
     info = apply.existing(tables, apex)
     soa = tables.content(info.content_id, apex).get(apex)[SOA]
     before = tables.follow_state(info.zone_id)
@@ -98,23 +99,27 @@ def _refreshed(context: ApplyContext, tables: ZoneTables, apex: bytes, handled: 
     tables.put_follow_state(info.zone_id, state)
 
 
-def _replace(
+def _apply_full_transfer(
     context: ApplyContext,
     tables: ZoneTables,
     apex: bytes,
     old: ZoneInfo | None,
     primaries: tuple[str, ...],
-    sent: StagedZone,
+    transfer: StagedZone,
 ) -> ZoneResult:
-    """Make staged records the zone's content, with their serial."""
-    ids, (records, *dnssec) = apply.find_stages(tables, apex, sent.records, sent.signatures, sent.nsec3)
+    """Make a staged transfer the zone's content, keeping the primary's serial."""
+    ids, (records, *dnssec) = apply.find_stages(
+        tables, apex, transfer.records, transfer.signatures, transfer.nsec3
+    )
     content = tables.content(records.content_id, apex)
     content.check(apex)
-    zone_id, settings = (tables.new_id(), ZoneSettings()) if old is None else (old.zone_id, old.settings)
-    signatures_id, nsec3_id, *_ = *(stage.content_id for stage in dnssec), 0, 0
+    zone_id = tables.new_id() if old is None else old.zone_id
+    settings = ZoneSettings() if old is None else old.settings
+    signatures_id = dnssec[0].content_id if dnssec else 0
+    nsec3_id = dnssec[1].content_id if len(dnssec) > 1 else 0
     presigned = None
-    if signatures_id and _has_chain(tables.content(signatures_id, apex).get(apex), nsec3_id):
-        presigned = Presigned(sent.expires_s, nsec3_id, sent.nsec3param)
+    if signatures_id and _is_fully_signed(tables.content(signatures_id, apex).get(apex), nsec3_id):
+        presigned = Presigned(transfer.expires_s, nsec3_id, transfer.nsec3param)
     else:
         signatures_id = 0
         tables.put_garbage(*(stage.content_id for stage in dnssec))
@@ -122,25 +127,31 @@ def _replace(
     return serve_contents(context, tables, apex, new, content.serial(), records.records, stage_ids=ids)
 
 
-def _has_chain(apex_node: Node, nsec3_id: int) -> bool:
-    """Whether a zone is signed completely. While its primary still signs it, it is served as an unsigned one:
-    the apex gets its NSEC or NSEC3PARAM last."""
+def _is_fully_signed(apex_node: Node, nsec3_id: int) -> bool:
+    """Return True if a zone is completely signed.
+
+    A zone that its primary is still signing is served as unsigned. The apex gets its NSEC or NSEC3PARAM
+    record last, so that record marks completion.
+    """
     return DNSKEY in apex_node and (NSEC in apex_node or (nsec3_id != 0 and NSEC3PARAM in apex_node))
 
 
-def _change(
+def _apply_diff(
     context: ApplyContext, tables: ZoneTables, info: ZoneInfo, numbers: ZoneNumbers, command: ZoneRefresh
 ) -> ZoneResult:
-    """Make the changes of a difference."""
-    apex, moved = command.apex, (*command.removed, *command.added)
-    if not info.signatures_id and any(part_of(each, apex) is not Part.RECORDS for each in moved):
+    """Apply an IXFR diff."""
+    apex = command.apex
+    records = (*command.removed, *command.added)
+    if not info.signatures_id and any(part_of(record, apex) is not Part.RECORDS for record in records):
         raise ZoneRuleError("signed", "the zone has become a signed one")
     zone = ChangedZone(context, tables, apex, info)
     after = zone.change(command, numbers)
-    if info.presigned is not None and not _has_chain(zone.signatures.get(apex), info.presigned.nsec3_id):
+    if info.presigned is not None and not _is_fully_signed(
+        zone.signatures.get(apex), info.presigned.nsec3_id
+    ):
         raise ZoneRuleError("signed", "the zone has become an unsigned one")
     zone.serve(command, after)
-    return ZoneResult(ZoneStatus.DONE, after.serial, len(moved))
+    return ZoneResult(ZoneStatus.DONE, after.serial, len(records))
 
 
 HANDLERS: Final = apply.handlers(

@@ -1,8 +1,8 @@
-"""The two ways in which a zone gets its next serial: whole contents (`serve_contents`), or changed records
-(`serve_changes`).
+"""Publishes a new version of a zone, by replacing its contents or by changing records in place.
 
-Every command that changes what a zone serves ends in one of them, after all of its checks. They store the
-difference for IXFR (RFC 1995), so that secondaries needn't transfer the whole zone.
+Every command that changes what a zone serves ends by calling `serve_contents` or `serve_changes`, after all
+of its checks have passed. Both also store the diff for IXFR (RFC 1995), so that secondaries don't have to
+transfer the whole zone.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from aspen.state.zones.content import Content, walk_content
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneNumbers, ZoneTables, is_newer, next_serial
 
 _new_tuple: Final = tuple.__new__
-_SERIAL_END: Final = -16  # REFRESH, RETRY, EXPIRE, MINIMUM follow it in the SOA's RDATA
+_SERIAL_BYTES: Final = 4
+_SERIAL_END: Final = -16  # In the SOA's RDATA, the serial is followed by REFRESH, RETRY, EXPIRE and MINIMUM.
 
 
 def serve_contents(
@@ -37,33 +38,37 @@ def serve_contents(
     stage_ids: Iterable[bytes] = (),
     plain_import: bool = False,
 ) -> ZoneResult:
-    """Make the contents of `new` those of the zone, which may not exist yet.
+    """Switch a zone to the contents that `new` refers to, creating the zone if necessary.
 
-    `changed` are contents with changes that aren't written yet. The stages end, and old contents that are out
-    of use wait for `ZoneCollect`. `ZoneActivate` is a `plain_import`: it is older than signed zones, so it
-    has its own bound for the difference, and treats an RRSIG like any record.
+    The buffered changes of the `changed` contents are written, the stages in `stage_ids` are closed, and
+    contents that are no longer used are left for `ZoneCollect`.
+
+    `plain_import` is set for `ZoneActivate`, which predates signed zones. For compatibility, it measures the
+    size limit for a diff differently, and treats an RRSIG like any other record.
     """
-    old, before = tables.info(apex), tables.numbers(new.zone_id)
+    old = tables.info(apex)
+    before = tables.numbers(new.zone_id)
     size = before.records + records if plain_import else 2 * max(before.records, records)
-    had = None
-    # There is no difference to an equal or older serial, which a primary may send.
+    old_nodes = None
+    # A primary may send an equal or older serial, for which there can be no diff.
     if old is not None and is_newer(serial, before.serial) and size <= ZONE_DIFFERENCE_RECORDS:
-        had = _nodes(context, tables, old)
+        old_nodes = _load_nodes(context, tables, old)
     for content in changed:
         content.flush()
     numbers = before._replace(serial=serial, records=records, changed_at_ms=context.time_ms)
-    if had is None:
+    if old_nodes is None:
         numbers = tables.forget_changes(new.zone_id, numbers)
     else:
-        removed, added = difference_of(apex, had, _nodes(context, tables, new))
+        removed, added = difference_of(apex, old_nodes, _load_nodes(context, tables, new))
         if not plain_import:
-            removed, added = tuple(map(as_sent, removed)), tuple(map(as_sent, added))
+            removed = tuple(map(as_sent, removed))
+            added = tuple(map(as_sent, added))
         context.zone_difference = ZoneDifference(before.serial, serial, removed, added)
         numbers = tables.add_difference(new, numbers, context.zone_difference)
     for stage_id in stage_ids:
         tables.delete_stage(stage_id)
     if old is not None:
-        tables.put_garbage(*(each for each in old.contents if each not in new.contents))
+        tables.put_garbage(*(content_id for content_id in old.contents if content_id not in new.contents))
     tables.put_info(apex, new)
     tables.put_numbers(new.zone_id, numbers)
     context.dns_changed = True
@@ -78,7 +83,7 @@ def serve_changes(
     difference: ZoneDifference,
     changed: Iterable[Content],
 ) -> None:
-    """Write the `changed` contents of a zone. `numbers` has the new number of records."""
+    """Write the `changed` contents and store the diff. `numbers` must have the new record count."""
     for content in changed:
         content.flush()
     numbers = numbers._replace(serial=difference.to_serial, changed_at_ms=context.time_ms)
@@ -87,8 +92,8 @@ def serve_changes(
     context.dns_changed = True
 
 
-def _nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> dict[bytes, Node]:
-    """All records of a zone by relative name."""
+def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> dict[bytes, Node]:
+    """Load all records of a zone, including DNSSEC records, keyed by relative name."""
     nodes = dict(walk_content(context.txn, tables.rrsets, info.content_id))
     for content_id in info.contents[1:]:
         for relative, node in walk_content(context.txn, tables.rrsets, content_id):
@@ -97,12 +102,12 @@ def _nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> dict[by
 
 
 def as_sent(record: ZoneRecord) -> ZoneRecord:
-    """An RRSIG is stored without TTL, and sent with that of the RRset that it signs (RFC 4034 §3)."""
+    """Return a record as it is sent. An RRSIG is stored without a TTL, and gets its RRset's (RFC 4034 §3)."""
     return record._replace(ttl=original_ttl(record.rdata)) if record.rrtype == RRSIG else record
 
 
 def advance_serial(content: Content, before: int) -> int:
-    """Give the SOA the next serial, unless its author has given it a newer one. Returns the serial."""
+    """Set the serial to the one after `before`, unless the change has set a newer one. Return the serial."""
     serial = content.serial()
     if not is_newer(serial, before):
         serial = next_serial(before)
@@ -115,21 +120,25 @@ def put_serial(content: Content, serial: int) -> None:
     soa = node[SOA]
     rdata = soa.rdatas[0]
     end = len(rdata) + _SERIAL_END
-    changed = rdata[: end - 4] + serial.to_bytes(4, "big") + rdata[end:]
+    changed = rdata[: end - _SERIAL_BYTES] + serial.to_bytes(_SERIAL_BYTES, "big") + rdata[end:]
     content.put(content.apex, {**node, SOA: RRset(soa.ttl, (changed,))})
 
 
 def difference_of(
-    apex: bytes, had: dict[bytes, Node], has: dict[bytes, Node]
+    apex: bytes, old_nodes: dict[bytes, Node], new_nodes: dict[bytes, Node]
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
-    """The (removed, added) records between two sets of nodes, by relative name. If the TTL of an RRset has
-    changed, both have all of its records."""
+    """Return the (removed, added) records between two mappings from relative names to nodes.
+
+    If an RRset's TTL has changed, all of its records are removed and re-added.
+    """
     removed: list[ZoneRecord] = []
     added: list[ZoneRecord] = []
-    for relative in [*had, *(name for name in has if name not in had)]:
-        before, after = had.get(relative, {}), has.get(relative, {})
+    for relative in [*old_nodes, *(name for name in new_nodes if name not in old_nodes)]:
+        before = old_nodes.get(relative, {})
+        after = new_nodes.get(relative, {})
         for rrtype in sorted({*before, *after}):
-            old, new = before.get(rrtype), after.get(rrtype)
+            old = before.get(rrtype)
+            new = after.get(rrtype)
             if old != new:
                 removed += _only_in(apex, relative, rrtype, old, new)
                 added += _only_in(apex, relative, rrtype, new, old)
@@ -137,13 +146,15 @@ def difference_of(
 
 
 def _only_in(
-    apex: bytes, relative: bytes, rrtype: int, one: RRset | None, other: RRset | None
+    apex: bytes, relative: bytes, rrtype: int, rrset: RRset | None, other: RRset | None
 ) -> Iterator[ZoneRecord]:
-    if one is not None:
-        kept = frozenset(() if other is None or other.ttl != one.ttl else other.rdatas)
-        if not kept.issuperset(one.rdatas):
-            owner, ttl = relative + apex, one.ttl
-            # As `ZoneRecord(…)`, which takes twice as long: one command may delete a million records.
-            for rdata in one.rdatas:
-                if rdata not in kept:
+    """Yield the records of `rrset` that `other` doesn't have with the same TTL."""
+    if rrset is not None:
+        common = frozenset(() if other is None or other.ttl != rrset.ttl else other.rdatas)
+        if not common.issuperset(rrset.rdatas):
+            owner = relative + apex
+            ttl = rrset.ttl
+            # One command may delete a million records, and this is twice as fast as calling `ZoneRecord(…)`.
+            for rdata in rrset.rdatas:
+                if rdata not in common:
                     yield _new_tuple(ZoneRecord, (owner, rrtype, ttl, rdata))

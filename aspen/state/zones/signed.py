@@ -1,11 +1,12 @@
-"""Applies the commands for signed zones: `ZoneStep`, `ZoneSign`, `ZonePresigned`, `ZoneUnsign`.
+"""Applies the commands for signed zones: `ZoneStep`, `ZoneSign`, `ZonePresigned` and `ZoneUnsign`.
 
-The node that changes a signed zone also makes the signatures, and one command contains both. It is valid for
-one serial only, so that exactly the signed records are served. Members only check the form that the work of
-every signer has. They don't compute anything that a later version of the signer could do differently.
+The node that proposes a change to a signed zone also computes the signatures, and one command carries both.
+The command is valid for only one serial, which guarantees that the records served are the records signed.
+Members only check structural properties that the output of any signer must have. They don't recompute
+anything that a later version of the signer might do differently.
 
-A signed zone has a content for each `Part`: the records of its author and the DNSSEC records. If another
-server has signed it, NSEC3 records have a third one.
+A signed zone has one content for each `Part`: one for the user's records, and one for the DNSSEC records. A
+presigned zone may have a third for its NSEC3 records.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ from aspen.state.zones.tables import (
     next_serial,
 )
 
-_SIGNATURE: Final = "signature"
+_SIGNATURE_RULE: Final = "signature"
 
 
 def apply_zone_step(context: ApplyContext, tables: ZoneTables, command: ZoneStep) -> ZoneResult:
@@ -84,10 +85,12 @@ def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign
     new = ZoneInfo(old.zone_id, content_id, command.settings or old.settings, signatures.content_id)
     zone = ChangedZone(context, tables, command.apex, new)
     before = numbers._replace(records=imported[0].records) if imported else numbers
-    serial, records, *_ = zone.change(command, before)
+    after = zone.change(command, before)
     _put_keys(context, new.zone_id, command.keys)
     changed = zone.contents.values()
-    return serve_contents(context, tables, command.apex, new, serial, records, changed=changed, stage_ids=ids)
+    return serve_contents(
+        context, tables, command.apex, new, after.serial, after.records, changed=changed, stage_ids=ids
+    )
 
 
 def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: ZonePresigned) -> ZoneResult:
@@ -125,7 +128,8 @@ def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUn
         return ZoneResult(ZoneStatus.DONE, numbers.serial)
     if command.serial not in (0, numbers.serial):
         return changed_meanwhile(numbers)
-    content, serial = tables.content(old.content_id, command.apex), next_serial(numbers.serial)
+    content = tables.content(old.content_id, command.apex)
+    serial = next_serial(numbers.serial)
     put_serial(content, serial)
     new = ZoneInfo(old.zone_id, old.content_id, old.settings)
     return serve_contents(context, tables, command.apex, new, serial, numbers.records, changed=[content])
@@ -138,22 +142,25 @@ def _put_keys(context: ApplyContext, zone_id: int, sealed: bytes) -> None:
 
 
 class ChangedZone:
-    """The contents of a zone, with the changes of a command."""
+    """Applies a diff of records and signatures to a zone: first in memory, then to the store."""
 
     def __init__(self, context: ApplyContext, tables: ZoneTables, apex: bytes, info: ZoneInfo) -> None:
-        self._context, self._tables, self._apex, self._info = context, tables, apex, info
+        self._context = context
+        self._tables = tables
+        self._apex = apex
+        self._info = info
         self._records = tables.content(info.content_id, apex)
         self.signatures = tables.content(info.signatures_id, apex)
         self.contents = {Part.RECORDS: self._records, Part.SIGNATURES: self.signatures}
-        self._is_ours = info.presigned is None
-        """Whether Aspen signs the zone. What another server has signed is that server's concern."""
+        self._is_signed_locally = info.presigned is None
+        """True if Aspen signs the zone. Signatures made by another server aren't checked."""
         if info.nsec3_id:
             self.contents[Part.NSEC3] = tables.content(info.nsec3_id, apex)
 
     def change(self, command: ZoneStep | ZoneSign | ZoneRefresh, before: ZoneNumbers) -> ZoneNumbers:
-        """Make the changes in memory. Returns the zone's numbers afterwards. Raises `ZoneRuleError`."""
+        """Apply the diff in memory, and return the zone's new counters. Raises `ZoneRuleError`."""
         self._edit(command.removed, command.added)
-        self._records.check(self._apex)  # of an import, nothing else has looked at it
+        self._records.check(self._apex)  # For an import, this is the first complete check of the apex.
         if not is_newer(self._records.serial(), before.serial):
             raise ZoneRuleError("serial", "the serial doesn't move on")
         changed = self._records.changed()
@@ -164,61 +171,62 @@ class ChangedZone:
         return before._replace(serial=self._records.serial(), records=records)
 
     def serve(self, command: ZoneStep | ZoneRefresh, after: ZoneNumbers) -> None:
-        """Write the changes."""
+        """Write the changes to the store."""
         difference = ZoneDifference(command.serial, after.serial, command.removed, command.added)
         serve_changes(self._context, self._tables, self._info, after, difference, self.contents.values())
 
     def _edit(self, removed: Iterable[ZoneRecord], added: Iterable[ZoneRecord]) -> None:
         edits: dict[tuple[bytes, Part], NodeEdit] = {}
-        changed: dict[bytes, set[int]] = {}
-        """The types that each name's changes are about."""
-        rrsigs: set[bytes] = set()
-        """New ones."""
+        changed: dict[bytes, set[int]] = {}  # The record types that the diff changes at each name.
+        new_rrsigs: set[bytes] = set()
 
-        def edit_of(record: ZoneRecord) -> NodeEdit:
+        def get_edit(record: ZoneRecord) -> NodeEdit:
             check_record(record, self._apex, lenient=True)
-            key = record.owner, part_of(record, self._apex)
-            if key[1] not in self.contents or record.rrtype == NSEC3PARAM:
+            part = part_of(record, self._apex)
+            if part not in self.contents or record.rrtype == NSEC3PARAM:
                 raise ZoneRuleError("nsec3", "the way names are hashed can't change in a step")
+            key = record.owner, part
             if key not in edits:
-                edits[key] = NodeEdit(self.contents[key[1]].get(record.owner))
+                edits[key] = NodeEdit(self.contents[part].get(record.owner))
             changed.setdefault(record.owner, set()).add(record.rrtype)
             return edits[key]
 
         for record in removed:
-            if not edit_of(record).delete_record(record.rrtype, canonical_rdata(record.rrtype, record.rdata)):
+            if not get_edit(record).delete_record(
+                record.rrtype, canonical_rdata(record.rrtype, record.rdata)
+            ):
                 raise ZoneRuleError("not-exact", "a record to remove is not there")
         for record in added:
-            ttl = 0 if record.rrtype == RRSIG else record.ttl  # each tells its own
-            if not edit_of(record).add(record.rrtype, ttl, record.rdata):
+            ttl = 0 if record.rrtype == RRSIG else record.ttl  # An RRSIG has its TTL in its RDATA.
+            if not get_edit(record).add(record.rrtype, ttl, record.rdata):
                 raise ZoneRuleError("not-exact", "a record to add is there already")
             if record.rrtype == RRSIG:
-                rrsigs.add(record.rdata)
+                new_rrsigs.add(record.rdata)
                 self._check_rrsig(record.rdata)
         for (owner, part), edit in edits.items():
             self.contents[part].put(owner, edit.node())
         for owner, rrtypes in changed.items():
             self._records.check(owner, lenient=True)
-            self._check_signed(owner, rrtypes, rrsigs)
+            self._check_signed(owner, rrtypes, new_rrsigs)
 
     def _check_rrsig(self, rrsig: bytes) -> None:
-        if not self._is_ours:
+        if not self._is_signed_locally:
             return
         if signer_name(rrsig) != self._apex:
-            raise ZoneRuleError(_SIGNATURE, "a signature is not the zone's own")
+            raise ZoneRuleError(_SIGNATURE_RULE, "a signature is not the zone's own")
         now_s = self._context.time_ms // 1_000
         if seconds_valid(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_LEAST_S:
             raise ZoneRuleError(
-                _SIGNATURE,
+                _SIGNATURE_RULE,
                 "a new signature isn't valid yet, or expires within a day: the clock of the node that signed "
                 "or of the leader is wrong",
             )
 
-    def _check_signed(self, owner: bytes, changed: set[int], rrsigs: set[bytes]) -> None:
-        """Check that each RRset of a name that needs a signature has one, and none has an old one."""
+    def _check_signed(self, owner: bytes, changed: set[int], new_rrsigs: set[bytes]) -> None:
+        """Check that every RRset of a name that needs a signature has one, and that none is stale."""
         dnssec = self.signatures.get(owner)
-        if not dnssec or not self._is_ours:
-            return  # below a delegation, or gone
+        if not dnssec or not self._is_signed_locally:
+            return  # The name is below a delegation, or has been deleted.
         node = self._records.get(owner)
         at_cut = NS in node and owner != self._apex
         needed = {rrtype: rrset.ttl for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
@@ -227,12 +235,12 @@ class ChangedZone:
         for rrsig in dnssec[RRSIG].rdatas if RRSIG in dnssec else ():
             rrtype = covered(rrsig)
             signed[rrtype] = original_ttl(rrsig)
-            if rrtype in changed and rrsig not in rrsigs:
+            if rrtype in changed and rrsig not in new_rrsigs:
                 raise ZoneRuleError(
-                    _SIGNATURE, f"the RRset of type {rrtype} has changed and its signature hasn't"
+                    _SIGNATURE_RULE, f"the RRset of type {rrtype} has changed and its signature hasn't"
                 )
         if signed != needed:
-            raise ZoneRuleError(_SIGNATURE, "an RRset lacks its signature, or one has none")
+            raise ZoneRuleError(_SIGNATURE_RULE, "an RRset lacks its signature, or one has none")
 
 
 HANDLERS: Final = handlers(

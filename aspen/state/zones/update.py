@@ -1,8 +1,7 @@
-"""Applies `ZoneUpdate` and `ZoneEdit`: prerequisites (RFC 2136 §3.2), changes (§3.4), and the rules for
-zones.
+"""Applies `ZoneUpdate` and `ZoneEdit`, following RFC 2136 §3.2 (prerequisites) and §3.4 (changes).
 
-The changes are made in order, in memory. If the result breaks a rule, nothing is written. Otherwise it is
-written with a new serial and the difference from the old one.
+The changes are applied in order, in memory. If the result breaks a zone rule, nothing is written. Otherwise
+it is written with a new serial, together with the diff from the previous version.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.dns.dnssec.records import NSEC, RRSIG
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, Rcode
 from aspen.dns.wire.name import relative_to
 from aspen.dns.wire.rrset import RRset
@@ -37,14 +37,20 @@ from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.serving import advance_serial, difference_of, serve_changes
 from aspen.state.zones.tables import ZoneDifference, ZoneNumbers, ZoneTables, is_newer
 
-_SINGLE: Final = frozenset({CNAME, DNAME, SOA})  # one record a name: adding another replaces it
-_BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})
+_KEY: Final = 25  # The KEY record type.
+_SINGLETON_TYPES: Final = frozenset({CNAME, DNAME, SOA})
+"""The types of which a name can have only one record. Adding another replaces it."""
+_ALLOWED_WITH_CNAME: Final = frozenset({CNAME, _KEY, RRSIG, NSEC})
 _RCODES: Final = {"out-of-zone": Rcode.NOTZONE, "rdata": Rcode.FORMERR, "type": Rcode.FORMERR}
-"""By the broken rule; the others get REFUSED. Results have plain numbers, as those of released versions."""
+"""The RCODE for each broken rule. Any other rule gives REFUSED. Results must contain plain integers rather
+than enum members, as they do in released versions."""
+# The position of the serial, counted from the end of an SOA's RDATA.
+_SERIAL_START: Final = -20
+_SERIAL_END: Final = -16
 
 
 class Update(NamedTuple):
-    """The result of a command's changes, which isn't written yet."""
+    """The outcome of a command's changes, before they are written."""
 
     serial: int
     records: int
@@ -52,7 +58,7 @@ class Update(NamedTuple):
     removed: tuple[ZoneRecord, ...]
     added: tuple[ZoneRecord, ...]
     changed: int
-    """As in `ZoneResult`."""
+    """See `ZoneResult.changed`."""
 
 
 def apply_zone_update(
@@ -74,17 +80,25 @@ def apply_zone_update(
 def make_update(
     content: Content, numbers: ZoneNumbers, default_ttl_s: int, command: ZoneUpdate | ZoneEdit
 ) -> Update | ZoneResult:
-    """Make the changes of a command in `content`. Returns a `ZoneResult` if there is nothing to write."""
+    """Apply a command's changes to `content` in memory. Return a `ZoneResult` if there is nothing to
+    write."""
     if isinstance(command, ZoneUpdate):
-        prerequisites, strict, open_ttl_s = command.prerequisites, command.strict, None
+        prerequisites = command.prerequisites
+        strict = command.strict
+        open_ttl_s = None
     else:
-        prerequisites, strict, open_ttl_s = (), True, default_ttl_s
-    for at, prerequisite in enumerate(prerequisites):
-        if (failure := _failure(content, prerequisite)) is not None:
-            rcode, reason = int(failure[0]), failure[1]
-            return ZoneResult(ZoneStatus.PREREQUISITE, numbers.serial, at=at, reason=reason, rcode=rcode)
+        prerequisites = ()
+        strict = True
+        open_ttl_s = default_ttl_s
+    for index, prerequisite in enumerate(prerequisites):
+        failure = _check_prerequisite(content, prerequisite)
+        if failure is not None:
+            code, reason = failure
+            return ZoneResult(
+                ZoneStatus.PREREQUISITE, numbers.serial, at=index, reason=reason, rcode=int(code)
+            )
     try:
-        _make_changes(content, command.changes, strict, open_ttl_s)
+        _apply_changes(content, command.changes, strict, open_ttl_s)
     except RecordRefused as refused:
         rcode = int(_RCODES.get(refused.result.rule, Rcode.REFUSED))
         return msgspec.structs.replace(refused.result, serial=numbers.serial, rcode=rcode)
@@ -93,31 +107,33 @@ def make_update(
         return ZoneResult(ZoneStatus.DONE, numbers.serial)
     apex = command.apex
     soa = content.get(apex)[SOA]
-    soa_changed = _is_changed(soa, content.stored(apex)[SOA], whole=open_ttl_s is not None)
+    soa_changed = _has_soa_changed(soa, content.stored(apex)[SOA], exact=open_ttl_s is not None)
     serial = advance_serial(content, numbers.serial)
     touched = [apex, *(owner for owner in changed if owner != apex)]
-    had = {owner[: len(owner) - len(apex)]: content.stored(owner) for owner in touched}
-    has = {owner[: len(owner) - len(apex)]: content.get(owner) for owner in touched}
-    records = numbers.records + count_records(has.values()) - count_records(had.values())
+    old_nodes = {owner[: len(owner) - len(apex)]: content.stored(owner) for owner in touched}
+    new_nodes = {owner[: len(owner) - len(apex)]: content.get(owner) for owner in touched}
+    records = numbers.records + count_records(new_nodes.values()) - count_records(old_nodes.values())
     if records > ZONE_RECORDS:
         reason = f"a zone has at most {ZONE_RECORDS} records"
         return ZoneResult(ZoneStatus.LIMIT, numbers.serial, reason=reason, rcode=int(Rcode.REFUSED))
-    removed, added = difference_of(apex, had, has)
-    # The SOA is in both: it moved with the serial.
+    removed, added = difference_of(apex, old_nodes, new_nodes)
+    # The new serial puts an SOA in both lists. Count it as one change, and only if the command changed it.
     return Update(serial, records, removed, added, len(removed) + len(added) - 2 + soa_changed)
 
 
-def _is_changed(soa: RRset, before: RRset, *, whole: bool) -> bool:
-    """Whether the command changed the SOA; its TTL and serial count only if it is looked at as a `whole`."""
-    if whole:
+def _has_soa_changed(soa: RRset, before: RRset, *, exact: bool) -> bool:
+    """Return True if the command changed the SOA. Its TTL and serial are ignored unless `exact` is set."""
+    if exact:
         return soa != before
-    (now,), (then,) = soa.rdatas, before.rdatas
-    return (now[:-20], now[-16:]) != (then[:-20], then[-16:])
+    (new,) = soa.rdatas
+    (old,) = before.rdatas
+    return new[:_SERIAL_START] != old[:_SERIAL_START] or new[_SERIAL_END:] != old[_SERIAL_END:]
 
 
-def _failure(content: Content, prerequisite: Prerequisite) -> tuple[Rcode, str] | None:
-    """(RCODE, reason) if the prerequisite isn't met (RFC 2136 §3.2.5)."""
-    owner, rrtype = prerequisite.owner, prerequisite.rrtype
+def _check_prerequisite(content: Content, prerequisite: Prerequisite) -> tuple[Rcode, str] | None:
+    """Return the RCODE and reason if the prerequisite isn't met, or None if it is (RFC 2136 §3.2.5)."""
+    owner = prerequisite.owner
+    rrtype = prerequisite.rrtype
     if relative_to(owner, content.apex) is None:
         return Rcode.NOTZONE, "the name is outside the zone"
     node = content.stored(owner)
@@ -132,26 +148,32 @@ def _failure(content: Content, prerequisite: Prerequisite) -> tuple[Rcode, str] 
             return (Rcode.YXDOMAIN, "the name is in use") if node else None
         case PrerequisiteKind.RRSET_IS:
             try:
-                wanted = {canonical_rdata(rrtype, rdata) for rdata in prerequisite.rdatas}
+                expected = {canonical_rdata(rrtype, rdata) for rdata in prerequisite.rdatas}
             except DnsWireError as error:
                 return Rcode.FORMERR, str(error)
-            there = node.get(rrtype)
-            rdatas = () if there is None else there.rdatas
-            # The records of an RRset differ: if there are more or fewer of them, none needs a closer look.
-            same = len(wanted) == len(rdatas) and wanted == {canonical_rdata(rrtype, each) for each in rdatas}
-            return None if same else (Rcode.NXRRSET, "the RRset is another")
+            rrset = node.get(rrtype)
+            rdatas = () if rrset is None else rrset.rdatas
+            # An RRset has no duplicates, so comparing the sizes first avoids canonicalizing a large one.
+            if len(expected) == len(rdatas) and expected == {
+                canonical_rdata(rrtype, rdata) for rdata in rdatas
+            }:
+                return None
+            return Rcode.NXRRSET, "the RRset is another"
 
 
-def _make_changes(
+def _apply_changes(
     content: Content, changes: Iterable[RecordUpdate], strict: bool, default_ttl_s: int | None
 ) -> None:
-    """With `default_ttl_s`, TTLs may be missing, and have any value. Raises `RecordRefused`."""
+    """Apply the changes in memory and validate the result. Raises `RecordRefused`.
+
+    If `default_ttl_s` is given, changes may omit their TTL, and the TTL limits of strict mode don't apply.
+    """
     edits: dict[bytes, NodeEdit] = {}
-    last: dict[bytes, int] = {}
-    for at, change in enumerate(changes):
+    last_index: dict[bytes, int] = {}
+    for index, change in enumerate(changes):
         owner = change.owner
         if relative_to(owner, content.apex) is None:
-            raise RecordRefused(at, ZoneRuleError("out-of-zone", "the name is outside the zone"))
+            raise RecordRefused(index, ZoneRuleError("out-of-zone", "the name is outside the zone"))
         edit = edits.get(owner)
         if edit is None:
             edit = edits[owner] = NodeEdit(content.get(owner))
@@ -159,58 +181,62 @@ def _make_changes(
             try:
                 _add(content.apex, change, edit, strict=strict, default_ttl_s=default_ttl_s)
             except ZoneRuleError as error:
-                raise RecordRefused(at, error) from None
+                raise RecordRefused(index, error) from None
         else:
             _delete(content, change, edit, strict=strict)
-        last[owner] = at
+        last_index[owner] = index
     for owner, edit in edits.items():
         content.put(owner, edit.node())
-    check_names(content, last, complete=True, lenient=False)
+    check_names(content, last_index, complete=True, lenient=False)
 
 
 def _add(
     apex: bytes, change: RecordUpdate, edit: NodeEdit, *, strict: bool, default_ttl_s: int | None
 ) -> None:
-    """Add a record, unless it is to be ignored (RFC 2136 §3.4.2.2). Raises `ZoneRuleError`."""
-    owner, rrtype, ttl, rdata = change.owner, change.rrtype, change.ttl, change.rdata
-    there = edit.rrsets
+    """Add a record, unless RFC 2136 §3.4.2.2 says to ignore it. Raises `ZoneRuleError`."""
+    owner = change.owner
+    rrtype = change.rrtype
+    ttl = change.ttl
+    rdata = change.rdata
+    rrsets = edit.rrsets
     if ttl == OPEN_TTL and default_ttl_s is not None:
-        ttl = there[rrtype].ttl if rrtype in there else default_ttl_s
+        ttl = rrsets[rrtype].ttl if rrtype in rrsets else default_ttl_s
     check_record(ZoneRecord(owner, rrtype, ttl, rdata), apex)
     if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:
         raise ZoneRuleError("ttl", f"a TTL is {ZONE_TTL_MIN_S} to {ZONE_TTL_MAX_S} seconds, not {ttl}")
     if not strict:
-        if rrtype == CNAME and not _BESIDE_CNAME.issuperset(there):
+        if rrtype == CNAME and not _ALLOWED_WITH_CNAME.issuperset(rrsets):
             return
-        if rrtype not in _BESIDE_CNAME and CNAME in there:
+        if rrtype not in _ALLOWED_WITH_CNAME and CNAME in rrsets:
             return
-        if rrtype == SOA and not is_newer(soa_serial(rdata), soa_serial(there[SOA].rdatas[0])):
+        if rrtype == SOA and not is_newer(soa_serial(rdata), soa_serial(rrsets[SOA].rdatas[0])):
             return
-    if rrtype == SOA or (rrtype in _SINGLE and not strict):
-        there.pop(rrtype, None)
+    if rrtype == SOA or (rrtype in _SINGLETON_TYPES and not strict):
+        rrsets.pop(rrtype, None)
     edit.add(rrtype, ttl, rdata)
 
 
 def _delete(content: Content, change: RecordUpdate, edit: NodeEdit, *, strict: bool) -> None:
-    """Delete a name, an RRset or a record, unless that is to be ignored (RFC 2136 §3.4.2.3, §3.4.2.4)."""
-    rrtype, there = change.rrtype, edit.rrsets
+    """Delete a name, an RRset or a record, unless RFC 2136 §3.4.2.3 or §3.4.2.4 says to ignore that."""
+    rrtype = change.rrtype
+    rrsets = edit.rrsets
     at_apex = change.owner == content.apex
     if change.kind is ChangeKind.DELETE_NAME:
-        edit.rrsets = {kind: there[kind] for kind in (NS, SOA) if at_apex and kind in there}
+        edit.rrsets = {kind: rrsets[kind] for kind in (NS, SOA) if at_apex and kind in rrsets}
         return
-    if rrtype not in there:
+    if rrtype not in rrsets:
         return
-    kept = at_apex and rrtype in (NS, SOA) and not strict
+    is_protected = at_apex and rrtype in (NS, SOA) and not strict
     if change.kind is ChangeKind.DELETE_RRSET:
-        if not kept:
-            del there[rrtype]
+        if not is_protected:
+            del rrsets[rrtype]
         return
     try:
-        unwanted = canonical_rdata(rrtype, change.rdata)
+        canonical = canonical_rdata(rrtype, change.rdata)
     except DnsWireError:
-        return  # no record has such RDATA
-    if not (kept and (rrtype == SOA or len(there[rrtype].rdatas) == 1)):
-        edit.delete_record(rrtype, unwanted)
+        return  # No stored record can have this invalid RDATA.
+    if not (is_protected and (rrtype == SOA or len(rrsets[rrtype].rdatas) == 1)):
+        edit.delete_record(rrtype, canonical)
 
 
 HANDLERS: Final = handlers({ZoneUpdate: apply_zone_update, ZoneEdit: apply_zone_update})

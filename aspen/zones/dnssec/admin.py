@@ -1,8 +1,7 @@
-"""DNSSEC for operators: switches the signing of zones and origins on and off, starts key rollovers, and moves
-keys from and to other servers.
+"""DNSSEC operations for operators: enabling and disabling signing, key rollovers, and key import and export.
 
-`signers` has what differs between zones and origins. `aspen.dns.dnssec.rollover` describes the stages of a
-rollover, `signing_status` reports them, and the leader carries them out (`signing_duties`).
+`signers` hides the differences between zones and pkarr origins. `aspen.dns.dnssec.rollover` describes the
+stages of a rollover, `maintenance` carries them out on the leader, and `status` reports them.
 """
 
 from __future__ import annotations
@@ -54,19 +53,24 @@ class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
     role: str
     """`csk`, `ksk` or `zsk`."""
     dnskey: str
-    """As in a master file."""
+    """The DNSKEY record data, in zone file format."""
     ds: str = ""
     private_key: bytes = b""
 
 
 class ZoneSecurity:
-    """All of a node's signing. The node changes zones by `changes`, and runs `renewal`, `rollovers` and
-    `sealing` while it leads. Every method raises `ZoneError` or `ProposalError`."""
+    """The entry point to DNSSEC on a node.
+
+    The node makes all zone changes through `changes`. While it is the leader, it runs the periodic tasks
+    `renewal`, `rollovers` and `sealing`. Every method can raise `ZoneError` or `ProposalError`.
+    """
 
     def __init__(
         self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], others: ServersByDns
     ) -> None:
-        self.changes, self.others, self._zones = changes, others, changes.zones
+        self.changes = changes
+        self.others = others
+        self._zones = changes.zones
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
         self.rollovers = KeyRollovers(self._signers, others)
@@ -75,18 +79,21 @@ class ZoneSecurity:
     async def status(self, apex: bytes) -> SigningStatus:
         return await signing_status(self._signers, apex)
 
-    async def secure(self, apex: bytes, wanted: PolicyChange = UNCHANGED) -> SigningStatus:
-        """Sign a zone or an origin. If it is signed already, change its keys as wanted."""
+    async def secure(self, apex: bytes, requested: PolicyChange = UNCHANGED) -> SigningStatus:
+        """Sign a zone or origin. If it is already signed, start the rollovers that the new policy needs."""
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.of(apex)
-        await signer.sign(wanted, _as_wanted(wanted, self._now_s()))
+        await signer.sign(requested, _apply_policy(requested, self._now_s()))
         await self.rollovers.begin(signer, self._now_s())
         return await self.status(apex)
 
     async def unsecure(self, apex: bytes, *, force: bool) -> SigningStatus:
-        """Answer unsigned when no validator expects signatures any more. With `force` that is now, unless the
-        parent of a zone is here and says otherwise."""
+        """Disable signing once no validator expects signatures any more.
+
+        With `force`, signing stops immediately, unless a parent zone in this cluster has or recently had a DS
+        record for the zone.
+        """
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.in_use(apex)
         await signer.leave(force=force)
@@ -94,13 +101,16 @@ class ZoneSecurity:
         return await self.status(apex)
 
     async def roll_over(self, apex: bytes, role: Role = Role.CSK) -> SigningStatus:
-        """Begin to exchange the keys of a role, or all."""
+        """Start a rollover of the keys with this role. The default, `Role.CSK`, selects all keys."""
 
         def change(keys: ZoneKeys) -> KeyRing:
-            ring, now_s = keys.ring, self._now_s()
+            ring = keys.ring
+            now_s = self._now_s()
             kinds = {(key.role, key.algorithm) for key in ring.keys if role in (key.role, Role.CSK)}
             if not kinds:
-                raise ZoneError.RuleBroken("the zone has one key for everything (CSK)", rule="rollover")
+                raise ZoneError.RuleBroken(
+                    "the zone has a single combined signing key (CSK)", rule="rollover"
+                )
             for key in new_keys(kinds, now_s, keys):
                 ring = with_rollover(ring, (key,), now_s, online=keys.online)
             return ring
@@ -108,49 +118,57 @@ class ZoneSecurity:
         return await self._change_keys(apex, change)
 
     async def look(self, apex: bytes) -> SigningStatus:
-        """Ask the servers that the next step waits for, now."""
+        """Immediately query the servers that the next rollover step is waiting for."""
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         await self.rollovers.look(self._signers.in_use(apex), self._now_s())
         return await self.status(apex)
 
     async def ds_seen(self, apex: bytes) -> SigningStatus:
-        """Go on: the parent zone has the DS of the present key, and no other."""
+        """Record the operator's confirmation that the parent zone has the current key's DS and no other."""
 
         def change(keys: ZoneKeys) -> KeyRing:
             ring = keys.ring
             if ring.at(Stage.LEAVE) is not None:
                 raise ZoneError.RuleBroken(
-                    "the zone is about to become unsigned: when the parent has no DS and the TTL of the old "
-                    "one has passed, add --force to `aspen zone unsecure`",
+                    "the zone is about to become unsigned: once the parent has removed the DS and its TTL "
+                    "has passed, add --force to `aspen zone unsecure`",
                     rule="rollover",
                 )
-            waiting = [each for each in ring.rollovers if each.stage in AT_PARENT and not each.until_s]
+            waiting = [
+                rollover
+                for rollover in ring.rollovers
+                if rollover.stage in AT_PARENT and not rollover.until_s
+            ]
             if not waiting:
                 early = ring.at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
                 if early is None:
-                    raise ZoneError.RuleBroken("no key waits for its DS", rule="rollover")
+                    raise ZoneError.RuleBroken("no key is waiting for its DS", rule="rollover")
                 until = f" before {when_text(early.until_s)}" if early.until_s else " yet"
                 raise ZoneError.RuleBroken(f"caches aren't ready for a new DS{until}", rule="too-early")
             parent = parent_here(self._zones, apex)
             if parent is not None and ds_of(apex, keys.submitted[0].dnskey) not in ds_at(parent, apex):
                 raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")
-            for each in waiting:
-                ring = put(ring, each, msgspec.structs.replace(each, seen=True))
+            for rollover in waiting:
+                ring = put(ring, rollover, msgspec.structs.replace(rollover, seen=True))
             return ring
 
         return await self._change_keys(apex, change)
 
     async def key_seen(self, apex: bytes) -> SigningStatus:
-        """Go on: the other providers of the zone publish the new key."""
+        """Record the operator's confirmation that the zone's other providers publish the new key."""
 
         def change(keys: ZoneKeys) -> KeyRing:
             ring = keys.ring
-            waiting = [each for each in ring.rollovers if each.stage is Stage.PUBLISH and not each.until_s]
+            waiting = [
+                rollover
+                for rollover in ring.rollovers
+                if rollover.stage is Stage.PUBLISH and not rollover.until_s
+            ]
             if not waiting:
-                raise ZoneError.RuleBroken("no key waits for other providers", rule="rollover")
-            for each in waiting:
-                ttl_s = each.others_ttl_s or DNSSEC_DS_TTL_S
-                ring = put(ring, each, msgspec.structs.replace(each, seen=True, others_ttl_s=ttl_s))
+                raise ZoneError.RuleBroken("no key is waiting for other providers", rule="rollover")
+            for rollover in waiting:
+                ttl_s = rollover.others_ttl_s or DNSSEC_DS_TTL_S
+                ring = put(ring, rollover, msgspec.structs.replace(rollover, seen=True, others_ttl_s=ttl_s))
             return ring
 
         return await self._change_keys(apex, change)
@@ -161,13 +179,13 @@ class ZoneSecurity:
         if not signer.is_signed():
             if not self._zones.existing(apex).signatures_id:
                 raise ZoneError.RuleBroken(f"{signer.name} is not signed", rule="not-signed")
-            raise ZoneError.RuleBroken("another server signs this zone, with keys of its own", rule=PRESIGNED)
+            raise ZoneError.RuleBroken("another server signs this zone with its own keys", rule=PRESIGNED)
         await signer.change(change)
         await self.rollovers.begin(signer, self._now_s())
         return await self.status(apex)
 
     async def import_keys(self, apex: bytes, keys: Sequence[StoredKey]) -> tuple[KeyView, ...]:
-        """Store the keys that are to sign a zone."""
+        """Store existing private keys, to be used when the zone is signed."""
         try:
             for key in keys:
                 check_key(key)
@@ -177,28 +195,28 @@ class ZoneSecurity:
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         if self._signers.in_use(apex).is_signed():
-            reason = "Aspen signs the zone already: `aspen zone rollover` exchanges its keys"
+            reason = "Aspen already signs the zone: use `aspen zone rollover` to replace its keys"
             raise ZoneError.RuleBroken(reason, rule="signed-already")
         await self._signers.of(apex).store(ring)
         log.info("zone_keys_imported", zone=name_to_text(apex))
         return self.list_keys(apex)
 
     def list_keys(self, apex: bytes, *, private: bool = False) -> tuple[KeyView, ...]:
-        """The keys of a zone, those of a rollover, too."""
+        """Return a zone's keys, including the new keys of rollovers in progress."""
         keys = self._signers.of(apex).stored_keys()
         ring = KeyRing(()) if keys is None else keys.ring
-        stored = (*ring.keys, *(new for each in ring.rollovers for new in each.new))
-        return tuple(_view(apex, ZoneKey(key), private) for key in stored)
+        stored = (*ring.keys, *(new for rollover in ring.rollovers for new in rollover.new))
+        return tuple(_key_view(apex, ZoneKey(key), private) for key in stored)
 
     def keys_of(self, apex: bytes) -> ZoneKeys | None:
-        """The keys that sign; None if Aspen doesn't sign."""
+        """Return the keys that sign a zone or origin, or None if Aspen doesn't sign it."""
         return self._signers.of(apex).keys()
 
     def _now_s(self) -> int:
         return int(self.changes.now_s())
 
 
-def _view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
+def _key_view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
     return KeyView(
         key.tag,
         key.algorithm,
@@ -209,20 +227,24 @@ def _view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
     )
 
 
-def _as_wanted(wanted: PolicyChange, now_s: int) -> ChangeKeys:
-    """Begins what it takes until the keys of a signed zone are as an operator wants them. Raises
-    `ZoneError.RuleBroken`."""
+def _apply_policy(requested: PolicyChange, now_s: int) -> ChangeKeys:
+    """Return a function that applies a policy to a signed zone's keys, starting a rollover if needed.
+
+    Raises `ZoneError.RuleBroken` if the policy lists an invalid parent server.
+    """
     try:
-        _ = [parse_server(text) for text in wanted.parents or ()]
+        for server in requested.parents or ():
+            parse_server(server)
     except ConfigError as error:
         raise ZoneError.RuleBroken(str(error), rule="parents") from None
 
     def change(keys: ZoneKeys) -> KeyRing | None:
         ring = keys.ring
-        if (leaves := ring.at(Stage.LEAVE)) is not None:  # the zone stays signed after all
-            ring = put(ring, leaves, Rollover(Stage.SETTLE, others_ttl_s=leaves.others_ttl_s))
-        ring = msgspec.structs.replace(ring, policy=wanted.policy(ring.policy))
-        kinds = wanted.kinds(ring.planned)
+        leaving = ring.at(Stage.LEAVE)
+        if leaving is not None:  # Cancel the pending `unsecure`.
+            ring = put(ring, leaving, Rollover(Stage.SETTLE, others_ttl_s=leaving.others_ttl_s))
+        ring = msgspec.structs.replace(ring, policy=requested.policy(ring.policy))
+        kinds = requested.kinds(ring.planned)
         if kinds != {(key.role, key.algorithm) for key in ring.planned}:
             ring = with_rollover(ring, new_keys(kinds, now_s, keys), now_s, online=keys.online)
         return None if ring == keys.ring else ring

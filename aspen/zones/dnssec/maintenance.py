@@ -1,8 +1,10 @@
-"""The leader's duties for signed zones and origins: renew signatures before they expire and after keys have
-changed, encrypt keys with a new cluster secret, and begin the next stage of a rollover when nothing speaks
-against it.
+"""The periodic leader tasks that maintain signed zones and pkarr origins.
 
-All that they know is in the replicated state, so the next leader goes on where the last one stopped.
+- `SignatureRenewal` re-signs names before their signatures expire, and after the keys change.
+- `KeySealing` re-encrypts private keys when the cluster secret is rotated.
+- `KeyRollovers` advances each key rollover to its next stage as soon as that is safe.
+
+All progress is recorded in the replicated state, so a new leader continues where the previous one stopped.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Collection, Sequence
 from contextlib import nullcontext, suppress
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 import msgspec
 import structlog
@@ -55,23 +57,23 @@ from aspen.zones.edit.signed_changes import new_keys
 
 log = structlog.get_logger("aspen.dnssec")
 
-_SOONEST_S: Final = limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S - limits.DNSSEC_REFRESH_S
-"""After that, what was signed a moment ago may be due."""
+_EARLIEST_RENEWAL_S: Final = limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S - limits.DNSSEC_REFRESH_S
+"""The earliest time, in seconds after signing, at which a signature can be due for renewal."""
 
 
 class KeySealing:
-    """`aspen.cluster.duties.Duty`: encrypts the keys of zones with the new cluster secret, while the
-    old one is still accepted.
+    """Periodic leader task that re-encrypts private keys while the old cluster secret is still accepted.
 
-    It runs often, because an operator may remove the old secret soon. Keys that only the old one opens are
-    lost.
+    It runs often, because an operator may remove the old secret soon after a rotation. Any key that is still
+    encrypted with it would then be lost.
     """
 
     name: Final = "encryption of zone keys"
     interval_ms: ClassVar[int] = limits.DNSSEC_SEAL_MS
 
     def __init__(self, changes: ZoneChanges) -> None:
-        self._changes, self._zones = changes, changes.zones
+        self._changes = changes
+        self._zones = changes.zones
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         commands = {command.name: command for command in self._changes.keys.sealed_anew()}
@@ -80,46 +82,59 @@ class KeySealing:
             if zone is None or commands.pop(SIGNING_KEY.format(zone.zone_id), None) is None:
                 continue
             try:
-                # A change of the zone holds for one serial: the key may be exchanged at the same time.
+                # Store the keys with a zone change. It is conditional on the serial, so it can't overwrite a
+                # concurrent rollover.
                 await self._changes.sign_again(apex, change=lambda keys: keys.ring)
             except (SigningKeyUnusable, Overloaded, ZoneError) as error:
                 log.error("zone_key_not_encrypted", zone=name_to_text(apex), reason=str(error))
-        for command in commands.values():  # of origins, and of zones that aren't signed any more
+        for command in commands.values():  # The keys of origins, and of zones that are no longer signed.
             await self._changes.proposer.propose(command)
         return False
 
 
-class SignatureRenewal:
-    """`aspen.cluster.duties.Duty`: signs again before signatures expire, a part of a zone at a time.
+class _Scan(NamedTuple):
+    """The result of scanning a zone for signatures that are due."""
 
-    Signatures of one moment expire at different ones (`signer`), so there is a little to do each day.
+    state: object
+    """The zone's signatures ID, NSEC TTL and signing keys. A change to any of them requires a new scan."""
+    next_due_s: int
+    """The earliest time at which a signature can be due."""
+
+
+class SignatureRenewal:
+    """Periodic leader task that renews signatures before they expire, in batches of names.
+
+    Expiration times are spread out (see `aspen.dns.dnssec.signer`), so only a fraction of a zone is due on
+    any given day.
     """
 
     name: Final = "renewal of signatures"
 
     def __init__(self, changes: ZoneChanges) -> None:
-        self._changes, self._zones = changes, changes.zones
-        self._looked: dict[bytes, tuple[object, int]] = {}
-        """Zone → what it was when it was looked through, and from when on something is due there."""
-        self._has_looked = False
+        self._changes = changes
+        self._zones = changes.zones
+        self._scans: dict[bytes, _Scan] = {}
+        """The last scan of each zone, keyed by apex."""
+        self._has_run = False
         self.failed = 0
-        """Zones whose signatures were due at the last look, and couldn't be renewed."""
+        """The number of zones whose due signatures couldn't be renewed in the last run."""
 
     @property
     def interval_ms(self) -> int:
-        """A first look comes soon: the cluster may have been down until signatures expired."""
-        return limits.DNSSEC_RENEW_MS if self._has_looked else limits.DNSSEC_FIRST_LOOK_MS
+        """The first run happens early, because signatures may have expired while the cluster was down."""
+        return limits.DNSSEC_RENEW_MS if self._has_run else limits.DNSSEC_FIRST_LOOK_MS
 
     def rescan(self) -> None:
-        """Check every signature in the next turn, including those of zones where nothing seemed due."""
-        self._looked = {}
+        """Scan all zones in the next run, even those where nothing is expected to be due."""
+        self._scans = {}
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        self._has_looked = True
+        self._has_run = True
         now_s = now_ms // 1_000
         signed = dict.fromkeys(self._zones.signed())
-        self._looked = {apex: looked for apex, looked in self._looked.items() if apex in signed}
-        failed, pace = 0, Pace()
+        self._scans = {apex: scan for apex, scan in self._scans.items() if apex in signed}
+        failed = 0
+        pace = Pace()
         for apex in signed:
             await pace.rest()
             try:
@@ -141,31 +156,35 @@ class SignatureRenewal:
             keys = self._changes.keys.of(zone.zone_id)
             nsec_ttl = negative_ttl((zone.node(apex) or {})[SOA])
             state = zone.signatures_id, nsec_ttl, [key.tag for key in keys.zone_signers]
-            looked = self._looked.get(apex)
-            if looked is not None and looked[0] == state and now_s < looked[1]:
+            scan = self._scans.get(apex)
+            if scan is not None and scan.state == state and now_s < scan.next_due_s:
                 return
-        schedule = self._looked  # the result of this scan must not undo a `rescan` during it
-        least, due, renewed = _SOONEST_S, list[bytes](), 0
+        schedule = self._scans  # Write to the old dict if `rescan` replaces it during this scan.
+        next_due_in_s = _EARLIEST_RENEWAL_S
+        due: list[bytes] = []
+        renewed = 0
         async for batch in pace.batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
             for owner, node in batch:
-                lefts = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in node[RRSIG].rdatas]
+                rrsigs = node[RRSIG].rdatas
+                due_in_s = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in rrsigs]
                 is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)
-                if is_outdated or any(is_due(rrsig, now_s) for rrsig in node[RRSIG].rdatas):
+                if is_outdated or any(is_due(rrsig, now_s) for rrsig in rrsigs):
                     due.append(owner)
-                # Other signatures of a name stay, and may be due soon.
-                least = min([least, *(left for left in lefts if left >= limits.DNSSEC_AHEAD_S)])
+                # Signatures that aren't renewed now determine when the next scan is needed.
+                remaining_s = [seconds for seconds in due_in_s if seconds >= limits.DNSSEC_AHEAD_S]
+                next_due_in_s = min([next_due_in_s, *remaining_s])
             if len(due) >= limits.DNSSEC_RENEW_NAMES:
                 renewed += await self._sign(apex, due)
                 due = []
         if due:
             with pace:
                 renewed += await self._sign(apex, due)
-        schedule[apex] = state, now_s + least
+        schedule[apex] = _Scan(state, now_s + next_due_in_s)
         if renewed:
             log.info("signatures_renewed", zone=name_to_text(apex), names=renewed)
 
     async def _sign(self, apex: bytes, due: Sequence[bytes]) -> int:
-        """Sign names again, in as many commands as it takes. Returns their number."""
+        """Re-sign the names, splitting them across commands if necessary. Return how many were signed."""
         try:
             return len(due) if await self._changes.sign_again(apex, due) else 0
         except CommandTooLarge:
@@ -174,56 +193,72 @@ class SignatureRenewal:
 
 
 class KeyRollovers:
-    """`aspen.cluster.duties.Duty`: leads the rollovers of all signers."""
+    """Periodic leader task that drives the key rollovers of all zones and origins.
+
+    `aspen.dns.dnssec.rollover` describes the stages. A stage waits for caches to expire, for another server
+    to publish a record, or for both.
+    """
 
     name: Final = "rollovers of zone keys"
 
-    def __init__(self, signers: Signers, others: ServersByDns) -> None:
-        self._signers, self._changes, self._zones = signers, signers.changes, signers.changes.zones
-        self._others = others
-        self._asked: dict[tuple[bytes, Stage], tuple[KeyRing, int, int]] = {}
-        """Zone and stage → the ring when others were asked, when they are asked again, and the pause in
-        between."""
-        self._has_looked = False
+    def __init__(self, signers: Signers, checker: ServersByDns) -> None:
+        self._signers = signers
+        self._changes = signers.changes
+        self._zones = signers.changes.zones
+        self._checker = checker
+        self._query_backoff: dict[tuple[bytes, Stage], tuple[KeyRing, int, int]] = {}
+        """The backoff state for queries to other servers, keyed by zone and stage: the key ring at the last
+        query, the time of the next query, and the current interval."""
+        self._has_run = False
         self.waiting = 0
-        """Signers whose parent has to change the DS, so that they can exchange a key, become unsigned, or be
-        trusted again."""
-        self._checks_at_ms = 0
+        """The number of signers that are waiting for their parent zone to change the DS, in order to finish a
+        rollover, become unsigned, or be trusted again."""
+        self._next_ds_check_ms = 0
         self._with_ds: set[bytes] = set()
-        """Zones without rollovers whose parent had the right DS when this node asked last."""
+        """The zones without a rollover whose parent had the correct DS at this node's last check."""
         self._slots = asyncio.Semaphore(limits.DNSSEC_PARENT_ZONES)
 
     @property
     def interval_ms(self) -> int:
-        """A new leader takes over soon, but after it has renewed signatures: stages wait for them."""
-        return limits.DNSSEC_ROLLOVER_MS if self._has_looked else 2 * limits.DNSSEC_FIRST_LOOK_MS
+        """The first run happens early, but after the first signature renewal, which some stages wait for."""
+        return limits.DNSSEC_ROLLOVER_MS if self._has_run else 2 * limits.DNSSEC_FIRST_LOOK_MS
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        self._has_looked = True
-        now_s, busy, settled = now_ms // 1_000, list[Signer](), list[Signer]()
+        self._has_run = True
+        now_s = now_ms // 1_000
+        busy: list[Signer] = []
+        settled: list[Signer] = []
         async for (signer,) in Pace().batches(self._signers.signed(), 1):
-            (busy if _is_busy(signer, now_s) else settled).append(signer)
+            if _is_busy(signer, now_s):
+                busy.append(signer)
+            else:
+                settled.append(signer)
         await self._delegate()
-        asking = {signer.apex for signer in busy}
-        self._asked = {of: asked for of, asked in self._asked.items() if of[0] in asking}
-        await asyncio.gather(*(self._try(each, self.go_on(each, now_s)) for each in busy))
-        if not 0 < self._checks_at_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:  # due, or the clock went back
-            self._checks_at_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
-            await asyncio.gather(*(self._try(each, self._check_ds(each)) for each in settled))
+        busy_zones = {signer.apex for signer in busy}
+        self._query_backoff = {
+            (apex, stage): backoff
+            for (apex, stage), backoff in self._query_backoff.items()
+            if apex in busy_zones
+        }
+        await asyncio.gather(*(self._run_step(signer, self.go_on(signer, now_s)) for signer in busy))
+        # Check the DS records when the interval has passed, or if the clock has jumped backwards.
+        if not 0 < self._next_ds_check_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:
+            self._next_ds_check_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
+            await asyncio.gather(*(self._run_step(signer, self._check_ds(signer)) for signer in settled))
         self.waiting = sum(map(_waits_for_parent, busy))
         return False
 
     async def _delegate(self) -> None:
-        """Delegate the zones below signed ones, if one was created while its parent was being signed."""
+        """Delegate any child zones that were created while their parent zone was being signed."""
         try:
-            refused = await delegate(self._changes, self._zones.signed())
+            rejections = await delegate(self._changes, self._zones.signed())
         except (ProposalError, ZoneError) as error:
             log.error("zones_not_delegated", reason=str(error))
             return
-        for apex, result in refused:
+        for apex, result in rejections:
             log.error("zone_not_delegated", zone=name_to_text(apex), reason=result.reason)
 
-    async def _try(self, signer: Signer, step: Awaitable[None]) -> None:
+    async def _run_step(self, signer: Signer, step: Awaitable[None]) -> None:
         async with self._slots:
             try:
                 await step
@@ -231,11 +266,14 @@ class KeyRollovers:
                 log.error("rollover_stands_still", zone=signer.name, reason=str(error))
 
     async def _check_ds(self, signer: Signer) -> None:
-        """If the parent zone has lost the DS, wait for it as at the beginning; one here gets it again.
+        """Return to the `JOIN` stage if the parent zone has lost the DS.
 
-        A zone whose parent elsewhere never had one is left alone: its resolvers may have a trust anchor.
+        That stage restores the DS if the parent is in this cluster, and otherwise waits for it. A zone whose
+        external parent never had a DS is left alone, because its resolvers may use a trust anchor.
         """
-        apex, keys, parent = signer.apex, signer.keys(), self._parent(signer.apex)
+        apex = signer.apex
+        keys = signer.keys()
+        parent = self._parent(apex)
         if keys is None:
             return
         if parent is not None:
@@ -245,106 +283,126 @@ class KeyRollovers:
             self._with_ds.add(apex)
         else:
             try:
-                answers = await self._others.ask(apex, keys.ring.policy.parents)
+                answers = await self._checker.ask(apex, keys.ring.policy.parents)
             except NetworkError:
                 return
-        lacks = [lacking(keys, apex, each.server, each.rdatas) for each in answers if not each.failure]
-        if not all(lacks):
+        problems = [
+            lacking(keys, apex, answer.server, answer.rdatas) for answer in answers if not answer.failure
+        ]
+        if not all(problems):
             self._with_ds.add(apex)
-        elif lacks and apex in self._with_ds:
+        elif problems and apex in self._with_ds:
             self._with_ds.remove(apex)
-            log.warning("ds_lost", zone=name_to_text(apex), reason=lacks[0])
-            lost = Rollover(Stage.JOIN, others_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=lacks[0])
-            await _exchange(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
+            log.warning("ds_lost", zone=name_to_text(apex), reason=problems[0])
+            lost = Rollover(Stage.JOIN, others_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
+            await _compare_and_swap(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
 
     def _parent(self, apex: bytes) -> LmdbZone | None:
-        """The parent zone, if it is here and can be changed."""
+        """Return the parent zone if it is in this cluster and editable."""
         parent = parent_here(self._zones, apex)
         return None if parent is None or parent.presigned is not None or parent.primaries else parent
 
     async def begin(self, signer: Signer, now_s: int) -> None:
-        """Sign at once what a rollover begins with. Otherwise the leader does it some minutes later."""
+        """Start the first stage of a rollover now, instead of waiting minutes for the leader's next run."""
         keys = signer.keys()
         if keys is not None and keys.online:
             await self.go_on(signer, now_s)
             return
         if keys is not None and keys.ring.at(Stage.PRESIGN) is not None:
-            await self._try(signer, SignatureRenewal(self._changes).renew(signer.apex, now_s, Pace()))
-        with suppress(TimeoutError):  # while others are asked: the leader does it, too
+            await self._run_step(signer, SignatureRenewal(self._changes).renew(signer.apex, now_s, Pace()))
+        with suppress(TimeoutError):  # If other servers are slow to answer, leave the rest to the leader.
             async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):
-                await self._try(signer, self.go_on(signer, now_s))
+                await self._run_step(signer, self.go_on(signer, now_s))
 
     async def look(self, signer: Signer, now_s: int) -> None:
-        """Ask other servers now, whenever they were asked last."""
-        self._asked = {of: asked for of, asked in self._asked.items() if of[0] != signer.apex}
+        """Query the servers that the rollover is waiting for now, ignoring the backoff."""
+        self._query_backoff = {
+            (apex, stage): backoff
+            for (apex, stage), backoff in self._query_backoff.items()
+            if apex != signer.apex
+        }
         async with self._slots:
             keys = signer.keys()
             settle = None if keys is None else keys.ring.at(Stage.SETTLE)
-            if keys is not None and settle is not None and await self._is_new(signer.apex, keys.ring):
-                await _exchange(signer, keys.ring, with_next_stage(keys.ring, settle, now_s))
+            if (
+                keys is not None
+                and settle is not None
+                and await self._is_unregistered(signer.apex, keys.ring)
+            ):
+                await _compare_and_swap(signer, keys.ring, with_next_stage(keys.ring, settle, now_s))
             await self.go_on(signer, now_s)
 
-    async def _is_new(self, apex: bytes, ring: KeyRing) -> bool:
-        """Whether no resolver can have or get unsigned answers: the parent zone doesn't know the domain.
+    async def _is_unregistered(self, apex: bytes, ring: KeyRing) -> bool:
+        """Return True if the parent zone answers NXDOMAIN, so no resolver can have cached unsigned answers.
 
-        Only an operator has this asked: resolvers find a private zone without its parent.
+        This is only checked at an operator's request, because resolvers can reach a private zone without
+        going through its parent.
         """
         has_secondaries = self._zones.has(apex) and self._zones.secondaries(apex)
         with parent_here(self._zones, apex) or nullcontext() as parent:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
         try:
-            answers = await self._others.ask(apex, ring.policy.parents)
+            answers = await self._checker.ask(apex, ring.policy.parents)
         except NetworkError:
             return False
-        return bool(answers) and all(each.is_unknown for each in answers)
+        return bool(answers) and all(answer.is_unknown for answer in answers)
 
     async def go_on(self, signer: Signer, now_s: int) -> None:
-        """Take the rollovers of a signer as far as they can go now."""
+        """Advance a signer's rollovers as far as currently possible, and start one for an expired key."""
         for _ in range(2 * len(Stage)):
             with self._zones.reading(signer.apex) as zone:
-                serial, keys = 0 if zone is None else zone.serial, signer.keys()
+                serial = 0 if zone is None else zone.serial
+                keys = signer.keys()
             if keys is None:
                 return
-            alone = keys.ring.at(Stage.LEAVE, Stage.SETTLE)  # the others stand still
-            for rollover in keys.ring.rollovers if alone is None else (alone,):
-                ring = await self._next(signer, keys, rollover, now_s)
+            exclusive = keys.ring.at(Stage.LEAVE, Stage.SETTLE)  # These stages suspend all other rollovers.
+            active = keys.ring.rollovers if exclusive is None else (exclusive,)
+            for rollover in active:
+                ring = await self._next_step(signer, keys, rollover, now_s)
                 if ring != keys.ring:
                     break
             else:
+                # No rollover can advance. Start a new one if a key has reached the end of its lifetime.
+                # With several providers, the operators have to coordinate a ZSK rollover and start it.
                 old = keys.ring.expired(now_s)
                 if old is None or (old.role & Role.ZSK and signer.is_shared()):
-                    return  # the other provider has to publish the new key: people begin that together
+                    return
                 new = new_keys([(old.role, old.algorithm)], now_s, keys)
                 ring = with_rollover(keys.ring, new, now_s, online=keys.online)
-            if alone is not None and alone.stage is Stage.LEAVE and ring.at(Stage.LEAVE) is None:
-                await signer.unsign(serial)  # the serial moves with the ring: nobody has changed their mind
+            if exclusive is not None and exclusive.stage is Stage.LEAVE and ring.at(Stage.LEAVE) is None:
+                # Every change of the key ring changes the serial, so this fails if an operator has
+                # re-enabled signing in the meantime.
+                await signer.unsign(serial)
                 return
-            if await _exchange(signer, keys.ring, ring):
-                stages = [each.stage.name.lower() for each in ring.rollovers]
+            if await _compare_and_swap(signer, keys.ring, ring):
+                stages = [rollover.stage.name.lower() for rollover in ring.rollovers]
                 log.info("rollover_goes_on", zone=signer.name, stages=stages)
 
-    async def _next(self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
-        """The ring with the next state of a rollover; the same one if it has to wait."""
-        apex, ring, stage = signer.apex, keys.ring, rollover.stage
+    async def _next_step(self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
+        """Return the key ring with `rollover` advanced by one step, or unchanged if it has to wait."""
+        apex = signer.apex
+        ring = keys.ring
+        stage = rollover.stage
         if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCKS_S:
-            # A clock that was ahead has set this deadline. Begin the wait again.
+            # This deadline was set by a clock that was ahead. Restart the wait.
             return put(ring, rollover, msgspec.structs.replace(rollover, until_s=0, spread_s=0, expires_s=0))
         if rollover.spread_s and now_s >= rollover.spread_s:
-            return put(ring, rollover, await self._after_secondaries(apex, rollover, now_s))
+            return put(ring, rollover, await self._check_secondaries(apex, rollover, now_s))
         if now_s < rollover.until_s:
             return ring
         if stage in AT_PARENT:
-            if (parent := self._parent(apex)) is not None:
+            parent = self._parent(apex)
+            if parent is not None:
                 return await self._change_parent(parent, signer, keys, rollover, now_s)
-            return await self._ask_parent(apex, keys, rollover, now_s)
+            return await self._check_parent_ds(apex, keys, rollover, now_s)
         if rollover.until_s:
             return with_next_stage(ring, rollover, now_s)
         if stage is Stage.PUBLISH:
-            rollover_asked = await self._ask_servers(signer, keys, rollover, now_s)
-            if rollover_asked.waits_for:
-                return put(ring, rollover, rollover_asked)
-            ttl_s = max(limits.DNSSEC_DNSKEY_TTL_S, rollover_asked.others_ttl_s, ring.foreign_ttl_s)
+            checked = await self._check_other_signers(signer, keys, rollover, now_s)
+            if checked.waits_for:
+                return put(ring, rollover, checked)
+            ttl_s = max(limits.DNSSEC_DNSKEY_TTL_S, checked.others_ttl_s, ring.foreign_ttl_s)
         elif stage is Stage.WITHDRAW:
             ttl_s = limits.DNSSEC_DNSKEY_TTL_S
         else:
@@ -352,35 +410,45 @@ class KeyRollovers:
             if longest_s is None:
                 return ring
             if stage is Stage.PRESIGN and not rollover.changes_algorithm:
-                return with_next_stage(ring, rollover, now_s)  # caches need no signature of the ZSK
+                return with_next_stage(ring, rollover, now_s)  # Caches don't need the new ZSK's signatures.
             ttl_s = max(longest_s, rollover.others_ttl_s)
-        return put(ring, rollover, await self._with_time(apex, rollover, ttl_s, now_s))
+        return put(ring, rollover, await self._with_deadlines(apex, rollover, ttl_s, now_s))
 
-    async def _with_time(self, changed: bytes, rollover: Rollover, ttl_s: int, now_s: int) -> Rollover:
-        """The rollover with the time when caches have lost what a change of a zone has replaced: its TTL
-        after all servers have the change (RFC 7583 §3.2.1). Secondaries that miss NOTIFY ask after REFRESH,
-        and once more after RETRY. Each has the timers of its own copy."""
-        serial, has_secondaries = 0, False
-        versions = list[tuple[int, tuple[int, int, int], int]]()
-        """When each was replaced, its timers, and the longest TTL of what matters."""
-        with self._zones.reading(changed) as zone:
+    async def _with_deadlines(
+        self, changed_apex: bytes, rollover: Rollover, ttl_s: int, now_s: int
+    ) -> Rollover:
+        """Return the rollover with deadlines for the latest change to the zone `changed_apex`.
+
+        The stage can end once caches have dropped the replaced records, which is one TTL after every server
+        has the change (RFC 7583 §3.2.1). A secondary that missed the NOTIFY polls after REFRESH, and once
+        more after RETRY. It uses the timers of the version it has, so all versions in the journal count.
+        """
+        serial = 0
+        has_secondaries = False
+        versions: list[_ZoneVersion] = []
+        with self._zones.reading(changed_apex) as zone:
             if zone is not None:
                 async for (difference,) in Pace().batches(zone.kept_differences(), 1):
-                    versions.append(_replaced(difference, rollover.stage, now_s))
-                versions.append((now_s, soa_timers((zone.node(changed) or {})[SOA].rdatas[0]), ttl_s))
-                serial, has_secondaries = zone.serial, bool(self._zones.secondaries(changed))
-        versions.append((now_s, (0, limits.DNSSEC_PROPAGATION_S, 0), ttl_s))
-        spread_s = expires_s = until_s = 0
+                    versions.append(_replaced_version(difference, rollover.stage, now_s))
+                timers = soa_timers((zone.node(changed_apex) or {})[SOA].rdatas[0])
+                versions.append(_ZoneVersion(now_s, timers, ttl_s))
+                serial = zone.serial
+                has_secondaries = bool(self._zones.secondaries(changed_apex))
+        # Model replication within the cluster as one more version, with only a RETRY timer.
+        versions.append(_ZoneVersion(now_s, (0, limits.DNSSEC_PROPAGATION_S, 0), ttl_s))
+        spread_s = 0
+        expires_s = 0
+        until_s = 0
         at_s = now_s
         for signed_s, (refresh_s, retry_s, expire_s), removed_ttl_s in reversed(versions):
             at_s = min(signed_s, now_s) or at_s
-            ttl_s = max(ttl_s, removed_ttl_s)  # an older version had the rest, too
+            ttl_s = max(ttl_s, removed_ttl_s)  # An older version also had the records removed later.
             spread_s = max(spread_s, at_s + refresh_s + retry_s)
             expires_s = max(expires_s, at_s + expire_s)
-            # A late secondary may still answer from it.
+            # A lagging secondary may still be serving this version.
             last_s = now_s if has_secondaries and at_s + expire_s > now_s else at_s
             until_s = max(until_s, last_s + refresh_s + retry_s + min(ttl_s, limits.DNSSEC_CACHED_S))
-        # A secondary stops answering after EXPIRE, so a longer REFRESH needn't be waited for.
+        # A secondary stops answering after EXPIRE, so there is no need to wait for a longer REFRESH.
         until_s = min(until_s, now_s + limits.DNSSEC_LONGEST_WAIT_S - limits.DNSSEC_CLOCKS_S)
         spread_s = min(spread_s, now_s + limits.DNSSEC_EXPIRE_S)
         return msgspec.structs.replace(
@@ -392,104 +460,129 @@ class KeyRollovers:
             waits_for="",
         )
 
-    async def _after_secondaries(self, apex: bytes, rollover: Rollover, now_s: int) -> Rollover:
-        """The rollover after a look whether the secondaries have the change. One that lacks it may answer
-        until its copy expires."""
-        changed = apex if self._zones.has(apex) else None
+    async def _check_secondaries(self, apex: bytes, rollover: Rollover, now_s: int) -> Rollover:
+        """Check whether all secondaries have the change, and return the updated rollover.
+
+        A secondary that lacks the change holds up the rollover until its copy of the zone expires.
+        """
+        changed_apex = apex if self._zones.has(apex) else None
         if rollover.stage in AT_PARENT:
             with parent_here(self._zones, apex) or nullcontext() as parent:
-                changed = None if parent is None else parent.apex
-        if changed is not None and now_s < rollover.expires_s:
-            targets = [parse_target(text) for text in self._zones.secondaries(changed)]
-            asked = [self._others.has(changed, rollover.serial, (each.host, each.port)) for each in targets]
-            for target, has in zip(targets, await asyncio.gather(*asked), strict=True):
-                if not has:
-                    lacks = (
-                        f"the secondary {target} lacks the last change of {name_to_text(changed)}, and may "
-                        f"answer without it until {when_text(rollover.expires_s)}"
+                changed_apex = None if parent is None else parent.apex
+        if changed_apex is not None and now_s < rollover.expires_s:
+            targets = [parse_target(text) for text in self._zones.secondaries(changed_apex)]
+            checks = [
+                self._checker.has(changed_apex, rollover.serial, (target.host, target.port))
+                for target in targets
+            ]
+            for target, has_change in zip(targets, await asyncio.gather(*checks), strict=True):
+                if not has_change:
+                    problem = (
+                        f"the secondary {target} lacks the last change of {name_to_text(changed_apex)}, and "
+                        f"may serve the old version until {when_text(rollover.expires_s)}"
                     )
-                    return msgspec.structs.replace(rollover, waits_for=lacks)
+                    return msgspec.structs.replace(rollover, waits_for=problem)
         until_s = now_s + rollover.until_s - rollover.spread_s
         return msgspec.structs.replace(rollover, until_s=until_s, spread_s=0, waits_for="")
 
-    def _may_ask(self, apex: bytes, ring: KeyRing, stage: Stage, now_s: int) -> bool:
-        """Whether it is time to ask other servers again."""
-        before, next_s, pause_s = self._asked.get((apex, stage), (None, 0, 0))
-        if before != ring:
-            pause_s = 0
-        elif next_s - pause_s <= now_s < next_s:
+    def _may_query(self, apex: bytes, ring: KeyRing, stage: Stage, now_s: int) -> bool:
+        """Return True if the backoff allows another query to other servers, and if so, extend the backoff."""
+        last_ring, next_s, interval_s = self._query_backoff.get((apex, stage), (None, 0, 0))
+        if last_ring != ring:
+            interval_s = 0
+        elif next_s - interval_s <= now_s < next_s:
             return False
-        pause_s = min(max(2 * pause_s, limits.DNSSEC_PARENT_MIN_S), limits.DNSSEC_PARENT_MAX_S)
-        self._asked[apex, stage] = ring, now_s + pause_s, pause_s
+        interval_s = min(max(2 * interval_s, limits.DNSSEC_PARENT_MIN_S), limits.DNSSEC_PARENT_MAX_S)
+        self._query_backoff[apex, stage] = ring, now_s + interval_s, interval_s
         return True
 
-    async def _ask_servers(self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int) -> Rollover:
-        """The rollover after a look whether others who sign the zone publish its new keys, too: those that
-        have keys in it (RFC 8901 §6.2), or from whom it came, if its NS records still name them."""
-        apex, shared = signer.apex, signer.is_shared()
-        needed = [ZoneKey(key) for key in rollover.new if not shared or key.role & Role.ZSK]
+    async def _check_other_signers(
+        self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int
+    ) -> Rollover:
+        """Check whether the zone's other signers publish the new keys, and return the updated rollover.
+
+        Other signers are providers that have keys in the zone (RFC 8901 §6.2), or the provider that the zone
+        was migrated from, if the NS records still point to it.
+        """
+        apex = signer.apex
+        is_shared = signer.is_shared()
+        needed = [ZoneKey(key) for key in rollover.new if not is_shared or key.role & Role.ZSK]
         with self._zones.reading(apex) as zone:
-            if zone is None or not needed or rollover.seen or not (shared or keys.ring.came_along):
+            if zone is None or not needed or rollover.seen or not (is_shared or keys.ring.came_along):
                 return msgspec.structs.replace(rollover, waits_for="")
             names = (zone.node(apex) or {})[NS].rdatas
-        if rollover.waits_for and not self._may_ask(apex, keys.ring, rollover.stage, now_s):
+        if rollover.waits_for and not self._may_query(apex, keys.ring, rollover.stage, now_s):
             return rollover
-        ttl_s, lacks = rollover.others_ttl_s, ""
-        for server, found, failure, _ in await self._others.keys(apex, names):
-            if found is not None:
-                ttl_s = max(ttl_s, found.ttl)
-                missing = [key.tag for key in needed if key.dnskey not in found.rdatas]
-                lacks = lacks or (f"{server} doesn't publish key {missing[0]}" if missing else "")
-            elif shared:
-                lacks = lacks or f"{server} {failure or 'has no DNSKEY records'}"
-        return msgspec.structs.replace(rollover, waits_for=lacks, others_ttl_s=ttl_s)
+        ttl_s = rollover.others_ttl_s
+        problem = ""
+        for server, dnskeys, failure, _ in await self._checker.keys(apex, names):
+            if dnskeys is not None:
+                ttl_s = max(ttl_s, dnskeys.ttl)
+                missing = [key.tag for key in needed if key.dnskey not in dnskeys.rdatas]
+                if missing and not problem:
+                    problem = f"{server} doesn't publish key {missing[0]}"
+            elif is_shared and not problem:
+                problem = f"{server} {failure or 'has no DNSKEY records'}"
+        return msgspec.structs.replace(rollover, waits_for=problem, others_ttl_s=ttl_s)
 
-    async def _ask_parent(self, apex: bytes, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
+    async def _check_parent_ds(self, apex: bytes, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
+        """Query an external parent zone for the DS records, and return the updated key ring."""
         ring = keys.ring
-        if not self._may_ask(apex, ring, rollover.stage, now_s):
+        if not self._may_query(apex, ring, rollover.stage, now_s):
             return ring
         try:
-            answers = [] if rollover.seen else await self._others.ask(apex, ring.policy.parents)
+            answers = [] if rollover.seen else await self._checker.ask(apex, ring.policy.parents)
         except NetworkError as error:
-            answers = [ServerAnswer("its servers", failure=f"aren't found: {error}")]
-        if rollover.until_s:  # it ends now, unless somebody has changed the DS back
-            answers = [each for each in answers if not each.failure]
-        ttl_s = max([rollover.others_ttl_s, *(each.found.ttl for each in answers if each.found is not None)])
-        lacks = ""
-        for each in answers:
-            failure = each.failure and f"{each.server} {each.failure}"
-            lacks = lacks or failure or lacking(keys, apex, each.server, each.rdatas)
-        if not lacks and (rollover.until_s or rollover.stage is Stage.JOIN):
+            answers = [ServerAnswer("its servers", failure=f"can't be found: {error}")]
+        if rollover.until_s:  # The wait is over. Only a DS that was changed back can extend it.
+            answers = [answer for answer in answers if not answer.failure]
+        ds_ttls_s = [answer.found.ttl for answer in answers if answer.found is not None]
+        ttl_s = max([rollover.others_ttl_s, *ds_ttls_s])
+        problem = ""
+        for answer in answers:
+            if answer.failure:
+                problem = f"{answer.server} {answer.failure}"
+            else:
+                problem = lacking(keys, apex, answer.server, answer.rdatas)
+            if problem:
+                break
+        if not problem and (rollover.until_s or rollover.stage is Stage.JOIN):
             return with_next_stage(ring, rollover, now_s)
         cached_s = min(ttl_s or limits.DNSSEC_DS_TTL_S, limits.DNSSEC_CACHED_S) + limits.DNSSEC_CLOCKS_S
-        until_s = 0 if lacks else now_s + cached_s
-        now = msgspec.structs.replace(rollover, waits_for=lacks, others_ttl_s=ttl_s, until_s=until_s)
-        return put(ring, rollover, now)
+        until_s = 0 if problem else now_s + cached_s
+        updated = msgspec.structs.replace(rollover, waits_for=problem, others_ttl_s=ttl_s, until_s=until_s)
+        return put(ring, rollover, updated)
 
     async def _change_parent(
         self, parent: LmdbZone, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int
     ) -> KeyRing:
-        """The parent zone is here, too: give it the right DS."""
+        """Update the DS records of a parent zone in this cluster, and return the updated key ring."""
+        ring = keys.ring
         with parent:
-            ring, node, above = keys.ring, parent.node(signer.apex) or {}, parent.apex
-            edit = exchange_ds(parent, signer.apex, _wanted_ds(signer, keys, ds_at(parent, signer.apex)))
-        there = node.get(DS)
-        if there is not None and there.ttl > rollover.others_ttl_s:  # the next leader must know, too
-            return put(ring, rollover, msgspec.structs.replace(rollover, others_ttl_s=there.ttl))
+            node = parent.node(signer.apex) or {}
+            parent_apex = parent.apex
+            edit = exchange_ds(parent, signer.apex, _desired_ds(signer, keys, ds_at(parent, signer.apex)))
+        old_ds = node.get(DS)
+        if old_ds is not None and old_ds.ttl > rollover.others_ttl_s:
+            # Record the TTL before replacing the DS, so that the next leader knows how long to wait.
+            return put(ring, rollover, msgspec.structs.replace(rollover, others_ttl_s=old_ds.ttl))
         if NS not in node:
-            # It isn't signed, or it would delegate the zone. The DS comes with that.
+            # A signed parent would delegate the zone, so this one is unsigned. The DS is added once it does.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
         if edit is not None:
             check_allowed(await self._changes.make(edit))
         if rollover.stage is Stage.JOIN or (rollover.until_s and edit is None):
             return with_next_stage(ring, rollover, now_s)
-        return put(ring, rollover, await self._with_time(above, rollover, rollover.others_ttl_s, now_s))
+        return put(
+            ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.others_ttl_s, now_s)
+        )
 
 
 def _is_busy(signer: Signer, now_s: int) -> bool:
+    """Return True if the signer has a rollover in progress, or a key that is due for one."""
     try:
         keys = signer.keys()
-    except SigningKeyUnusable:  # as the renewal of signatures tells
+    except SigningKeyUnusable:  # `SignatureRenewal` reports this error.
         return False
     return keys is not None and bool(keys.ring.rollovers or keys.ring.expired(now_s))
 
@@ -497,32 +590,51 @@ def _is_busy(signer: Signer, now_s: int) -> bool:
 def _waits_for_parent(signer: Signer) -> bool:
     keys = signer.keys()
     return keys is not None and any(
-        each.stage in (Stage.SUBMIT, Stage.LEAVE) or (each.stage is Stage.JOIN and each.others_ttl_s)
-        for each in keys.ring.rollovers
-        if not each.until_s
+        rollover.stage in (Stage.SUBMIT, Stage.LEAVE)
+        or (rollover.stage is Stage.JOIN and rollover.others_ttl_s)
+        for rollover in keys.ring.rollovers
+        if not rollover.until_s
     )
 
 
-async def _exchange(signer: Signer, old: KeyRing, new: KeyRing) -> bool:
-    """Use the new ring, unless somebody has changed the old one."""
+async def _compare_and_swap(signer: Signer, old: KeyRing, new: KeyRing) -> bool:
+    """Replace the key ring with `new` if it is still `old`. Return True if it was replaced."""
     return await signer.change(lambda keys: new if keys.ring == old else None)
 
 
-def _wanted_ds(signer: Signer, keys: ZoneKeys, there: Collection[bytes]) -> list[bytes]:
-    """The DS records that a parent zone here should have: ours, and those of other providers."""
+def _desired_ds(signer: Signer, keys: ZoneKeys, current: Collection[bytes]) -> list[bytes]:
+    """Return the DS records that a parent zone in this cluster should have, including other providers'."""
     if keys.ring.at(Stage.LEAVE) is not None:
         return []
     ours = [key.dnskey for key in keys.published] if signer.is_shared() else []
-    others = [ds for ds in there if ours and not any(refers_to(ds, signer.apex, dnskey) for dnskey in ours)]
+    others = [ds for ds in current if ours and not any(refers_to(ds, signer.apex, dnskey) for dnskey in ours)]
     return [*others, *(ds_of(signer.apex, key.dnskey) for key in keys.submitted)]
 
 
-def _replaced(difference: ZoneDifference, stage: Stage, now_s: int) -> tuple[int, tuple[int, int, int], int]:
-    """Of the version of a zone that a change has replaced: when that was (0: before the next change), its
-    timers, and the longest TTL of what matters to a stage."""
-    rrtype = DS if stage in AT_PARENT else DNSKEY if stage in (Stage.PUBLISH, Stage.WITHDRAW) else 0
-    (soa,) = [each.rdata for each in difference.removed if each.rrtype == SOA]
-    ttls_s = [each.ttl for each in difference.removed if rrtype in (0, each.rrtype)]
-    rrsigs = [each.rdata for each in difference.added if each.rrtype == RRSIG and covered(each.rdata) == SOA]
+class _ZoneVersion(NamedTuple):
+    """A version of a zone that secondaries or caches may still have."""
+
+    replaced_at_s: int
+    """When it was replaced, or 0 if all that is known is that it was before the next change."""
+    timers: tuple[int, int, int]
+    """REFRESH, RETRY and EXPIRE from its SOA record."""
+    ttl_s: int
+    """The longest TTL among the replaced records that the rollover stage depends on."""
+
+
+def _replaced_version(difference: ZoneDifference, stage: Stage, now_s: int) -> _ZoneVersion:
+    """Describe the version of a zone that a diff replaced."""
+    if stage in AT_PARENT:
+        rrtype = DS
+    elif stage in (Stage.PUBLISH, Stage.WITHDRAW):
+        rrtype = DNSKEY
+    else:
+        rrtype = 0  # All types matter.
+    (soa,) = [record.rdata for record in difference.removed if record.rrtype == SOA]
+    ttls_s = [record.ttl for record in difference.removed if rrtype in (0, record.rrtype)]
+    # A diff has no timestamp, so derive one from the inception of the new SOA's signatures.
+    rrsigs = [
+        record.rdata for record in difference.added if record.rrtype == RRSIG and covered(record.rdata) == SOA
+    ]
     signed_s = [now_s - seconds_valid(rrsig, now_s) + limits.DNSSEC_INCEPTION_S for rrsig in rrsigs]
-    return max(signed_s, default=0), soa_timers(soa), max(ttls_s, default=0)
+    return _ZoneVersion(max(signed_s, default=0), soa_timers(soa), max(ttls_s, default=0))

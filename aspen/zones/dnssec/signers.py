@@ -1,10 +1,11 @@
-"""A signer is a zone or an origin, as operators and rollovers see it: it has keys, and can be signed or not.
+"""A common interface to the two things that can be signed: zones and pkarr origins.
 
-A zone is signed in advance. Its keys are stored under its id, and change in one command with its signatures.
+A zone is signed ahead of time. Its keys are stored under its zone ID, and they change in the same command as
+its signatures.
 
-An origin's answers are made of keys and of the cluster's nodes, too, so they are signed while they are made
-(`aspen.dns.dnssec.online`). Its ring of keys is stored under a number, and never changed. The next ring has
-the next number; of several nodes that write it at the same time, only the first succeeds.
+An origin's answers are synthesized from pkarr packets and cluster members, so it uses online signing (see
+`aspen.dns.dnssec.online`). Each version of its key ring is immutable and stored under a sequence number. To
+change the ring, a node creates the next number. If several nodes try concurrently, only the first succeeds.
 """
 
 from __future__ import annotations
@@ -39,12 +40,15 @@ from aspen.zones.edit.signed_changes import ChangeKeys
 
 log = structlog.get_logger("aspen.dnssec")
 
-_NUMBERED: Final = "{}/{:010}"
+_RING_NAME: Final = "{}/{:010}"
+"""The name of an origin's key ring, from the origin's name and the sequence number."""
 
 
 class Signers:
+    """Creates the `Signer` for a zone or origin."""
+
     def __init__(self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader]) -> None:
-        """`origins` have the zones that are used if there is no authored one."""
+        """`origins` maps each pkarr origin to the default zone used when it has no primary zone."""
         self.changes = changes
         self.origins = origins
 
@@ -52,71 +56,82 @@ class Signers:
         return SignerOfOrigin(self, apex) if apex in self.origins else SignerOfZone(self, apex)
 
     def in_use(self, apex: bytes) -> Signer:
-        """As `of`; but a signed zone that has become an origin keeps its signer until that is signed."""
+        """Like `of`, but a zone that later became an origin uses the zone signer until the origin is
+        signed."""
         signer = self.of(apex)
         return signer if signer.is_signed() else SignerOfZone(self, apex)
 
     def signed(self) -> list[Signer]:
-        zones, origins = self.changes.zones.signed(), signed_origins(self.changes.keys.settings)
-        of_zones = [SignerOfZone(self, each) for each in zones]
-        return [*of_zones, *(SignerOfOrigin(self, each) for each in origins)]
+        """Return the signers of all zones and origins that Aspen signs."""
+        zones = self.changes.zones.signed()
+        origins = signed_origins(self.changes.keys.settings)
+        zone_signers = [SignerOfZone(self, apex) for apex in zones]
+        origin_signers = [SignerOfOrigin(self, apex) for apex in origins]
+        return [*zone_signers, *origin_signers]
 
 
 class Signer(ABC):
-    """Every method raises `ZoneError` or `ProposalError`."""
+    """The keys and signing state of one zone or origin. Methods can raise `ZoneError` or `ProposalError`."""
 
     def __init__(self, signers: Signers, apex: bytes) -> None:
         self.apex = apex
         self.name = name_to_text(apex)
         changes = signers.changes
-        self._changes, self._origins = changes, signers.origins
-        self._zones, self._keys, self._proposer = changes.zones, changes.keys, changes.proposer
+        self._changes = changes
+        self._origins = signers.origins
+        self._zones = changes.zones
+        self._keys = changes.keys
+        self._proposer = changes.proposer
 
     @abstractmethod
     def is_signed(self) -> bool:
-        """By Aspen."""
+        """Return True if Aspen signs it. A presigned zone doesn't count."""
 
     @abstractmethod
     def stored_keys(self) -> ZoneKeys | None:
-        """Those that sign, have signed, or were imported."""
+        """Return the stored keys, whether they are in use, left over from earlier signing, or imported."""
 
     @abstractmethod
     async def store(self, ring: KeyRing) -> None:
-        """Keep keys for signing later."""
+        """Store keys for later use."""
 
     @abstractmethod
     async def change(self, change: ChangeKeys) -> bool:
-        """Change the keys that sign, or their rollovers. Returns whether anything has changed."""
+        """Apply `change` to the active key ring. Return True if anything changed."""
 
     @abstractmethod
-    async def sign(self, wanted: PolicyChange, change: ChangeKeys) -> None:
-        """Begin to sign as wanted. If it is signed already, make the change of its keys."""
+    async def sign(self, policy: PolicyChange, change: ChangeKeys) -> None:
+        """Enable signing with the `policy` policy. If it is already enabled, apply `change` to the keys."""
 
     @abstractmethod
     async def unsign(self, serial: int = 0) -> None:
-        """Answer unsigned; a zone only if it has this serial, unless that is 0. The keys stay."""
+        """Disable signing but keep the keys. For a zone, a non-zero `serial` makes this conditional."""
 
     @abstractmethod
     async def longest_ttl(self, keys: ZoneKeys) -> int | None:
-        """How long caches keep its answers; None if the present keys haven't signed everything yet."""
+        """Return the longest TTL of any answer, or None if `keys` haven't signed everything yet."""
 
     def keys(self) -> ZoneKeys | None:
-        """None unless Aspen signs. Raises `SigningKeyUnusable`."""
+        """Return the active keys, or None if Aspen isn't signing. Raises `SigningKeyUnusable`."""
         if not self.is_signed():
             return None
-        if (keys := self.stored_keys()) is None:
+        keys = self.stored_keys()
+        if keys is None:
             raise SigningKeyUnusable("the key that signs this zone is missing")
         return keys
 
     def is_shared(self) -> bool:
-        """Whether other providers sign the zone, too: it has their keys."""
+        """Return True if the zone contains other providers' keys, as in a multi-signer setup."""
         with self._zones.reading(self.apex) as zone:
-            if zone is None or not zone.signatures_id or (keys := self.stored_keys()) is None:
+            if zone is None or not zone.signatures_id:
+                return False
+            keys = self.stored_keys()
+            if keys is None:
                 return False
             return DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
 
     async def leave(self, *, force: bool) -> None:
-        """Ask the parent zone to remove the DS, or with `force` answer unsigned at once."""
+        """Ask the parent zone to remove the DS or, with `force`, disable signing immediately."""
         if force:
             await self.unsign()
         else:
@@ -124,13 +139,17 @@ class Signer(ABC):
                 lambda keys: None if keys.ring.at(Stage.LEAVE) else with_alone(keys.ring, Stage.LEAVE)
             )
 
-    async def _check_below(self, zone: ZoneReader) -> None:
-        if below := await not_delegated(self._zones, self._origins, zone):
-            name, other = self.name, below[0]
-            created = "" if self._zones.has(self.apex) else f"`aspen zone create {name} --ns <server>`, then "
+    async def _check_children_delegated(self, zone: ZoneReader) -> None:
+        """Raise `ZoneError.RuleBroken` if the cluster serves a child zone that `zone` doesn't delegate."""
+        undelegated = await not_delegated(self._zones, self._origins, zone)
+        if undelegated:
+            name = self.name
+            child = undelegated[0]
+            create = "" if self._zones.has(self.apex) else f"`aspen zone create {name} --ns <server>`, then "
             raise ZoneError.RuleBroken(
-                f"{other} is answered here, too, and {name} doesn't delegate it: validators would refuse its "
-                f"answers. Delegate it first: {created}`aspen record set --zone {name} {other} NS <server>`",
+                f"this cluster also serves {child}, but {name} doesn't delegate it, so validators would "
+                f"reject its answers. Delegate it first: "
+                f"{create}`aspen record set --zone {name} {child} NS <server>`",
                 rule="not-delegated",
             )
 
@@ -151,26 +170,27 @@ class SignerOfZone(Signer):
     async def change(self, change: ChangeKeys) -> bool:
         return await self._changes.sign_again(self.apex, change=change)
 
-    async def sign(self, wanted: PolicyChange, change: ChangeKeys) -> None:
-        apex, zones = self.apex, self._zones
+    async def sign(self, policy: PolicyChange, change: ChangeKeys) -> None:
+        apex = self.apex
+        zones = self._zones
         check_editable(zones.existing(apex))
-        for below, refusal in await delegate(self._changes, {apex}):
-            reason = f"{name_to_text(below)} can't be delegated: {refusal.reason}"
-            raise ZoneError.RuleBroken(reason, rule=refusal.rule)
+        for child, rejection in await delegate(self._changes, {apex}):
+            reason = f"{name_to_text(child)} can't be delegated: {rejection.reason}"
+            raise ZoneError.RuleBroken(reason, rule=rejection.rule)
         with zones.existing(apex) as zone:
-            await self._check_below(zone)
-        if wanted.algorithm is not None and self.is_shared():
+            await self._check_children_delegated(zone)
+        if policy.algorithm is not None and self.is_shared():
             raise ZoneError.RuleBroken(
-                "another provider signs the zone, too, and all must use one algorithm (RFC 8901 §5): take "
-                "its DNSKEY records out first",
+                "another provider also signs the zone, and all must use one algorithm (RFC 8901 §5): remove "
+                "its DNSKEY records first",
                 rule="shared",
             )
         await self.change(change)
-        result = await self._changes.sign(apex, wanted)
+        result = await self._changes.sign(apex, policy)
         (soa,) = (zones.existing(apex).node(apex) or {})[SOA].rdatas
-        if soa_timers(soa) == SOA_TIMES[:3]:  # nobody has chosen them
-            fitting = RecordUpdate(ChangeKind.ADD, apex, SOA, OPEN_TTL, fitting_soa(soa))
-            await self._changes.make(ZoneEdit(apex, (fitting,)))
+        if soa_timers(soa) == SOA_TIMES[:3]:  # Adjust the default timers, but not ones the user has chosen.
+            new_soa = RecordUpdate(ChangeKind.ADD, apex, SOA, OPEN_TTL, fitting_soa(soa))
+            await self._changes.make(ZoneEdit(apex, (new_soa,)))
         log.info("zone_signed", zone=self.name, serial=result.serial)
 
     async def leave(self, *, force: bool) -> None:
@@ -181,17 +201,19 @@ class SignerOfZone(Signer):
             force = force and not self._is_trusted(zone.zone_id)
             if zone.presigned is not None and not force:
                 raise ZoneError.RuleBroken(
-                    "another server signs this zone: take the DS out of the parent zone, wait for its TTL, "
-                    "then add --force",
+                    "another server signs this zone: remove the DS from the parent zone, wait for its TTL to "
+                    "pass, then add --force",
                     rule=PRESIGNED,
                 )
         await super().leave(force=force)
 
     def _is_trusted(self, zone_id: int) -> bool:
-        """Whether validators expect signatures: a signed parent zone here has a DS, or had one lately."""
+        """Return True if a signed parent zone in this cluster has a DS for the zone, or recently had one."""
         parent = signed_parent(self._zones, self._origins, self.apex)
-        if parent is None or ds_at(parent, self.apex):
-            return parent is not None
+        if parent is None:
+            return False
+        if ds_at(parent, self.apex):
+            return True
         with suppress(SigningKeyUnusable):
             return self._keys.of(zone_id).ring.at(Stage.LEAVE) is not None
         return False
@@ -209,7 +231,7 @@ class SignerOfZone(Signer):
             async for batch in Pace().batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
                 if not all(keys.have_signed(node) for _, node in batch):
                     return None
-                ttls_s = (original_ttl(each) for _, node in batch for each in node[RRSIG].rdatas)
+                ttls_s = (original_ttl(rrsig) for _, node in batch for rrsig in node[RRSIG].rdatas)
                 longest_s = max(longest_s, *ttls_s)
         return longest_s
 
@@ -222,49 +244,52 @@ class SignerOfOrigin(Signer):
         return self._last_ring()[1]
 
     async def store(self, ring: KeyRing) -> None:
-        if not await self._put(self._number(), ring):
+        if not await self._put(self._last_number(), ring):
             raise Overloaded("the keys of this origin are being changed: try again")
 
     async def change(self, change: ChangeKeys) -> bool:
         for _ in range(limits.DNSSEC_TRIES):
             number, keys = self._last_ring()
-            if keys is None or (ring := change(keys)) is None:
+            ring = None if keys is None else change(keys)
+            if ring is None:
                 return False
             if await self._put(number, ring):
                 return True
         raise Overloaded("the keys of this origin are being changed too often: try again")
 
-    async def sign(self, wanted: PolicyChange, change: ChangeKeys) -> None:
+    async def sign(self, policy: PolicyChange, change: ChangeKeys) -> None:
         if self.is_signed():
             await self.change(change)
             return
         self._check_parent()
-        await self._check_below(self._zones.get(self.apex) or self._origins[self.apex])
+        await self._check_children_delegated(self._zones.get(self.apex) or self._origins[self.apex])
         zone = self._zones.info(self.apex)
         if zone is not None and zone.presigned is not None:
             raise ZoneError.RuleBroken("another server signs the zone of this origin", rule=PRESIGNED)
         if zone is not None and zone.settings.notify:
             raise ZoneError.RuleBroken(
-                "answers of a signed origin are signed while they are made, so secondaries can't have "
-                "them: take these out of the zone's NS records, then out of its setting `notify`",
+                "a signed origin uses online signing, so secondaries can't serve it: remove them from the "
+                "zone's NS records, then from its `notify` setting",
                 rule="secondaries",
             )
         # A signed zone that became an origin later keeps its keys, so that its DS stays valid.
-        kept = self._keys.of(zone.zone_id) if zone is not None and zone.signatures_id else None
-        last = _NUMBERED.format(self.name, self._number())
-        await self.store((kept or self._keys.to_begin_with(last, wanted, int(self._changes.now_s()))).ring)
+        zone_keys = self._keys.of(zone.zone_id) if zone is not None and zone.signatures_id else None
+        last_ring = _RING_NAME.format(self.name, self._last_number())
+        keys = zone_keys or self._keys.to_begin_with(last_ring, policy, int(self._changes.now_s()))
+        await self.store(keys.ring)
         await self._proposer.propose(SettingPut(SIGNED_ORIGIN.format(self.name), b""))
-        if kept is not None:
+        if zone_keys is not None:
             await propose_zone(self._proposer, ZoneUnsign(self.apex))
         log.info("origin_signed", origin=self.name)
 
     def _check_parent(self) -> None:
         parent = parent_here(self._zones, self.apex)
         if parent is not None and not delegates(parent, self.apex):
-            name, zone = self.name, name_to_text(parent.apex)
+            name = self.name
+            zone = name_to_text(parent.apex)
             raise ZoneError.RuleBroken(
-                f"{zone} is answered here, too, and doesn't delegate {name}: validators would refuse its "
-                f"answers. Delegate it first: `aspen record set --zone {zone} {name} NS <server>`",
+                f"this cluster also serves {zone}, which doesn't delegate {name}, so validators would reject "
+                f"its answers. Delegate it first: `aspen record set --zone {zone} {name} NS <server>`",
                 rule="not-delegated",
             )
 
@@ -273,27 +298,29 @@ class SignerOfOrigin(Signer):
         log.info("origin_unsigned", origin=self.name)
 
     async def longest_ttl(self, keys: ZoneKeys) -> int:
-        return limits.DNSSEC_ONLINE_CACHED_S  # new keys sign at once, so only caches have to be waited for
+        # With online signing, new keys take effect immediately, so only caches need to expire.
+        return limits.DNSSEC_ONLINE_CACHED_S
 
     def _last_ring(self) -> tuple[int, ZoneKeys | None]:
-        while number := self._number():
+        while number := self._last_number():
             try:
-                return number, self._keys.of(_NUMBERED.format(self.name, number))
+                return number, self._keys.of(_RING_NAME.format(self.name, number))
             except SigningKeyUnusable:
-                if number == self._number():  # not replaced just now
+                if number == self._last_number():  # Otherwise the ring was just replaced, so try the new one.
                     raise
         return 0, None
 
-    def _number(self) -> int:
-        """Of the last ring; 0 if there is none."""
+    def _last_number(self) -> int:
+        """Return the sequence number of the latest key ring, or 0 if there is none."""
         names = self._keys.settings.under(SIGNING_KEY.format(self.name + "/"))
         return max([int(name.rpartition("/")[2]) for name in names], default=0)
 
     async def _put(self, last: int, ring: KeyRing) -> bool:
-        """Store a ring after the last one. False if another node was faster."""
-        name, before = (_NUMBERED.format(self.name, number) for number in (last + 1, last))
+        """Store `ring` as the successor of number `last`. Return False if another node got there first."""
+        name = _RING_NAME.format(self.name, last + 1)
+        previous_name = _RING_NAME.format(self.name, last)
         if not await propose_setting(self._proposer, self._keys.put(name, ring, if_absent=True)):
             return False
         if last:
-            await self._proposer.propose(SettingDelete(SIGNING_KEY.format(before)))
+            await self._proposer.propose(SettingDelete(SIGNING_KEY.format(previous_name)))
         return True

@@ -1,5 +1,7 @@
-"""How the signing of a zone stands: its keys, the DS for the parent zone, and what happens next, when,
-and what it waits for, as steps and as one sentence."""
+"""Reports the DNSSEC status of a zone: its keys, the DS record for the parent zone, and the next step.
+
+The next step is reported both as structured data and as a sentence for the operator.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +24,12 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.edit.delegation import ds_at, not_delegated, parent_here, signed_parent
 
-_NOT_SIGNED: Final = "{name} is not signed, and stays so until you run `aspen zone secure {name}`."
-_CANT_OPEN: Final = (
-    "This node can't open the zone's key, so it can't change the zone: it has another cluster secret."
+_NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
+_CANT_DECRYPT: Final = (
+    "This node can't decrypt the zone's key, so it can't change the zone: it has another cluster secret."
 )
+_ALGORITHM_OFFSET: Final = 3
+"""The position of the algorithm in DNSKEY RDATA (RFC 4034 §2.1)."""
 
 
 class KeyStatus(msgspec.Struct, frozen=True):
@@ -36,104 +40,111 @@ class KeyStatus(msgspec.Struct, frozen=True):
     published: bool
     signs: bool
     since_ms: int
-    """0 for a key of another server."""
+    """When the key came into use, or 0 for a key imported from another server."""
     lifetime_s: int
-    """After this time it is exchanged; 0: never."""
+    """The key is rolled over after this time. 0 means never."""
 
 
 class StepStatus(msgspec.Struct, frozen=True):
     stage: str
-    """Of signing: `settle`, `join`. Of a rollover: `presign`, `publish`, `submit`, `resign`, `withdraw`.
-    Before the zone becomes unsigned: `leave`."""
+    """Enabling DNSSEC has the stages `settle` and `join`. A rollover has `presign`, `publish`, `submit`,
+    `resign` and `withdraw`. Disabling DNSSEC has `leave`."""
     state: Literal["done", "now", "later"]
     until_ms: int = 0
-    """When it ends; 0: that isn't known yet."""
+    """When the stage ends, or 0 if that isn't known yet."""
     waits_for: str = ""
-    """Which server lacks what, for people."""
+    """A human-readable description of which server the stage is waiting for, and why."""
 
 
 class SigningStatus(msgspec.Struct, frozen=True):
-    """How the signing of a zone stands."""
+    """The DNSSEC status of a zone."""
 
     zone: str
     serial: int
     signed: bool
     next: str
-    """What happens next, when, and what it waits for."""
+    """A sentence that describes the next step, when it happens, and what it is waiting for."""
     key_tag: int = 0
-    """Of the key that the parent zone's DS should refer to."""
+    """The tag of the key that the parent zone's DS record should refer to."""
     algorithm: int = 0
     dnskey: str = ""
-    """As in a master file."""
+    """That key's DNSKEY record data, in zone file format."""
     ds: str = ""
-    """What the parent zone needs, as in a master file; empty if it should have none."""
+    """The DS record data for the parent zone, in zone file format. Empty if the parent should have none."""
     renews_at_ms: int = 0
-    """When the first signatures are renewed."""
+    """When the next signatures are due for renewal."""
     expires_at_ms: int = 0
-    """When they would expire."""
+    """When the earliest signature expires unless it is renewed."""
     warnings: tuple[str, ...] = ()
-    """What will make validators refuse answers, and what to do."""
+    """Problems that make validators reject answers, each with its remedy."""
     keys: tuple[KeyStatus, ...] = ()
     steps: tuple[StepStatus, ...] = ()
-    """Of what `next` speaks of; none unless Aspen signs."""
+    """The stages of the process that `next` describes. Empty unless Aspen signs the zone."""
     parent: str = ""
-    """The parent zone, if Aspen enters the DS there."""
+    """The name of the parent zone, if Aspen manages the DS record there."""
 
 
 async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
-    """Of a zone or an origin. Raises `ZoneError.NotFound`, and for an origin `SigningKeyUnusable`."""
-    zones, name = signers.changes.zones, name_to_text(apex)
+    """Return the status of a zone or origin.
+
+    Raises `ZoneError.NotFound`, or `SigningKeyUnusable` for an origin.
+    """
+    zones = signers.changes.zones
+    name = name_to_text(apex)
     if apex not in signers.origins:
-        with zones.existing(apex) as authored:
-            return await _of_zone(signers, authored)
-    zone, keys = zones.get(apex) or signers.origins[apex], signers.of(apex).keys()
+        with zones.existing(apex) as stored_zone:
+            return await _zone_status(signers, stored_zone)
+    zone = zones.get(apex) or signers.origins[apex]
+    keys = signers.of(apex).keys()
     if keys is None:
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name))
-    step = _step(signers, apex, keys) or "Answers are signed while they are made; nothing is left to do."
-    return await _signed(signers, zone, step, keys.submitted[0].dnskey, keys)
+    step = _describe_next_step(signers, apex, keys) or "Answers are signed online; no action is needed."
+    return await _signed_status(signers, zone, step, keys.submitted[0].dnskey, keys)
 
 
-async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
-    apex, name = zone.apex, name_to_text(zone.apex)
+async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
+    apex = zone.apex
+    name = name_to_text(apex)
     dnssec = zone.dnssec_node(apex)
     if not dnssec:
         warnings: tuple[str, ...] = ()
         parent = signed_parent(signers.changes.zones, signers.origins, apex)
         if parent is not None and ds_at(parent, apex):
-            above = name_to_text(parent.apex)
+            parent_name = name_to_text(parent.apex)
             warnings = (
-                f"{above} has a DS record for the zone, so resolvers refuse its answers: sign it again, "
-                f"or `aspen record delete --zone {above} {name} DS`",
+                f"{parent_name} has a DS record for the zone, so resolvers reject its answers: sign it "
+                f"again, or run `aspen record delete --zone {parent_name} {name} DS`",
             )
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name), warnings=warnings)
-    now_s, least_s = int(signers.changes.now_s()), 1 << 31
+    now_s = int(signers.changes.now_s())
+    min_remaining_s = 1 << 31
     async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_LOOK_NAMES):
-        rrsigs = (each for _, node in batch for each in node[RRSIG].rdatas)
-        least_s = min(least_s, *(seconds_left(each, now_s) for each in rrsigs))
-    expires_s = now_s + least_s
+        rrsigs = (rrsig for _, node in batch for rrsig in node[RRSIG].rdatas)
+        min_remaining_s = min(min_remaining_s, *(seconds_left(rrsig, now_s) for rrsig in rrsigs))
+    expires_s = now_s + min_remaining_s
     renews_s = expires_s - DNSSEC_REFRESH_S
     keys: ZoneKeys | None = None
-    dnskey = max(dnssec[DNSKEY].rdatas)  # of several, one with SEP
+    dnskey = max(dnssec[DNSKEY].rdatas)  # The flags come first, so this prefers a key with the SEP flag.
     if zone.primaries:
-        step = f"{name} is signed by the server that it follows."
+        step = f"{name} is a secondary zone, signed by its primary."
     elif zone.presigned is not None:
         step = f"Another server signs this zone: import it again before {when_text(expires_s)}."
     else:
         try:
             keys = signers.changes.keys.of(zone.zone_id)
         except SigningKeyUnusable:
-            step = _CANT_OPEN
+            step = _CANT_DECRYPT
         else:
             dnskey = keys.submitted[0].dnskey
-            step = _step(signers, apex, keys)
+            step = _describe_next_step(signers, apex, keys)
             if keys.ring.expired(now_s) is not None and DNSKEY in others_records(apex, dnssec, keys):
                 step = (
-                    f"A key's lifetime is over. Another provider signs the zone, too: `aspen zone "
-                    f"rollover {name}`, then give it the new key."
+                    f"A key has reached the end of its lifetime. Another provider also signs the zone, so "
+                    f"run `aspen zone rollover {name}`, then give that provider the new key."
                 )
     if not step or (expires_s <= now_s and zone.presigned is None):
-        step = _renewal(now_s, renews_s, expires_s)
-    status = await _signed(signers, zone, step, dnskey, keys)
+        step = _describe_renewal(now_s, renews_s, expires_s)
+    status = await _signed_status(signers, zone, step, dnskey, keys)
     fault = "" if keys is None else expire_fault(apex, (zone.node(apex) or {})[SOA])
     warnings = (*status.warnings, fault) if fault else status.warnings
     return msgspec.structs.replace(
@@ -141,124 +152,135 @@ async def _of_zone(signers: Signers, zone: LmdbZone) -> SigningStatus:
     )
 
 
-async def _signed(
+async def _signed_status(
     signers: Signers, zone: ZoneReader, step: str, dnskey: bytes, keys: ZoneKeys | None
 ) -> SigningStatus:
-    """What zones and origins have in common. `keys` are None if this node doesn't sign with them."""
+    """Build the status of a signed zone or origin. `keys` is None if this node doesn't have the keys."""
     name = name_to_text(zone.apex)
-    leaves = keys is not None and keys.ring.at(Stage.LEAVE) is not None
+    is_leaving = keys is not None and keys.ring.at(Stage.LEAVE) is not None
     parent = parent_here(signers.changes.zones, zone.apex)
     return SigningStatus(
-        name,
-        zone.serial,
-        True,
-        step,
-        key_tag(dnskey),
-        dnskey[3],
-        format_rdata(DNSKEY, dnskey),
-        "" if leaves else format_rdata(DS, ds_of(zone.apex, dnskey)),
+        zone=name,
+        serial=zone.serial,
+        signed=True,
+        next=step,
+        key_tag=key_tag(dnskey),
+        algorithm=dnskey[_ALGORITHM_OFFSET],
+        dnskey=format_rdata(DNSKEY, dnskey),
+        ds="" if is_leaving else format_rdata(DS, ds_of(zone.apex, dnskey)),
         warnings=tuple(
-            f"{other} is answered here and {name} doesn't delegate it: resolvers refuse its answers until "
-            f"you `aspen record set --zone {name} {other} NS <server>`"
-            for other in await not_delegated(signers.changes.zones, signers.origins, zone)
+            f"this cluster also serves {child}, but {name} doesn't delegate it: resolvers reject its answers "
+            f"until you run `aspen record set --zone {name} {child} NS <server>`"
+            for child in await not_delegated(signers.changes.zones, signers.origins, zone)
         ),
         keys=() if keys is None else _key_statuses(keys),
-        steps=() if keys is None else _steps(keys.ring),
+        steps=() if keys is None else _step_statuses(keys.ring),
         parent="" if parent is None or parent.presigned or parent.primaries else name_to_text(parent.apex),
     )
 
 
-def _step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
-    """What happens next to the keys; empty if nothing does."""
-    zones, rollovers = signers.changes.zones, keys.ring.rollovers
-    is_waiting, parent = not rollovers or keys.ring.at(Stage.JOIN) is not None, parent_here(zones, apex)
+def _describe_next_step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
+    """Describe the next step for the keys, or return an empty string if there is none."""
+    zones = signers.changes.zones
+    rollovers = keys.ring.rollovers
+    is_waiting = not rollovers or keys.ring.at(Stage.JOIN) is not None
+    parent = parent_here(zones, apex)
     if is_waiting and parent is not None and signed_parent(zones, signers.origins, apex) is None:
         return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent.apex)}`."
-    return _sentence(name_to_text(apex), _first(keys.ring), keys.ring.may_have_ds) if rollovers else ""
+    return (
+        _describe_rollover(name_to_text(apex), _most_urgent(keys.ring), keys.ring.may_have_ds)
+        if rollovers
+        else ""
+    )
 
 
-def _first(ring: KeyRing) -> Rollover:
-    """First what has no time: an operator may have to do something."""
-    return ring.at(Stage.LEAVE, Stage.SETTLE) or min(ring.rollovers, key=lambda each: each.until_s)
+def _most_urgent(ring: KeyRing) -> Rollover:
+    """Choose the rollover to report, preferring one without a deadline, which may need the operator."""
+    return ring.at(Stage.LEAVE, Stage.SETTLE) or min(ring.rollovers, key=lambda rollover: rollover.until_s)
 
 
-def _steps(ring: KeyRing) -> tuple[StepStatus, ...]:
+def _step_statuses(ring: KeyRing) -> tuple[StepStatus, ...]:
     if not ring.rollovers:
         return StepStatus("settle", "done"), StepStatus("join", "done")
-    now = _first(ring)
-    return tuple(
-        StepStatus(stage.name.lower(), "now", now.until_s * 1_000, now.waits_for)
-        if stage is now.stage
-        else StepStatus(stage.name.lower(), "done" if stage < now.stage else "later")
-        for stage in now.stages
-    )
+    current = _most_urgent(ring)
+    steps = []
+    for stage in current.stages:
+        name = stage.name.lower()
+        if stage is current.stage:
+            steps.append(StepStatus(name, "now", current.until_s * 1_000, current.waits_for))
+        else:
+            steps.append(StepStatus(name, "done" if stage < current.stage else "later"))
+    return tuple(steps)
 
 
 def _key_statuses(keys: ZoneKeys) -> tuple[KeyStatus, ...]:
     def status(key: ZoneKey) -> KeyStatus:
         role = Role(key.role).name.lower()
         signs = key in keys.zone_signers or (key in keys.key_signers and key.role is Role.KSK)
-        policy, since_ms = keys.ring.policy, key.stored.since_s * 1_000
+        policy = keys.ring.policy
+        since_ms = key.stored.since_s * 1_000
         lifetime_s = policy.ksk_lifetime_s if key.role & Role.KSK else policy.zsk_lifetime_s
         return KeyStatus(key.tag, key.algorithm, role, key in keys.published, signs, since_ms, lifetime_s)
 
     return tuple(status(key) for key in dict.fromkeys((*keys.published, *keys.zone_signers)))
 
 
-def _sentence(name: str, rollover: Rollover, may_have_ds: bool) -> str:
-    """Without a time, the stage waits for something else."""
+def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
+    """Describe a rollover's next step. A stage without a deadline is waiting for an event instead."""
     on = f"On {when_text(rollover.until_s)}" if rollover.until_s else ""
-    lacks = f" ({rollover.waits_for})" if rollover.waits_for else ""
-    ds = f"the DS record of `aspen zone ds {name}`"
-    if rollover.spread_s and lacks:
-        return f"The next step waits: {rollover.waits_for}."
+    detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
+    ds = f"the DS record from `aspen zone ds {name}`"
+    if rollover.spread_s and detail:
+        return f"The next step is delayed: {rollover.waits_for}."
     match rollover.stage:
         case Stage.SETTLE if may_have_ds:
             later = f"on {when_text(rollover.until_s)}" if on else "later"
             return f"If the parent zone has {ds} already, leave it there. If not, add it {later}."
         case Stage.SETTLE if on:
-            return f"{on}, when no cache has unsigned answers any more, the parent zone can get {ds}."
+            return f"{on}, when unsigned answers have expired from caches, the parent zone can get {ds}."
         case Stage.SETTLE:
-            return f"The parent zone can get {ds} later: the leader is finding out when."
+            return f"The parent zone can get {ds} later: the leader is calculating when."
         case Stage.JOIN:
-            return f"Validators trust the zone once its parent zone has {ds}{lacks}."
+            return f"Validators trust the zone once its parent zone has {ds}{detail}."
         case Stage.PRESIGN if on:
             return f"{on}, when caches have signatures of both algorithms, the new key is published."
         case Stage.PRESIGN:
-            return "The leader is signing everything with the new key, too; then it publishes the key."
-        case Stage.PUBLISH if lacks:
+            return "The leader is adding signatures with the new key; then it publishes the key."
+        case Stage.PUBLISH if detail:
             return (
-                f"The new key signs the zone once all its servers publish it{lacks}. If the leader can't ask "
-                f"them, run `aspen zone key-seen {name}`."
+                f"The new key signs the zone once all its servers publish it{detail}. If the leader can't "
+                f"query them, run `aspen zone key-seen {name}`."
             )
         case Stage.PUBLISH | Stage.WITHDRAW if not on:
-            return "The leader is finding out when every resolver knows the new key."
+            return "The leader is calculating when every resolver will have the new key."
         case Stage.PUBLISH if rollover.roles & Role.KSK:
-            return f"{on}, when every resolver knows the new key, its DS can replace the old one."
+            return f"{on}, when every resolver has the new key, its DS can replace the old one."
         case Stage.PUBLISH:
-            return f"{on}, when every resolver knows the new key, it begins to sign the zone."
+            return f"{on}, when every resolver has the new key, it starts signing the zone."
         case Stage.SUBMIT if on:
             return f"{on}, when the TTL of the old DS has passed, the new key takes over."
         case Stage.SUBMIT:
-            return f"The new key takes over once the parent zone has {ds}, and no old one{lacks}."
+            return f"The new key takes over once the parent zone has {ds}, and no old one{detail}."
         case Stage.RESIGN if on:
-            return f"{on}, when no cache has signatures of the old key, it is removed; nothing is left to do."
+            return f"{on}, when its signatures have left caches, the old key is removed; no action is needed."
         case Stage.RESIGN:
-            return "The leader is signing everything with the new key; nothing is left to do."
+            return "The leader is re-signing the zone with the new key; no action is needed."
         case Stage.WITHDRAW:
-            return f"{on}, the signatures of the old algorithm are removed; nothing is left to do."
+            return f"{on}, the signatures of the old algorithm are removed; no action is needed."
         case Stage.LEAVE if on:
             return f"{on}, when the TTL of its DS has passed, the zone becomes unsigned."
-    return f"The zone becomes unsigned once its parent zone has removed the DS{lacks}."
+    return f"The zone becomes unsigned once its parent zone has removed the DS{detail}."
 
 
-def _renewal(now_s: int, renews_s: int, expires_s: int) -> str:
+def _describe_renewal(now_s: int, renews_s: int, expires_s: int) -> str:
     expiry = when_text(expires_s)
     if expires_s <= now_s:
         return (
-            f"Signatures expired on {expiry}: validators refuse answers until the cluster has a leader that "
-            "can open the zone's key."
+            f"Signatures expired on {expiry}: validators reject answers until the cluster has a leader that "
+            "can decrypt the zone's key."
         )
     if renews_s <= now_s:
-        return f"The leader renews signatures before the first expire on {expiry}; nothing is left to do."
-    return f"The first signatures are renewed on {when_text(renews_s)}, by themselves; nothing is left to do."
+        return (
+            f"The leader renews the signatures before they start to expire on {expiry}; no action is needed."
+        )
+    return f"The next signatures are renewed automatically on {when_text(renews_s)}; no action is needed."

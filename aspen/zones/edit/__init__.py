@@ -1,1 +1,1 @@
-"""Edits zones: record changes, imports, undo, ALIAS records, and the signatures that changes need."""
+"""Zone editing: record changes, imports, undo, ALIAS records, and signing of changes."""

@@ -1,4 +1,9 @@
-"""Works out how a zone's ALIAS change together with its records, by the local replica."""
+"""Computes how an edit of a zone affects its ALIAS records.
+
+ALIAS records are stored as cluster settings, separately from the zone's other records. `AliasEdit` reads
+them from the local replica, applies the edit in memory, and returns the setting changes that must be
+committed together with it.
+"""
 
 from __future__ import annotations
 
@@ -16,76 +21,95 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.proposing import Terms, check_editable
 
 
-def ends_alias(step: RecordUpdate) -> bool:
-    return step.kind is ChangeKind.DELETE_NAME or (step.kind is ChangeKind.ADD and step.rrtype == CNAME)
+def ends_alias(update: RecordUpdate) -> bool:
+    """Return True if the update implicitly removes an ALIAS: it deletes the name or adds a CNAME."""
+    return update.kind is ChangeKind.DELETE_NAME or (update.kind is ChangeKind.ADD and update.rrtype == CNAME)
 
 
 class AliasEdit:
+    """The ALIAS records of one zone, keyed by owner name, before and after an edit."""
+
     def __init__(self, zones: LmdbZones, apex: bytes) -> None:
-        self._apex, self._settings = apex, LmdbSettings(zones.store)
-        found = read_aliases(self._settings.under(alias_setting(apex)).items())
-        self.before = {alias.owner: alias for alias in found}
-        self.now = dict(self.before)
-        self._others: list[Alias] | None = None
-        """Those of other zones, once they are needed."""
+        self._apex = apex
+        self._settings = LmdbSettings(zones.store)
+        stored = read_aliases(self._settings.under(alias_setting(apex)).items())
+        self.before = {alias.owner: alias for alias in stored}
+        self.after = dict(self.before)
+        self._other_aliases: list[Alias] | None = None
+        """The aliases of all other zones, loaded on first use."""
 
     def set(self, owner: bytes, target: bytes, ttl: int) -> None:
-        """Raises `InputError`."""
-        if self._others is None:
-            everywhere = read_aliases(self._settings.under(PREFIX).items())
-            self._others = [alias for alias in everywhere if alias.apex != self._apex]
-        targets = {name_to_text(each.owner): each.target for each in (*self._others, *self.now.values())}
-        name, at = name_to_text(owner), name_to_text(target.lower())
-        while at != name and at in targets:
-            at = targets.pop(at).lower()
-        if at == name:
-            raise InputError("a name can't be an ALIAS of itself, nor of one whose ALIAS leads back to it")
+        """Add or replace an ALIAS. Raises `InputError` if it would form a loop or exceed a limit."""
+        if self._other_aliases is None:
+            all_aliases = read_aliases(self._settings.under(PREFIX).items())
+            self._other_aliases = [alias for alias in all_aliases if alias.apex != self._apex]
+        aliases = (*self._other_aliases, *self.after.values())
+        targets = {name_to_text(alias.owner): alias.target for alias in aliases}
+        name = name_to_text(owner)
+        next_name = name_to_text(target.lower())
+        while next_name != name and next_name in targets:
+            next_name = targets.pop(next_name).lower()
+        if next_name == name:
+            raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
         if len(alias_setting(self._apex, owner).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")
-        if owner not in self.now and len(self._others) + len(self.now) >= limits.ALIASES:
-            raise InputError(f"there are {limits.ALIASES} names with ALIAS")
-        ttl = limits.ALIAS_TTL_S if ttl == OPEN_TTL else ttl
-        self.now[owner] = Alias(self._apex, owner, name_to_text(target), ttl)
+        if owner not in self.after and len(self._other_aliases) + len(self.after) >= limits.ALIASES:
+            raise InputError(f"the cluster has reached the limit of {limits.ALIASES} ALIAS records")
+        if ttl == OPEN_TTL:
+            ttl = limits.ALIAS_TTL_S
+        self.after[owner] = Alias(self._apex, owner, name_to_text(target), ttl)
 
-    def take(self, step: RecordUpdate) -> None:
-        """Follow a step of any type. Raises `InputError`."""
-        if step.rrtype == ALIAS and step.kind is ChangeKind.ADD:
-            self.set(step.owner, step.rdata, step.ttl)
-        elif step.rrtype == ALIAS or ends_alias(step):
-            self.now.pop(step.owner, None)
+    def apply(self, update: RecordUpdate) -> None:
+        """Apply the effect that an update of any record type has on the aliases. Raises `InputError`."""
+        if update.rrtype == ALIAS and update.kind is ChangeKind.ADD:
+            self.set(update.owner, update.rdata, update.ttl)
+        elif update.rrtype == ALIAS or ends_alias(update):
+            self.after.pop(update.owner, None)
 
-    def edit(self, zone: LmdbZone, steps: Sequence[RecordUpdate]) -> list[RecordUpdate]:
-        """Follow the steps. Returns those that must come before them: the addresses of a deleted ALIAS go
-        with it. Raises `ZoneError`, `InputError`."""
+    def edit(self, zone: LmdbZone, updates: Sequence[RecordUpdate]) -> list[RecordUpdate]:
+        """Apply the updates, and return additional updates that must run before them.
+
+        The additional updates delete the A and AAAA records of each deleted ALIAS. Raises `ZoneError` or
+        `InputError`.
+        """
         check_editable(zone)
-        has_cname = {step.owner: step.kind is ChangeKind.ADD for step in steps if _is_about_cname(step)}
-        for step in steps:
-            self.take(step)
-        for owner in {step.owner for step in steps if step.rrtype == ALIAS and step.kind is ChangeKind.ADD}:
+        has_cname = {
+            update.owner: update.kind is ChangeKind.ADD for update in updates if _affects_cname(update)
+        }
+        for update in updates:
+            self.apply(update)
+        alias_updates = [update for update in updates if update.rrtype == ALIAS]
+        for owner in {update.owner for update in alias_updates if update.kind is ChangeKind.ADD}:
             if has_cname.get(owner, CNAME in (zone.node(owner) or ())):
                 reason = "there is a CNAME at this name: delete it first"
                 raise ZoneError.RuleBroken(reason, rule="cname-alone")
-        named = {step.owner for step in steps if step.rrtype == ALIAS}
-        gone = sorted(named & (self.before.keys() - self.now.keys()))
-        return [RecordUpdate(ChangeKind.DELETE_RRSET, owner, kind) for owner in gone for kind in (A, AAAA)]
+        owners = {update.owner for update in alias_updates}
+        deleted = sorted(owners & (self.before.keys() - self.after.keys()))
+        return [
+            RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for owner in deleted for rrtype in (A, AAAA)
+        ]
 
-    def displaced(self, zone: LmdbZone, steps: Sequence[RecordUpdate]) -> tuple[ZoneRecord, ...]:
-        """`ZoneBy.displaced`: the addresses of names with a new ALIAS that the steps leave alone."""
-        touched = {(step.owner, step.rrtype) for step in steps}  # `DELETE_NAME` has type 0
-        return tuple(
-            ZoneRecord(owner, rrtype, rrset.ttl, rdata)
-            for owner in sorted(self.now.keys() - self.before.keys())
-            for rrtype, rrset in (zone.node(owner) or {}).items()
-            if rrtype in (A, AAAA) and touched.isdisjoint({(owner, rrtype), (owner, 0)})
-            for rdata in rrset.rdatas
-        )
+    def displaced(self, zone: LmdbZone, updates: Sequence[RecordUpdate]) -> tuple[ZoneRecord, ...]:
+        """Return the address records that new aliases will overwrite, for `ZoneBy.displaced`.
 
-    def within(self, terms: Terms) -> Terms:
-        gone = [SettingDelete(alias_setting(self._apex, at)) for at in self.before if at not in self.now]
-        new = [alias for owner, alias in self.now.items() if alias != self.before.get(owner)]
-        puts = [SettingPut(alias_setting(self._apex, alias.owner), alias.value) for alias in new]
-        return terms._replace(aliases=(*gone, *puts))
+        RRsets that the updates change explicitly are omitted.
+        """
+        touched = {(update.owner, update.rrtype) for update in updates}  # `DELETE_NAME` has type 0.
+        records: list[ZoneRecord] = []
+        for owner in sorted(self.after.keys() - self.before.keys()):
+            for rrtype, rrset in (zone.node(owner) or {}).items():
+                if rrtype in (A, AAAA) and touched.isdisjoint({(owner, rrtype), (owner, 0)}):
+                    records += [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
+        return tuple(records)
+
+    def attach_to(self, metadata: Terms) -> Terms:
+        """Return a copy of `metadata` that carries the setting changes of this edit."""
+        deleted = [owner for owner in self.before if owner not in self.after]
+        changed = [alias for owner, alias in self.after.items() if alias != self.before.get(owner)]
+        deletes = [SettingDelete(alias_setting(self._apex, owner)) for owner in deleted]
+        puts = [SettingPut(alias_setting(self._apex, alias.owner), alias.value) for alias in changed]
+        return metadata._replace(aliases=(*deletes, *puts))
 
 
-def _is_about_cname(step: RecordUpdate) -> bool:
-    return step.rrtype == CNAME or step.kind is ChangeKind.DELETE_NAME
+def _affects_cname(update: RecordUpdate) -> bool:
+    return update.rrtype == CNAME or update.kind is ChangeKind.DELETE_NAME

@@ -1,8 +1,8 @@
-"""ALIAS: a name that has the addresses of another one, also at the apex of a zone, where CNAME can't be.
+"""ALIAS records, which give a name the addresses of another name. Unlike a CNAME, they work at the apex.
 
-An alias is a setting of the cluster, which `ZoneAuthor` changes. The leader looks up the target in its
-replica and writes the addresses into the zone when they differ. So they are signed, transferred and answered
-like other records.
+Each alias is stored as a cluster setting, which `ZoneAuthor` changes. The leader periodically resolves the
+target in its replica and copies the A and AAAA records into the zone when they differ. From there they are
+signed, transferred and served like any other records.
 """
 
 from __future__ import annotations
@@ -37,36 +37,38 @@ _Change = tuple[Alias, list[RecordUpdate]]
 
 
 class Aliases:
+    """Access to the ALIAS records of all zones."""
+
     def __init__(self, settings: LmdbSettings, proposer: Proposer, view: Callable[[], View | None]) -> None:
-        """`view` returns the data that DNS answers from; None while there is none."""
+        """`view` returns the data that the DNS server answers from, or None if it isn't available."""
         self._settings = settings
         self._proposer = proposer
         self.view = view
 
     def all(self) -> Iterator[Alias]:
-        return self._under(PREFIX)
+        return self._with_prefix(PREFIX)
 
     def within(self, apex: bytes) -> list[Alias]:
-        """Those of a zone, in the order of names."""
-        return list(self._under(alias_setting(apex)))
+        """Return the aliases of a zone, sorted by name."""
+        return list(self._with_prefix(alias_setting(apex)))
 
     def findings(self, apex: bytes, owner: bytes | None) -> Iterator[ZoneFinding]:
-        """As `check_zone`."""
+        """Yield a lint warning for each alias with a target outside the cluster (see `check_zone`)."""
         for alias in self.within(apex):
             if owner in (None, alias.owner) and self.is_outside(alias.folded_target):
-                reason = f"the cluster doesn't hold the name {alias.target}, so the ALIAS gives no addresses"
+                reason = f"the cluster doesn't serve the name {alias.target}, so the ALIAS has no addresses"
                 yield ZoneFinding("warning", name_to_text(alias.owner), TYPE, "no-address", reason)
 
     def is_outside(self, target: bytes) -> bool:
-        """Whether the cluster doesn't hold a name. A node without DNS can't tell."""
+        """Return True if the cluster isn't authoritative for `target`. Always False on a node without DNS."""
         view = self.view()
         return view is not None and not locate(view, target, A)
 
     def has(self, alias: Alias) -> bool:
-        """Whether it is still as it was read."""
-        return alias in self._under(alias_setting(alias.apex, alias.owner))
+        """Return True if the alias still exists unchanged."""
+        return alias in self._with_prefix(alias_setting(alias.apex, alias.owner))
 
-    def _under(self, prefix: str) -> Iterator[Alias]:
+    def _with_prefix(self, prefix: str) -> Iterator[Alias]:
         return read_aliases(self._settings.under(prefix).items())
 
     async def forget(self, alias: Alias) -> None:
@@ -74,7 +76,7 @@ class Aliases:
 
 
 class AliasDuty:
-    """Writes the addresses of targets into zones (`Duty`)."""
+    """Periodic leader task that copies the addresses of ALIAS targets into zones."""
 
     name = "aliases"
     interval_ms = limits.ALIAS_CHECK_MS
@@ -83,20 +85,22 @@ class AliasDuty:
         self._aliases = aliases
         self._author = author
         self._failed: dict[Alias, int] = {}
-        """Aliases that a zone can't have, and when that was last tried."""
+        """The time of the last attempt for each alias that failed."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         view = self._aliases.view()
         if view is None:
             return False
-        if view.services is not None:  # else the zone would change with each turn
+        if view.services is not None:  # Round-robin rotation would change the zone on every run.
             view = view._replace(services=view.services.without_turns())
         self._failed = {
             alias: at_ms
             for alias, at_ms in self._failed.items()
             if abs(now_ms - at_ms) < limits.ALIAS_RETRY_MS
         }
-        pace, waiting, sizes = Pace(), dict[bytes, list[_Change]](), Counter[bytes]()
+        pace = Pace()
+        pending: dict[bytes, list[_Change]] = {}
+        sizes = Counter[bytes]()
         aliases = tuple(self._aliases.all())
         targets = {(alias.apex, alias.owner): alias.folded_target for alias in aliases}
         for alias in aliases:
@@ -105,82 +109,89 @@ class AliasDuty:
             await pace.rest()
             try:
                 with pace:
-                    steps = _steps(view, alias)
-                    if steps and _leads_back(view, alias, targets):
-                        raise InputError("it leads back to itself")
+                    updates = _address_updates(view, alias)
+                    if updates and _leads_into_loop(view, alias, targets):
+                        raise InputError("the ALIAS is part of a loop")
             except (UnknownKey, InputError) as error:
-                self._fail(alias, now_ms, error)
+                self._record_failure(alias, now_ms, error)
                 continue
-            if steps is None:  # a dynamic update has put a CNAME there
+            if updates is None:  # A dynamic update has replaced the alias with a CNAME.
                 await self._aliases.forget(alias)
-            elif steps:
-                waiting.setdefault(alias.apex, []).append((alias, steps))
-                sizes[alias.apex] += len(steps)
+            elif updates:
+                pending.setdefault(alias.apex, []).append((alias, updates))
+                sizes[alias.apex] += len(updates)
                 if sizes[alias.apex] >= limits.ALIAS_CHANGES:
                     del sizes[alias.apex]
-                    await self._make(waiting.pop(alias.apex), now_ms)
-        for changes in waiting.values():
-            await self._make(changes, now_ms)
+                    await self._apply(pending.pop(alias.apex), now_ms)
+        for changes in pending.values():
+            await self._apply(changes, now_ms)
         return False
 
-    async def _make(self, changes: Sequence[_Change], now_ms: int) -> None:
-        """Make changes of one zone by one command. If it is refused, find out which of them can't be made."""
-        changes = [(alias, steps) for alias, steps in changes if self._aliases.has(alias)]  # not deleted
+    async def _apply(self, changes: Sequence[_Change], now_ms: int) -> None:
+        """Apply changes to one zone in one command. If it is rejected, bisect to find the failing aliases."""
+        # Skip aliases that have been changed or deleted in the meantime.
+        changes = [(alias, updates) for alias, updates in changes if self._aliases.has(alias)]
         if not changes:
             return
         first, _ = changes[0]
         try:
-            await self._author.edit(first.apex, [step for _, steps in changes for step in steps])
+            await self._author.edit(first.apex, [update for _, updates in changes for update in updates])
         except ZoneError as error:
             if len(changes) == 1:
-                self._fail(first, now_ms, error)
+                self._record_failure(first, now_ms, error)
                 return
             middle = len(changes) // 2
-            await self._make(changes[:middle], now_ms)
-            await self._make(changes[middle:], now_ms)
+            await self._apply(changes[:middle], now_ms)
+            await self._apply(changes[middle:], now_ms)
 
-    def _fail(self, alias: Alias, now_ms: int, error: Exception) -> None:
+    def _record_failure(self, alias: Alias, now_ms: int, error: Exception) -> None:
         self._failed[alias] = now_ms
-        names = {"name": name_to_text(alias.owner), "target": alias.target}
-        log.warning("an ALIAS can't be followed", **names, reason=str(error))
+        log.warning(
+            "alias_update_failed", name=name_to_text(alias.owner), target=alias.target, reason=str(error)
+        )
 
 
-def _steps(view: View, alias: Alias) -> list[RecordUpdate] | None:
-    """The changes that give the name the target's addresses. None if a CNAME has replaced the alias."""
+def _address_updates(view: View, alias: Alias) -> list[RecordUpdate] | None:
+    """Return the updates that give an alias its target's addresses, or None if a CNAME has replaced it."""
     zone = view.zones.get(alias.apex)
     if zone is None:
         return []
-    node, owner, steps = zone.node(alias.owner) or {}, alias.owner, list[RecordUpdate]()
+    owner = alias.owner
+    node = zone.node(owner) or {}
+    updates: list[RecordUpdate] = []
     if CNAME in node:
         return None
     for rrtype in (A, AAAA):
-        found = _addresses(view, alias, rrtype)
+        addresses = _target_addresses(view, alias, rrtype)
         current = node.get(rrtype)
-        if found is None or found == current:
+        if addresses is None or addresses == current:
             continue
         if current is not None:
-            steps.append(RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype))
-        steps += [RecordUpdate(ChangeKind.ADD, owner, rrtype, found.ttl, rdata) for rdata in found.rdatas]
-    return steps
+            updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype))
+        updates += [
+            RecordUpdate(ChangeKind.ADD, owner, rrtype, addresses.ttl, rdata) for rdata in addresses.rdatas
+        ]
+    return updates
 
 
-def _leads_back(view: View, alias: Alias, targets: Mapping[tuple[bytes, bytes], bytes]) -> bool:
-    """Whether it leads into a loop of ALIAS, where addresses would go round for ever."""
-    seen, at = set[tuple[bytes, bytes]](), (alias.apex, alias.owner)
-    while at in targets and at not in seen:
-        seen.add(at)
-        name = targets[at]
+def _leads_into_loop(view: View, alias: Alias, targets: Mapping[tuple[bytes, bytes], bytes]) -> bool:
+    """Return True if the alias leads into a loop of aliases, in which addresses would circulate forever."""
+    seen: set[tuple[bytes, bytes]] = set()
+    current = (alias.apex, alias.owner)
+    while current in targets and current not in seen:
+        seen.add(current)
+        name = targets[current]
         if locate(view, name, A) is None:
             return False
         for records in resolve(view, name, A, UNKNOWN).answer:
             if records.rrtype == CNAME:
                 name = records.rdatas[0].lower()
-        at = _source(view, name)
-    return at in seen
+        current = _answering_owner(view, name)
+    return current in seen
 
 
-def _source(view: View, name: bytes) -> tuple[bytes, bytes]:
-    """The zone and the name whose records answer for a name: its own, or those of a wildcard (RFC 4592)."""
+def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
+    """Return the apex and the owner name that answer for `name`. The owner may be a wildcard (RFC 4592)."""
     zone = locate(view, name, A)
     if zone is None or isinstance(zone, KeySource):
         return b"", name
@@ -191,16 +202,16 @@ def _source(view: View, name: bytes) -> tuple[bytes, bytes]:
     return zone.apex, b"\x01*" + name
 
 
-def _addresses(view: View, alias: Alias, rrtype: int) -> RRset | None:
-    """The target's addresses; none if it has none. None if the target isn't held here."""
+def _target_addresses(view: View, alias: Alias, rrtype: int) -> RRset | None:
+    """Return the target's addresses, which may be an empty RRset, or None if it can't be resolved locally."""
     target = name_from_text(alias.target)
     if locate(view, target.lower(), rrtype) is None:
         return None
     resolution = resolve(view, target, rrtype, UNKNOWN)
     if resolution.rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
         return None
-    found = [records for records in resolution.answer if records.rrtype == rrtype]
-    if not found:
+    rrsets = [records for records in resolution.answer if records.rrtype == rrtype]
+    if not rrsets:
         return RRset(0, ())
     ttl = min(alias.ttl, *(records.ttl for records in resolution.answer))
-    return make_rrset(rrtype, ttl, (rdata for records in found for rdata in records.rdatas))
+    return make_rrset(rrtype, ttl, (rdata for records in rrsets for rdata in records.rdatas))

@@ -1,6 +1,7 @@
-"""Changes zones for operators: for HTTP and the Python API.
+"""Zone operations for operators, shared by the HTTP API and the Python API.
 
-Reads the records as text (`authored_text`), proposes commands, and raises `ZoneError` if they are refused.
+`ZoneAuthor` parses records from text (see `aspen.dns.zones.record_input`), proposes the commands, and raises
+`ZoneError` if they are rejected.
 """
 
 from __future__ import annotations
@@ -64,25 +65,35 @@ log = structlog.get_logger("aspen.dns.updates")
 
 _FIRST_SERIAL: Final = 1
 NeedRecords = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
-"""`Caller.need_records`: raises unless the author may change these names and types in a zone."""
+"""A permission check such as `Caller.need_records`. It receives a zone's apex and (name, type) pairs, and
+raises an error unless the author may change all of them."""
 
 
 class ZoneAuthor:
-    """Every method raises `ZoneError` or `ProposalError`, and for an ALIAS `InputError`.
+    """Creates, edits, imports and deletes zones on behalf of one author.
 
-    With a `serial`, a change holds for that serial of the zone only. Otherwise it raises
+    Every method can raise `ZoneError` or `ProposalError`, and `InputError` for an invalid ALIAS.
+
+    A `serial` argument makes a change conditional: if the zone has a different serial, the method raises
     `ZoneError.PrerequisiteFailed`.
     """
 
     def __init__(
-        self, changes: PlainChanges, author: Author | None = None, need: NeedRecords | None = None
+        self,
+        changes: PlainChanges,
+        author: Author | None = None,
+        check_permissions: NeedRecords | None = None,
     ) -> None:
-        """The history names the `author`. There is none for what nodes derive."""
-        self._changes, self._proposer, self._zones = changes, changes.proposer, changes.zones
-        self._terms, self._need = Terms(author), need
+        """`author` is recorded in the zone history. It is None for changes that the cluster makes itself."""
+        self._changes = changes
+        self._proposer = changes.proposer
+        self._zones = changes.zones
+        self._metadata = Terms(author)
+        self._check_permissions = check_permissions
 
-    def by(self, author: Author, need: NeedRecords | None = None) -> ZoneAuthor:
-        return ZoneAuthor(self._changes, author, need)
+    def by(self, author: Author, check_permissions: NeedRecords | None = None) -> ZoneAuthor:
+        """Return a copy that acts on behalf of `author`."""
+        return ZoneAuthor(self._changes, author, check_permissions)
 
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)
@@ -98,15 +109,15 @@ class ZoneAuthor:
         return settings
 
     async def _propose_settings(
-        self, command: ZoneCreate | ZoneConfigure, shown: Sequence[str] = ()
+        self, command: ZoneCreate | ZoneConfigure, record_texts: Sequence[str] = ()
     ) -> ZoneResult:
         try:
-            result = await self._propose(command, self._terms, shown)
+            result = await self._propose(command, self._metadata, record_texts)
         except LevelTooLow:
             if required_level(command) != KEYED_ACL_LEVEL:
                 raise
             await wait_for_level(LmdbSettings(self._zones.store), KEYED_ACL_LEVEL, "supports NETWORK#KEY")
-            result = await self._propose(command, self._terms, shown)
+            result = await self._propose(command, self._metadata, record_texts)
         if stored_acl(command.settings.update_acl).is_open:
             log.warning("zone_accepts_unsigned_updates", zone=name_to_text(command.apex))
         return result
@@ -114,22 +125,24 @@ class ZoneAuthor:
     async def delete(self, apex: bytes, *, serial: int | None = None) -> ZoneResult:
         await self._proposer.barrier(Consistency.CONSISTENT)
         aliases = AliasEdit(self._zones, apex)
-        aliases.now.clear()
-        return await self._propose(ZoneDelete(apex), aliases.within(self._terms._replace(serial=serial)))
+        aliases.after.clear()
+        return await self._propose(
+            ZoneDelete(apex), aliases.attach_to(self._metadata._replace(serial=serial))
+        )
 
     async def restore(self, apex: bytes, deletion: Entry) -> ZoneResult:
-        """Bring a deleted zone back with its ALIAS, and then what its signed parent zone lost with it."""
+        """Restore a deleted zone with its ALIAS records, and then its delegation in a signed parent zone."""
         aliases = AliasEdit(self._zones, apex)
         for record in deletion.removed:
             aliases.set(record.owner, record.rdata, record.ttl)
         with ZoneHistory(self._zones.store, apex) as history:
-            kept = history.kept(deletion)
-        result = await self._propose(ZoneRestore(apex, deletion.number), aliases.within(self._terms))
-        if kept is not None and (edit := self._delegation(apex, kept.delegation)) is not None:
+            retained = history.retained(deletion)
+        result = await self._propose(ZoneRestore(apex, deletion.number), aliases.attach_to(self._metadata))
+        if retained is not None and (edit := self._restore_delegation(apex, retained.delegation)) is not None:
             await self._changes.make(edit)
         return result
 
-    def _delegation(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
+    def _restore_delegation(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
         parent = parent_here(self._zones, apex)
         if not records or parent is None or NS in (parent.node(apex) or ()):
             return None
@@ -138,101 +151,119 @@ class ZoneAuthor:
     async def change(
         self, apex: bytes, changes: Sequence[RecordChange], *, serial: int | None = None, large: bool = False
     ) -> ZoneResult:
-        """Make all of the changes, or none. There may be `ZONE_BATCH_RECORDS`; if `large`, as many as a
-        `ZoneStep` has records."""
-        if not self._zones.has(apex):  # perhaps it is only this replica that hasn't heard of it yet
+        """Apply the changes atomically.
+
+        The limit is `ZONE_BATCH_RECORDS` records, or `ZONE_STEP_RECORDS` if `large` is set.
+        """
+        if not self._zones.has(apex):  # The zone may be so new that this replica doesn't have it yet.
             await self._proposer.barrier(Consistency.CONSISTENT)
-        asked = changes, apex, self._zones.existing(apex).settings.default_ttl_s
+        default_ttl_s = self._zones.existing(apex).settings.default_ttl_s
         if large:
-            steps, shown = await asyncio.to_thread(_steps, *asked, limits.ZONE_STEP_RECORDS)
+            updates, record_texts = await asyncio.to_thread(
+                _parse_changes, changes, apex, default_ttl_s, limits.ZONE_STEP_RECORDS
+            )
         else:
-            steps, shown = _steps(*asked, limits.ZONE_BATCH_RECORDS)
-        return await self.edit(apex, steps, shown, serial=serial, large=large)
+            updates, record_texts = _parse_changes(changes, apex, default_ttl_s, limits.ZONE_BATCH_RECORDS)
+        return await self.edit(apex, updates, record_texts, serial=serial, large=large)
 
     async def edit(
         self,
         apex: bytes,
-        steps: Iterable[RecordUpdate],
-        shown: Sequence[str] = (),
+        updates: Iterable[RecordUpdate],
+        record_texts: Sequence[str] = (),
         *,
         serial: int | None = None,
         large: bool = False,
     ) -> ZoneResult:
-        """As `change`. `shown` has the author's text of each step, for error messages. Steps may have the
-        type `ALIAS`. If they are `large` and don't fit one command, the zone is written anew."""
-        steps = tuple(steps)
-        terms = self._terms._replace(serial=serial, at_once=large and len(steps) > limits.ZONE_UPDATE_CHANGES)
-        if any(step.rrtype == ALIAS or ends_alias(step) for step in steps):
+        """Apply parsed updates atomically. They may include updates of type `ALIAS`.
+
+        `record_texts` contains the user's text of each update, for error messages. If `large` is set and the
+        updates don't fit in one command, the whole zone is rewritten.
+        """
+        updates = tuple(updates)
+        must_be_atomic = large and len(updates) > limits.ZONE_UPDATE_CHANGES
+        metadata = self._metadata._replace(serial=serial, must_be_atomic=must_be_atomic)
+        if any(update.rrtype == ALIAS or ends_alias(update) for update in updates):
+            # Aliases are settings, so they move from the updates to the metadata.
             await self._proposer.barrier(Consistency.CONSISTENT)
             aliases = AliasEdit(self._zones, apex)
             with self._zones.existing(apex) as zone:
-                first = aliases.edit(zone, steps)
-                terms = aliases.within(terms)._replace(displaced=aliases.displaced(zone, steps))
-            if self._need is not None:  # a CNAME ends an ALIAS without naming it
-                self._need(apex, ((owner, "ALIAS") for owner in aliases.before.keys() - aliases.now.keys()))
-            own = [at for at, step in enumerate(steps) if step.rrtype != ALIAS]
-            terms = terms._replace(at_once=terms.at_once or len(own) < len(steps) > 1)
-            shown = [""] * len(first) + [shown[at] for at in own if at < len(shown)]
-            steps = (*first, *(steps[at] for at in own))
-        command = ZoneEdit(apex, steps)
+                cleanup = aliases.edit(zone, updates)
+                metadata = aliases.attach_to(metadata)._replace(displaced=aliases.displaced(zone, updates))
+            if self._check_permissions is not None:  # Adding a CNAME deletes an ALIAS implicitly.
+                deleted = aliases.before.keys() - aliases.after.keys()
+                self._check_permissions(apex, ((owner, "ALIAS") for owner in deleted))
+            non_alias = [index for index, update in enumerate(updates) if update.rrtype != ALIAS]
+            if len(updates) > 1 and len(non_alias) < len(updates):
+                metadata = metadata._replace(must_be_atomic=True)
+            record_texts = [""] * len(cleanup) + [
+                record_texts[index] for index in non_alias if index < len(record_texts)
+            ]
+            updates = (*cleanup, *(updates[index] for index in non_alias))
+        command = ZoneEdit(apex, updates)
         try:
-            result = check_done(await self._changes.make(command, terms), shown)
+            result = check_done(await self._changes.make(command, metadata), record_texts)
         except CommandTooLarge as error:
             if not large:
                 raise ZoneError.Limit(str(error)) from None
-            result = await self._rewrite(command, terms, shown)
+            result = await self._rewrite(command, metadata, record_texts)
         except LevelTooLow:
-            with self._zones.reading(apex) as found:
-                older = None if found is None else as_update(command, found)
-            if older is None:
+            with self._zones.reading(apex) as zone:
+                fallback = None if zone is None else as_update(command, zone)
+            if fallback is None:
                 raise
-            result = await self._propose(older, terms, shown)
-        return msgspec.structs.replace(result, changed=result.changed + len(terms.aliases))
+            result = await self._propose(fallback, metadata, record_texts)
+        return msgspec.structs.replace(result, changed=result.changed + len(metadata.aliases))
 
-    async def _rewrite(self, command: ZoneEdit, terms: Terms, shown: Sequence[str]) -> ZoneResult:
-        """Import the zone with the changes made."""
+    async def _rewrite(self, command: ZoneEdit, metadata: Terms, record_texts: Sequence[str]) -> ZoneResult:
+        """Apply an edit that is too large for one command by importing an edited copy of the zone."""
         for _ in range(limits.ZONE_REWRITE_TRIES):
             await self._proposer.barrier(Consistency.CONSISTENT)
             with self._zones.existing(command.apex) as zone:
                 check_editable(zone)
-                numbers, content = zone.numbers(), zone.draft()
+                numbers = zone.numbers()
+                content = zone.draft()
                 if numbers.records > limits.ZONE_REWRITE_RECORDS:
                     raise ZoneError.Limit(
-                        f"this change is too large for one step in a zone of more than "
+                        f"this change is too large to apply atomically to a zone of more than "
                         f"{limits.ZONE_REWRITE_RECORDS} records: change fewer at a time"
                     )
-                edit, ttl = without_digest(self._zones.store, command), zone.settings.default_ttl_s
+                edit = without_digest(self._zones.store, command)
+                ttl = zone.settings.default_ttl_s
                 update = await asyncio.to_thread(make_update, content, numbers, ttl, edit)
                 if isinstance(update, ZoneResult):
-                    check_done(update, shown)
-                    return await self._propose(ZoneEdit(command.apex, ()), terms)
+                    check_done(update, record_texts)
+                    return await self._propose(ZoneEdit(command.apex, ()), metadata)
                 changed = {owner: content.get(owner) for owner in content.changed()}
-                nodes = chain(changed.items(), (pair for pair in zone.walk() if pair[0] not in changed))
-                read = terms._replace(serial=numbers.serial) if terms.serial is None else terms
+                unchanged = ((owner, node) for owner, node in zone.walk() if owner not in changed)
+                nodes = chain(changed.items(), unchanged)
+                conditional = (
+                    metadata._replace(serial=numbers.serial) if metadata.serial is None else metadata
+                )
                 try:
-                    result = await self._replace(command.apex, nodes, read)
+                    result = await self._replace(command.apex, nodes, conditional)
                     return msgspec.structs.replace(result, changed=update.changed)
                 except ZoneError.PrerequisiteFailed:
-                    if terms.serial is not None:
+                    if metadata.serial is not None:
                         raise
-        raise Overloaded("this zone changes too often for so large a change: try again")
+        raise Overloaded("the zone is changing too often to apply such a large change: try again")
 
     async def replace(
         self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], aliases: Iterable[RecordUpdate], serial: int
     ) -> ZoneResult:
-        """Make these the zone's records, as an import does. `aliases` are steps of the type `ALIAS`."""
+        """Replace all records of the zone, like an import. `aliases` are updates of type `ALIAS`."""
         edit = AliasEdit(self._zones, apex)
-        for step in aliases:
-            edit.take(step)
-        return await self._replace(apex, nodes, edit.within(self._terms._replace(serial=serial)))
+        for update in aliases:
+            edit.apply(update)
+        return await self._replace(apex, nodes, edit.attach_to(self._metadata._replace(serial=serial)))
 
-    async def _replace(self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], terms: Terms) -> ZoneResult:
+    async def _replace(self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], metadata: Terms) -> ZoneResult:
         async with Stage(self._proposer, apex, Pace()) as stage:
             async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
                 for owner, node in batch:
                     await stage.add_node(owner, node)
             await stage.flush()
-            return await self._propose(ZoneActivate(stage.staged.stage_id, stage.staged.chunks), terms)
+            return await self._propose(ZoneActivate(stage.staged.stage_id, stage.staged.chunks), metadata)
 
     async def bring_in(
         self,
@@ -246,49 +277,60 @@ class ZoneAuthor:
         aliases: list[RecordChange] | None = None,
         exact: Callable[[Sequence[RecordChange]], None] | None = None,
     ) -> ImportResult:
-        """Import a master file, received in pieces. Creates the zone, or replaces its records. With
-        `presigned`, the file's signatures are served, too. `aliases` receives the ALIAS records, which are
-        mistakes without it. With `exact`, which may refuse them, none is left out, and none of the zone is
-        kept."""
+        """Import a zone file that arrives in `pieces`, creating the zone or replacing its records.
+
+        With `presigned`, the signatures in the file are served too.
+
+        ALIAS records in the file are appended to `aliases`. If it is None, they are errors.
+
+        If `exact` is given, it is called with those ALIAS records and may reject them. The zone then ends up
+        with exactly the file's aliases: an invalid alias fails the import, and no existing alias is kept.
+        """
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        async with await self._begin_import(apex, replace, review, settings) as bringing:
-            await bringing.read(pieces, aliases)
-            terms, remarks = self._terms, list[Remark]()
+        async with await self._start_import(apex, replace, review, settings) as zone_import:
+            await zone_import.read(pieces, aliases)
+            metadata = self._metadata
+            remarks: list[Remark] = []
             if aliases is not None:
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 if exact is not None:
                     exact(aliases)
-                stage_id = bringing.staged.records.stage_id
-                terms, remarks = self._imported_aliases(apex, stage_id, aliases, exact is not None)
-            done = await bringing.activate(self._changes, settings, replace, terms)
-        return msgspec.structs.replace(done, warnings=(*done.warnings, *remarks))
+                stage_id = zone_import.staged.records.stage_id
+                metadata, remarks = self._imported_aliases(apex, stage_id, aliases, exact is not None)
+            result = await zone_import.activate(self._changes, settings, replace, metadata)
+        return msgspec.structs.replace(result, warnings=(*result.warnings, *remarks))
 
     def _imported_aliases(
         self, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
     ) -> tuple[Terms, list[Remark]]:
-        """The ALIAS of a file replace the zone's. Without any, it keeps those that no CNAME replaces."""
-        edit, warnings = AliasEdit(self._zones, apex), list[Remark]()
+        """Return the metadata that stores the aliases of an imported file, and any warnings.
+
+        The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
+        aliases, except at names where the file has a CNAME.
+        """
+        edit = AliasEdit(self._zones, apex)
+        warnings: list[Remark] = []
         for owner in edit.before:
             if aliases or exact or CNAME in (self._zones.staged(stage_id, owner) or ()):
-                del edit.now[owner]
-        if edit.now:
-            names = ", ".join(map(name_to_text, sorted(edit.now)))
+                del edit.after[owner]
+        if edit.after:
+            names = ", ".join(map(name_to_text, sorted(edit.after)))
             warnings.append(Remark(0, f"the zone keeps its ALIAS at {names}, which the file doesn't mention"))
-        for each in aliases:
-            if CNAME in (self._zones.staged(stage_id, name_from_text(each.name).lower()) or ()):
+        for alias in aliases:
+            if CNAME in (self._zones.staged(stage_id, name_from_text(alias.name).lower()) or ()):
                 raise ZoneError.RuleBroken(
-                    "the name has a CNAME, too: keep one of them",
+                    "the name has both an ALIAS and a CNAME: remove one of them",
                     rule="cname-alone",
-                    record=f"{each.name} ALIAS {each.data[0]}",
+                    record=f"{alias.name} ALIAS {alias.data[0]}",
                 )
             try:
-                (record,) = read_alias(each, apex).records
-                edit.set(record.owner, record.rdata, OPEN_TTL if each.ttl is None else each.ttl)
+                (record,) = read_alias(alias, apex).records
+                edit.set(record.owner, record.rdata, OPEN_TTL if alias.ttl is None else alias.ttl)
             except InputError as error:
                 if exact:
                     raise
-                warnings.append(Remark(0, f"the ALIAS at {each.name} was left out: {error}"))
-        return edit.within(self._terms), warnings
+                warnings.append(Remark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
+        return edit.attach_to(self._metadata), warnings
 
     async def transfer(
         self,
@@ -299,63 +341,71 @@ class ZoneAuthor:
         drop_dnssec: bool = False,
         presigned: bool = False,
     ) -> ImportResult:
-        """As `bring_in`, for the records of another server."""
+        """Import the records of a zone transfer. The options are the same as for a zone file."""
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        async with await self._begin_import(apex, replace, review, None) as bringing:
-            await bringing.receive(batches)
-            return await bringing.activate(self._changes, None, replace, self._terms)
+        async with await self._start_import(apex, replace, review, None) as zone_import:
+            await zone_import.receive(batches)
+            return await zone_import.activate(self._changes, None, replace, self._metadata)
 
-    async def _begin_import(
+    async def _start_import(
         self, apex: bytes, replace: bool, review: ImportReview, settings: ZoneSettings | None
     ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        if (existing := self._zones.get(apex)) is not None:
+        existing = self._zones.get(apex)
+        if existing is not None:
             if not replace:
                 raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
             check_editable(existing)
             settings = settings or existing.settings
         return ZoneImport(self._proposer, apex, (settings or ZoneSettings()).default_ttl_s, review)
 
-    async def _propose(self, command: ZoneCommand, terms: Terms, shown: Sequence[str] = ()) -> ZoneResult:
+    async def _propose(
+        self, command: ZoneCommand, metadata: Terms, record_texts: Sequence[str] = ()
+    ) -> ZoneResult:
         try:
-            return check_done(await self._changes.make(command, terms), shown)
+            return check_done(await self._changes.make(command, metadata), record_texts)
         except CommandTooLarge as error:
             raise ZoneError.Limit(str(error)) from None
 
 
-def _steps(
-    changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, most: int
+def _parse_changes(
+    changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, max_records: int
 ) -> tuple[list[RecordUpdate], list[str]]:
-    """The steps that the changes stand for, and the author's text of each."""
-    steps: list[RecordUpdate] = []
+    """Parse the changes into record updates. Return the updates and the user's text of each."""
+    updates: list[RecordUpdate] = []
     shown: list[str] = []
-    for edit in read_changes(changes, apex, default_ttl_s, most):
-        before = len(steps)
+    for edit in read_changes(changes, apex, default_ttl_s, max_records):
+        start = len(updates)
         if edit.removes == "name":
-            steps.append(RecordUpdate(ChangeKind.DELETE_NAME, edit.owner))
+            updates.append(RecordUpdate(ChangeKind.DELETE_NAME, edit.owner))
         elif edit.removes == "rrset":
-            steps.append(RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, edit.rrtype or 0))
+            updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, edit.rrtype or 0))
         kind = ChangeKind.DELETE_RECORD if edit.removes == "records" else ChangeKind.ADD
         ttl = OPEN_TTL if edit.ttl is None else edit.ttl
-        steps += [RecordUpdate(kind, owner, rrtype, ttl, rdata) for owner, rrtype, _, rdata in edit.records]
-        shown += [edit.shown] * (len(steps) - before - len(edit.records))
-        shown += [_shown(record, edit.ttl) for record in edit.records]
-    return steps, shown
+        updates += [RecordUpdate(kind, owner, rrtype, ttl, rdata) for owner, rrtype, _, rdata in edit.records]
+        shown += [edit.shown] * (len(updates) - start - len(edit.records))
+        shown += [_describe_record(record, edit.ttl) for record in edit.records]
+    return updates, shown
 
 
-def _shown(record: ZoneRecord, ttl: int | None) -> str:
+def _describe_record(record: ZoneRecord, ttl: int | None) -> str:
+    """Format a record for error messages, omitting the TTL if the user didn't specify one."""
     text = record_text(record)
     return text if ttl is not None else text.replace(f" {record.ttl} IN ", " IN ", 1)
 
 
 def as_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
-    """The `ZoneUpdate` that replaces an edit while the cluster is at level 1, with missing TTLs taken from
-    this replica. None if it can't have these TTLs."""
+    """Convert an edit to a `ZoneUpdate`, for a cluster at feature level 1.
+
+    Missing TTLs are filled in from this replica. Returns None if a TTL is outside the range that a strict
+    `ZoneUpdate` allows.
+    """
+    # The TTL of each RRset, keyed by owner and type, after the changes processed so far.
     ttls: dict[bytes, dict[int, int]] = {}
-    """The TTLs of each name's RRsets after the earlier changes."""
     changes = []
     for change in edit.changes:
-        owner, rrtype = change.owner, change.rrtype
+        owner = change.owner
+        rrtype = change.rrtype
         if owner not in ttls:
             ttls[owner] = {kind: rrset.ttl for kind, rrset in (zone.node(owner) or {}).items()}
         if change.kind is ChangeKind.DELETE_NAME:

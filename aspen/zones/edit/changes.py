@@ -1,8 +1,11 @@
-"""The one way by which authors change a zone: `ZoneChanges.make` adds what DNSSEC needs, and proposes it.
+"""The single path for zone changes: `ZoneChanges` adds any DNSSEC records a change needs and proposes it.
 
-HTTP, the Python interface, UPDATE, imports and the leader's duties all use it. A signed change is valid for
-one serial only: if the zone has changed meanwhile, it is signed again. So a node proposes one command at a
-time for each signed zone, and changes of one author that wait meanwhile share the next command.
+The HTTP API, the Python API, dynamic updates, imports and periodic leader tasks all go through this module.
+
+Signing uses optimistic concurrency. A signed change is only valid for the serial it was computed from, so it
+has to be signed again if another change is committed first. To avoid conflicting with itself, a node keeps a
+queue for each signed zone and proposes one command at a time. Queued changes by the same author are batched
+into the next command.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from aspen import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.dnssec.records import DNSKEY, Part, part_of
 from aspen.dns.dnssec.rollover import PolicyChange
+from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.entry_checks import SIGNED
 from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
@@ -47,88 +51,99 @@ from aspen.zones.edit.full_signing import SIGNED_ELSEWHERE, WholeZones, without_
 from aspen.zones.edit.proposing import DERIVED, PlainChanges, Terms, propose_zone
 from aspen.zones.edit.signed_changes import ChangeKeys, Draft, Drafts, KeyStore, Seal
 
-_NOT_SIGNED: Final = ZoneResult(
+_DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=SIGNED,
-    reason="a DNSKEY is for a zone that Aspen signs, next to its own: `aspen zone secure` first",
-    rcode=5,
+    reason="a DNSKEY can only be added to a zone that Aspen signs: run `aspen zone secure` first",
+    rcode=Rcode.REFUSED.value,
 )
 
 
-class _Waiting(NamedTuple):
+class _QueuedChange(NamedTuple):
     command: ZoneUpdate | ZoneEdit
-    terms: Terms
+    metadata: Terms
     result: asyncio.Future[ZoneResult]
 
 
 class ZoneChanges(PlainChanges):
-    """A node has one. Every method raises `ZoneError` or `ProposalError`."""
+    """Signs and proposes zone changes. Each node has one instance.
+
+    Every method can raise `ZoneError` or `ProposalError`.
+    """
 
     def __init__(self, proposer: Proposer, zones: LmdbZones, seal: Seal, now_s: Callable[[], float]) -> None:
         """`seal` encrypts the private keys."""
         super().__init__(proposer, zones)
-        self._store, self.now_s = zones.store, now_s
+        self._store = zones.store
+        self.now_s = now_s
         self.keys = KeyStore(LmdbSettings(zones.store), seal)
         self._drafts = Drafts(zones.store, self.keys, now_s)
-        self._whole_zones = WholeZones(proposer, zones.store, self._drafts)
-        self._waiting: dict[bytes, deque[_Waiting]] = {}
-        """By zone, while changes of it are under way."""
+        self._full_signer = WholeZones(proposer, zones.store, self._drafts)
+        self._queues: dict[bytes, deque[_QueuedChange]] = {}
+        """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()
 
-    async def make(self, command: ZoneCommand, terms: Terms = DERIVED) -> ZoneResult:
-        """Carry out a command that was written for an unsigned zone. Raises `CommandTooLarge`, too."""
+    async def make(self, command: ZoneCommand, metadata: Terms = DERIVED) -> ZoneResult:
+        """Apply a command, signing the change if the zone is signed. May also raise `CommandTooLarge`."""
         if isinstance(command, ZonePresigned):
-            return await self._whole_zones.serve_presigned(command, terms)
+            return await self._full_signer.serve_presigned(command, metadata)
         if isinstance(command, ZoneUpdate | ZoneEdit):
             command = without_digest(self._store, command)
         conflicts = 0
         while True:
-            answer = await self._attempt(command, terms)
-            if isinstance(answer, ZoneActivate):
-                command = answer
-            elif answer.status is not ZoneStatus.CONFLICT:
-                return answer
-            await _after_conflict(conflicts := conflicts + 1)
+            outcome = await self._attempt(command, metadata)
+            if isinstance(outcome, ZoneActivate):
+                command = outcome
+            elif outcome.status is not ZoneStatus.CONFLICT:
+                return outcome
+            conflicts += 1
+            await _back_off(conflicts)
 
-    async def sign(self, apex: bytes, wanted: PolicyChange) -> ZoneResult:
+    async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone, unless Aspen signs it already."""
-        result = await self._whole_zones.sign(apex, wanted)
-        if (edit := without_digest(self._store, ZoneEdit(apex, ()))).changes:
+        result = await self._full_signer.sign(apex, policy)
+        edit = without_digest(self._store, ZoneEdit(apex, ()))
+        if edit.changes:
             await self.make(edit)
         return check_allowed(result)
 
     async def sign_again(
         self, apex: bytes, due: Iterable[bytes] = (), change: ChangeKeys | None = None
     ) -> bool:
-        """Renew the signatures of these names, and change the keys. Returns whether anything has changed.
-        Raises `CommandTooLarge`, too."""
+        """Renew the signatures of the names in `due`, and let `change` update the zone's keys.
+
+        Returns True if the zone changed. May also raise `CommandTooLarge`.
+        """
         conflicts = 0
-        while (step := await asyncio.to_thread(self._drafts.renewal, apex, due, change)) is not None:
-            result = await propose_zone(self.proposer, step)
+        while (diff := await asyncio.to_thread(self._drafts.renewal, apex, due, change)) is not None:
+            result = await propose_zone(self.proposer, diff)
             if result.status is not ZoneStatus.CONFLICT:
                 check_allowed(result)
                 return True
-            await _after_conflict(conflicts := conflicts + 1)
+            conflicts += 1
+            await _back_off(conflicts)
         return False
 
-    async def _attempt(self, command: ZoneCommand, terms: Terms) -> ZoneResult | ZoneActivate:
-        """The result, or the command that is to be tried next."""
+    async def _attempt(self, command: ZoneCommand, metadata: Terms) -> ZoneResult | ZoneActivate:
+        """Try the command once. Return its result, or an updated command to retry with."""
         if isinstance(command, ZoneUpdate | ZoneEdit):
-            return await self._change_records(command, terms)
-        if (step := await self._step_of_parent(command)) is not None:
-            return await propose_zone(self.proposer, step, terms)
-        result = await propose_zone(self.proposer, command, terms)
+            return await self._change_records(command, metadata)
+        diff = await self._parent_diff(command)
+        if diff is not None:
+            return await propose_zone(self.proposer, diff, metadata)
+        result = await propose_zone(self.proposer, command, metadata)
         if not isinstance(command, ZoneActivate) or result.status is not ZoneStatus.CONFLICT:
             return result
-        # Nothing is wrong with the import, but it replaces a signed zone.
+        # The import is valid, but it replaces a signed zone, so its records must be signed first.
         apex = self._staged_apex(command)
         info = None if apex is None else self.zones.info(apex)
         if info is not None and info.presigned is not None:
             return SIGNED_ELSEWHERE
-        return result if apex is None else await self._whole_zones.replace(apex, command, terms)
+        return result if apex is None else await self._full_signer.replace(apex, command, metadata)
 
-    async def _step_of_parent(self, command: ZoneCommand) -> ZoneStep | None:
-        """The change of a signed parent zone that contains this command; None if it needs none."""
+    async def _parent_diff(self, command: ZoneCommand) -> ZoneStep | None:
+        """Wrap the command in a change of its signed parent zone, or return None if the parent is
+        unaffected."""
         if not isinstance(command, ZoneCreate | ZoneActivate | ZoneDelete):
             return None
         apex = self._staged_apex(command) if isinstance(command, ZoneActivate) else command.apex
@@ -146,95 +161,103 @@ class ZoneChanges(PlainChanges):
             stage = ZoneTables(self._store, txn).stage(command.stage_id)
         return None if stage is None else stage.apex
 
-    # --- changes of records -------------------------------------------------------------------
+    # --- record changes -----------------------------------------------------------------------
 
-    async def _change_records(self, command: ZoneUpdate | ZoneEdit, terms: Terms) -> ZoneResult:
+    async def _change_records(self, command: ZoneUpdate | ZoneEdit, metadata: Terms) -> ZoneResult:
         apex = command.apex
         info = self.zones.info(apex)
         if info is None or not info.signatures_id or info.primaries:
-            if any(each.rrtype == DNSKEY and each.kind is ChangeKind.ADD for each in command.changes):
-                return _NOT_SIGNED
-            return await propose_zone(self.proposer, command, terms)
+            if any(change.rrtype == DNSKEY and change.kind is ChangeKind.ADD for change in command.changes):
+                return _DNSKEY_IN_UNSIGNED_ZONE
+            return await propose_zone(self.proposer, command, metadata)
         if info.presigned is not None:
             return SIGNED_ELSEWHERE
         try:
-            validate_command(terms.around(command))  # the proposer sees only what is made of it
+            # Validate the original command here, because the proposer only sees the signed diff.
+            validate_command(metadata.wrap(command))
+        except CommandTooLarge as error:
+            raise error from None
         except CommandError as error:
-            raise error if isinstance(error, CommandTooLarge) else ZoneError.Limit(str(error)) from None
+            raise ZoneError.Limit(str(error)) from None
         check_work(self._store, command)
-        waiting = self._waiting.get(apex)
-        if waiting is None:
-            waiting = self._waiting[apex] = deque()
-            self._tasks.start(self._work_off(apex, waiting), "changes of a signed zone")
-        elif len(waiting) >= limits.DNSSEC_WAITING:
-            raise Overloaded("too many changes of this zone are waiting: try again")
-        change = _Waiting(command, terms, asyncio.get_running_loop().create_future())
-        waiting.append(change)
+        queue = self._queues.get(apex)
+        if queue is None:
+            queue = self._queues[apex] = deque()
+            self._tasks.start(self._drain_queue(apex, queue), "changes of a signed zone")
+        elif len(queue) >= limits.DNSSEC_WAITING:
+            raise Overloaded("too many changes to this zone are queued: try again")
+        change = _QueuedChange(command, metadata, asyncio.get_running_loop().create_future())
+        queue.append(change)
         return await change.result
 
-    async def _work_off(self, apex: bytes, waiting: deque[_Waiting]) -> None:
+    async def _drain_queue(self, apex: bytes, queue: deque[_QueuedChange]) -> None:
         try:
-            while waiting:
-                await self._answer(_take(waiting))
+            while queue:
+                await self._process_batch(_pop_batch(queue))
         finally:
-            del self._waiting[apex]
-            for change in waiting:
+            del self._queues[apex]
+            for change in queue:
                 change.result.cancel()
 
-    async def _answer(self, changes: Sequence[_Waiting]) -> None:
-        """Make the changes, together if possible, and tell their authors, unless these have left."""
+    async def _process_batch(self, changes: Sequence[_QueuedChange]) -> None:
+        """Apply a batch of changes and resolve their futures, skipping changes that were cancelled."""
         changes = [change for change in changes if not change.result.done()]
         try:
             if len(changes) > 1:
-                results = await self._together([change.command for change in changes], changes[0].terms)
+                results = await self._apply_batch([change.command for change in changes], changes[0].metadata)
             else:
-                results = [await self._alone(each.command, each.terms) for each in changes]
+                results = [await self._apply_single(change.command, change.metadata) for change in changes]
         except Exception as error:
             for change in changes:
                 if not change.result.done():
                     change.result.set_exception(error)
             return
-        for at, change in enumerate(changes):
+        for index, change in enumerate(changes):
             if results is None:
-                await self._answer([change])
+                await self._process_batch([change])
             elif not change.result.done():
-                change.result.set_result(results[at])
+                change.result.set_result(results[index])
 
-    async def _together(self, commands: list[ZoneUpdate | ZoneEdit], terms: Terms) -> list[ZoneResult] | None:
-        """Make changes of different names by one command; None if each must be looked at by itself."""
-        steps = tuple(step for command in commands for step in command.changes)
+    async def _apply_batch(
+        self, commands: list[ZoneUpdate | ZoneEdit], metadata: Terms
+    ) -> list[ZoneResult] | None:
+        """Apply changes to distinct names in one command. Return None if they must be applied one by one."""
+        updates = tuple(update for command in commands for update in command.changes)
         try:
-            draft = await self._draft(msgspec.structs.replace(commands[0], changes=steps))
+            draft = await self._draft(msgspec.structs.replace(commands[0], changes=updates))
             if not isinstance(draft, Draft):
-                return None  # one breaks a rule, or nothing is to be done
-            result = await propose_zone(self.proposer, draft.command, terms)
+                return None  # One of the changes breaks a rule, or there is nothing to do.
+            result = await propose_zone(self.proposer, draft.command, metadata)
         except CommandTooLarge:
             return None
         if result.status is not ZoneStatus.DONE:
             return [result] * len(commands)
-        moved = (*draft.command.removed, *draft.command.added)
-        authored = [record.owner for record in moved if part_of(record, draft.command.apex) is Part.RECORDS]
+        diff = (*draft.command.removed, *draft.command.added)
+        changed_owners = [
+            record.owner for record in diff if part_of(record, draft.command.apex) is Part.RECORDS
+        ]
         return [
-            msgspec.structs.replace(draft.result, changed=sum(owner in owners for owner in authored))
-            for owners in map(_owners, commands)
+            msgspec.structs.replace(draft.result, changed=sum(owner in owners for owner in changed_owners))
+            for owners in map(_batchable_owners, commands)
         ]
 
-    async def _alone(self, command: ZoneUpdate | ZoneEdit, terms: Terms) -> ZoneResult:
+    async def _apply_single(self, command: ZoneUpdate | ZoneEdit, metadata: Terms) -> ZoneResult:
         draft = await self._draft(command)
-        if isinstance(draft, ZoneResult):  # by this replica, which may be late
+        if isinstance(draft, ZoneResult):
+            # The change looks invalid or redundant, but the replica may be stale. Catch up and check again.
             await self.proposer.barrier(Consistency.CONSISTENT)
             draft = await self._draft(command)
         if draft is None:
-            return await propose_zone(self.proposer, command, terms)
+            return await propose_zone(self.proposer, command, metadata)
         if isinstance(draft, ZoneResult):
-            if terms.serial is not None and terms.serial != draft.serial:
-                return other_serial(terms.serial, draft.serial)
-            if draft.status is not ZoneStatus.DONE or not terms.aliases:
+            if metadata.serial is not None and metadata.serial != draft.serial:
+                return other_serial(metadata.serial, draft.serial)
+            if draft.status is not ZoneStatus.DONE or not metadata.aliases:
                 return draft
-            step = self._drafts.renewal(command.apex, (), None)  # only ALIAS and the serial change
-            result = await propose_zone(self.proposer, step or command, terms)
+            diff = self._drafts.renewal(command.apex, (), None)  # Only aliases and the serial change.
+            result = await propose_zone(self.proposer, diff or command, metadata)
             return msgspec.structs.replace(result, changed=0)
-        result = await propose_zone(self.proposer, draft.command, terms)
+        result = await propose_zone(self.proposer, draft.command, metadata)
         return draft.result if result.status is ZoneStatus.DONE else result
 
     async def _draft(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
@@ -244,39 +267,43 @@ class ZoneChanges(PlainChanges):
 
 
 def check_allowed(result: ZoneResult) -> ZoneResult:
-    """Raises `ZoneError.RuleBroken` unless the command was carried out."""
+    """Return the result if the command succeeded, and raise `ZoneError.RuleBroken` otherwise."""
     if result.status is not ZoneStatus.DONE:
         raise ZoneError.RuleBroken(result.reason, rule=result.rule)
     return result
 
 
-async def _after_conflict(conflicts: int) -> None:
-    """Pause before the next attempt at a signed change. Raises `Overloaded` after the last."""
+async def _back_off(conflicts: int) -> None:
+    """Sleep for a random time before retrying a signed change. Raises `Overloaded` after the last attempt."""
     if conflicts >= limits.DNSSEC_TRIES:
         raise Overloaded("this zone or its parent is being changed too often: try again")
-    pause_ms = random.uniform(0, conflicts * limits.DNSSEC_CONFLICT_MS)  # noqa: S311  spread, not secrecy
-    await asyncio.sleep(pause_ms / 1_000)
+    delay_ms = random.uniform(0, conflicts * limits.DNSSEC_CONFLICT_MS)  # noqa: S311  Jitter, not a secret.
+    await asyncio.sleep(delay_ms / 1_000)
 
 
-def _take(waiting: deque[_Waiting]) -> list[_Waiting]:
-    """The first change, and those behind it that can go with it: of the same author, of other names,
-    and without conditions."""
-    first = waiting.popleft()
-    taken, owners, size = [first], _owners(first.command), len(first.command.changes)
-    while waiting and owners and first.terms == waiting[0].terms == Terms(first.terms.author):
-        more = _owners(waiting[0].command)
-        size += len(waiting[0].command.changes)
-        is_alike = type(waiting[0].command) is type(first.command)
-        if not is_alike or not more or more & owners or size > limits.DNSSEC_BATCH_CHANGES:
+def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
+    """Pop the first change, and the changes after it that can share its command.
+
+    Changes can share a command if they have the same author, affect different names, and are unconditional.
+    """
+    first = queue.popleft()
+    batch = [first]
+    owners = _batchable_owners(first.command)
+    size = len(first.command.changes)
+    while queue and owners and first.metadata == queue[0].metadata == Terms(first.metadata.author):
+        next_owners = _batchable_owners(queue[0].command)
+        size += len(queue[0].command.changes)
+        is_same_type = type(queue[0].command) is type(first.command)
+        if not is_same_type or not next_owners or next_owners & owners or size > limits.DNSSEC_BATCH_CHANGES:
             break
-        owners |= more
-        taken.append(waiting.popleft())
-    return taken
+        owners |= next_owners
+        batch.append(queue.popleft())
+    return batch
 
 
-def _owners(command: ZoneUpdate | ZoneEdit) -> set[bytes]:
-    """The names that a change is about; none if it must go out alone."""
+def _batchable_owners(command: ZoneUpdate | ZoneEdit) -> set[bytes]:
+    """Return the names that a change affects, or an empty set if it can't be batched."""
     if isinstance(command, ZoneUpdate) and (command.prerequisites or command.strict):
         return set()
-    owners = {step.owner for step in command.changes}
+    owners = {update.owner for update in command.changes}
     return set() if command.apex in owners else owners

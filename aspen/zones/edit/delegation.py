@@ -1,6 +1,9 @@
-"""Zones whose parent zone is in this cluster, too. If the parent is signed, it delegates them by itself:
-without an NS record there, validators would accept its proof that no such name exists, and refuse the zone
-below."""
+"""Automatic delegation of zones whose parent zone is served by the same cluster.
+
+A signed parent zone gets NS records and glue for its child zones automatically. Without the delegation,
+validating resolvers would accept the parent's proof that the child's name doesn't exist, and reject the child
+zone.
+"""
 
 from __future__ import annotations
 
@@ -27,80 +30,99 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.proposing import PlainChanges
 
-NodeOf = Callable[[bytes], Node | None]
-"""The records of a name in a zone."""
-_Steps = list[RecordUpdate]
-_Refused = list[tuple[bytes, ZoneResult]]
+NodeLookup = Callable[[bytes], Node | None]
+"""A function that returns the records of a name in one zone."""
+_Updates = list[RecordUpdate]
+_Rejections = list[tuple[bytes, ZoneResult]]
 
 
 def parent_here(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
-    """The parent zone of a zone. None if it isn't here, or if another zone elsewhere lies in between."""
-    above = apex[1 + apex[0] :]
-    parent = zones.find(above) if above else None
-    return None if parent is None or delegates(parent, above) else parent
+    """Return the parent zone, or None if this cluster doesn't serve the zone's direct parent."""
+    parent_name = apex[1 + apex[0] :]
+    parent = zones.find(parent_name) if parent_name else None
+    return None if parent is None or delegates(parent, parent_name) else parent
 
 
 def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:
-    """The parent zone of a zone, if it is here and signed."""
+    """Return the parent zone if this cluster serves it and it is signed."""
     parent = parent_here(zones, apex)
     return parent if parent is not None and (parent.signatures_id or parent.apex in origins) else None
 
 
 def delegates(zone: ZoneReader, name: bytes) -> bool:
-    between = label_offsets(name)[: -len(label_offsets(zone.apex))]
-    return any(NS in (zone.node(name[offset:]) or {}) for offset in between)
+    """Return True if the zone has a delegation at or above `name`."""
+    offsets = label_offsets(name)[: -len(label_offsets(zone.apex))]
+    return any(NS in (zone.node(name[offset:]) or {}) for offset in offsets)
 
 
 def ds_at(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
-    there = (parent.node(apex) or {}).get(DS)
-    return () if there is None else there.rdatas
+    """Return the RDATA of the DS records that `parent` has for a child zone."""
+    rrset = (parent.node(apex) or {}).get(DS)
+    return () if rrset is None else rrset.rdatas
 
 
 async def not_delegated(zones: LmdbZones, origins: Collection[bytes], zone: ZoneReader) -> list[str]:
-    """The zones and origins here below a zone that it doesn't delegate."""
-    apex, found = zone.apex, list[str]()
-    below = {each for each in origins if each != apex and relative_to(each, apex) is not None}
+    """Return the names of this cluster's zones and pkarr origins below `zone` that it doesn't delegate."""
+    apex = zone.apex
+    names: list[str] = []
+    below = {origin for origin in origins if origin != apex and relative_to(origin, apex) is not None}
     async for batch in Pace().batches(below.union(zones.below(apex)), DNSSEC_LOOK_NAMES):
-        found += [name_to_text(other) for other in batch if not delegates(zone, other)]
-    return sorted(found)
+        names += [name_to_text(other) for other in batch if not delegates(zone, other)]
+    return sorted(names)
 
 
-async def delegate(changes: PlainChanges, parents: Iterable[bytes]) -> _Refused:
-    """Have these zones delegate the zones here below them. Returns those that can't be delegated, with the
-    refusal. Raises `ZoneError` or `ProposalError`."""
-    zones, pace, refused = changes.zones, Pace(), _Refused()
+async def delegate(changes: PlainChanges, parents: Iterable[bytes]) -> _Rejections:
+    """Add the missing delegations of child zones to each of `parents`.
+
+    Returns the children that couldn't be delegated, each with the rejection. Raises `ZoneError` or
+    `ProposalError`.
+    """
+    zones = changes.zones
+    pace = Pace()
+    rejections: _Rejections = []
     for parent in parents:
         with pace:
             children = zones.below(parent)
         await pace.rest()
-        async for below in pace.batches(children, DNSSEC_LOOK_NAMES):
-            if lacks := [(apex, steps) for apex in below if (steps := _missing(zones, apex, parent))]:
-                refused += await _add(changes, parent, lacks)
-    return refused
+        async for batch in pace.batches(children, DNSSEC_LOOK_NAMES):
+            candidates = [(apex, _missing_delegation(zones, apex, parent)) for apex in batch]
+            missing = [(apex, updates) for apex, updates in candidates if updates]
+            if missing:
+                rejections += await _add_delegations(changes, parent, missing)
+    return rejections
 
 
-def _missing(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> _Steps:
-    """The changes that delegate a zone; none if another zone is its parent."""
-    child, parent = zones.get(apex), parent_here(zones, apex)
+def _missing_delegation(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> _Updates:
+    """Return the updates that delegate a zone from `parent_apex`, or none if that isn't its direct parent."""
+    child = zones.get(apex)
+    parent = parent_here(zones, apex)
     if child is None or not child.settings.enabled or parent is None or parent.apex != parent_apex:
         return []
-    return _delegate(parent.node, apex, child.node)
+    return _delegation_updates(parent.node, apex, child.node)
 
 
-async def _add(changes: PlainChanges, parent: bytes, lacks: Sequence[tuple[bytes, _Steps]]) -> _Refused:
-    """Make the changes by one command; if that is refused, find out for which zones."""
-    result = await changes.make(ZoneEdit(parent, tuple(step for _, steps in lacks for step in steps)))
+async def _add_delegations(
+    changes: PlainChanges, parent: bytes, missing: Sequence[tuple[bytes, _Updates]]
+) -> _Rejections:
+    """Add the delegations in one command. If it is rejected, bisect to find the zones that cause it."""
+    result = await changes.make(
+        ZoneEdit(parent, tuple(update for _, updates in missing for update in updates))
+    )
     if result.status is ZoneStatus.DONE:
         return []
-    if len(lacks) == 1:
-        return [(lacks[0][0], result)]
-    middle = len(lacks) // 2
-    return [*await _add(changes, parent, lacks[:middle]), *await _add(changes, parent, lacks[middle:])]
+    if len(missing) == 1:
+        return [(missing[0][0], result)]
+    middle = len(missing) // 2
+    return [
+        *await _add_delegations(changes, parent, missing[:middle]),
+        *await _add_delegations(changes, parent, missing[middle:]),
+    ]
 
 
-def exchange_ds(parent: LmdbZone, apex: bytes, wanted: Iterable[bytes]) -> ZoneEdit | None:
-    """The change of a parent zone after which it has exactly these DS records. Their TTL stays."""
-    old, new = set(ds_at(parent, apex)), set(wanted)
+def exchange_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEdit | None:
+    """Return the edit that replaces a child's DS records in `parent`, keeping their TTL, or None if equal."""
+    old = set(ds_at(parent, apex))
+    new = set(rdatas)
     changes = [RecordUpdate(ChangeKind.ADD, apex, DS, OPEN_TTL, rdata) for rdata in sorted(new - old)]
     changes += [RecordUpdate(ChangeKind.DELETE_RECORD, apex, DS, 0, rdata) for rdata in sorted(old - new)]
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
@@ -109,54 +131,60 @@ def exchange_ds(parent: LmdbZone, apex: bytes, wanted: Iterable[bytes]) -> ZoneE
 def parent_edit(
     zones: LmdbZones, apex: bytes, command: ZoneCreate | ZoneActivate | ZoneDelete
 ) -> ZoneEdit | None:
-    """How a signed parent zone follows when the command creates or deletes a zone; None if it needn't."""
-    child, parent = zones.get(apex), parent_here(zones, apex)
+    """Return the edit that a signed parent zone needs when `command` creates or deletes a child, if any."""
+    child = zones.get(apex)
+    parent = parent_here(zones, apex)
     if parent is None or not parent.signatures_id:
         return None
     if isinstance(command, ZoneDelete):
-        changes = [] if child is None else _withdraw(parent.node, apex, child.node)
+        changes = [] if child is None else _removal_updates(parent.node, apex, child.node)
     elif child is not None:
         return None
     elif isinstance(command, ZoneActivate):
-        changes = _delegate(parent.node, apex, partial(zones.staged, command.stage_id))
+        changes = _delegation_updates(parent.node, apex, partial(zones.staged, command.stage_id))
     else:
-        changes = _delegate(parent.node, apex, _node_of(command.records))
+        changes = _delegation_updates(parent.node, apex, _node_lookup(command.records))
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
-def _delegate(parent: NodeOf, apex: bytes, child: NodeOf) -> _Steps:
-    """The changes of a parent zone that delegate a zone, with the addresses of servers below. Empty if it is
-    delegated already."""
+def _delegation_updates(parent: NodeLookup, apex: bytes, child: NodeLookup) -> _Updates:
+    """Return the updates that add a child's NS records and glue to its parent, unless it has a delegation."""
     servers = (child(apex) or {}).get(NS)
     if servers is None or NS in (parent(apex) or {}):
         return []
     changes = [RecordUpdate(ChangeKind.ADD, apex, NS, servers.ttl, rdata) for rdata in servers.rdatas]
-    for server in _inside(apex, servers.rdatas):
+    for server in _in_bailiwick(apex, servers.rdatas):
         for rrtype in (A, AAAA):
-            if addresses := (child(server) or {}).get(rrtype):
+            addresses = (child(server) or {}).get(rrtype)
+            if addresses:
                 ttl, rdatas = addresses
                 changes += [RecordUpdate(ChangeKind.ADD, server, rrtype, ttl, rdata) for rdata in rdatas]
     return changes
 
 
-def _withdraw(parent: NodeOf, apex: bytes, child: NodeOf) -> _Steps:
-    """The changes of a parent zone after a zone was deleted. Empty if it is delegated to other servers."""
-    there, ours = (parent(apex) or {}).get(NS), (child(apex) or {})[NS]
-    if there is None or {*map(bytes.lower, there.rdatas)}.isdisjoint(map(bytes.lower, ours.rdatas)):
+def _removal_updates(parent: NodeLookup, apex: bytes, child: NodeLookup) -> _Updates:
+    """Return the updates that remove a deleted zone's delegation, unless it points to other nameservers."""
+    parent_ns = (parent(apex) or {}).get(NS)
+    child_ns = (child(apex) or {})[NS]
+    if parent_ns is None:
         return []
-    gone = [(apex, NS), (apex, DS)]
-    gone += [(server, rrtype) for server in _inside(apex, there.rdatas) for rrtype in (A, AAAA)]
-    return [RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for owner, rrtype in gone]
+    if {name.lower() for name in parent_ns.rdatas}.isdisjoint(name.lower() for name in child_ns.rdatas):
+        return []
+    rrsets = [(apex, NS), (apex, DS)]
+    rrsets += [(server, rrtype) for server in _in_bailiwick(apex, parent_ns.rdatas) for rrtype in (A, AAAA)]
+    return [RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for owner, rrtype in rrsets]
 
 
-def _inside(apex: bytes, servers: Iterable[bytes]) -> list[bytes]:
+def _in_bailiwick(apex: bytes, servers: Iterable[bytes]) -> list[bytes]:
     return [name.lower() for name in servers if relative_to(name.lower(), apex) is not None]
 
 
-def _node_of(records: Iterable[ZoneRecord]) -> NodeOf:
+def _node_lookup(records: Iterable[ZoneRecord]) -> NodeLookup:
     nodes: dict[bytes, dict[int, tuple[int, list[bytes]]]] = {}
     for owner, rrtype, ttl, rdata in records:
-        nodes.setdefault(owner, {}).setdefault(rrtype, (ttl, []))[1].append(rdata)
+        node = nodes.setdefault(owner, {})
+        _, rdatas = node.setdefault(rrtype, (ttl, []))
+        rdatas.append(rdata)
     return lambda owner: {
         rrtype: make_rrset(rrtype, ttl, rdatas) for rrtype, (ttl, rdatas) in nodes.get(owner, {}).items()
     }

@@ -1,9 +1,14 @@
-"""Signs whole zones, when signing is switched on and when an import replaces a signed zone; and verifies
-those that another server has signed.
+"""Signs entire zones, and verifies presigned zones.
 
-The DNSSEC records are staged chunk by chunk, as an import is, while the zone is served and changed as before.
-One command then makes them current, together with those for the names that have changed meanwhile. Signatures
-of unchanged RRsets are kept.
+A whole zone is signed when DNSSEC is enabled for it, and when an import replaces a signed zone. This can take
+a long time, so it works on a read snapshot while the zone continues to be served and changed:
+
+1. The snapshot is signed, and the DNSSEC records are staged in chunks, like an import. Existing signatures of
+   unchanged RRsets are reused.
+2. One `ZoneSign` command activates the staged records. It also carries the signatures for the names that have
+   changed since the snapshot.
+
+If too many names have changed to fit in that command, the process repeats with a newer snapshot.
 """
 
 from __future__ import annotations
@@ -22,6 +27,7 @@ from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, others_records
 from aspen.dns.dnssec.signer import Before, sign_zone
 from aspen.dns.dnssec.verify import Fault, ZoneVerifier
+from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import SIGNED, SIGNED_TYPES, ZONEMD
 from aspen.dns.zones.import_checks import Remark
@@ -50,217 +56,257 @@ from aspen.zones.edit.proposing import DERIVED, Terms, propose_zone, wait_until_
 from aspen.zones.edit.signed_changes import Drafts, dnssec_difference
 from aspen.zones.edit.staging import Stage
 
-_CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8  # whoever writes meanwhile waits until one is applied
-_NOT_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
+# Chunks are small because concurrent writes have to wait while a chunk is applied.
+_CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8
+_FORBIDDEN_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
 _T = TypeVar("_T")
 PRESIGNED: Final = "presigned"
-"""The rule that a change of such a zone breaks, and a zone that isn't signed as it should be."""
+"""The rule reported for a change to a presigned zone, and for invalid signatures in a presigned import."""
 SIGNED_ELSEWHERE: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=PRESIGNED,
     reason="another server signs this zone: change it there, and import it again with --presigned",
-    rcode=5,
+    rcode=Rcode.REFUSED.value,
 )
 
 
-class _Work(NamedTuple):
+class _SigningJob(NamedTuple):
+    """The inputs of one attempt to sign a zone."""
+
     apex: bytes
     zone: ZoneInfo
-    """As it was found."""
-    then: Txn
-    """The transaction that reads the records to sign."""
+    """The zone's metadata in the snapshot."""
+    snapshot: Txn
+    """The read transaction that holds the records to sign."""
     keys: ZoneKeys
     sealed_keys: bytes = b""
-    """The encrypted keys to store with the signatures; empty if they are stored already."""
+    """The encrypted keys to store with the signatures, or empty if they are already stored."""
     imported: ZoneActivate | None = None
     """The import that replaces the records, if there is one."""
 
 
 class WholeZones:
+    """Runs the DNSSEC operations that cover a whole zone."""
+
     def __init__(self, proposer: Proposer, store: TableStore, drafts: Drafts) -> None:
         self._proposer = proposer
         self._store = store
         self._drafts = drafts
 
-    async def sign(self, apex: bytes, wanted: PolicyChange) -> ZoneResult:
+    async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone that Aspen doesn't sign yet. Raises `ZoneError` or `ProposalError`."""
-        known: Before | None = None
-        with ExitStack() as moments:
-            zone = self._info(moments.enter_context(self._store.read()), apex)
-            asked = zone.zone_id, wanted, int(self._drafts.now_s())
-            keys = self._drafts.keys.to_begin_with(*asked)
+        previous: Before | None = None
+        with ExitStack() as transactions:
+            zone = self._info(transactions.enter_context(self._store.read()), apex)
+            now_s = int(self._drafts.now_s())
+            keys = self._drafts.keys.to_begin_with(zone.zone_id, policy, now_s)
             if zone.presigned is not None:
-                there = self._published(apex, moments.enter_context(self._store.read()), zone, keys)
-                keys = self._drafts.keys.to_begin_with(*asked, there.ttl)
+                dnskeys = self._published_dnskeys(
+                    apex, transactions.enter_context(self._store.read()), zone, keys
+                )
+                keys = self._drafts.keys.to_begin_with(zone.zone_id, policy, now_s, dnskeys.ttl)
             sealed_keys = self._drafts.keys.sealed(zone.zone_id, keys.ring)
             for _ in range(limits.DNSSEC_TRIES):
-                then = moments.enter_context(self._store.read())
-                found = self._info(then, apex, zone.zone_id)
-                if found.signatures_id and found.presigned is None:
-                    numbers = ZoneTables(self._store, then).numbers(found.zone_id)
+                snapshot = transactions.enter_context(self._store.read())
+                current = self._info(snapshot, apex, zone.zone_id)
+                if current.signatures_id and current.presigned is None:
+                    numbers = ZoneTables(self._store, snapshot).numbers(current.zone_id)
                     return ZoneResult(ZoneStatus.DONE, numbers.serial)
-                work = _Work(apex, found, then, keys, sealed_keys)
-                stage = await self._stage(work, found.content_id, known)
-                result = await self._use(work, stage.staged)
+                job = _SigningJob(apex, current, snapshot, keys, sealed_keys)
+                stage = await self._sign_and_stage(job, current.content_id, previous)
+                result = await self._activate(job, stage.staged)
                 if result is None:
-                    # More has changed meanwhile than one command holds: once again, with less to sign.
-                    now = moments.enter_context(self._store.read())
-                    dnssec = now, self._staged_id(now, stage.staged)
-                    known = self._before(apex, (then, found.content_id), dnssec)
+                    # Too much has changed since the snapshot to fit in one command. The next attempt reuses
+                    # the signatures just staged, so it is faster.
+                    txn = transactions.enter_context(self._store.read())
+                    dnssec = txn, self._staged_id(txn, stage.staged)
+                    previous = self._previous_records(apex, (snapshot, current.content_id), dnssec)
                 if result is None or result.status is not ZoneStatus.DONE:
                     await stage.abandon()
                 if result is not None:
                     return result
-        raise Overloaded("this zone changes faster than it can be signed: try again")
+        raise Overloaded("the zone is changing faster than it can be signed: try again")
 
-    async def replace(self, apex: bytes, command: ZoneActivate, terms: Terms) -> ZoneResult | ZoneActivate:
-        """Carry out an import into a signed zone. If the zone was changed meanwhile, returns the command that
-        is to be tried next."""
-        with self._store.read() as then:
-            zone = self._info(then, apex)
+    async def replace(self, apex: bytes, command: ZoneActivate, metadata: Terms) -> ZoneResult | ZoneActivate:
+        """Sign an import that replaces a signed zone, and activate it.
+
+        If a concurrent change interferes, returns the command to retry with instead of a result.
+        """
+        with self._store.read() as snapshot:
+            zone = self._info(snapshot, apex)
             if not zone.signatures_id:
                 return command
-            work = _Work(apex, zone, then, self._drafts.keys.of(zone.zone_id), imported=command)
+            job = _SigningJob(apex, zone, snapshot, self._drafts.keys.of(zone.zone_id), imported=command)
             imported = Stage(self._proposer, apex, Pace(), StagedContent(command.stage_id, command.chunks))
-            known = self._before(apex, (then, zone.content_id), (then, zone.signatures_id))
-            stage = await self._stage(work, self._staged_id(then, imported.staged), known, imported)
+            previous = self._previous_records(
+                apex, (snapshot, zone.content_id), (snapshot, zone.signatures_id)
+            )
+            stage = await self._sign_and_stage(
+                job, self._staged_id(snapshot, imported.staged), previous, imported
+            )
             command = msgspec.structs.replace(command, chunks=imported.staged.chunks)
-            result = await self._use(work._replace(imported=command), stage.staged, terms)
+            result = await self._activate(job._replace(imported=command), stage.staged, metadata)
         if result is None or result.status is not ZoneStatus.DONE:
             await stage.abandon()
         return result or command
 
-    def _published(self, apex: bytes, txn: Txn, zone: ZoneInfo, keys: ZoneKeys) -> RRset:
-        """The DNSKEY records of a zone that another server signed. Raises `ZoneError.RuleBroken` if these
-        aren't its keys."""
-        there = Content(txn, self._store.tables["rrsets"], zone.signatures_id, apex).get(apex)[DNSKEY]
-        if not {key.dnskey for key in keys.published} <= set(there.rdatas):
+    def _published_dnskeys(self, apex: bytes, txn: Txn, zone: ZoneInfo, keys: ZoneKeys) -> RRset:
+        """Return the DNSKEY RRset of a presigned zone. Raises `ZoneError.RuleBroken` unless it has `keys`."""
+        dnskeys = Content(txn, self._store.tables["rrsets"], zone.signatures_id, apex).get(apex)[DNSKEY]
+        if not {key.dnskey for key in keys.published} <= set(dnskeys.rdatas):
             raise ZoneError.RuleBroken(
                 "another server signs this zone. Import its keys first (`aspen zone dnssec-key import`): "
-                "validators would refuse others, because the parent zone's DS refers to those",
+                "the parent zone's DS records refer to them, so validators would reject any other keys",
                 rule=PRESIGNED,
             )
-        return there
+        return dnskeys
 
     def _info(self, txn: Txn, apex: bytes, zone_id: int = 0) -> ZoneInfo:
         info = ZoneTables(self._store, txn).info(apex)
         if info is None or (zone_id and info.zone_id != zone_id):
-            raise ZoneError.NotFound("the zone was deleted meanwhile")
+            raise ZoneError.NotFound("the zone was deleted during the operation")
         return info
 
     def _staged_id(self, txn: Txn, staged: StagedContent) -> int:
         stage = ZoneTables(self._store, txn).stage(staged.stage_id)
         if stage is None:
-            raise ZoneError.ImportLost("the import was abandoned meanwhile: start it again")
+            raise ZoneError.ImportLost("the import was abandoned: start it again")
         return stage.content_id
 
-    def _before(self, apex: bytes, records: tuple[Txn, int], dnssec: tuple[Txn, int]) -> Before:
-        table, end = self._store.tables["rrsets"], -len(apex)
+    def _previous_records(self, apex: bytes, records: tuple[Txn, int], dnssec: tuple[Txn, int]) -> Before:
+        """Return a lookup of a name's earlier records and DNSSEC records, so that signatures can be reused.
 
-        def before(owner: bytes) -> tuple[Node, Node]:
-            nodes = (read_node(txn, table, content_prefix(of), owner[:end]) for txn, of in (records, dnssec))
-            return next(nodes) or {}, next(nodes) or {}
+        `records` and `dnssec` each consist of a transaction and a content ID.
+        """
+        table = self._store.tables["rrsets"]
+        records_txn, records_id = records
+        dnssec_txn, dnssec_id = dnssec
 
-        return before
+        def lookup(owner: bytes) -> tuple[Node, Node]:
+            relative = owner[: -len(apex)]
+            node = read_node(records_txn, table, content_prefix(records_id), relative)
+            dnssec_node = read_node(dnssec_txn, table, content_prefix(dnssec_id), relative)
+            return node or {}, dnssec_node or {}
 
-    async def _stage(self, work: _Work, content_id: int, before: Before | None, *waiting: Stage) -> Stage:
-        """Sign a content, and stage the DNSSEC records. The `waiting` stages are kept meanwhile."""
-        apex, others = work.apex, self._others(work, work.then, work.zone)
-        signer = self._drafts.signer(apex, work.keys, others)
-        nodes = sign_zone(apex, self._unsigned_nodes(apex, work.then, content_id), signer, before)
+        return lookup
+
+    async def _sign_and_stage(
+        self, job: _SigningJob, content_id: int, before: Before | None, *keep_alive: Stage
+    ) -> Stage:
+        """Sign the records of `content_id` and stage the DNSSEC records, keeping other stages alive."""
+        apex = job.apex
+        foreign_keys = self._foreign_keys(job, job.snapshot, job.zone)
+        signer = self._drafts.signer(apex, job.keys, foreign_keys)
+        nodes = sign_zone(apex, self._unsigned_nodes(apex, job.snapshot, content_id), signer, before)
         pace = Pace()
         async with Stage(self._proposer, apex, pace, chunk_records=_CHUNK_RECORDS) as stage:
-            async for owner, node in _paced(nodes, pace, waiting):
+            async for owner, node in _paced(nodes, pace, keep_alive):
                 await stage.add_node(owner, node)
             await stage.flush()
         return stage
 
-    def _others(self, work: _Work, txn: Txn, zone: ZoneInfo) -> Node:
-        """What other providers have published in a zone that Aspen signs already."""
-        if work.imported is None:
+    def _foreign_keys(self, job: _SigningJob, txn: Txn, zone: ZoneInfo) -> Node:
+        """Return the key records of other DNS providers (multi-signer), which an import must preserve."""
+        if job.imported is None:
             return {}
-        signatures = Content(txn, self._store.tables["rrsets"], zone.signatures_id, work.apex)
-        return others_records(work.apex, signatures.get(work.apex), work.keys)
+        signatures = Content(txn, self._store.tables["rrsets"], zone.signatures_id, job.apex)
+        return others_records(job.apex, signatures.get(job.apex), job.keys)
 
     def _unsigned_nodes(self, apex: bytes, txn: Txn, content_id: int) -> Iterator[tuple[bytes, Node]]:
         for relative, node in walk_content(txn, self._store.tables["rrsets"], content_id):
-            if not (SIGNED_TYPES if relative else _NOT_AT_APEX).isdisjoint(node):
+            forbidden_types = SIGNED_TYPES if relative else _FORBIDDEN_AT_APEX
+            if not forbidden_types.isdisjoint(node):
                 raise ZoneError.RuleBroken(
-                    "the zone has records of another signer (RRSIG, DNSKEY, CDS, …): import it again with "
+                    "the zone has records from another signer (RRSIG, DNSKEY, CDS, …): import it again with "
                     "--drop-dnssec",
                     rule=SIGNED,
                 )
             yield relative + apex, node
 
-    async def _use(self, work: _Work, staged: StagedContent, terms: Terms = DERIVED) -> ZoneResult | None:
-        """Serve the zone with what was staged for it; None if that can't be done any more."""
+    async def _activate(
+        self, job: _SigningJob, staged: StagedContent, metadata: Terms = DERIVED
+    ) -> ZoneResult | None:
+        """Activate the staged signatures. Return None if the zone has changed too much to use them."""
         for _ in range(limits.DNSSEC_TRIES):
-            command = await asyncio.to_thread(self._finished, work, staged)
+            command = await asyncio.to_thread(self._build_command, job, staged)
             if command is None:
                 return None
             try:
-                result = await propose_zone(self._proposer, command, terms)
+                result = await propose_zone(self._proposer, command, metadata)
             except CommandTooLarge:
                 return None
             if result.status is not ZoneStatus.CONFLICT:
                 return result
         return None
 
-    def _finished(self, work: _Work, staged: StagedContent) -> ZoneSign | None:
-        """The command that puts to use what was staged, with what has changed since."""
-        apex, zone, activate = work.apex, work.zone, work.imported
+    def _build_command(self, job: _SigningJob, staged: StagedContent) -> ZoneSign | None:
+        """Build the command that activates the staged signatures and signs the changes since the snapshot.
+
+        Returns None if the staged signatures are obsolete.
+        """
+        apex = job.apex
+        zone = job.zone
+        activate = job.imported
         with self._store.read() as txn:
             tables = ZoneTables(self._store, txn)
-            now = self._info(txn, apex, zone.zone_id)
-            if now.signatures_id != zone.signatures_id:
+            current = self._info(txn, apex, zone.zone_id)
+            if current.signatures_id != zone.signatures_id:
                 return None
-            if activate is None and now.content_id != zone.content_id:
-                return None  # an import came first
-            if activate is not None and self._drafts.keys.of(zone.zone_id) is not work.keys:
-                return None  # the key is being exchanged
+            if activate is None and current.content_id != zone.content_id:
+                return None  # An import has replaced the records.
+            if activate is not None and self._drafts.keys.of(zone.zone_id) is not job.keys:
+                return None  # A key rollover has changed the keys.
             numbers = tables.numbers(zone.zone_id)
             chain = tables.content(self._staged_id(txn, staged), apex)
             changed: Iterable[bytes] = ()
             if activate is None:
-                content = tables.content(now.content_id, apex)
-                signed = Content(work.then, tables.rrsets, now.content_id, apex)
-                changed = self._changed(work, txn)
+                content = tables.content(current.content_id, apex)
+                signed = Content(job.snapshot, tables.rrsets, current.content_id, apex)
+                changed = self._changed_owners(job, txn)
                 put_serial(content, next_serial(numbers.serial))
                 imported = None
             else:
                 imported = StagedContent(activate.stage_id, activate.chunks)
                 content = signed = tables.content(self._staged_id(txn, imported), apex)
                 advance_serial(content, numbers.serial)
-            signer = self._drafts.signer(apex, work.keys, self._others(work, txn, now))
+            signer = self._drafts.signer(apex, job.keys, self._foreign_keys(job, txn, current))
             removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            old, new = dnssec_difference(_Since(content, signed), chain, changed, signer)
-        removed, added, sealed = removed + old, added + new, work.sealed_keys
+            old, new = dnssec_difference(_ChangesSinceSnapshot(content, signed), chain, changed, signer)
+        removed += old
+        added += new
         settings = None if activate is None else activate.settings
         return ZoneSign(
-            apex, zone.zone_id, numbers.serial, staged, removed, added, sealed, imported, settings
+            apex, zone.zone_id, numbers.serial, staged, removed, added, job.sealed_keys, imported, settings
         )
 
-    def _changed(self, work: _Work, now: Txn) -> set[bytes]:
-        """The names whose records have changed since."""
-        apex, zone, then = work.apex, work.zone, work.then
-        serial = ZoneTables(self._store, then).numbers(zone.zone_id).serial
+    def _changed_owners(self, job: _SigningJob, now: Txn) -> set[bytes]:
+        """Return the names whose records have changed between the snapshot and `now`."""
+        apex = job.apex
+        zone = job.zone
+        snapshot = job.snapshot
+        serial = ZoneTables(self._store, snapshot).numbers(zone.zone_id).serial
         differences = ZoneTables(self._store, now).differences(zone.zone_id, serial)
-        if differences is None:  # more than are kept
+        if differences is None:  # The journal doesn't go back far enough, so compare all records.
             table = self._store.tables["rrsets"]
-            return {relative + apex for relative in changed_names(then, now, table, zone.content_id)}
-        return {record.owner for each in differences for record in (*each.removed, *each.added)}
+            return {relative + apex for relative in changed_names(snapshot, now, table, zone.content_id)}
+        return {record.owner for diff in differences for record in (*diff.removed, *diff.added)}
 
-    # --- zones that another server has signed -------------------------------------------------
+    # --- presigned zones ----------------------------------------------------------------------
 
-    async def serve_presigned(self, command: ZonePresigned, terms: Terms) -> ZoneResult:
-        """Verify the records of an import, then make them the content of the zone. Raises `ZoneError` or
+    async def serve_presigned(self, command: ZonePresigned, metadata: Terms) -> ZoneResult:
+        """Verify the signatures of a presigned import and activate it. Raises `ZoneError` or
         `ProposalError`."""
         await wait_until_all_can_sign(LmdbSettings(self._store))
-        staged = [command.content, command.signatures, *([command.nsec3] if command.nsec3 else [])]
-        pace, faults = Pace(), list[Fault]()
-        stages = [Stage(self._proposer, command.apex, pace, each) for each in staged]
+        staged = [command.content, command.signatures]
+        if command.nsec3:
+            staged.append(command.nsec3)
+        pace = Pace()
+        faults: list[Fault] = []
+        stages = [Stage(self._proposer, command.apex, pace, content) for content in staged]
         with self._store.read() as txn:
-            content_id, signatures_id, nsec3_id = (*(self._staged_id(txn, each) for each in staged), 0)[:3]
+            content_id = self._staged_id(txn, command.content)
+            signatures_id = self._staged_id(txn, command.signatures)
+            nsec3_id = self._staged_id(txn, command.nsec3) if command.nsec3 else 0
             presigned = Presigned(0, nsec3_id, command.nsec3param)
             info = ZoneInfo(0, content_id, ZoneSettings(), signatures_id, presigned)
             verifier = ZoneVerifier(LmdbZone(self._store, txn, command.apex, info), int(self._drafts.now_s()))
@@ -279,29 +325,29 @@ class WholeZones:
             nsec3=stages[2].staged if command.nsec3 else None,
             expires_s=verifier.expires_s,
         )
-        return await propose_zone(self._proposer, verified, terms)
+        return await propose_zone(self._proposer, verified, metadata)
 
 
-class _Since:
-    """A zone as it is now, beside what it was when it was signed (`signer.ChangedZone`)."""
+class _ChangesSinceSnapshot:
+    """A `signer.ChangedZone` that compares a zone's current records with the snapshot that was signed."""
 
-    def __init__(self, now: Content, then: Content) -> None:
+    def __init__(self, now: Content, snapshot: Content) -> None:
         self.apex = now.apex
         self.get = now.get
-        self.stored = then.stored
-        self._contents = now, then
+        self.stored = snapshot.stored
+        self._contents = now, snapshot
 
     def below(self, owner: bytes) -> Iterable[bytes]:
         return {name for content in self._contents for name in content.below(owner)}
 
 
-async def _paced(results: Iterator[_T], pace: Pace, waiting: Iterable[Stage]) -> AsyncIterator[_T]:
-    """The results of long work on staged contents, with pauses for requests."""
+async def _paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Stage]) -> AsyncIterator[_T]:
+    """Iterate over a slow computation, regularly yielding to the event loop and keeping stages alive."""
     while True:
         with pace:
             batch = list(islice(results, limits.DNSSEC_SIGN_NAMES))
         await pace.rest()
-        for stage in waiting:
+        for stage in keep_alive:
             await stage.keep()
         if not batch:
             return
@@ -310,8 +356,10 @@ async def _paced(results: Iterator[_T], pace: Pace, waiting: Iterable[Stage]) ->
 
 
 def without_digest(store: TableStore, command: ZoneUpdate | ZoneEdit) -> ZoneUpdate | ZoneEdit:
-    """The command, which also removes the zone's digest (ZONEMD, RFC 8976), if it has one: secondaries would
-    refuse the changed zone."""
+    """Extend the command to delete the zone's ZONEMD record (RFC 8976), if it has one.
+
+    Any change invalidates the digest, and secondaries would then reject the zone.
+    """
     with store.read() as txn:
         tables = ZoneTables(store, txn)
         zone = tables.info(command.apex)

@@ -1,5 +1,4 @@
-"""Keeps the history of zones within its bounds. docs/how-to/zones.md, "What the history keeps", states the
-rules."""
+"""Enforces the retention limits of the zone history, which docs/how-to/zone-history.md describes."""
 
 from __future__ import annotations
 
@@ -11,20 +10,20 @@ from aspen import limits
 from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import Way, ZoneForget
-from aspen.state.zones.history import HistoryTable, Kind, Span
+from aspen.state.zones.history import HistoryTable, Kept, Kind, Span
 
 
-class _Times(NamedTuple):
+class _Cutoffs(NamedTuple):
     entries_ms: int
-    """Older entries have expired."""
+    """Entries older than this have expired."""
     contents_ms: int
-    """Older replaced and deleted contents have expired."""
+    """Retained copies of replaced or deleted zones that are older than this have expired."""
     latest_ms: int
-    """A later timestamp was made by a wrong clock."""
+    """A timestamp later than this came from a wrong clock."""
 
 
 class HistoryExpiry:
-    """A `Duty`."""
+    """Periodic leader task that removes expired history entries and retained zone copies."""
 
     name: Final = "history expiry"
     interval_ms: ClassVar[int] = limits.HISTORY_CHECK_MS
@@ -35,36 +34,42 @@ class HistoryExpiry:
         self._cutoff_ms = cutoff_ms
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        times = _Times(
+        cutoffs = _Cutoffs(
             entries_ms=self._cutoff_ms(limits.HISTORY_MS),
             contents_ms=self._cutoff_ms(limits.HISTORY_KEPT_MS),
             latest_ms=now_ms + limits.HISTORY_KEPT_MS,
         )
-        for command in await asyncio.to_thread(self._due, times):
+        for command in await asyncio.to_thread(self._expiry_commands, cutoffs):
             await self._proposer.propose(command)
         return False
 
-    def _due(self, times: _Times) -> list[ZoneForget]:
+    def _expiry_commands(self, cutoffs: _Cutoffs) -> list[ZoneForget]:
+        """Return the commands that bring all histories within the per-zone and cluster-wide limits."""
         with self._store.read() as txn:
             table = HistoryTable(self._store, txn)
-            spans = {apex: _within_own_bounds(table, apex, span, times) for apex, span in table.spans()}
-            share, commands = _share(span.size for span in spans.values()), list[ZoneForget]()
+            spans = {apex: _trim_to_zone_limits(table, apex, span, cutoffs) for apex, span in table.spans()}
+            max_size = _fair_share(span.size for span in spans.values())
+            commands: list[ZoneForget] = []
             for apex, span in spans.items():
-                while span.size > share:
+                while span.size > max_size:
                     span = _without_oldest(table, apex, span)
-                parts = range(span.first, table.span(apex).first, -limits.HISTORY_FORGET_ENTRIES)
-                commands += [ZoneForget(apex, number, 0) for number in reversed(parts)]
-            return [*commands, *_contents_due(table, times)]
+                # Each command removes a limited number of entries, oldest first.
+                boundaries = range(span.first, table.span(apex).first, -limits.HISTORY_FORGET_ENTRIES)
+                commands += [ZoneForget(apex, number, 0) for number in reversed(boundaries)]
+            return [*commands, *_evict_copies(table, cutoffs)]
 
 
-def _within_own_bounds(table: HistoryTable, apex: bytes, span: Span, times: _Times) -> Span:
+def _trim_to_zone_limits(table: HistoryTable, apex: bytes, span: Span, cutoffs: _Cutoffs) -> Span:
+    """Return the range of a zone's entries that remains after applying the age and per-zone size limits."""
     while span.first < span.end:
-        oldest, count = table.head(apex, span.first), span.end - span.first
+        oldest = table.head(apex, span.first)
+        count = span.end - span.first
         is_full = count > limits.HISTORY_ZONE_ENTRIES or (count > 1 and span.size > limits.HISTORY_ZONE_BYTES)
-        # Its undo needs all later entries, too. What a primary sends is no import.
-        is_whole = oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not Way.TRANSFER
-        is_protected = is_whole and times.contents_ms <= oldest.at_ms <= times.latest_ms
-        if oldest.at_ms >= times.entries_ms and (not is_full or is_protected):
+        # A recent import or deletion is exempt from the size limits, because undoing it requires its entry
+        # and all later ones. Transfers from a primary don't count as imports.
+        replaced_zone = oldest.kind in (Kind.IMPORTED, Kind.DELETED) and oldest.author.way is not Way.TRANSFER
+        is_protected = replaced_zone and cutoffs.contents_ms <= oldest.at_ms <= cutoffs.latest_ms
+        if oldest.at_ms >= cutoffs.entries_ms and (not is_full or is_protected):
             break
         span = _without_oldest(table, apex, span)
     return span
@@ -74,23 +79,35 @@ def _without_oldest(table: HistoryTable, apex: bytes, span: Span) -> Span:
     return Span(span.first + 1, span.end, span.size - table.size(apex, span.first))
 
 
-def _share(sizes: Iterable[int]) -> int:
-    """The size to which the largest histories are cut, so that all fit `HISTORY_BYTES`."""
-    left, ordered = limits.HISTORY_BYTES, sorted(sizes, reverse=True)
-    while ordered and ordered[-1] * len(ordered) <= left:
-        left -= ordered.pop()
-    return left // len(ordered) if ordered else limits.HISTORY_BYTES
+def _fair_share(sizes: Iterable[int]) -> int:
+    """Return the size to which the largest histories must be trimmed so that all fit in `HISTORY_BYTES`."""
+    budget = limits.HISTORY_BYTES
+    ordered = sorted(sizes, reverse=True)
+    while ordered and ordered[-1] * len(ordered) <= budget:
+        budget -= ordered.pop()
+    return budget // len(ordered) if ordered else limits.HISTORY_BYTES
 
 
-def _contents_due(table: HistoryTable, times: _Times) -> Iterator[ZoneForget]:
-    """Those older than a week. While the others have too many records: first the oldest of which their zone
-    has a newer one, then the oldest of the rest."""
-    kept = list(table.all_kept())
-    newest = {apex: number for apex, number, _ in kept}
-    young = [each for each in kept if each[2].at_ms >= times.contents_ms]
-    young.sort(key=lambda each: (each[1] == newest[each[0]], each[2].at_ms, each[1]), reverse=True)
-    records, staying = 0, set[tuple[bytes, int]]()
-    for apex, number, content in young:
-        if (records := records + content.records) <= limits.HISTORY_KEPT_RECORDS:
-            staying.add((apex, number))
-    return (ZoneForget(apex, 0, number + 1) for apex, number, _ in kept if (apex, number) not in staying)
+def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneForget]:
+    """Return the commands that evict retained copies of replaced and deleted zones.
+
+    Copies older than `HISTORY_KEPT_MS` are always evicted. If the remaining ones have too many records in
+    total, superseded copies are evicted first, then the rest, oldest first.
+    """
+    copies = list(table.all_kept())
+    newest = {apex: number for apex, number, _ in copies}
+
+    def priority(item: tuple[bytes, int, Kept]) -> tuple[bool, int, int]:
+        apex, number, content = item
+        return number == newest[apex], content.at_ms, number
+
+    recent = [
+        (apex, number, content) for apex, number, content in copies if content.at_ms >= cutoffs.contents_ms
+    ]
+    records = 0
+    retained: set[tuple[bytes, int]] = set()
+    for apex, number, content in sorted(recent, key=priority, reverse=True):
+        records += content.records
+        if records <= limits.HISTORY_KEPT_RECORDS:
+            retained.add((apex, number))
+    return (ZoneForget(apex, 0, number + 1) for apex, number, _ in copies if (apex, number) not in retained)

@@ -1,7 +1,7 @@
-"""Imports a zone from a master file or another server. Its records are staged in chunks while they arrive,
-and one command makes them the zone's content.
+"""Imports a zone from a zone file or a zone transfer.
 
-Records that break a rule are omitted and the others staged, so that all mistakes can be reported at once.
+Records are staged in chunks as they arrive, and a final command makes them the zone's content. A record that
+breaks a rule is skipped and the import continues, so that all errors can be reported together.
 """
 
 from __future__ import annotations
@@ -33,7 +33,11 @@ class ImportResult(ZoneResult, frozen=True):
 
 
 class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
-    """Use it as an async context manager, which ends after the records were put to use."""
+    """One import in progress.
+
+    Use it as an async context manager and activate the records inside the block. If the block fails, the
+    staged records are discarded.
+    """
 
     def __init__(self, proposer: Proposer, apex: bytes, default_ttl_s: int, review: ImportReview) -> None:
         self._apex = apex
@@ -42,31 +46,37 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, review=review) for part in Part}
         self._nsec3param = b""
-        self._expires_s = (1 << 32) - 1
+        self._expires_s = (1 << 32) - 1  # The earliest RRSIG expiration so far.
 
     async def read(self, pieces: AsyncIterable[bytes], aliases: list[RecordChange] | None = None) -> None:
-        """Stage the whole file, except ALIAS records, which `aliases` receives. Raises `ZoneError` if it has
-        mistakes, or `ProposalError`."""
+        """Parse and stage a zone file. ALIAS records are appended to `aliases` instead.
+
+        Raises `ZoneError` if the file has errors, or `ProposalError`.
+        """
         self._reader.aliases = aliases
         try:
             async for piece in pieces:
                 for start in range(0, len(piece), limits.MASTER_PIECE_BYTES):
-                    await self._take(self._reader.feed(piece[start : start + limits.MASTER_PIECE_BYTES]))
-            await self._take(self._reader.finish())
-        except MasterFileError as error:  # the rest can't be read
+                    await self._stage_records(
+                        self._reader.feed(piece[start : start + limits.MASTER_PIECE_BYTES])
+                    )
+            await self._stage_records(self._reader.finish())
+        except MasterFileError as error:  # The rest of the file can't be parsed.
             self._review.mistake(error)
-        await self._end(may_be_unsigned=False)
+        await self._finish(may_be_unsigned=False)
 
     async def receive(
         self, batches: AsyncIterable[Sequence[ZoneRecord]], *, may_be_unsigned: bool = False
     ) -> None:
-        """As `read`, for the records that another server has sent."""
+        """Stage the records of a zone transfer. Raises the same errors as `read`."""
         async for records in batches:
-            await self._take(filter(self._fits, (MasterRecord(0, record) for record in records)))
-        await self._end(may_be_unsigned)
+            await self._stage_records(
+                filter(self._has_valid_rdata, (MasterRecord(0, record) for record in records))
+            )
+        await self._finish(may_be_unsigned)
 
-    async def _end(self, may_be_unsigned: bool) -> None:
-        """Stage the rest. Raises `ZoneError` if there were mistakes, or `ProposalError`."""
+    async def _finish(self, may_be_unsigned: bool) -> None:
+        """Flush the remaining records. Raises `ZoneError` if the import had errors, or `ProposalError`."""
         await self._stages[Part.RECORDS].flush()
         if self._review.presigned and (not may_be_unsigned or self._stages[Part.SIGNATURES].is_used):
             await self._stages[Part.SIGNATURES].flush()
@@ -74,8 +84,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 self._nsec3param = b""
             elif self._nsec3param:
                 await self._stages[Part.NSEC3].flush()
-            elif not may_be_unsigned:  # else its primary still makes the chain
-                self._review.mistake(MasterFileError(0, "there are NSEC3 records, and no NSEC3PARAM"))
+            elif not may_be_unsigned:  # A secondary zone's primary may still be building the NSEC3 chain.
+                self._review.mistake(MasterFileError(0, "the zone has NSEC3 records but no NSEC3PARAM"))
         self._review.end()
 
     @property
@@ -90,7 +100,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         )
 
     async def activate(
-        self, changes: PlainChanges, settings: ZoneSettings | None, replace: bool, terms: Terms
+        self, changes: PlainChanges, settings: ZoneSettings | None, replace: bool, metadata: Terms
     ) -> ImportResult:
         """Make the staged records the content of the zone. Raises `ZoneError` or `ProposalError`."""
         zone = self.staged
@@ -101,38 +111,41 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             command = ZonePresigned(
                 self._apex, zone.records, zone.signatures, 0, zone.nsec3, zone.nsec3param, settings, replace
             )
-        result = check_done(await changes.make(command, terms))
+        result = check_done(await changes.make(command, metadata))
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._review.warnings())
 
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+    async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
         for stage in self._stages.values():
-            await stage.__aexit__(kind, error, trace)
+            await stage.__aexit__(exc_type, error, trace)
 
-    def _fits(self, each: MasterRecord) -> bool:
-        """Whether the data fits its type, which reading from text checks, too."""
+    def _has_valid_rdata(self, entry: MasterRecord) -> bool:
+        """Return True if the RDATA is valid for its type. For zone files, the parser checks this."""
         try:
-            check_rdata(each.record.rrtype, each.record.rdata)
+            check_rdata(entry.record.rrtype, entry.record.rdata)
         except ZoneRuleError as error:
-            self._review.refuse(each, error.rule, error.reason)
+            self._review.refuse(entry, error.rule, error.reason)
             return False
         return True
 
-    async def _take(self, records: Iterator[MasterRecord]) -> None:
-        more = True
-        while more:
-            with self._pace:  # comments and blank lines take their time, too
+    async def _stage_records(self, records: Iterator[MasterRecord]) -> None:
+        has_more = True
+        while has_more:
+            with self._pace:  # Parsing takes time even if it finds only comments and blank lines.
                 batch = list(map(self._review.meant, islice(records, limits.MASTER_PIECE_RECORDS)))
-                taken = [record for record in batch if self._review.takes(record)]
+                accepted = [record for record in batch if self._review.takes(record)]
             await self._pace.rest()
-            more = len(batch) == limits.MASTER_PIECE_RECORDS
-            for each in taken:
-                record = each.record
+            has_more = len(batch) == limits.MASTER_PIECE_RECORDS
+            for entry in accepted:
+                record = entry.record
                 part = part_of(record, self._apex) if self._review.presigned else Part.RECORDS
                 if record.rrtype == RRSIG:
                     self._expires_s = min(self._expires_s, expiration(record.rdata))
                 if record.rrtype == RRSIG or record.ttl > limits.TTL_MAX_S:
-                    # A signature has the TTL of what it signs. For others see RFC 2181 §8.
-                    each = each._replace(record=record._replace(ttl=0))
-                if record.rrtype == NSEC3PARAM and record.owner == self._apex and not record.rdata[1]:
-                    self._nsec3param = record.rdata
-                await self._stages[part].add(each)
+                    # An RRSIG is served with the TTL of the RRset it covers. A TTL that is too large is
+                    # treated as zero (RFC 2181 §8).
+                    entry = entry._replace(record=record._replace(ttl=0))
+                if record.rrtype == NSEC3PARAM and record.owner == self._apex:
+                    flags = record.rdata[1]
+                    if not flags:
+                        self._nsec3param = record.rdata
+                await self._stages[part].add(entry)

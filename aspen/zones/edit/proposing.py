@@ -1,4 +1,4 @@
-"""Proposes commands of zones, and turns their refusals into a `ZoneError`."""
+"""Proposes zone commands to the cluster, and converts rejections to `ZoneError`."""
 
 from __future__ import annotations
 
@@ -37,54 +37,64 @@ _ERRORS: Final = {
 }
 
 
-class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy takes a kind for a variable
-    """The state machine has rejected a command that the proposer let through."""
+class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy sees the base class as a variable.
+    """The state machine rejected a command that had passed the proposer's validation."""
 
 
 class Terms(NamedTuple):
-    """What goes with a command that someone has asked for: the other fields of `ZoneBy`."""
+    """The metadata of a user's change, such as its author and precondition. See `ZoneBy` for the fields."""
 
     author: Author | None = None
-    """None for what nodes derive: it leaves no entry in the history."""
+    """None for changes that the cluster makes automatically. They aren't recorded in the history."""
     serial: int | None = None
     aliases: tuple[SettingPut | SettingDelete, ...] = ()
     displaced: tuple[ZoneRecord, ...] = ()
-    at_once: bool = False
-    """Whether it must be refused while the cluster's level is too low for `ZoneBy`. Otherwise the command
-    goes out alone then, and the aliases follow it."""
+    must_be_atomic: bool = False
+    """What to do while the cluster's feature level is too low for `ZoneBy`. If True, the change is rejected.
+    If False, the bare command is proposed first and the alias changes follow separately."""
 
-    def around(self, command: ZoneCommand) -> ZoneCommand:
+    def wrap(self, command: ZoneCommand) -> ZoneCommand:
+        """Wrap the command in a `ZoneBy`, or return it unchanged if it needs no history entry."""
         if self.author is None or not isinstance(command, AuthoredCommand):
             return command
         return ZoneBy(command, self.author, self.serial, self.aliases, self.displaced)
 
 
 DERIVED: Final = Terms()
+"""The metadata of a change that the cluster makes automatically."""
 
 
 class PlainChanges:
-    """Proposes changes of zones as they are, for the deterministic cluster, which doesn't sign. A node has
-    `aspen.zones.edit.changes.ZoneChanges`."""
+    """Proposes zone changes without signing them.
+
+    The deterministic cluster uses this class. Real nodes use the subclass
+    `aspen.zones.edit.changes.ZoneChanges`, which adds DNSSEC.
+    """
 
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
         self.proposer = proposer
         self.zones = zones
 
-    async def make(self, command: ZoneCommand, terms: Terms = DERIVED) -> ZoneResult:
-        return await propose_zone(self.proposer, command, terms)
+    async def make(self, command: ZoneCommand, metadata: Terms = DERIVED) -> ZoneResult:
+        return await propose_zone(self.proposer, command, metadata)
 
 
-async def propose_zone(proposer: Proposer, command: ZoneCommand, terms: Terms = DERIVED) -> ZoneResult:
-    """Raises `ProposalError`, `CommandTooLarge`, and `ZoneError.Limit` for a command over another bound."""
-    if (whole := terms.around(command)) is not command:
+async def propose_zone(proposer: Proposer, command: ZoneCommand, metadata: Terms = DERIVED) -> ZoneResult:
+    """Propose a command with its metadata and return the result.
+
+    Raises `ProposalError`, `CommandTooLarge`, or `ZoneError.Limit` if the command exceeds any other limit.
+    """
+    wrapped = metadata.wrap(command)
+    if wrapped is not command:
         try:
-            return await _propose(proposer, whole)
+            return await _propose(proposer, wrapped)
         except LevelTooLow:
-            if terms.at_once or terms.serial is not None:
+            if metadata.must_be_atomic or metadata.serial is not None:
                 raise
     result = await _propose(proposer, command)
-    for alias in terms.aliases if result.status is ZoneStatus.DONE else ():
-        await propose_setting(proposer, alias)
+    if result.status is ZoneStatus.DONE:
+        for alias in metadata.aliases:
+            await propose_setting(proposer, alias)
     return result
 
 
@@ -98,30 +108,33 @@ async def _propose(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     if isinstance(result, Rejected):
         raise NotApplied(result.reason)
     if not isinstance(result, ZoneResult):
-        raise InvariantViolation("a command of zones was answered as if it were another")
+        raise InvariantViolation("a zone command returned a result of the wrong type")
     return result
 
 
-def check_done(result: ZoneResult, shown: Sequence[str] = ()) -> ZoneResult:
-    """Raises `ZoneError` unless the command was carried out. `shown` has the author's text of each of its
-    records or changes."""
+def check_done(result: ZoneResult, record_texts: Sequence[str] = ()) -> ZoneResult:
+    """Return the result if the command succeeded, and raise the matching `ZoneError` otherwise.
+
+    `record_texts` contains the user's text of each record or change in the command, for the error message.
+    """
     if result.status is not ZoneStatus.DONE:
-        record = shown[result.at] if 0 <= result.at < len(shown) else ""
+        record = record_texts[result.at] if 0 <= result.at < len(record_texts) else ""
         raise _ERRORS[result.status](result.reason, rule=result.rule, record=record)
     return result
 
 
 async def at_newest_serial(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
-    """Repeat a change that holds for the serial that it reads, while other changes come before it."""
-    end_s = 0.0
+    """Retry a change that is conditional on the serial it reads, until no concurrent change gets in first."""
+    deadline_s = 0.0
     while True:
         try:
             return await attempt()
         except ZoneError.PrerequisiteFailed:
-            # This replica has applied the refused command, and so the change that came before it.
-            end_s = end_s or time.monotonic() + limits.UNDO_RETRY_MS / 1_000
-            if time.monotonic() > end_s:
-                raise Overloaded("this zone changes faster than this can be done: try again") from None
+            # No barrier is needed: this replica has applied the rejected command, and therefore also the
+            # change that it conflicted with.
+            deadline_s = deadline_s or time.monotonic() + limits.UNDO_RETRY_MS / 1_000
+            if time.monotonic() > deadline_s:
+                raise Overloaded("the zone is changing too quickly for this operation: try again") from None
 
 
 async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
@@ -129,7 +142,10 @@ async def wait_until_all_can_sign(settings: LmdbSettings) -> None:
 
 
 async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> None:
-    """A new cluster has its level a moment after its start. Raises `LevelTooLow` if it doesn't get it."""
+    """Wait briefly for the cluster to reach a feature level. Raises `LevelTooLow` if it doesn't.
+
+    A new cluster only reaches its feature level shortly after it starts.
+    """
     for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_RISE_MS):
         if cluster_level(settings) >= level:
             return
@@ -138,6 +154,6 @@ async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> No
 
 
 def check_editable(zone: ZoneReader) -> None:
-    """Raises `ZoneError` if the zone is a copy of another server's."""
+    """Raise `ZoneError` if the zone is a secondary zone, which is read-only."""
     if zone.primaries:
         check_done(copy_of(zone.primaries))

@@ -1,7 +1,8 @@
-"""Prepares signed changes of zones, and keeps the keys that sign them.
+"""Signs incremental zone changes, and stores the private keys.
 
-A change is applied to the local replica without writing it, and the resulting records are signed. One command
-carries the change with its signatures. It is valid only for the serial that was read.
+A change is applied in memory on top of the local replica, and the affected RRsets are signed. The result is a
+single command that carries both the records and their signatures. It is only valid for the serial that was
+read.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from aspen.state.zones.update import make_update
 
 
 class Seal(Protocol):
-    """`aspen.tls.certificates.Box`."""
+    """Encrypts private keys with the cluster secret. Implemented by `aspen.tls.certificates.Box`."""
 
     def seal(self, name: str, value: bytes) -> bytes: ...
 
@@ -43,56 +44,64 @@ class Seal(Protocol):
 
 
 class KeyStore:
-    """The private keys of zones and origins. The replicated settings hold them encrypted."""
+    """The DNSSEC private keys of zones and pkarr origins, stored encrypted in the replicated settings.
+
+    A `zone_id` is an integer for a zone, and the name of the key ring for an origin.
+    """
 
     def __init__(self, settings: LmdbSettings, seal: Seal) -> None:
         self.settings = settings
         self._seal = seal
-        self._opened: dict[int | str, tuple[bytes, ZoneKeys]] = {}
+        self._cache: dict[int | str, tuple[bytes, ZoneKeys]] = {}
+        """Decrypted keys, each with the ciphertext it came from."""
 
     def of(self, zone_id: int | str) -> ZoneKeys:
-        """Of a zone, or the ring of an origin that has this name. Raises `SigningKeyUnusable`."""
+        """Return the decrypted keys of a zone or origin. Raises `SigningKeyUnusable`."""
         name = SIGNING_KEY.format(zone_id)
         sealed = self.settings.get(name)
         if sealed is None:
             raise SigningKeyUnusable("the key that signs this zone is missing")
-        known = self._opened.get(zone_id)
-        if known is not None and known[0] == sealed:
-            return known[1]
+        cached = self._cache.get(zone_id)
+        if cached is not None and cached[0] == sealed:
+            return cached[1]
         try:
             ring = msgspec.msgpack.decode(self._seal.open(name, sealed), type=KeyRing)
         except (CertificateError, *UNDECODABLE):
             raise SigningKeyUnusable(
-                "this node can't open the key that signs this zone: it was sealed with another cluster secret"
+                "this node can't decrypt the zone's signing key: it was encrypted with another cluster secret"
             ) from None
         keys = ZoneKeys(ring, online=isinstance(zone_id, str))
-        self._opened[zone_id] = sealed, keys
+        self._cache[zone_id] = sealed, keys
         return keys
 
     def to_begin_with(
-        self, zone_id: int | str, wanted: PolicyChange, now_s: int, ttl_s: int = limits.DNSSEC_CACHED_S
+        self, zone_id: int | str, requested: PolicyChange, now_s: int, ttl_s: int = limits.DNSSEC_CACHED_S
     ) -> ZoneKeys:
-        """The keys for signing a zone: its earlier or imported ones, or new ones. `ttl_s` is that of the
-        DNSKEY records that another server made with imported keys."""
+        """Return the keys to start signing a zone with.
+
+        Earlier or imported keys are reused if they match the policy. Otherwise new keys are generated.
+        `ttl_s` is the TTL with which the previous signer published the imported keys.
+        """
         try:
             earlier = self.of(zone_id).ring
         except SigningKeyUnusable:
             earlier = KeyRing(())
-        policy, kinds = wanted.policy(earlier.policy), wanted.kinds(earlier.planned)
+        policy = requested.policy(earlier.policy)
+        kinds = requested.kinds(earlier.planned)
         if kinds != {(key.role, key.algorithm) for key in earlier.planned}:
             earlier = KeyRing(new_keys(kinds, now_s))
         ring = msgspec.structs.replace(with_alone(earlier, Stage.SETTLE), policy=policy)
         return ZoneKeys(msgspec.structs.replace(ring, foreign_ttl_s=ttl_s if ring.came_along else 0))
 
     def sealed(self, zone_id: int | str, ring: KeyRing) -> bytes:
-        """The encrypted keys, as the setting holds them."""
+        """Encrypt a key ring for storage in its setting."""
         return self._seal.seal(SIGNING_KEY.format(zone_id), msgspec.msgpack.encode(ring))
 
     def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
         return SettingPut(SIGNING_KEY.format(zone_id), self.sealed(zone_id, ring), if_absent)
 
     def sealed_anew(self) -> Iterator[SettingPut]:
-        """The keys that are encrypted with an old cluster secret, encrypted with the new one."""
+        """Yield commands that re-encrypt all keys that are still encrypted with an old cluster secret."""
         for name, sealed in self.settings.under(SIGNING_KEY.format("")).items():
             if self._seal.is_old(name, sealed):
                 yield SettingPut(name, self._seal.seal(name, self._seal.open(name, sealed)))
@@ -101,22 +110,26 @@ class KeyStore:
 def new_keys(
     kinds: Iterable[tuple[Role, int]], now_s: int, present: ZoneKeys | None = None
 ) -> tuple[StoredKey, ...]:
-    found: list[StoredKey] = []
-    known = set() if present is None else {key.tag for key in (*present.published, *present.zone_signers)}
+    """Generate a key for each (role, algorithm) pair, avoiding key tag collisions with `present`."""
+    keys: list[StoredKey] = []
+    used_tags: set[int] = set()
+    if present is not None:
+        used_tags = {key.tag for key in (*present.published, *present.zone_signers)}
     for role, algorithm in sorted(kinds):
         while True:
             secret = new_rsa_secret() if algorithm == RSASHA256 else new_secret(os.urandom(RANDOM_BYTES))
             key = StoredKey(secret, algorithm, role, now_s)
             tags = {ZoneKey(key).tag, ZoneKey(as_zsk(key)).tag}
-            if known.isdisjoint(tags):  # signatures are told apart by them
+            if used_tags.isdisjoint(tags):  # Signatures identify their key by its tag.
                 break
-        known |= tags
-        found.append(key)
-    return tuple(found)
+        used_tags |= tags
+        keys.append(key)
+    return tuple(keys)
 
 
 ChangeKeys = Callable[[ZoneKeys], KeyRing | None]
-"""The new keys and rollovers; None: they stay. It may be called several times, and raise `ZoneError`."""
+"""A function that returns a zone's new key ring, or None to leave it unchanged. It may be called several
+times, and may raise `ZoneError`."""
 
 
 class Draft(NamedTuple):
@@ -124,30 +137,44 @@ class Draft(NamedTuple):
 
     command: ZoneStep
     result: ZoneResult
-    """What its author is told once it is applied."""
+    """The result to report to the author once the command is applied."""
 
 
-_Signed = tuple[ZoneInfo, ZoneNumbers, Content, Content, ZoneKeys]
-"""A zone that Aspen signs, with its records, its DNSSEC records and its keys."""
+class _SignedZone(NamedTuple):
+    """A zone that Aspen signs."""
+
+    info: ZoneInfo
+    numbers: ZoneNumbers
+    content: Content
+    chain: Content
+    """The zone's DNSSEC records."""
+    keys: ZoneKeys
 
 
 class Drafts:
+    """Builds signed diffs from the local replica, without proposing them."""
+
     def __init__(self, store: TableStore, keys: KeyStore, now_s: Callable[[], float]) -> None:
         self._store = store
         self.keys = keys
         self.now_s = now_s
 
     def signer(self, apex: bytes, keys: ZoneKeys, others: Node) -> ZoneSigner:
-        """`others` as for `ZoneSigner`."""
+        """Return a signer. `others` holds the key records of other providers (see `ZoneSigner`)."""
         return ZoneSigner(apex, keys, int(self.now_s()), others)
 
     def update(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
-        """A result if there is nothing to propose; None if the zone isn't signed any more."""
+        """Sign a record change.
+
+        Returns a `ZoneResult` if there is nothing to propose, and None if the zone is no longer signed.
+        """
+        apex = command.apex
         with self._store.read() as txn:
-            if (found := self._signed(txn, command.apex)) is None:
+            zone = self._load_signed_zone(txn, apex)
+            if zone is None:
                 return None
-            (info, numbers, content, chain, keys), apex = found, command.apex
-            # Other providers' keys are among the DNSSEC records, with our own.
+            info, numbers, content, chain, keys = zone
+            # Other providers' keys are stored with the DNSSEC records. Overlay them so they can be edited.
             content.lay_over(apex, others_records(apex, chain.get(apex), keys))
             update = make_update(content, numbers, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
@@ -155,20 +182,21 @@ class Drafts:
             others = {rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES}
             _check_keys(chain, keys)
             old, new = dnssec_difference(content, chain, content.changed(), self.signer(apex, keys, others))
-        removed, added = (
-            tuple([record for record in records if part_of(record, apex) is Part.RECORDS])
-            for records in (update.removed, update.added)
-        )
+        removed = tuple([record for record in update.removed if part_of(record, apex) is Part.RECORDS])
+        added = tuple([record for record in update.added if part_of(record, apex) is Part.RECORDS])
         step = ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new)
         return Draft(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
 
     def renewal(self, apex: bytes, due: Iterable[bytes], change: ChangeKeys | None) -> ZoneStep | None:
-        """New signatures for these names, and other keys if they are to change; None if the zone isn't signed
-        any more, or its keys stay."""
+        """Build a diff that renews the signatures of the names in `due` and applies `change` to the keys.
+
+        Returns None if the zone is no longer signed, or if `change` returns None.
+        """
         with self._store.read() as txn:
-            if (found := self._signed(txn, apex)) is None:
+            zone = self._load_signed_zone(txn, apex)
+            if zone is None:
                 return None
-            info, numbers, content, chain, keys = found
+            info, numbers, content, chain, keys = zone
             ring = None if change is None else change(keys)
             if change is not None and ring is None:
                 return None
@@ -181,27 +209,29 @@ class Drafts:
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
         return ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new, sealed)
 
-    def _signed(self, txn: Txn, apex: bytes) -> _Signed | None:
+    def _load_signed_zone(self, txn: Txn, apex: bytes) -> _SignedZone | None:
         tables = ZoneTables(self._store, txn)
         info = tables.info(apex)
         if info is None or not info.signatures_id or info.presigned is not None:
             return None
-        content, chain = tables.content(info.content_id, apex), tables.content(info.signatures_id, apex)
-        return info, tables.numbers(info.zone_id), content, chain, self.keys.of(info.zone_id)
+        content = tables.content(info.content_id, apex)
+        chain = tables.content(info.signatures_id, apex)
+        return _SignedZone(info, tables.numbers(info.zone_id), content, chain, self.keys.of(info.zone_id))
 
 
 def _check_keys(chain: Content, keys: ZoneKeys) -> None:
     if not set(chain.get(chain.apex)[DNSKEY].rdatas) >= {key.dnskey for key in keys.published}:
-        raise SigningKeyUnusable("the keys that are stored for this zone aren't those that signed it")
+        raise SigningKeyUnusable("the zone's stored keys don't match its DNSKEY records")
 
 
 def dnssec_difference(
     content: ChangedZone, chain: Content, changed: Iterable[bytes], signer: ZoneSigner
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
-    """The DNSSEC records to remove and to add after these names have changed."""
-    apex, end = content.apex, -len(content.apex)
+    """Return the DNSSEC records to remove and to add after the names in `changed` have changed."""
+    apex = content.apex
+    end = -len(apex)
     nodes = resign(content, chain, changed, signer)
-    had = {owner[:end]: chain.get(owner) for owner in nodes}
-    has = {owner[:end]: node for owner, node in nodes.items()}
-    removed, added = difference_of(apex, had, has)
+    old_nodes = {owner[:end]: chain.get(owner) for owner in nodes}
+    new_nodes = {owner[:end]: node for owner, node in nodes.items()}
+    removed, added = difference_of(apex, old_nodes, new_nodes)
     return tuple(map(as_sent, removed)), tuple(map(as_sent, added))

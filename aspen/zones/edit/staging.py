@@ -1,7 +1,7 @@
-"""Sends a content of a zone to the cluster in chunks: imported records, or signatures.
+"""Uploads imported records or signatures to the cluster in chunks, which are staged until activation.
 
-A chunk counts once, however often it is proposed. So if its outcome is unknown, it is proposed again, and a
-stage survives a change of leader. Nothing of it is served until another command puts it to use.
+Proposing a chunk is idempotent. A chunk with an unknown outcome is simply proposed again, so a stage survives
+a leader change. Staged records aren't served until a separate command activates them.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from aspen.zones.edit.proposing import check_done, propose_zone
 
 @dataclass(eq=False)
 class Stage(AbstractAsyncContextManager["Stage"]):
-    """One content on its way. Its methods raise `ZoneError` or `ProposalError`.
+    """A set of records being uploaded. Its methods can raise `ZoneError` or `ProposalError`.
 
-    `async with` abandons it after a failure. If the cluster takes no changes, that happens after
-    `ZONE_STAGE_MS`.
+    When used as an async context manager, the stage is abandoned if the block fails. If the cluster isn't
+    accepting writes at that point, the stage expires after `ZONE_STAGE_MS` instead.
     """
 
     _proposer: Proposer
     _apex: bytes
     _pace: Pace
     staged: StagedContent = field(default_factory=lambda: StagedContent(os.urandom(STAGE_ID_BYTES), 0))
-    """What has been sent. Give it to continue a stage."""
+    """The stage ID and the number of chunks sent so far. Pass it to resume an existing stage."""
     review: ImportReview | None = None
-    """A refused record is reported there and omitted, so that an import shows all of its mistakes at once."""
+    """If set, rejected records are reported here and skipped, so that an import lists all of its errors."""
     chunk_records: int = limits.ZONE_STAGE_RECORDS // 2
 
     def __post_init__(self) -> None:
@@ -70,34 +70,38 @@ class Stage(AbstractAsyncContextManager["Stage"]):
                 await self.add(MasterRecord(0, ZoneRecord(owner, rrtype, ttl, rdata)))
 
     async def flush(self) -> None:
-        """Send the records that are left. A content has at least one chunk."""
-        records, self._records, self._bytes, self.is_used = self._records, [], 0, True
+        """Send the buffered records. A stage needs at least one chunk, even if it is empty."""
+        records = self._records
+        self._records = []
+        self._bytes = 0
+        self.is_used = True
         if records or not self.staged.chunks:
             await self._send(records)
 
     async def keep(self) -> None:
-        """Call it often while the content is signed or verified: a stage that gets no chunks is abandoned."""
+        """Send an empty chunk if needed to keep the stage from expiring. Call this often during long work."""
         if time.monotonic() - self._sent_s >= limits.ZONE_STAGE_KEEP_MS / 1_000:
             await self._send([])
 
     async def abandon(self) -> None:
         if self.is_used:
-            with suppress(ProposalError, ZoneError):  # it is abandoned later anyway
+            with suppress(ProposalError, ZoneError):  # If this fails, the stage expires later.
                 await propose_zone(self._proposer, ZoneAbandon(self.staged.stage_id))
 
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+    async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
         if isinstance(error, LevelTooLow) or not isinstance(error, ProposalError | None):
             await self.abandon()
 
     async def _send(self, records: list[MasterRecord]) -> None:
-        stage_id, chunks = self.staged.stage_id, self.staged.chunks
+        stage_id = self.staged.stage_id
+        chunks = self.staged.chunks
         while True:
-            chunk = ZoneChunk(stage_id, self._apex, chunks, tuple(each.record for each in records))
+            chunk = ZoneChunk(stage_id, self._apex, chunks, tuple(entry.record for entry in records))
             try:
-                with self._pace:  # whoever writes or reads meanwhile waits until a chunk is applied
-                    result = await self._insist(chunk)
+                with self._pace:  # Concurrent reads and writes wait while a chunk is applied.
+                    result = await self._propose_with_retries(chunk)
             except CommandTooLarge:
-                # The names of these records have many others already: fewer names at a time.
+                # The chunk's names already have many records. Split it to touch fewer names per command.
                 middle = len(records) // 2
                 await self._send(records[:middle])
                 await self._send(records[middle:])
@@ -107,15 +111,16 @@ class Stage(AbstractAsyncContextManager["Stage"]):
                 break
             if self.review is None:
                 raise ZoneError.ImportLost(result.reason)
-            if result.at < 0:  # no record is to blame
+            if result.at < 0:  # The failure isn't caused by a particular record.
                 check_done(result)
             self.review.refuse(records.pop(result.at), result.rule, result.reason)
-        self.staged, self._sent_s = StagedContent(stage_id, chunks + 1), time.monotonic()
+        self.staged = StagedContent(stage_id, chunks + 1)
+        self._sent_s = time.monotonic()
         if self.review is not None:
-            for at in result.other_ttls:
-                self.review.other_ttl(records[at].line)
+            for index in result.other_ttls:
+                self.review.other_ttl(records[index].line)
 
-    async def _insist(self, chunk: ZoneChunk) -> ZoneResult:
+    async def _propose_with_retries(self, chunk: ZoneChunk) -> ZoneResult:
         for _ in range(limits.ZONE_STAGE_RETRIES):
             with suppress(ProposalError):
                 return await self._propose(chunk)
@@ -127,17 +132,23 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             return await propose_zone(self._proposer, chunk)
         except LevelTooLow:
             records, other_ttls = with_lowest_ttls(chunk.records)
-            older = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
-            return msgspec.structs.replace(await propose_zone(self._proposer, older), other_ttls=other_ttls)
+            fallback = ZoneStage(chunk.stage_id, chunk.apex, chunk.sequence, records)
+            return msgspec.structs.replace(
+                await propose_zone(self._proposer, fallback), other_ttls=other_ttls
+            )
 
 
 def with_lowest_ttls(records: tuple[ZoneRecord, ...]) -> tuple[tuple[ZoneRecord, ...], tuple[int, ...]]:
-    """For a `ZoneStage`: the records with the lowest TTL of each RRset, and the places of other TTLs."""
+    """Give each RRset its lowest TTL, as `ZoneStage` requires.
+
+    Returns the adjusted records and the indexes of the records whose TTL differed from their RRset's.
+    """
     lowest: dict[tuple[bytes, int], int] = {}
-    others = []
-    for at, (owner, rrtype, ttl, _) in enumerate(records):
-        known = lowest.setdefault((owner, rrtype), ttl)
-        if known != ttl:
-            others.append(at)
-            lowest[owner, rrtype] = min(known, ttl)
-    return tuple(each._replace(ttl=lowest[each.owner, each.rrtype]) for each in records), tuple(others)
+    mismatches = []
+    for index, (owner, rrtype, ttl, _) in enumerate(records):
+        lowest_ttl = lowest.setdefault((owner, rrtype), ttl)
+        if lowest_ttl != ttl:
+            mismatches.append(index)
+            lowest[owner, rrtype] = min(lowest_ttl, ttl)
+    adjusted = tuple(record._replace(ttl=lowest[record.owner, record.rrtype]) for record in records)
+    return adjusted, tuple(mismatches)

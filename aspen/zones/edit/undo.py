@@ -1,7 +1,8 @@
-"""Undoes a change in a zone's history by a new change, which gives its RRsets their earlier records.
+"""Undoes a change in a zone's history, using a new change that restores the earlier RRsets.
 
-The node works out on its replica what the zone held before and after the change: it starts from the present
-records, and takes back one entry after the other. The new change holds for the serial that was read.
+The node reconstructs the zone as it was before and after the change. It starts from the current records in
+its replica and reverts the history entries one by one, newest first. The new change is conditional on the
+serial that was read, and the whole undo is retried if the zone changes in the meantime.
 """
 
 from __future__ import annotations
@@ -32,32 +33,42 @@ from aspen.zones.edit.full_signing import SIGNED_ELSEWHERE
 from aspen.zones.edit.proposing import at_newest_serial, check_done, check_editable
 
 _ADDRESSES: Final = (A, AAAA)
-_WITH_ALIAS: Final = (ALIAS, CNAME, *_ADDRESSES)
-"""The types that a change of an ALIAS touches."""
-_ONLY_IMPORTED: Final = ("target-address", "dname-and-ns")
-"""Rules that an edit must keep, and an import needn't."""
-_NONE: Final = RRset(0, ())
+_ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESSES)
+"""The record types that a change to an ALIAS can affect."""
+_EDIT_ONLY_RULES: Final = ("target-address", "dname-and-ns")
+"""Rules that apply to edits but not to imports."""
+_EMPTY_RRSET: Final = RRset(0, ())
 
 
 def find_entry(history: ZoneHistory, serial: int | None, number: int | None) -> Entry:
-    """The entry with this number or serial, or else the newest. Raises `ZoneError.NoChange`."""
-    found: Iterable[Entry] = history.entries()
+    """Return the entry with this number or serial, or the newest by default. Raises `ZoneError.NoChange`."""
+    entries: Iterable[Entry] = history.entries()
     if number is not None:
-        found = (entry for entry in history.entries(number + 1) if entry.number == number)
+        entries = (entry for entry in history.entries(number + 1) if entry.number == number)
     elif serial is not None:
-        # Deletion and restoration repeat a serial: it names the change that made it, if the zone is there.
-        own = (entry for entry in _of_this_zone(history) if entry.kind is not Kind.RESTORED)
-        found = (entry for entry in chain(own, found) if entry.serial == serial)
-    if (entry := next(iter(found), None)) is None:
-        which = f" with number {number}" if number else "" if serial is None else f" with serial {serial}"
+        # Deleting and restoring a zone repeat a serial. If the zone exists, prefer the change that created
+        # the serial.
+        current_entries = (
+            entry for entry in _current_zone_entries(history) if entry.kind is not Kind.RESTORED
+        )
+        entries = (entry for entry in chain(current_entries, entries) if entry.serial == serial)
+    entry = next(iter(entries), None)
+    if entry is None:
+        which = ""
+        if number:
+            which = f" with number {number}"
+        elif serial is not None:
+            which = f" with serial {serial}"
         raise ZoneError.NoChange(f"the history of {name_to_text(history.apex)} has no change{which}")
     return entry
 
 
-def _of_this_zone(history: ZoneHistory) -> Iterator[Entry]:
-    """The entries of the present zone, the newest first, without those of other zones that had its name."""
+def _current_zone_entries(history: ZoneHistory) -> Iterator[Entry]:
+    """Yield the current zone's entries, newest first, skipping those of deleted zones with the same name."""
+    if history.zone is None:
+        return
     restored = None
-    for entry in history.entries() if history.zone is not None else ():
+    for entry in history.entries():
         if restored is None:
             yield entry
             if entry.kind is Kind.CREATED:
@@ -68,7 +79,7 @@ def _of_this_zone(history: ZoneHistory) -> Iterator[Entry]:
 
 
 async def undo(author: ZoneAuthor, zones: LmdbZones, apex: bytes, entry: Entry, *, since: bool) -> ZoneResult:
-    """Undo a change; with `since`, all later ones, too. Raises `ZoneError` or `ProposalError`."""
+    """Undo a change and, if `since` is set, all later changes. Raises `ZoneError` or `ProposalError`."""
 
     async def attempt() -> ZoneResult:
         with ZoneHistory(zones.store, apex) as history:
@@ -80,94 +91,113 @@ async def undo(author: ZoneAuthor, zones: LmdbZones, apex: bytes, entry: Entry, 
 async def _attempt(
     author: ZoneAuthor, zones: LmdbZones, history: ZoneHistory, entry: Entry, since: bool
 ) -> ZoneResult:
-    apex, zone = history.apex, history.zone
+    apex = history.apex
+    zone = history.zone
     if entry.kind is Kind.DELETED:
         if zone is not None:
-            raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} again: delete it first")
+            raise ZoneError.Exists(f"a zone named {name_to_text(apex)} exists again: delete it first")
         if history.kept(entry) is None:
-            raise ZoneError.NotKept("the deleted zone isn't kept any more")
+            raise ZoneError.NotKept("the deleted zone is no longer retained")
         return await author.restore(apex, entry)
     if zone is None:
         raise ZoneError.ChangedSince("the zone was deleted later: undo that first")
     if entry.kind in (Kind.CREATED, Kind.RESTORED):
         newest = next(history.entries())
-        if entry.number not in (each.number for each in _of_this_zone(history)):
-            raise _of_another_zone()
+        if entry.number not in (candidate.number for candidate in _current_zone_entries(history)):
+            raise _other_zone_error()
         if newest.number != entry.number and not since:
-            raise _changed_again("the zone", newest)
+            raise _conflict_error("the zone", newest)
         return await author.delete(apex, serial=zone.serial)
     check_editable(zone)
     if zone.presigned is not None:
         check_done(SIGNED_ELSEWHERE)
     change = PastChange(zones, history, zone)
     await change.read(entry, since=since)
-    steps, aliases, count = list[RecordUpdate](), list[RecordUpdate](), 0
+    updates: list[RecordUpdate] = []
+    aliases: list[RecordUpdate] = []
+    count = 0
     async for batch in Pace().batches(change.rrsets(), limits.ZONE_SLICE):
         for rrset in filter(None, batch):
-            change.check_untouched(rrset)
+            change.check_no_conflict(rrset)
             count += sum(map(len, moved_records(rrset)))
             if rrset.rrtype == ALIAS:
-                aliases += change.steps_back(rrset)
+                aliases += change.reverse_updates(rrset)
             elif count <= limits.ZONE_UPDATE_CHANGES:
-                steps += change.steps_back(rrset)
+                updates += change.reverse_updates(rrset)
     if count <= limits.ZONE_UPDATE_CHANGES:
         try:
-            return await author.edit(apex, (*steps, *aliases), serial=zone.serial)
+            return await author.edit(apex, (*updates, *aliases), serial=zone.serial)
         except (ZoneError.Limit, ZoneError.RuleBroken) as error:
-            if isinstance(error, ZoneError.RuleBroken) and error.rule not in _ONLY_IMPORTED:
+            if isinstance(error, ZoneError.RuleBroken) and error.rule not in _EDIT_ONLY_RULES:
                 raise
-    done = await author.replace(apex, change.zone_without(), aliases, zone.serial)
-    return ZoneResult(done.status, done.serial, count)
+    # The undo is too large for an edit, or breaks a rule that only applies to edits: import it instead.
+    result = await author.replace(apex, change.reverted_nodes(), aliases, zone.serial)
+    return ZoneResult(result.status, result.serial, count)
 
 
 def moved_records(rrset: ChangedRRset) -> tuple[list[ZoneRecord], list[ZoneRecord]]:
-    """The removed and the added records. If the TTL has changed, both have all."""
-    old, new = (
-        dict.fromkeys(ZoneRecord(rrset.owner, rrset.rrtype, ttl, rdata) for rdata in rdatas)
-        for ttl, rdatas in (rrset.before or _NONE, rrset.after or _NONE)
+    """Return the records removed from and added to an RRset. A TTL change removes and re-adds all of them."""
+
+    def records(version: RRset | None) -> dict[ZoneRecord, None]:
+        ttl, rdatas = version or _EMPTY_RRSET
+        return dict.fromkeys(ZoneRecord(rrset.owner, rrset.rrtype, ttl, rdata) for rdata in rdatas)
+
+    old = records(rrset.before)
+    new = records(rrset.after)
+    removed = [record for record in old if record not in new]
+    added = [record for record in new if record not in old]
+    return removed, added
+
+
+def _conflict_error(subject: str, later: Entry) -> ZoneError:
+    return ZoneError.ChangedSince(
+        f"{subject} was changed again in serial {later.serial} by {later.author.who}"
     )
-    return [each for each in old if each not in new], [each for each in new if each not in old]
 
 
-def _changed_again(what: str, later: Entry) -> ZoneError:
-    return ZoneError.ChangedSince(f"{what} was changed again in serial {later.serial} by {later.author.who}")
-
-
-def _of_another_zone() -> ZoneError:
-    return ZoneError.ChangedSince("that was a change of another zone of this name, which was deleted")
+def _other_zone_error() -> ZoneError:
+    return ZoneError.ChangedSince("that change belongs to another zone of this name, which was deleted")
 
 
 class _Version:
-    """The records of a zone at one time, with ALIAS and keys: a stored content, and names that differ."""
+    """A zone at one point in time, including ALIAS and key records: stored records plus an overlay."""
 
     def __init__(self, stored: LmdbZone, nodes: dict[bytes, Node]) -> None:
-        self.stored, self.nodes = stored, nodes
+        self.stored = stored
+        self.nodes = nodes
 
     def node(self, owner: bytes) -> Node:
         return self.nodes[owner] if owner in self.nodes else self.stored.node(owner) or {}
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
-        stored = (pair for pair in self.stored.walk() if pair[0] not in self.nodes)
-        return merge(stored, sorted(self.nodes.items(), key=_order), key=_order)
+        stored = ((owner, node) for owner, node in self.stored.walk() if owner not in self.nodes)
+        return merge(stored, sorted(self.nodes.items(), key=_canonical_key), key=_canonical_key)
 
-    def take_back(self, entry: Entry) -> None:
-        """Take back the records that an entry lists."""
+    def revert(self, entry: Entry) -> None:
+        """Revert the record changes that an entry lists."""
         rrsets: dict[tuple[bytes, int], tuple[list[ZoneRecord], list[ZoneRecord]]] = {}
-        for side, records in enumerate((entry.removed, entry.added)):
-            for record in records:
-                rrsets.setdefault((record.owner, record.rrtype), ([], []))[side].append(record)
+        for record in entry.removed:
+            removed, _ = rrsets.setdefault((record.owner, record.rrtype), ([], []))
+            removed.append(record)
+        for record in entry.added:
+            _, added = rrsets.setdefault((record.owner, record.rrtype), ([], []))
+            added.append(record)
         for (owner, rrtype), (removed, _) in rrsets.items():
-            if rrtype == ALIAS and not removed and entry.listed:  # the entry has the addresses from before
+            if rrtype == ALIAS and not removed and entry.listed:
+                # Drop the addresses copied for a new ALIAS. The entry lists the addresses they replaced.
                 self.nodes[owner] = _without(self.node(owner), _ADDRESSES)
         for (owner, rrtype), (removed, added) in rrsets.items():
-            ttl, rdatas = self.node(owner).get(rrtype, _NONE)
-            left = set() if rrtype == SOA else set(rdatas) - {each.rdata for each in added}
-            left.update(each.rdata for each in removed)
-            rrset = make_rrset(rrtype, removed[0].ttl if removed else ttl, left)
-            self.nodes[owner] = _without(self.node(owner), (rrtype,)) | ({rrtype: rrset} if left else {})
+            ttl, rdatas = self.node(owner).get(rrtype, _EMPTY_RRSET)
+            earlier = set() if rrtype == SOA else set(rdatas) - {record.rdata for record in added}
+            earlier.update(record.rdata for record in removed)
+            rrset = make_rrset(rrtype, removed[0].ttl if removed else ttl, earlier)
+            node = _without(self.node(owner), (rrtype,))
+            if earlier:
+                node[rrtype] = rrset
+            self.nodes[owner] = node
 
 
-def _order(pair: tuple[bytes, Node]) -> tuple[bytes, ...]:
+def _canonical_key(pair: tuple[bytes, Node]) -> tuple[bytes, ...]:
     return canonical_order(pair[0])
 
 
@@ -176,80 +206,90 @@ def _without(node: Node, rrtypes: Iterable[int]) -> dict[int, RRset]:
 
 
 class PastChange:
-    """What a change did to the present zone, and what later ones did. Call `read` first."""
+    """Reconstructs the effect of one history entry, and detects conflicts with later entries.
+
+    Call `read` before any other method.
+    """
 
     def __init__(self, zones: LmdbZones, history: ZoneHistory, zone: LmdbZone) -> None:
-        self._history, self._apex = history, zone.apex
-        self._beside = {ALIAS, *(KEY_TYPES if zone.signatures_id else ())}
-        """The types that are stored beside the zone's records."""
-        self._now = self._before = self._after = now = _Version(zone, {})
+        self._history = history
+        self._apex = zone.apex
+        self._separate_types = {ALIAS, *(KEY_TYPES if zone.signatures_id else ())}
+        """The record types that are stored separately from the zone's ordinary records."""
+        now = _Version(zone, {})
+        self._now = now
+        self._before = now
+        self._after = now
         for owner, alias in AliasEdit(zones, zone.apex).before.items():
             now.nodes[owner] = {**now.node(owner), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
         keys = {kind: rrset for kind, rrset in zone.dnssec_node(zone.apex).items() if kind in KEY_TYPES}
         now.nodes[zone.apex] = {**now.node(zone.apex), **keys}
         self._children = set(zones.below(zone.apex) if zone.signatures_id else ())
         self._owners: set[bytes] | None = set()
-        """The names that the change is about; None if it may be about any."""
+        """The names that the change affects, or None if it may affect any name."""
         self._touched: dict[tuple[bytes, int], Entry] = {}
-        """By later entries that list their records."""
+        """The RRsets changed by later entries that list their records."""
         self._imports: list[tuple[Entry, LmdbZone, _Version]] = []
-        """Later entries that don't, with the zone before and after."""
+        """Later imports that don't list their records, each with the zone before and after it."""
 
-    async def read(self, wanted: Entry, *, since: bool = False) -> None:
-        """With `since`, the change includes all later ones. Raises `ZoneError`."""
+    async def read(self, target: Entry, *, since: bool = False) -> None:
+        """Walk the history back to `target`. With `since`, treat all later entries as part of the change.
+
+        Raises `ZoneError`.
+        """
         version = _Version(self._now.stored, dict(self._now.nodes))
-        async for [entry] in Pace().batches(_of_this_zone(self._history), 1):
-            is_later = entry.number != wanted.number and not since
-            if entry.number < wanted.number:
+        async for [entry] in Pace().batches(_current_zone_entries(self._history), 1):
+            is_later = entry.number != target.number and not since
+            if entry.number < target.number:
                 break
             if entry.kind is Kind.RESTORED:
-                continue  # its ALIAS are those that the deletion took, which isn't among the entries
-            if entry.number == wanted.number and not since:
+                continue  # It only restores the aliases removed by the deletion, which is skipped too.
+            if entry.number == target.number and not since:
                 self._after = _Version(version.stored, dict(version.nodes))
             if entry.kind is Kind.IMPORTED and not entry.listed:
                 version = self._before_import(entry, version, is_later)
             if not is_later:
-                _check_there(entry, version)
+                _check_still_present(entry, version)
             for owner, rrtype, _, _ in (*entry.removed, *entry.added):
                 if is_later:
-                    for touched in _WITH_ALIAS if rrtype == ALIAS else (rrtype,):
+                    for touched in _ALIAS_RELATED_TYPES if rrtype == ALIAS else (rrtype,):
                         self._touched[owner, touched] = entry
                 elif self._owners is not None:
                     self._owners.add(owner)
-            version.take_back(entry)
-            if entry.number == wanted.number:
+            version.revert(entry)
+            if entry.number == target.number:
                 self._before = version
                 return
-        raise _of_another_zone()
+        raise _other_zone_error()
 
     def _before_import(self, entry: Entry, after: _Version, is_later: bool) -> _Version:
-        kept = self._history.before(entry)
-        if kept is None:
-            raise ZoneError.NotKept(f"the records that serial {entry.serial} replaced aren't kept")
+        retained = self._history.before(entry)
+        if retained is None:
+            raise ZoneError.NotKept(f"the records that serial {entry.serial} replaced are no longer retained")
         if is_later:
-            self._imports.append((entry, kept, after))
+            self._imports.append((entry, retained, after))
         else:
             self._owners = None
-        before = _Version(kept, {})
+        before = _Version(retained, {})
         for owner, node in after.nodes.items():
-            if beside := {kind: rrset for kind, rrset in node.items() if kind in self._beside}:
-                before.nodes[owner] = {**before.node(owner), **beside}
+            separate = {rrtype: rrset for rrtype, rrset in node.items() if rrtype in self._separate_types}
+            if separate:
+                before.nodes[owner] = {**before.node(owner), **separate}
         return before
 
     def rrsets(self) -> Iterator[ChangedRRset | None]:
-        """As `compare`."""
-        before, after = self._before, self._after
+        """Yield the RRsets that the change modified. As in `compare`, None lets the caller yield control."""
         if self._owners is None:
-            found = compare(before.walk(), after.walk())
+            changes = compare(self._before.walk(), self._after.walk())
         else:
-            found = chain.from_iterable(map(self._at, sorted(self._owners, key=canonical_order)))
-        return (None if rrset is None or self._is_derived(rrset) else rrset for rrset in found)
+            changes = chain.from_iterable(map(self._compare_name, sorted(self._owners, key=canonical_order)))
+        return (None if rrset is None or self._is_derived(rrset) else rrset for rrset in changes)
 
-    def _at(self, owner: bytes) -> Iterator[ChangedRRset | None]:
+    def _compare_name(self, owner: bytes) -> Iterator[ChangedRRset | None]:
         return compare([(owner, self._before.node(owner))], [(owner, self._after.node(owner))])
 
     def _is_derived(self, rrset: ChangedRRset) -> bool:
-        """Whether nodes change the RRset by themselves, which leaves no entry."""
+        """Return True if the cluster maintains this RRset automatically, without history entries."""
         owner, rrtype, before, after = rrset
         if rrtype in _ADDRESSES:
             return all(ALIAS in version.nodes.get(owner, ()) for version in (self._before, self._after))
@@ -257,52 +297,62 @@ class PastChange:
             return rrtype == DS or (rrtype == NS and before is None)
         return rrtype == ZONEMD and owner == self._apex
 
-    def check_untouched(self, rrset: ChangedRRset) -> None:
-        """Raises `ZoneError.ChangedSince` if a later change has touched the RRset."""
+    def check_no_conflict(self, rrset: ChangedRRset) -> None:
+        """Raise `ZoneError.ChangedSince` if a later entry changed the RRset."""
         owner = rrset.owner
-        for rrtype in _WITH_ALIAS if rrset.rrtype == ALIAS else (rrset.rrtype,):
-            if (later := self._touched.get((owner, rrtype))) is not None:
-                raise _changed_again(_text(owner, rrset.rrtype), later)
-        for later, before, after in self._imports if rrset.rrtype not in self._beside else ():
+        for rrtype in _ALIAS_RELATED_TYPES if rrset.rrtype == ALIAS else (rrset.rrtype,):
+            later = self._touched.get((owner, rrtype))
+            if later is not None:
+                raise _conflict_error(_rrset_label(owner, rrset.rrtype), later)
+        if rrset.rrtype in self._separate_types:
+            return
+        for later, before, after in self._imports:
             changed = compare([(owner, before.node(owner) or {})], [(owner, after.node(owner))])
-            if any(each.rrtype == rrset.rrtype for each in filter(None, changed)):
-                raise _changed_again(_text(owner, rrset.rrtype), later)
+            if any(other.rrtype == rrset.rrtype for other in filter(None, changed)):
+                raise _conflict_error(_rrset_label(owner, rrset.rrtype), later)
 
-    def steps_back(self, rrset: ChangedRRset) -> list[RecordUpdate]:
+    def reverse_updates(self, rrset: ChangedRRset) -> list[RecordUpdate]:
+        """Return the updates that restore the RRset's earlier records."""
         removed, added = moved_records(rrset)
-        if rrset.rrtype == ALIAS and not removed:  # its deletion takes all addresses with it
+        if rrset.rrtype == ALIAS and not removed:  # Deleting an ALIAS also deletes the name's addresses.
             node = self._before.node(rrset.owner)
             for rrtype in _ADDRESSES:
                 removed += moved_records(ChangedRRset(rrset.owner, rrtype, node.get(rrtype), None))[0]
-        steps = [RecordUpdate(ChangeKind.DELETE_RECORD, *each._replace(ttl=0)) for each in added]
-        return steps + [RecordUpdate(ChangeKind.ADD, *each) for each in removed]
+        updates = [RecordUpdate(ChangeKind.DELETE_RECORD, *record._replace(ttl=0)) for record in added]
+        return updates + [RecordUpdate(ChangeKind.ADD, *record) for record in removed]
 
-    def zone_without(self) -> Iterator[tuple[bytes, Node]]:
-        """The present records with the change undone."""
+    def reverted_nodes(self) -> Iterator[tuple[bytes, Node]]:
+        """Yield the current zone's nodes with the change undone."""
         for owner, node in self._now.walk():
-            yield owner, self._undone(owner, node)
-        for owner, _ in self._before.walk():  # an empty node lets the caller pause
-            yield owner, {} if self._now.node(owner) else self._undone(owner, {})
+            yield owner, self._revert_node(owner, node)
+        # Add the names that no longer exist. The empty nodes let the caller yield to the event loop.
+        for owner, _ in self._before.walk():
+            yield owner, {} if self._now.node(owner) else self._revert_node(owner, {})
 
-    def _undone(self, owner: bytes, node: Node) -> Node:
-        for rrset in filter(None, self._at(owner)):
+    def _revert_node(self, owner: bytes, node: Node) -> Node:
+        for rrset in filter(None, self._compare_name(owner)):
             if not self._is_derived(rrset):
                 earlier = {} if rrset.before is None else {rrset.rrtype: rrset.before}
                 node = _without(node, (rrset.rrtype,)) | earlier
-        return _without(node, self._beside if owner == self._apex else (ALIAS,))
+        return _without(node, self._separate_types if owner == self._apex else (ALIAS,))
 
 
-def _check_there(entry: Entry, after: _Version) -> None:
-    """Raises `ZoneError.ChangedSince` if what the entry added has gone without an entry, as a DS may."""
+def _check_still_present(entry: Entry, after: _Version) -> None:
+    """Raise `ZoneError.ChangedSince` if records that the entry added have vanished without a history entry.
+
+    This happens when the cluster replaces a DS record, for example.
+    """
     rdatas: dict[tuple[bytes, int], set[bytes]] = {}
     for owner, rrtype, _, rdata in entry.added:
         rdatas.setdefault((owner, rrtype), set()).add(rdata)
     for (owner, rrtype), added in rdatas.items():
         node = after.node(owner)
         is_derived = rrtype in (SOA, ZONEMD) or (rrtype in _ADDRESSES and ALIAS in node)
-        if not is_derived and not added <= set(node.get(rrtype, _NONE).rdatas):
-            raise ZoneError.ChangedSince(f"{_text(owner, rrtype)} was changed again by the cluster itself")
+        if not is_derived and not added <= set(node.get(rrtype, _EMPTY_RRSET).rdatas):
+            raise ZoneError.ChangedSince(
+                f"{_rrset_label(owner, rrtype)} was changed again by the cluster itself"
+            )
 
 
-def _text(owner: bytes, rrtype: int) -> str:
+def _rrset_label(owner: bytes, rrtype: int) -> str:
     return f"{name_to_text(owner)} {type_name(rrtype)}"

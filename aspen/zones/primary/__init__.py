@@ -1,1 +1,1 @@
-"""Changes of authored zones: by authors, import and UPDATE; transfers and NOTIFY."""
+"""The primary server role: outgoing zone transfers, dynamic updates, NOTIFY, and the catalog zone."""

@@ -1,8 +1,8 @@
-"""The catalog zone (RFC 9432, version 2): a list of this cluster's zones, by which secondaries know what to
-transfer.
+"""The catalog zone (RFC 9432, version 2), which tells secondaries which of the cluster's zones to transfer.
 
-It is an ordinary zone, whose name is in a setting of the cluster. The leader adds and removes the zones. The
-label of each is its id, which is never used again. So secondaries notice that a zone was created anew.
+It is an ordinary zone whose name is stored in a cluster setting. The leader adds and removes the member
+zones. Each member's label is its zone ID. IDs are never reused, so secondaries notice when a zone has been
+deleted and recreated.
 """
 
 from __future__ import annotations
@@ -28,75 +28,86 @@ from aspen.zones.edit.changes import ZoneChanges
 
 log = structlog.get_logger("aspen.dns.catalog")
 
-_ZONES: Final = b"\x05zones"
-_NOBODY: Final = "invalid."
+_ZONES_LABEL: Final = b"\x05zones"
+_PLACEHOLDER_NAME: Final = "invalid."
 
 
 async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], by: Author) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
     await changes.proposer.barrier(Consistency.CONSISTENT)
-    if (catalog := changes.zones.catalog()) is not None:
-        raise ZoneError.Exists(f"the catalog is {name_to_text(catalog)}: `aspen zone delete` it first")
+    catalog = changes.zones.catalog()
+    if catalog is not None:
+        raise ZoneError.Exists(
+            f"the catalog is {name_to_text(catalog)}: remove it first with `aspen zone delete`"
+        )
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
-    wanted = changed_settings(ZoneSettings(), settings)
+    zone_settings = changed_settings(ZoneSettings(), settings)
     apex = apex_from_text(name)
-    new = NewZone(name, (_NOBODY,), _NOBODY, records=(version,), settings=wanted)
+    new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
     await ZoneAuthor(changes, by).create(new)
     await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 
 class CatalogDuty:
-    """`aspen.cluster.duties.Duty`: keeps the catalog up to date."""
+    """Periodic leader task that keeps the catalog zone in sync with the cluster's zones."""
 
     name: Final = "catalog zone"
     interval_ms: Final = CATALOG_CHECK_MS
 
     def __init__(self, changes: ZoneChanges, signed_online: Callable[[], Collection[bytes]]) -> None:
-        """`signed_online` returns the zones that can't be transferred."""
+        """`signed_online` returns the zones that use online signing, which can't be transferred."""
         self._signed_online = signed_online
-        self._make, self._proposer, self._zones = changes.make, changes.proposer, changes.zones
-        self._seen: object = None
+        self._apply = changes.make
+        self._proposer = changes.proposer
+        self._zones = changes.zones
+        self._synced_version: object = None
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        seen = self._zones.version()
-        if seen == self._seen:
+        version = self._zones.version()
+        if version == self._synced_version:
             return False
-        if (catalog := self._zones.catalog(existing=False)) is not None:
-            parent = _ZONES + catalog
-            if (there := await self._listed(catalog, parent)) is None:
+        catalog = self._zones.catalog(existing=False)
+        if catalog is not None:
+            parent = _ZONES_LABEL + catalog
+            members = await self._read_members(catalog, parent)
+            if members is None:
                 await propose_setting(self._proposer, SettingDelete(CATALOG_SETTING))
                 return False
-            if changes := self._changes(catalog, parent, there):
-                result = await self._make(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
+            changes = self._member_updates(catalog, parent, members)
+            if changes:
+                result = await self._apply(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
                 if result.status is not ZoneStatus.DONE:
                     log.warning("catalog_not_changed", zone=name_to_text(catalog), reason=result.reason)
                     return False
                 if len(changes) > CATALOG_CHANGES:
                     return True
-        self._seen = seen
+        self._synced_version = version
         return False
 
-    async def _listed(self, catalog: bytes, parent: bytes) -> set[bytes] | None:
-        """The names of the catalog's members; None if it was deleted."""
+    async def _read_members(self, catalog: bytes, parent: bytes) -> set[bytes] | None:
+        """Return the owner names of the catalog's member entries, or None if the catalog zone was deleted."""
         with self._zones.reading(catalog) as zone:
             if zone is None:
                 return None
-            there = set[bytes]()
+            members = set[bytes]()
             async for batch in Pace().batches(zone.walk(parent), ZONE_CHECK_NAMES):
-                there.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
-        return there
+                members.update(owner for owner, _ in batch if relative_to(owner, parent) is not None)
+        return members
 
-    def _changes(self, catalog: bytes, parent: bytes, there: set[bytes]) -> list[RecordUpdate]:
-        wanted: dict[bytes, bytes] = {}
-        others = {catalog, *self._signed_online()}
+    def _member_updates(self, catalog: bytes, parent: bytes, members: set[bytes]) -> list[RecordUpdate]:
+        """Return the updates that make the member entries match the enabled zones."""
+        expected: dict[bytes, bytes] = {}
+        excluded = {catalog, *self._signed_online()}
         for apex, zone_id in self._zones.enabled().items():
             label = str(zone_id).encode()
-            if apex not in others:
-                wanted[bytes((len(label),)) + label + parent] = apex
-        gone = [RecordUpdate(ChangeKind.DELETE_NAME, owner) for owner in sorted(there - wanted.keys())]
-        new = [
-            RecordUpdate(ChangeKind.ADD, owner, PTR, ZONE_TTL_DEFAULT_S, apex)
-            for owner, apex in wanted.items()
-            if owner not in there
+            if apex not in excluded:
+                expected[bytes((len(label),)) + label + parent] = apex
+        removals = [
+            RecordUpdate(ChangeKind.DELETE_NAME, owner) for owner in sorted(members - expected.keys())
         ]
-        return gone + new
+        additions = [
+            RecordUpdate(ChangeKind.ADD, owner, PTR, ZONE_TTL_DEFAULT_S, apex)
+            for owner, apex in expected.items()
+            if owner not in members
+        ]
+        return removals + additions

@@ -1,10 +1,11 @@
-"""Answers the messages that need more than the replica: transfers, updates, NOTIFY, and all signed messages.
+"""Handles the DNS messages that a UDP worker can't answer alone: transfers, updates, NOTIFY, and TSIG.
 
-This runs in the node process. Messages with a TSIG record are verified first, and their answers are signed.
-AXFR and IXFR are answered from the replica, UPDATE is proposed to the Raft log. Datagrams come from the UDP
-workers (`forward`), other messages from TCP, TLS and QUIC connections.
+This code runs in the node process. Datagrams are forwarded by the UDP workers, and other messages arrive on
+TCP, TLS and QUIC connections. A message with a TSIG record is verified first, and its response is signed.
+AXFR and IXFR are answered from the replica, while an UPDATE is proposed to the Raft log.
 
-An answer is passed to `send`, message by message. `send` waits while the client doesn't read.
+Responses are passed to a `send` callback one message at a time. It blocks while the client isn't reading,
+which provides backpressure for transfers.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ from aspen.state.ports import Consistency
 from aspen.state.zones.tables import ZoneInfo
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.primary.notify import Notices
-from aspen.zones.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
+from aspen.zones.primary.request import FLAGS_OFFSET, NOT_OURS, DnsRequest, Failure, Refusals, read_rcode
 from aspen.zones.primary.update import Updates, parse_update_zone
 
 log = structlog.get_logger("aspen.dns.primary")
@@ -60,15 +61,16 @@ OPCODE_NOTIFY: Final = 4
 OPCODE_UPDATE: Final = 5
 Send = Callable[[bytes], Awaitable[None]]
 
+_ID_BYTES: Final = 2
 _SIGNED_ONLINE: Final = Failure(
-    Rcode.REFUSED, EDE_PROHIBITED, "signed while answering, so there are no signatures to transfer"
+    Rcode.REFUSED, EDE_PROHIBITED, "the zone uses online signing, so there are no signatures to transfer"
 )
 _NO_DATA: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY)
-_BUSY: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY, "too many transfers are under way")
+_BUSY: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY, "too many transfers are in progress")
 
 
 class Primary:
-    """`now_s` returns seconds since 1970."""
+    """Verifies TSIG signatures and dispatches each message by its opcode. `now_s` returns Unix time."""
 
     def __init__(
         self, keys: KnownTsigKeys, changes: ZoneChanges, view: Callable[[], View], now_s: Callable[[], float]
@@ -83,10 +85,10 @@ class Primary:
         self._updates = Updates(changes, now_s, self._refusals)
         self._notices = Notices(changes.proposer, changes.zones)
         self.transfers: Counter[Form] = Counter()
-        """Completed transfers by kind."""
+        """The number of completed transfers of each kind."""
 
     async def datagram(self, message_untrusted: bytes, client: Any) -> bytes | None:
-        """The reply to a datagram (`forward.Answer`)."""
+        """Return the reply to a datagram, if any. This method implements `forward.Answer`."""
         reply: bytes | None = None
 
         async def send(message: bytes) -> None:
@@ -100,10 +102,10 @@ class Primary:
         """Answer a message from a connection. If this raises, the connection must be closed."""
         await self._serve(message_untrusted, client, DnsTransport.TCP, send)
 
-    # --- signatures ---------------------------------------------------------------------------
+    # --- TSIG ---------------------------------------------------------------------------------
 
     async def _serve(self, message: bytes, client: Any, transport: DnsTransport, send: Send) -> None:
-        if len(message) < HEADER_BYTES or message[2] & FLAG_QR:
+        if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & FLAG_QR:
             return
         if self._view().status.staleness is Staleness.NO_DATA:
             # The reply is unsigned, because the TSIG keys are part of the missing data.
@@ -111,159 +113,175 @@ class Primary:
             return
         signer = None
         try:
-            if (record := tsig.read_tsig(message)) is not None:
+            record = tsig.read_tsig(message)
+            if record is not None:
                 verdict = tsig.verify_request(message, record, self._keys, int(self._now_s()))
-                message = message[:2] + tsig.unsigned_form(message, record)[2:]
+                # Strip the TSIG record, but keep the message ID as it was received.
+                message = message[:_ID_BYTES] + tsig.unsigned_form(message, record)[_ID_BYTES:]
                 if isinstance(verdict, TsigRefusal):
-                    await send(self._refusal(DnsRequest(message, client, transport, None), verdict))
+                    await send(self._reject_tsig(DnsRequest(message, client, transport, None), verdict))
                     return
                 signer = verdict
         except DnsWireError as error:
             await send(error_reply(message, error.rcode))
             return
-        asked = DnsRequest(message, client, transport, signer)
-        await self._answer(asked, lambda reply: send(self._signed(asked, reply)))
+        request = DnsRequest(message, client, transport, signer)
+        await self._dispatch(request, lambda reply: send(self._sign_reply(request, reply)))
 
-    def _signed(self, asked: DnsRequest, reply: bytes) -> bytes:
-        if asked.signer is None:
+    def _sign_reply(self, request: DnsRequest, reply: bytes) -> bytes:
+        if request.signer is None:
             return reply
-        return asked.signer.sign(self._fitted(asked, reply, asked.signer.room), int(self._now_s()))
+        return request.signer.sign(
+            self._truncate_to_fit(request, reply, request.signer.room), int(self._now_s())
+        )
 
-    def _refusal(self, asked: DnsRequest, refusal: TsigRefusal) -> bytes:
-        details = {"key": name_to_text(refusal.tsig.name), "client": asked.client_text}
+    def _reject_tsig(self, request: DnsRequest, refusal: TsigRefusal) -> bytes:
+        details = {"key": name_to_text(refusal.tsig.name), "client": request.client_text}
         failure = Failure(refusal.rcode)
         if refusal.key_algorithm is not None:
-            used, own = tsig.algorithm_name(refusal.tsig.algorithm), refusal.key_algorithm.text
-            details |= {"algorithm": used, "key_algorithm": own}
-            failure = Failure(refusal.rcode, EDE_OTHER, f"signed by {used}, and the key is for {own}")
+            used = tsig.algorithm_name(refusal.tsig.algorithm)
+            expected = refusal.key_algorithm.text
+            details |= {"algorithm": used, "key_algorithm": expected}
+            failure = Failure(refusal.rcode, EDE_OTHER, f"signed with {used}, but the key is for {expected}")
         self._refusals.note(f"tsig_{refusal.error.name.lower()}", **details)
-        return refusal.reply(_failure_reply(asked, failure), int(self._now_s()))
+        return refusal.reply(_failure_reply(request, failure), int(self._now_s()))
 
-    def _fitted(self, asked: DnsRequest, reply: bytes, room: int) -> bytes:
-        """The reply, or if it doesn't fit with its signature, one with TC, so that the client retries over
-        TCP."""
-        if asked.transport is DnsTransport.TCP:
+    def _truncate_to_fit(self, request: DnsRequest, reply: bytes, room: int) -> bytes:
+        """Truncate a UDP reply that leaves no room for its signature, so that the client retries over TCP."""
+        if request.transport is DnsTransport.TCP:
             return reply
         try:
-            query = parse_query(asked.message)
+            query = parse_query(request.message)
         except DnsWireError:
             return reply
         if len(reply) + room <= size_limit(query.edns, DnsTransport.UDP):
             return reply
-        flags = reply[2] & FLAG_AA | FLAG_TC
-        return bare_reply(asked.message, query.question_end, query.edns, reply[3] & 0x0F, flags=flags)
+        flags = reply[FLAGS_OFFSET] & FLAG_AA | FLAG_TC
+        return bare_reply(request.message, query.question_end, query.edns, read_rcode(reply), flags=flags)
 
-    # --- by opcode ----------------------------------------------------------------------------
+    # --- dispatch -----------------------------------------------------------------------------
 
-    async def _answer(self, asked: DnsRequest, send: Send) -> None:
+    async def _dispatch(self, request: DnsRequest, send: Send) -> None:
         try:
-            if asked.opcode == OPCODE_UPDATE:
-                await send(await self._updates.answer(asked))
-            elif asked.opcode == OPCODE_NOTIFY:
-                await self._notify(asked, send)
-            elif asked.opcode == OPCODE_QUERY:
-                await self._query(asked, send)
+            if request.opcode == OPCODE_UPDATE:
+                await send(await self._updates.answer(request))
+            elif request.opcode == OPCODE_NOTIFY:
+                await self._handle_notify(request, send)
+            elif request.opcode == OPCODE_QUERY:
+                await self._handle_query(request, send)
             else:
-                await send(error_reply(asked.message, Rcode.NOTIMP))
+                await send(error_reply(request.message, Rcode.NOTIMP))
         except DnsWireError as error:
-            await send(error_reply(asked.message, error.rcode))
+            await send(error_reply(request.message, error.rcode))
 
-    async def _query(self, asked: DnsRequest, send: Send) -> None:
-        query = parse_query(asked.message)
+    async def _handle_query(self, request: DnsRequest, send: Send) -> None:
+        query = parse_query(request.message)
         if query.qtype in (AXFR, IXFR) and not (query.edns is not None and query.edns.version):
-            await self._transfer(asked, query, send)
+            await self._handle_transfer(request, query, send)
             return
-        client = packed_address(asked.client)
-        reply = answer(asked.message, self._view(), asked.transport, client)
+        client = packed_address(request.client)
+        reply = answer(request.message, self._view(), request.transport, client)
         if reply is not None and reply.consistency != "stale":
-            if (failure := await self._barrier(reply.consistency)) is not None:
-                await send(failure.reply(asked.message, query.question_end, query.edns))
+            failure = await self._barrier(reply.consistency)
+            if failure is not None:
+                await send(failure.reply(request.message, query.question_end, query.edns))
                 return
-            reply = answer(asked.message, self._view(), asked.transport, client)
+            reply = answer(request.message, self._view(), request.transport, client)
         if reply is not None:
             await send(reply.message)
 
     async def _barrier(self, consistency: str) -> Failure | None:
-        """Wait for the read barrier that a zone requires."""
+        """Wait for the read barrier that a zone requires. Return the failure if it can't be passed."""
         try:
             await self._proposer.barrier(Consistency(consistency))
         except ProposalError as error:
             return Failure(Rcode.SERVFAIL, EDE_NO_REACHABLE_AUTHORITY, error.code)
         return None
 
-    async def _notify(self, asked: DnsRequest, send: Send) -> None:
-        """Pass a NOTIFY on to the leader, which then asks the primaries (RFC 1996 §3, §4.7)."""
-        query = parse_query(asked.message)
+    async def _handle_notify(self, request: DnsRequest, send: Send) -> None:
+        """Record a NOTIFY for the leader, which then queries the zone's primaries (RFC 1996 §3, §4.7)."""
+        query = parse_query(request.message)
         if query.qtype != SOA:
-            raise DnsWireError("a NOTIFY of another type than SOA")
-        zone, failure = self._enabled(query), Failure(Rcode.NOERROR)
+            raise DnsWireError("a NOTIFY must have the type SOA")
+        zone = self._enabled_zone(query)
+        failure = Failure(Rcode.NOERROR)
         if zone is None:
             failure = NOT_OURS
         elif not zone.primaries:
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "this server is the primary")
-        elif not _is_from_primary(asked, zone.primaries):
-            self._refusals.note("notify_refused", zone=name_to_text(query.name), client=asked.client_text)
+        elif not _is_from_primary(request, zone.primaries):
+            self._refusals.note("notify_refused", zone=name_to_text(query.name), client=request.client_text)
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif self._is_news(query.name, transfer.serial_in(asked.message, query, in_answer=True)):
+        elif self._may_be_newer(query.name, transfer.serial_in(request.message, query, in_answer=True)):
             try:
                 await self._notices.notified(query.name)
             except ProposalError:
-                return  # the primary sends it again
+                return  # Without a response, the primary sends the NOTIFY again.
         flags = FLAG_AA if failure.rcode == Rcode.NOERROR else 0
-        await send(failure.reply(asked.message, query.question_end, query.edns, flags))
+        await send(failure.reply(request.message, query.question_end, query.edns, flags))
 
-    def _enabled(self, query: Query) -> ZoneInfo | None:
+    def _enabled_zone(self, query: Query) -> ZoneInfo | None:
         zone = self._zones.info(query.name) if query.qclass == CLASS_IN else None
         return zone if zone is not None and zone.settings.enabled else None
 
-    def _is_news(self, apex: bytes, serial: int | None) -> bool:
+    def _may_be_newer(self, apex: bytes, serial: int | None) -> bool:
         zone = self._zones.get(apex)
         return serial is None or zone is None or transfer.may_be_newer(serial, zone.serial)
 
     # --- transfers ----------------------------------------------------------------------------
 
-    async def _transfer(self, asked: DnsRequest, query: Query, send: Send) -> None:
-        if query.qtype == AXFR and asked.transport is DnsTransport.UDP:
-            raise DnsWireError("an AXFR by datagram (RFC 5936 §4.2)")
+    async def _handle_transfer(self, request: DnsRequest, query: Query, send: Send) -> None:
+        if query.qtype == AXFR and request.transport is DnsTransport.UDP:
+            raise DnsWireError("AXFR is not allowed over UDP (RFC 5936 §4.2)")
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_WAIT_MS / 1_000):
                 await self._slots.acquire()
         except TimeoutError:
-            await send(_BUSY.reply(asked.message, query.question_end, query.edns))
+            await send(_BUSY.reply(request.message, query.question_end, query.edns))
             return
         try:
-            serial = transfer.ixfr_serial(asked.message, query) if query.qtype == IXFR else None
-            failure = await self._transfer_failure(asked, query)
+            serial = transfer.ixfr_serial(request.message, query) if query.qtype == IXFR else None
+            failure = await self._transfer_failure(request, query)
             with self._zones.reading(query.name) as zone:
                 if zone is None or failure is not None:
-                    await send((failure or NOT_OURS).reply(asked.message, query.question_end, query.edns))
+                    await send((failure or NOT_OURS).reply(request.message, query.question_end, query.edns))
                 else:
-                    await self._send_zone(asked, query, zone, serial, send)
+                    await self._send_zone(request, query, zone, serial, send)
         finally:
             self._slots.release()
 
     async def _send_zone(
-        self, asked: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
+        self, request: DnsRequest, query: Query, zone: TransferZone, serial: int | None, send: Send
     ) -> None:
-        form, records = transfer.plan_transfer(zone, serial, asked.transport)
-        room = 0 if asked.signer is None else asked.signer.room
-        steps, pace = transfer.transfer_steps(asked.message, query, records, room), Pace()
+        form, records = transfer.plan_transfer(zone, serial, request.transport)
+        room = 0 if request.signer is None else request.signer.room
+        steps = transfer.transfer_steps(request.message, query, records, room)
+        pace = Pace()
         while True:
             with pace:
                 message = next(steps, None)
             if message is None:
                 break
             if message:
-                await send(message)  # cut off by the connection if the client takes nothing
+                await send(message)  # The connection times out if the client stops reading.
             await pace.rest()
         self.transfers[form] += 1
         if form is not Form.SOA:
-            name, client = name_to_text(zone.apex), asked.client_text
-            log.info("zone_transferred", zone=name, serial=zone.serial, form=form.value, client=client)
+            log.info(
+                "zone_transferred",
+                zone=name_to_text(zone.apex),
+                serial=zone.serial,
+                form=form.value,
+                client=request.client_text,
+            )
 
-    async def _transfer_failure(self, asked: DnsRequest, query: Query) -> Failure | None:
-        """RFC 5936 §2.2.1. Also waits for the read barrier that the zone requires."""
-        apex, zone = query.name, self._enabled(query)
+    async def _transfer_failure(self, request: DnsRequest, query: Query) -> Failure | None:
+        """Return the reason to refuse a transfer (RFC 5936 §2.2.1), or None to allow it.
+
+        This also waits for the read barrier that the zone requires.
+        """
+        apex = query.name
+        zone = self._enabled_zone(query)
         if zone is None:
             return NOT_OURS
         if apex in self._view().online.zones:
@@ -271,27 +289,27 @@ class Primary:
         if zone.expired:
             return Failure(Rcode.SERVFAIL, EDE_INVALID_DATA)
         settings = self._zones.transfer_settings(apex)
-        if not asked.allowed(settings.transfer_acl, settings.transfer_keys):
-            self._refusals.note("transfer_refused", zone=name_to_text(apex), client=asked.client_text)
+        if not request.allowed(settings.transfer_acl, settings.transfer_keys):
+            self._refusals.note("transfer_refused", zone=name_to_text(apex), client=request.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         consistency = zone.settings.consistency
         return None if consistency == "stale" else await self._barrier(consistency)
 
 
-def _failure_reply(asked: DnsRequest, failure: Failure) -> bytes:
-    """The reply to a message of any opcode. It repeats the question or zone section, if that is valid."""
+def _failure_reply(request: DnsRequest, failure: Failure) -> bytes:
+    """Build an error reply for any opcode. It echoes the question or zone section if that is valid."""
     try:
-        if asked.opcode == OPCODE_UPDATE:
-            zone = parse_update_zone(asked.message)
-            return failure.reply(asked.message, zone.end, zone.edns)
-        query = parse_query(asked.message)
-        return failure.reply(asked.message, query.question_end, query.edns)
+        if request.opcode == OPCODE_UPDATE:
+            zone = parse_update_zone(request.message)
+            return failure.reply(request.message, zone.end, zone.edns)
+        query = parse_query(request.message)
+        return failure.reply(request.message, query.question_end, query.edns)
     except DnsWireError:
-        return error_reply(asked.message, failure.rcode)
+        return error_reply(request.message, failure.rcode)
 
 
-def _is_from_primary(asked: DnsRequest, primaries: tuple[str, ...]) -> bool:
-    """Whether a NOTIFY has the address of a primary, or is signed with a primary's key."""
+def _is_from_primary(request: DnsRequest, primaries: tuple[str, ...]) -> bool:
+    """Return True if a NOTIFY comes from a primary's address or is signed with a primary's key."""
     servers = [parse_target(primary) for primary in primaries]
     hosts = tuple(server.host for server in servers)
-    return asked.allowed(hosts, tuple(server.key for server in servers if server.key is not None))
+    return request.allowed(hosts, tuple(server.key for server in servers if server.key is not None))

@@ -1,14 +1,16 @@
-"""NOTIFY (RFC 1996): the leader informs the secondaries of a zone that it has changed (`Notifier`), and
-any node takes the NOTIFY of a followed zone's primary (`Notices`).
+"""Sending and receiving NOTIFY (RFC 1996).
 
-All nodes have the same zones, but only the leader sends NOTIFY, so that a secondary receives each change
-once.
+`Notifier` notifies a zone's secondaries when the zone changes. Every node has the same zones, but only the
+leader sends NOTIFY, so that a secondary is notified of each change once.
 
-- **What to send.** When the node has applied commands, `_compare` compares the serials of all zones that have
-  secondaries with those that were sent. Changes within `NOTIFY_DELAY_MS` share one NOTIFY. A new leader sends
-  NOTIFY for all zones, because it doesn't know what the previous leader has sent.
-- **Retry.** `_notify` repeats a NOTIFY until it is answered, with growing pauses and at most `NOTIFY_TRIES`
-  times (RFC 1996 §3.6). If the zone changes again, it starts from the beginning with the new serial.
+- **Detecting changes.** After the node has applied commands, `_compare` checks the serial of every zone that
+  has secondaries against the last serial sent. Changes within `NOTIFY_DELAY_MS` share one NOTIFY. A new
+  leader sends NOTIFY for all zones, because it doesn't know what the previous leader sent.
+- **Retries.** `_notify` repeats a NOTIFY with exponential backoff until it is answered, at most
+  `NOTIFY_TRIES` times (RFC 1996 §3.6). If the zone changes again, it starts over with the new serial.
+
+`Notices` handles the other direction. Any node may receive a NOTIFY from the primary of a secondary zone, and
+records it in the replicated state for the leader.
 """
 
 from __future__ import annotations
@@ -35,19 +37,22 @@ from aspen.state.ports import Proposer
 from aspen.state.zones.commands import ZoneNotice
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.proposing import propose_zone
+from aspen.zones.primary.request import read_rcode
 
 log = structlog.get_logger("aspen.dns.notify")
 
 
 @dataclass(eq=False)
 class Notifier:
+    """Sends NOTIFY for changed zones while this node is the leader."""
+
     _zones: LmdbZones
     _keys: KnownTsigKeys
     _leading_term: Callable[[], int | None]
-    """The term in which this node leads, or None."""
+    """Returns the current Raft term if this node is the leader, and None otherwise."""
     _now_s: Callable[[], float]
     _local_host: str | None
-    """The source address of NOTIFY, by which secondaries recognize their primaries."""
+    """The source address for NOTIFY messages. Secondaries use it to recognize their primaries."""
 
     def __post_init__(self) -> None:
         self._progress = asyncio.Event()
@@ -55,21 +60,22 @@ class Notifier:
         self._running = Tasks()
         self.close = self._running.stop
         self._term: int | None = None
-        self._seen = -1
+        self._seen_changes = -1
         self._sent: dict[bytes, NotifyingZone] = {}
-        """The zones whose serials were sent to their targets, or are being sent."""
+        """The zones as of the last NOTIFY that was sent or started, keyed by apex."""
         self._tasks: dict[tuple[bytes, str], asyncio.Task[None]] = {}
-        self.sent = self.answered = 0
+        self.sent = 0
+        self.answered = 0
 
     def start(self) -> None:
         self._running.start(self._watch(), "notify")
 
     def progressed(self) -> None:
-        """Call this when the state may have changed. It only wakes the task that compares the zones."""
+        """Signal that the state may have changed. This only wakes the task that compares the zones."""
         self._progress.set()
 
     def notify_now(self, apex: bytes) -> None:
-        """Send NOTIFY from this node, whether it leads or not, and though the zone hasn't changed."""
+        """Send NOTIFY for a zone now, even if the zone hasn't changed or this node isn't the leader."""
         for target in self._zones.secondaries(apex):
             self._start(apex, target)
 
@@ -77,8 +83,8 @@ class Notifier:
         pace = Pace()
         while True:
             await self._progress.wait()
-            # Several changes share one NOTIFY. Meanwhile the followers, which a secondary may ask for the
-            # transfer, apply them, too.
+            # The delay coalesces changes into one NOTIFY. It also lets the followers apply them, since a
+            # secondary may request the transfer from any node.
             await asyncio.sleep(limits.NOTIFY_DELAY_MS / 1_000)
             self._progress.clear()
             try:
@@ -91,23 +97,25 @@ class Notifier:
     def _compare(self) -> None:
         term = self._leading_term()
         if term != self._term:
-            self._term, self._seen = term, -1
+            self._term = term
+            self._seen_changes = -1
             self._sent.clear()
             for task in self._tasks.values():
                 task.cancel()
         if term is None:
             return
         changes = self._zones.changes()
-        if changes == self._seen:
+        if changes == self._seen_changes:
             return
-        self._seen = changes
-        before, self._sent = self._sent, {zone.apex: zone for zone in self._zones.announced()}
+        self._seen_changes = changes
+        before = self._sent
+        self._sent = {zone.apex: zone for zone in self._zones.announced()}
         for apex in before.keys() - self._sent.keys():
             self._cancel(apex, before[apex].targets)
         for apex, zone in self._sent.items():
             old = before.get(apex) or NotifyingZone(apex, (), zone.serial)
             if old is zone or old == zone:
-                continue  # nearly all of them
+                continue  # The common case: the zone is unchanged.
             self._cancel(apex, set(old.targets) - set(zone.targets))
             for target in zone.targets:
                 if old.serial != zone.serial or target not in old.targets:
@@ -115,43 +123,46 @@ class Notifier:
 
     def _cancel(self, apex: bytes, targets: Iterable[str]) -> None:
         for target in targets:
-            if task := self._tasks.get((apex, target)):
+            task = self._tasks.get((apex, target))
+            if task:
                 task.cancel()
 
     def _start(self, apex: bytes, target: str) -> None:
         self._cancel(apex, (target,))
-        task = self._tasks[apex, target] = self._running.start(self._notify(apex, target))
-        task.add_done_callback(lambda done: self._ended((apex, target), done))
+        task = self._running.start(self._notify(apex, target))
+        self._tasks[apex, target] = task
+        task.add_done_callback(lambda done: self._on_task_done((apex, target), done))
 
-    def _ended(self, whom: tuple[bytes, str], task: asyncio.Task[None]) -> None:
-        if self._tasks.get(whom) is task:
-            del self._tasks[whom]
+    def _on_task_done(self, key: tuple[bytes, str], task: asyncio.Task[None]) -> None:
+        if self._tasks.get(key) is task:
+            del self._tasks[key]
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("notify_failed", zone=name_to_text(whom[0]), target=whom[1], error=repr(error))
+            apex, target = key
+            log.error("notify_failed", zone=name_to_text(apex), target=target, error=repr(error))
 
-    # --- one secondary ------------------------------------------------------------------------
+    # --- notifying one secondary --------------------------------------------------------------
 
-    async def _notify(self, apex: bytes, text: str) -> None:
+    async def _notify(self, apex: bytes, target_text: str) -> None:
         zone = name_to_text(apex)
         try:
-            target = parse_target(text)
+            target = parse_target(target_text)
         except ConfigError as error:
             log.warning("notify_target_unusable", zone=zone, error=str(error))
             return
-        pause_s = limits.NOTIFY_RETRY_MIN_MS / 1_000
+        timeout_s = limits.NOTIFY_RETRY_MIN_MS / 1_000
         for _ in range(limits.NOTIFY_TRIES):
             async with self._slots:
-                rcode = await self._send(apex, target, pause_s)
+                rcode = await self._send(apex, target, timeout_s)
             if rcode is not None:
                 self.answered += 1
-                level = log.info if rcode == Rcode.NOERROR else log.warning
-                level("notified", zone=zone, target=str(target), rcode=rcode)
+                log_method = log.info if rcode == Rcode.NOERROR else log.warning
+                log_method("notified", zone=zone, target=str(target), rcode=rcode)
                 return
-            pause_s = min(2 * pause_s, limits.NOTIFY_RETRY_MAX_MS / 1_000)
+            timeout_s = min(2 * timeout_s, limits.NOTIFY_RETRY_MAX_MS / 1_000)
         log.warning("notify_unanswered", zone=zone, target=str(target), tries=limits.NOTIFY_TRIES)
 
     async def _send(self, apex: bytes, target: NotifyTarget, wait_s: float) -> int | None:
-        """Send one NOTIFY. Returns the RCODE of the answer, or None if there was none within `wait_s`."""
+        """Send one NOTIFY. Return the response's RCODE, or None if there is no response within `wait_s`."""
         with self._zones.reading(apex) as zone:
             if zone is None:
                 return None
@@ -166,7 +177,8 @@ class Notifier:
             signer = TsigSigner(key)
             message = signer.sign(message, int(self._now_s()))
             verifier = AnswerVerifier(key, signer.mac)
-        exchange, local = _Exchange(message, verifier, self._now_s), target.source(self._local_host)
+        exchange = _Exchange(message, verifier, self._now_s)
+        local = target.source(self._local_host)
         try:
             transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
                 lambda: exchange, remote_addr=(target.host, target.port), local_addr=local
@@ -186,7 +198,7 @@ class Notifier:
 
 
 class _Exchange(asyncio.DatagramProtocol):
-    """One NOTIFY and its answer, on its own connected socket. Its errors count as no answer."""
+    """Sends one NOTIFY on a dedicated socket and awaits the response. Socket errors count as no response."""
 
     def __init__(self, message: bytes, verifier: AnswerVerifier | None, now_s: Callable[[], float]) -> None:
         self._message = message
@@ -200,39 +212,45 @@ class _Exchange(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, addr: object) -> None:
         if self.rcode.done() or not is_reply(data, self._message):
             return
-        rcode = data[3] & 0x0F
+        rcode = read_rcode(data)
         if self._verifier is not None:
             try:
                 error = self._verifier.verify(data, int(self._now_s()))
             except DnsWireError:
                 return
             if error is not TsigError.NONE and rcode == Rcode.NOERROR:
-                return  # perhaps forged: the secondary's answer may still arrive
+                return  # This response may be forged, so keep waiting for the secondary's real one.
         self.rcode.set_result(rcode)
 
 
 class Notices:
-    """Stores that a primary has sent NOTIFY to this node. The leader then refreshes the zone."""
+    """Records incoming NOTIFY messages in the replicated state, so that the leader refreshes the zone.
+
+    Messages for the same zone are coalesced and rate-limited, because each write also triggers a refresh.
+    """
 
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
         self._proposer = proposer
         self._zones = zones
-        self._waiting: dict[bytes, asyncio.Task[None]] = {}
+        self._pending: dict[bytes, asyncio.Task[None]] = {}
         self._stored_s: dict[bytes, float] = {}
 
     async def notified(self, apex: bytes) -> None:
-        """Returns when it is stored. Raises `ProposalError`."""
-        waiting = self._waiting.get(apex)
-        if waiting is None:
-            waiting = self._waiting[apex] = asyncio.create_task(self._store(apex), name="NOTIFY")
-        await asyncio.shield(waiting)
+        """Record a NOTIFY for a zone, and wait until it is committed. Raises `ProposalError`."""
+        task = self._pending.get(apex)
+        if task is None:
+            task = asyncio.create_task(self._store(apex), name="NOTIFY")
+            self._pending[apex] = task
+        await asyncio.shield(task)
 
     async def _store(self, apex: bytes) -> None:
-        left_ms = limits.ZONE_NOTICES_APART_MS - 1_000 * (time.monotonic() - self._stored_s.get(apex, 0.0))
+        remaining_ms = limits.ZONE_NOTICES_APART_MS - 1_000 * (
+            time.monotonic() - self._stored_s.get(apex, 0.0)
+        )
         try:
-            await asyncio.sleep(max(limits.ZONE_NOTICE_MS, left_ms) / 1_000)
+            await asyncio.sleep(max(limits.ZONE_NOTICE_MS, remaining_ms) / 1_000)
         finally:
-            del self._waiting[apex]  # what comes from now on may be of a later change
+            del self._pending[apex]  # A NOTIFY that arrives from now on may be for a later change.
         self._stored_s[apex] = time.monotonic()
         zone = self._zones.info(apex)
         if zone is not None:

@@ -1,4 +1,4 @@
-"""A message that `primary` answers (transfers, updates, signed messages), and how it is refused."""
+"""Request and error types shared by the handlers for transfers, dynamic updates and NOTIFY."""
 
 from __future__ import annotations
 
@@ -17,16 +17,27 @@ from aspen.dns.zones.acl import stored_acl
 
 log = structlog.get_logger("aspen.dns.updates")
 
+FLAGS_OFFSET: Final = 2
+"""The header byte that contains QR, the opcode, AA and TC."""
+_OPCODE_SHIFT: Final = 3
+_RCODE_OFFSET: Final = 3
+_RCODE_MASK: Final = 0x0F
+
+
+def read_rcode(message: bytes) -> int:
+    """Return the RCODE in a message's header, without the EDNS extension."""
+    return message[_RCODE_OFFSET] & _RCODE_MASK
+
 
 class Failure(NamedTuple):
-    """A response code with an extended error (RFC 8914) for clients with EDNS."""
+    """A response code, with an optional Extended DNS Error (RFC 8914) for clients that use EDNS."""
 
     rcode: Rcode
     info_code: int | None = None
     text: str = ""
 
     def reply(self, message: bytes, question_end: int, edns: Edns | None, flags: int = 0) -> bytes:
-        """To a message with such a question (or zone section)."""
+        """Build the reply to `message`, whose question or zone section ends at `question_end`."""
         options = b"" if self.info_code is None else extended_error(self.info_code, self.text)
         return bare_reply(message, question_end, edns, self.rcode, options, flags)
 
@@ -35,7 +46,7 @@ NOT_OURS: Final = Failure(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
 
 
 class Refusals:
-    """Logs refused messages: one entry of each kind in a while, with the number of those omitted."""
+    """A rate-limited log of refused messages. Each entry counts the suppressed events of the same kind."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -43,7 +54,7 @@ class Refusals:
         self._unlogged: dict[str, int] = {}
 
     def note(self, kind: str, **details: str) -> None:
-        """`kind` must be one of a few constants. Data from the client belongs into `details`."""
+        """Log an event. `kind` must come from a small fixed set, so put client data in `details`."""
         now_s = self._now_s()
         if now_s - self._logged_at.get(kind, -float("inf")) < limits.DNS_FAILURE_LOG_MS / 1_000:
             self._unlogged[kind] = self._unlogged.get(kind, 0) + 1
@@ -53,20 +64,20 @@ class Refusals:
 
 
 class DnsRequest(NamedTuple):
-    """A message, verified if it was signed."""
+    """An incoming DNS message whose TSIG signature, if it had one, has been verified."""
 
     message: bytes
-    """Without its TSIG record."""
+    """The message without its TSIG record."""
     client: Any
     transport: DnsTransport
     signer: TsigSigner | None
 
     @property
     def opcode(self) -> int:
-        return (self.message[2] & OPCODE_MASK) >> 3
+        return (self.message[FLAGS_OFFSET] & OPCODE_MASK) >> _OPCODE_SHIFT
 
     def allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
-        """Whether the message is signed with one of `keys`, or matches an entry of `acl`."""
+        """Return True if the message is signed with one of `keys`, or matches an entry of `acl`."""
         signed_with = None if self.signer is None else name_to_text(self.signer.key.name)
         if any(signed_with == key.lower().rstrip(".") + "." for key in keys):
             return True

@@ -1,12 +1,12 @@
-"""Dynamic updates (RFC 2136): reads the message, checks the permission, proposes one command, and returns the
-outcome as RCODE.
+"""Dynamic updates (RFC 2136): parses the message, checks permissions, and proposes a single command.
 
-The message is that of a query with its sections renamed: zone, prerequisites, changes, additional data. What
-the class, TTL and RDATA of a record say there is a table (§2.4, §2.5). What can be judged without the zone is
-judged here (§3.1.1, §3.2.4's FORMERR, §3.4.1's prescan); the rest when the command is applied (`ZoneUpdate`).
+An UPDATE message has the layout of a query, with the sections renamed to zone, prerequisite, update and
+additional. A record's class, TTL and RDATA encode the operation (§2.4, §2.5). This module makes the checks
+that don't need the zone's contents (§3.1.1, the FORMERR cases of §3.2.4, and the prescan of §3.4.1). The
+state machine makes the others when it applies the `ZoneUpdate` command.
 
-NOERROR means that a majority has stored the update. If the outcome is unknown, the answer is SERVFAIL, also
-to a retransmission.
+NOERROR means that a quorum has stored the update. If the outcome is unknown, the response is SERVFAIL, and
+retransmissions get the same response.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ from aspen.zones.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
 log = structlog.get_logger("aspen.dns.updates")
 
 _QUESTION_FIXED_BYTES: Final = 4
+_EDNS_VERSION_SHIFT: Final = 16
+"""The position of the version byte in the TTL field of an OPT record (RFC 6891 §6.1.3)."""
 _PREREQUISITES: Final = {
     CLASS_ANY: (PrerequisiteKind.NAME_IN_USE, PrerequisiteKind.RRSET_EXISTS),
     CLASS_NONE: (PrerequisiteKind.NAME_NOT_IN_USE, PrerequisiteKind.RRSET_ABSENT),
@@ -75,105 +77,108 @@ _PREREQUISITES: Final = {
 
 
 class UpdateZone(NamedTuple):
-    """The zone section of an UPDATE message, and the records of the next two."""
+    """The zone section of an UPDATE message, and the records of its prerequisite and update sections."""
 
     apex: bytes
-    """Folded wire name."""
+    """The zone's name in lower-cased wire format."""
     zclass: int
     end: int
-    """The section, as the client spelled it, is `message[HEADER_BYTES:end]`."""
+    """The end of the zone section, which is `message[HEADER_BYTES:end]` in the client's original case."""
     edns: Edns | None
     prerequisites: list[RecordView]
     changes: list[RecordView]
 
 
 def parse_update_zone(message_untrusted: bytes) -> UpdateZone:
-    """Read the zone section (§3.1.1), and look for an OPT record. Raises `DnsWireError` with FORMERR."""
+    """Parse the zone section (§3.1.1) and the OPT record, if any. Raises `DnsWireError` with FORMERR."""
     message = message_untrusted
     zones, prerequisites, changes, additional = section_counts(message)
     if zones != 1:
-        raise DnsWireError("an update names one zone")
+        raise DnsWireError("an update must name exactly one zone")
     name, offset = read_name(message, HEADER_BYTES)
     end = offset + _QUESTION_FIXED_BYTES
     if end > len(message):
         raise DnsWireError("the zone section runs past the end of the message")
     ztype, zclass = struct.unpack_from(">HH", message, offset)
     if ztype != SOA:
-        raise DnsWireError("the type in the zone section is SOA")
-    offset, edns, records = end, None, []
-    plain = prerequisites + changes
-    for index in range(plain + additional):
+        raise DnsWireError("the type in the zone section must be SOA")
+    offset = end
+    edns = None
+    records = []
+    record_count = prerequisites + changes
+    for index in range(record_count + additional):
         record = read_record(message, offset)
         offset = record.rdata_end
-        if index < plain:
+        if index < record_count:
             records.append(record)
         elif record.rrtype == OPT:
             if edns is not None:
                 raise DnsWireError("two OPT records")
-            edns = Edns(record.rrclass, record.ttl >> 16 & 0xFF, bool(record.ttl & DNSSEC_OK))
+            version = (record.ttl >> _EDNS_VERSION_SHIFT) & 0xFF
+            edns = Edns(record.rrclass, version, bool(record.ttl & DNSSEC_OK))
     if offset != len(message):
         raise DnsWireError("bytes after the end of the message")
     return UpdateZone(name.lower(), zclass, end, edns, records[:prerequisites], records[prerequisites:])
 
 
 def parse_update(message_untrusted: bytes, zone: UpdateZone) -> ZoneUpdate:
-    """Read prerequisites and changes. Raises `DnsWireError` carrying FORMERR or NOTZONE."""
+    """Parse the prerequisites and changes into a command. Raises `DnsWireError` with FORMERR or NOTZONE."""
     message = message_untrusted
-    wanted: list[Prerequisite] = []
-    valued: dict[tuple[bytes, int], list[bytes]] = {}
+    prerequisites: list[Prerequisite] = []
+    expected_rdatas: dict[tuple[bytes, int], list[bytes]] = {}
     for record in zone.prerequisites:
-        owner = _owner(record, zone)
+        owner = _checked_owner(record, zone)
         if record.ttl:
-            raise DnsWireError("a prerequisite has no TTL")
+            raise DnsWireError("a prerequisite must have a TTL of 0")
         if record.rrclass == CLASS_IN:
             _check_data_type(record.rrtype)
-            valued.setdefault((owner, record.rrtype), []).append(rdata_of(message, record))
+            expected_rdatas.setdefault((owner, record.rrtype), []).append(rdata_of(message, record))
         else:
-            wanted.append(_prerequisite(record, owner))
-    wanted += (
+            prerequisites.append(_parse_prerequisite(record, owner))
+    prerequisites += (
         Prerequisite(PrerequisiteKind.RRSET_IS, owner, rrtype, tuple(rdatas))
-        for (owner, rrtype), rdatas in valued.items()
+        for (owner, rrtype), rdatas in expected_rdatas.items()
     )
-    changes = tuple(_change(message, record, _owner(record, zone)) for record in zone.changes)
-    return ZoneUpdate(zone.apex, tuple(wanted), changes)
+    changes = tuple(_parse_change(message, record, _checked_owner(record, zone)) for record in zone.changes)
+    return ZoneUpdate(zone.apex, tuple(prerequisites), changes)
 
 
-def _prerequisite(record: RecordView, owner: bytes) -> Prerequisite:
-    """RFC 2136 §2.4.1, §2.4.3 to §2.4.5."""
+def _parse_prerequisite(record: RecordView, owner: bytes) -> Prerequisite:
+    """Parse a prerequisite that doesn't depend on RDATA (RFC 2136 §2.4.1 and §2.4.3 to §2.4.5)."""
     if record.rdata_end != record.rdata_start:
-        raise DnsWireError("a prerequisite of this class has no RDATA")
+        raise DnsWireError("a prerequisite of this class must have no RDATA")
     kinds = _PREREQUISITES.get(record.rrclass)
     if kinds is None:
         raise DnsWireError(f"class {record.rrclass} in a prerequisite")
-    of_name, of_rrset = kinds
+    name_kind, rrset_kind = kinds
     if record.rrtype == ANY:
-        return Prerequisite(of_name, owner)
+        return Prerequisite(name_kind, owner)
     _check_data_type(record.rrtype)
-    return Prerequisite(of_rrset, owner, record.rrtype)
+    return Prerequisite(rrset_kind, owner, record.rrtype)
 
 
-def _change(message: bytes, record: RecordView, owner: bytes) -> RecordUpdate:
-    """RFC 2136 §2.5, §3.4.1.3."""
+def _parse_change(message: bytes, record: RecordView, owner: bytes) -> RecordUpdate:
+    """Parse a record of the update section (RFC 2136 §2.5, §3.4.1.3)."""
     rrtype = record.rrtype
     if record.rrclass == CLASS_IN:
         _check_data_type(rrtype)
         return RecordUpdate(ChangeKind.ADD, owner, rrtype, record.ttl, rdata_of(message, record))
     if record.ttl:
-        raise DnsWireError("a deletion has no TTL")
+        raise DnsWireError("a deletion must have a TTL of 0")
     if record.rrclass == CLASS_NONE:
         _check_data_type(rrtype)
         return RecordUpdate(ChangeKind.DELETE_RECORD, owner, rrtype, rdata=rdata_of(message, record))
     if record.rrclass != CLASS_ANY:
         raise DnsWireError(f"class {record.rrclass} in an update")
     if record.rdata_end != record.rdata_start:
-        raise DnsWireError("the deletion of an RRset has no RDATA")
+        raise DnsWireError("the deletion of an RRset must have no RDATA")
     if rrtype == ANY:
         return RecordUpdate(ChangeKind.DELETE_NAME, owner)
     _check_data_type(rrtype)
     return RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype)
 
 
-def _owner(record: RecordView, zone: UpdateZone) -> bytes:
+def _checked_owner(record: RecordView, zone: UpdateZone) -> bytes:
     owner = record.owner.lower()
     if relative_to(owner, zone.apex) is None:
         raise DnsWireError("a name outside the zone", Rcode.NOTZONE)
@@ -182,87 +187,109 @@ def _owner(record: RecordView, zone: UpdateZone) -> bytes:
 
 def _check_data_type(rrtype: int) -> None:
     if not is_data_type(rrtype):
-        raise DnsWireError(f"type {rrtype} is no type of data")
+        raise DnsWireError(f"type {rrtype} is not a data type")
+
+
+class _RecentUpdate(NamedTuple):
+    """An update that is remembered so that a retransmission can be recognized."""
+
+    expires_s: float
+    task: asyncio.Task[Failure]
 
 
 class Updates:
-    """Carries out each update once. `now_s` returns seconds since 1970."""
+    """Handles UPDATE messages and deduplicates retransmissions. `now_s` returns Unix time."""
 
     def __init__(self, changes: ZoneChanges, now_s: Callable[[], float], refusals: Refusals) -> None:
         self._changes = changes
         self._now_s = now_s
         self._refusals = refusals
-        self._known: OrderedDict[bytes, tuple[float, asyncio.Task[Failure]]] = OrderedDict()
+        self._recent: OrderedDict[bytes, _RecentUpdate] = OrderedDict()
 
-    async def answer(self, asked: DnsRequest) -> bytes:
-        """The reply. Raises `DnsWireError` if the zone section is invalid."""
-        message = asked.message
+    async def answer(self, request: DnsRequest) -> bytes:
+        """Process an update and return the reply. Raises `DnsWireError` if the zone section is invalid."""
+        message = request.message
         zone = parse_update_zone(message)
         if zone.edns is not None and zone.edns.version:
             return bare_reply(message, zone.end, zone.edns, Rcode.BADVERS)
         try:
-            failure = self._refusal(asked, zone) or await self._once(asked, zone)
+            failure = self._check_access(request, zone) or await self._apply_once(request, zone)
         except DnsWireError as error:
             failure = Failure(Rcode(error.rcode))
         return failure.reply(message, zone.end, zone.edns)
 
-    def _refusal(self, asked: DnsRequest, zone: UpdateZone) -> Failure | None:
-        """The permission comes first, so that others learn nothing from prerequisites (§3.1, §3.3)."""
+    def _check_access(self, request: DnsRequest, zone: UpdateZone) -> Failure | None:
+        """Return the reason to refuse the client, or None if it may update the zone.
+
+        This runs first, so that unauthorized clients can't probe the zone with prerequisites (§3.1, §3.3).
+        """
         info = self._changes.zones.info(zone.apex) if zone.zclass == CLASS_IN else None
         if info is None or not info.settings.enabled:
             return NOT_OURS
-        if not asked.allowed(info.settings.update_acl, info.settings.update_keys):
-            self._refusals.note("update_refused", zone=name_to_text(zone.apex), client=asked.client_text)
+        if not request.allowed(info.settings.update_acl, info.settings.update_keys):
+            self._refusals.note("update_refused", zone=name_to_text(zone.apex), client=request.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         return None
 
-    async def _once(self, asked: DnsRequest, zone: UpdateZone) -> Failure:
-        """Carry out an update once, even if the datagram is retransmitted. Retransmissions get the same
-        result.
+    async def _apply_once(self, request: DnsRequest, zone: UpdateZone) -> Failure:
+        """Apply an update at most once. Retransmissions get the same result as the original.
 
-        A signed message is recognized by its MAC, whatever address it comes from. So a recorded one isn't
-        carried out again by this node while its signature is valid.
+        A signed message is recognized by its MAC, regardless of its source address. So this node doesn't
+        apply a replayed message again while its signature is valid.
         """
-        if asked.signer is not None:
-            origin, lifetime_ms = asked.signer.mac, limits.DNS_UPDATES_REMEMBERED_MS
-        elif asked.transport is DnsTransport.UDP:
-            origin, lifetime_ms = repr(asked.client).encode(), limits.DNS_UPDATES_UNSIGNED_MS
+        if request.signer is not None:
+            sender = request.signer.mac
+            lifetime_ms = limits.DNS_UPDATES_REMEMBERED_MS
+        elif request.transport is DnsTransport.UDP:
+            sender = repr(request.client).encode()
+            lifetime_ms = limits.DNS_UPDATES_UNSIGNED_MS
         else:
-            return await self._propose(asked, zone)
-        known_as = hashlib.sha256(origin + b"\0" + asked.message).digest()
+            return await self._propose(request, zone)
+        digest = hashlib.sha256(sender + b"\0" + request.message).digest()
         now_s = self._now_s()
-        while self._known:
-            oldest, (until_s, _) = next(iter(self._known.items()))
-            if until_s > now_s and len(self._known) < limits.DNS_UPDATES_REMEMBERED:
+        while self._recent:
+            oldest, (until_s, _) = next(iter(self._recent.items()))
+            if until_s > now_s and len(self._recent) < limits.DNS_UPDATES_REMEMBERED:
                 break
-            del self._known[oldest]
-        known = self._known.get(known_as)
-        if known is None or known[0] < now_s:
-            task = asyncio.create_task(self._propose(asked, zone))
-            known = self._known[known_as] = (now_s + lifetime_ms / 1_000, task)
-        # What was begun is finished, also if this client goes away meanwhile.
-        return await asyncio.shield(known[1])
+            del self._recent[oldest]
+        recent = self._recent.get(digest)
+        if recent is None or recent.expires_s < now_s:
+            task = asyncio.create_task(self._propose(request, zone))
+            recent = _RecentUpdate(now_s + lifetime_ms / 1_000, task)
+            self._recent[digest] = recent
+        # Finish the update even if this client disconnects.
+        return await asyncio.shield(recent.task)
 
-    async def _propose(self, asked: DnsRequest, zone: UpdateZone) -> Failure:
-        command = parse_update(asked.message, zone)
-        apex, client = name_to_text(zone.apex), asked.client_text
-        if asked.signer is not None and (rules := asked.signer.key.only):
-            touched = [(each.owner, each.rrtype) for each in command.changes]
-            if ended := {each.owner for each in command.changes if ends_alias(each)}:
-                ended &= AliasEdit(self._changes.zones, zone.apex).before.keys()
-                touched += [(owner, rrtype) for owner in ended for rrtype in (A, AAAA)]
-            if forbidden := [owner for owner, rrtype in touched if not permits(rules, owner, rrtype)]:
-                name, key = name_to_text(forbidden[0]), name_to_text(asked.signer.key.name)
+    async def _propose(self, request: DnsRequest, zone: UpdateZone) -> Failure:
+        command = parse_update(request.message, zone)
+        apex = name_to_text(zone.apex)
+        client = request.client_text
+        if request.signer is not None and request.signer.key.only:
+            rules = request.signer.key.only
+            touched = [(change.owner, change.rrtype) for change in command.changes]
+            # Deleting an ALIAS implicitly needs permission for the name's addresses.
+            deleted_aliases = {change.owner for change in command.changes if ends_alias(change)}
+            if deleted_aliases:
+                deleted_aliases &= AliasEdit(self._changes.zones, zone.apex).before.keys()
+                touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
+            forbidden = [owner for owner, rrtype in touched if not permits(rules, owner, rrtype)]
+            if forbidden:
+                name = name_to_text(forbidden[0])
+                key = name_to_text(request.signer.key.name)
                 self._refusals.note("update_refused", zone=apex, client=client, key=key)
-                return Failure(Rcode.REFUSED, EDE_PROHIBITED, f"the key {key} may not change this at {name}")
-        if (refusal := _refused_record(command, client)) is not None:
+                reason = f"the key {key} may not make this change at {name}"
+                return Failure(Rcode.REFUSED, EDE_PROHIBITED, reason)
+        refusal = _check_added_records(command, client)
+        if refusal is not None:
             return refusal
-        who = f"key {name_to_text(asked.signer.key.name)}" if asked.signer else client.rsplit(":", 1)[0]
+        author_name = (
+            f"key {name_to_text(request.signer.key.name)}" if request.signer else client.rsplit(":", 1)[0]
+        )
         try:
-            result = await self._changes.make(command, Terms(Author(who, Way.UPDATE)))
+            result = await self._changes.make(command, Terms(Author(author_name, Way.UPDATE)))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
-            return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was made")
+            return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")
         except ProposalError as error:
             return Failure(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
         except NotApplied:
@@ -273,20 +300,25 @@ class Updates:
         return Failure(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
 
 
-def _refused_record(update: ZoneUpdate, client: str) -> Failure | None:
-    """Log and refuse the first record that may not be added. Any stored record may be deleted."""
+def _check_added_records(update: ZoneUpdate, client: str) -> Failure | None:
+    """Log and refuse the first added record that isn't allowed. Deletions are always allowed."""
     for change in update.changes:
         if change.kind is ChangeKind.ADD:
             record = ZoneRecord(change.owner, change.rrtype, change.ttl, change.rdata)
             try:
                 check_entry(record, update.apex, changes=True)
             except ZoneRuleError as error:
-                text, most = record_text(record), limits.DNS_REFUSED_RECORD_CHARS
-                shown = text if len(text) <= most else text[:most] + "…"
-                zone, rule, reason = name_to_text(update.apex), error.rule, error.reason
+                text = record_text(record)
+                if len(text) > limits.DNS_REFUSED_RECORD_CHARS:
+                    text = text[: limits.DNS_REFUSED_RECORD_CHARS] + "…"
                 log.info(
-                    "update_record_refused", zone=zone, client=client, record=shown, rule=rule, reason=reason
+                    "update_record_refused",
+                    zone=name_to_text(update.apex),
+                    client=client,
+                    record=text,
+                    rule=error.rule,
+                    reason=error.reason,
                 )
                 rcode = Rcode.FORMERR if error.rule == RDATA else Rcode.REFUSED
-                return Failure(rcode, EDE_OTHER, f"{shown}: {error.reason}")
+                return Failure(rcode, EDE_OTHER, f"{text}: {error.reason}")
     return None

@@ -1,1 +1,1 @@
-"""The side of a secondary: transfers of zones from other servers."""
+"""The secondary server role: transferring zones from other primaries and keeping them up to date."""

@@ -1,7 +1,7 @@
-"""Zones that follow primaries: operators begin and end this.
+"""Operator commands for secondary zones: creating them, changing their primaries, and promoting them.
 
-The first transfer is part of the operator's command, so that it fails at once if the primary doesn't answer.
-`aspen.zones.secondary.refresh` has the later ones, and what happens when they fail.
+The initial transfer runs as part of the command, so the command fails right away if no primary responds.
+Later transfers, and their failures, are handled by `aspen.zones.secondary.refresh`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClie
 
 
 class FollowedZones:
-    """Every method raises `ZoneError` or `ProposalError`."""
+    """Manages secondary zones. Every method can raise `ZoneError` or `ProposalError`."""
 
     def __init__(self, proposer: Proposer, zones: LmdbZones, transfers: TransferClient) -> None:
         self._proposer = proposer
@@ -32,45 +32,51 @@ class FollowedZones:
     async def follow(
         self, apex: bytes, primaries: Sequence[str], by: Author, *, replace: bool = False
     ) -> ZoneResult:
-        """Follow these primaries instead of those before. Unless the zone follows some already, it is
-        transferred first; an ordinary zone is then replaced only with `replace`."""
+        """Make a zone a secondary of `primaries`, or replace the primaries of an existing secondary zone.
+
+        A new secondary zone is transferred first. It overwrites a primary zone only if `replace` is set.
+        """
         servers = [parse_primary(text) for text in primaries]
         if not servers:
-            raise ZoneError.RuleBroken("name at least one primary", rule="primary")
+            raise ZoneError.RuleBroken("specify at least one primary", rule="primary")
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
         if zone is not None and zone.primaries:
             return await self._propose(ZoneFollow(apex, tuple(primaries)))
         if zone is not None and not replace:
             raise ZoneError.Exists(
-                f"there is a zone {name_to_text(apex)} already: --replace replaces its records by those of "
-                "the primary"
+                f"there is a zone {name_to_text(apex)} already: use --replace to overwrite its records with "
+                "the primary's"
             )
         reasons = []
         for server in servers:
             try:
                 async with self._transfers.transfer(apex, server) as transfer:
                     await transfer.finish()
-                    async with staged(self._proposer, apex, transfer) as zone_sent:
-                        command = ZoneFollow(apex, tuple(primaries), zone_sent, replace)
+                    async with stage_transfer(self._proposer, apex, transfer) as content:
+                        command = ZoneFollow(apex, tuple(primaries), content, replace)
                         return await self._propose(command, Terms(by))
             except ZoneError.TransferFailed as error:
                 reasons.append(str(error))
         raise ZoneError.TransferFailed("; ".join(reasons))
 
     async def unfollow(self, apex: bytes) -> ZoneResult:
-        """Make it an ordinary zone, with the records that it has."""
+        """Promote a secondary zone to a primary zone, keeping its current records."""
         return await self._propose(ZoneFollow(apex, ()))
 
-    async def _propose(self, command: ZoneFollow, terms: Terms = DERIVED) -> ZoneResult:
-        return check_done(await propose_zone(self._proposer, command, terms))
+    async def _propose(self, command: ZoneFollow, metadata: Terms = DERIVED) -> ZoneResult:
+        return check_done(await propose_zone(self._proposer, command, metadata))
 
 
 @asynccontextmanager
-async def staged(proposer: Proposer, apex: bytes, transfer: IncomingTransfer) -> AsyncIterator[StagedZone]:
-    """Stage the whole zone that a primary has sent, signed or not, for the time inside. Raises `ZoneError` or
-    `ProposalError`."""
+async def stage_transfer(
+    proposer: Proposer, apex: bytes, transfer: IncomingTransfer
+) -> AsyncIterator[StagedZone]:
+    """Stage the records of a full transfer, signed or not, for use inside the `async with` block.
+
+    Raises `ZoneError` or `ProposalError`.
+    """
     review = ImportReview(apex, presigned=True)
-    async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, review) as bringing:
-        await bringing.receive(transfer.batches(), may_be_unsigned=True)
-        yield bringing.staged
+    async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, review) as zone_import:
+        await zone_import.receive(transfer.batches(), may_be_unsigned=True)
+        yield zone_import.staged

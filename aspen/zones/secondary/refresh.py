@@ -1,20 +1,22 @@
-"""The leader refreshes zones that follow primaries (RFC 1034 §4.3.5, RFC 1995). A zone is due when its
-REFRESH interval is over, or at once after a NOTIFY.
+"""Keeps secondary zones up to date (RFC 1034 §4.3.5, RFC 1995). Only the leader refreshes zones.
 
-**When a primary refuses**, doesn't answer, or sends what can't be used:
+A zone is due when its REFRESH interval has passed, or immediately after a NOTIFY. There is no separate SOA
+query. The refresh starts with an IXFR over TCP, which a primary answers with just its SOA if it has no newer
+serial.
 
-1. If it has refused an IXFR, or its differences don't fit, it is asked for the whole zone (`_refresh_from`).
-2. The next primary is asked (`_ask_primaries`).
-3. If all have failed, the zone is served as it is, and is due again after RETRY. The reason, whose text is
-   from `transfer_client`, is logged and stored for operators (`_all_primaries_failed`).
-4. If no refresh has succeeded for EXPIRE (at least REFRESH + RETRY), the zone is answered with SERVFAIL
+If a primary refuses, doesn't respond, or sends unusable data:
+
+1. If it refused the IXFR or its diffs don't apply, the refresh falls back to AXFR (`_refresh_from`).
+2. The next primary is tried (`_try_primaries`).
+3. If all primaries fail, the zone continues to be served and is due again after RETRY. The error from
+   `transfer_client` is logged and stored for operators (`_all_primaries_failed`).
+4. If no refresh succeeds for EXPIRE seconds (at least REFRESH + RETRY), queries for the zone get SERVFAIL
    until one does.
 
-No zone waits for the primary of another: a slow refresh lets the next ones begin, failing zones wait among
-themselves, and after a long refresh that failed a zone rests.
+A slow primary must not delay other zones. So a slow refresh gives up its start slot, failing zones have their
+own queue, and a zone backs off after a long refresh that failed.
 
-When all of this happened is in the replicated state, so that a new leader goes on where the last one was. The
-SOA query is an IXFR over TCP: a primary without a newer serial answers it with its SOA alone.
+The time of the last refresh is part of the replicated state, so a new leader continues the same schedule.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, Way, ZoneNotice, ZoneRefresh, ZoneStatus
 from aspen.state.zones.reader import FollowedZone, LmdbZones
 from aspen.zones.edit.proposing import DERIVED, Terms, propose_zone
-from aspen.zones.secondary.admin import staged
+from aspen.zones.secondary.admin import stage_transfer
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 
 log = structlog.get_logger("aspen.dns.secondary")
@@ -51,21 +53,24 @@ log = structlog.get_logger("aspen.dns.secondary")
 _NEVER: float = float("inf")
 
 
-class _Failure(NamedTuple):
-    """The last refresh of a zone has failed."""
+class _RetrySchedule(NamedTuple):
+    """The retry schedule of a zone whose last refresh failed."""
 
-    again_at_ms: float
+    retry_at_ms: float
     notices: int
-    """The number of NOTIFY messages then. A further one is a reason to try again …"""
-    rested_at_ms: float
-    """… at this time: at once, unless the refresh took long."""
+    """The zone's NOTIFY count at the time of the failure."""
+    notify_retry_at_ms: float
+    """When to retry if another NOTIFY arrives. This is immediately, unless the failed refresh was slow."""
 
 
-def _two_queues(places: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
-    return asyncio.Semaphore(places), asyncio.Semaphore(places)
+def _semaphore_pair(slots: int) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
+    """Return two independent semaphores, to be indexed with a bool."""
+    return asyncio.Semaphore(slots), asyncio.Semaphore(slots)
 
 
 class ZoneRefresher:
+    """Schedules and runs the refreshes of all secondary zones while this node is the leader."""
+
     def __init__(
         self,
         zones: LmdbZones,
@@ -75,8 +80,11 @@ class ZoneRefresher:
         wall_ms: Callable[[], int],
         cutoff_ms: Callable[[int], int],
     ) -> None:
-        """`leading_term` returns the term in which this node leads, or None. `cutoff_ms` returns the time
-        before which a refresh is older than the given lifetime."""
+        """Create a refresher, which does nothing until `start` is called.
+
+        `leading_term` returns the current Raft term if this node is the leader, and None otherwise.
+        `cutoff_ms` takes a lifetime and returns the timestamp before which a refresh has outlived it.
+        """
         self._zones = zones
         self._proposer = proposer
         self._transfers = transfers
@@ -85,35 +93,35 @@ class ZoneRefresher:
         self._cutoff_ms = cutoff_ms
         self._scanned_at_ms = 0
         self._progress = asyncio.Event()
-        # Of zones whose last refresh succeeded, and of those where it failed.
-        self._open = _two_queues(limits.ZONE_REFRESHES)
-        self._begun = _two_queues(limits.ZONE_REFRESHES_BEGUN)
-        # Of small zones, and of large ones.
-        self._whole = _two_queues(limits.ZONE_REFRESHES_WHOLE)
+        # Zones whose last refresh failed get separate slots, so that they can't starve healthy zones.
+        self._refresh_slots = _semaphore_pair(limits.ZONE_REFRESHES)
+        self._start_slots = _semaphore_pair(limits.ZONE_REFRESHES_BEGUN)
+        # Likewise, large zones get separate slots for storing a full transfer.
+        self._axfr_slots = _semaphore_pair(limits.ZONE_REFRESHES_WHOLE)
         self._running = Tasks()
         self.close = self._running.stop
         self._term: int | None = None
-        self._seen = -1
+        self._seen_changes = -1
         self._next_ms = 0.0
         """When the next zone is due."""
-        self._followed: list[FollowedZone] = []
+        self._secondary_zones: list[FollowedZone] = []
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
-        self._failures: dict[bytes, _Failure] = {}
+        self._failures: dict[bytes, _RetrySchedule] = {}
         self.results: Counter[str] = Counter()
-        """Refreshes by their result: `axfr`, `ixfr`, `current`, `failed`."""
+        """The number of refreshes with each result: `axfr`, `ixfr`, `current` or `failed`."""
 
     def start(self) -> None:
         self._running.start(self._watch(), "refresh of zones")
 
     def progressed(self) -> None:
-        """Call this when the state may have changed."""
+        """Signal that the state may have changed."""
         self._progress.set()
 
     async def _watch(self) -> None:
         pace = Pace()
         while True:
-            left_ms = self._next_ms - self._wall_ms()
-            wait_s = None if left_ms == _NEVER else max(0.0, left_ms) / 1_000
+            remaining_ms = self._next_ms - self._wall_ms()
+            wait_s = None if remaining_ms == _NEVER else max(0.0, remaining_ms) / 1_000
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._progress.wait()
@@ -121,86 +129,97 @@ class ZoneRefresher:
             self._progress.clear()
             try:
                 with pace:
-                    self._look()
+                    self._start_due_refreshes()
             except Exception:
                 log.exception("followed_zones_not_read")
-            await pace.rest(limits.LOOKS_REST)  # each refresh is a reason to look at all zones
+            await pace.rest(
+                limits.LOOKS_REST
+            )  # Every refresh triggers a scan of all zones, so limit the rate.
 
-    # --- what is due --------------------------------------------------------------------------
+    # --- scheduling ---------------------------------------------------------------------------
 
-    def _look(self) -> None:
-        """Start what is due."""
+    def _start_due_refreshes(self) -> None:
+        """Start the refreshes that are due, and compute when the next one is."""
         term = self._leading_term()
         if term != self._term:
-            self._term, self._seen = term, -1
+            self._term = term
+            self._seen_changes = -1
             self._failures.clear()
             for task in self._tasks.values():
                 task.cancel()
         if term is None:
             self._next_ms = _NEVER
             return
-        changes, now_ms = self._zones.follow_changes(), self._wall_ms()
+        changes = self._zones.follow_changes()
+        now_ms = self._wall_ms()
         if now_ms < self._scanned_at_ms - limits.CLOCK_DIFFERENCE_MS:
-            # The clock went back, so retries are scheduled for a time that is far away now.
-            self._seen = -1
+            # The clock jumped backwards, so the scheduled retries are now too far in the future.
+            self._seen_changes = -1
             self._failures.clear()
         self._scanned_at_ms = now_ms
-        if changes == self._seen and now_ms < self._next_ms:
+        if changes == self._seen_changes and now_ms < self._next_ms:
             return
-        if changes != self._seen:
-            self._seen, self._followed = changes, self._zones.followed()
+        if changes != self._seen_changes:
+            self._seen_changes = changes
+            self._secondary_zones = self._zones.followed()
         self._next_ms = _NEVER
-        for zone in self._followed:
+        for zone in self._secondary_zones:
             if zone.apex in self._tasks:
                 continue
             due_ms = self._due_ms(zone)
             if due_ms <= now_ms:
-                task = self._tasks[zone.apex] = self._running.start(self._refresh(zone), "refresh of a zone")
-                task.add_done_callback(partial(self._ended, zone.apex))
+                task = self._running.start(self._refresh(zone), "refresh of a zone")
+                self._tasks[zone.apex] = task
+                task.add_done_callback(partial(self._on_task_done, zone.apex))
             else:
                 self._next_ms = min(self._next_ms, due_ms)
 
     def _due_ms(self, zone: FollowedZone) -> float:
-        state, failure = zone.state, self._failures.get(zone.apex)
+        state = zone.state
+        failure = self._failures.get(zone.apex)
         if failure is not None:
-            return failure.again_at_ms if failure.notices == state.notices else failure.rested_at_ms
+            return failure.retry_at_ms if failure.notices == state.notices else failure.notify_retry_at_ms
         if state.notices != state.handled:
             return 0
         return state.refreshed_at_ms + 1_000 * max(state.refresh_s, limits.ZONE_REFRESH_MIN_S)
 
-    def _ended(self, apex: bytes, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, apex: bytes, task: asyncio.Task[None]) -> None:
         del self._tasks[apex]
-        self._seen = -1
+        self._seen_changes = -1
         self._progress.set()
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("refresh_failed", zone=name_to_text(apex), error=repr(error))
 
-    def _postpone(self, zone: FollowedZone, by_ms: float, rest_ms: float = 0.0) -> None:
+    def _postpone(self, zone: FollowedZone, delay_ms: float, backoff_ms: float = 0.0) -> None:
         now_ms = self._wall_ms()
-        self._failures[zone.apex] = _Failure(now_ms + by_ms, zone.state.notices, now_ms + rest_ms)
+        self._failures[zone.apex] = _RetrySchedule(now_ms + delay_ms, zone.state.notices, now_ms + backoff_ms)
 
-    # --- one zone -----------------------------------------------------------------------------
+    # --- refreshing one zone ------------------------------------------------------------------
 
     async def _refresh(self, zone: FollowedZone) -> None:
-        self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)  # whatever happens
+        # Schedule a retry up front in case of an unexpected error. A successful refresh clears it.
+        self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
         failed = bool(zone.state.error)
-        async with self._open[failed]:
-            async with self._begun[failed]:
-                asking = self._running.start(self._ask_primaries(zone), "transfer of a zone")
+        async with self._refresh_slots[failed]:
+            async with self._start_slots[failed]:
+                attempt = self._running.start(self._try_primaries(zone), "transfer of a zone")
                 try:
-                    await asyncio.wait({asking}, timeout=limits.ZONE_REFRESH_BEGUN_MS / 1_000)
+                    await asyncio.wait({attempt}, timeout=limits.ZONE_REFRESH_BEGUN_MS / 1_000)
                 except asyncio.CancelledError:
-                    asking.cancel()
+                    attempt.cancel()
                     raise
             try:
-                await asking
+                await attempt
             except ProposalError as error:
                 log.info("refresh_postponed", zone=name_to_text(zone.apex), reason=str(error))
                 self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
 
-    async def _ask_primaries(self, zone: FollowedZone) -> None:
-        """Ask the primaries in order until one answers. After a NOTIFY ask all: any may have sent it."""
-        state, reasons, serial, began_s = zone.state, [], None, time.monotonic()
+    async def _try_primaries(self, zone: FollowedZone) -> None:
+        """Try the primaries in order until one succeeds. After a NOTIFY, try all: any may have sent it."""
+        state = zone.state
+        reasons = []
+        serial = None
+        started_s = time.monotonic()
         for text in zone.primaries:
             try:
                 serial = await self._refresh_from(zone, parse_primary(text))
@@ -211,44 +230,46 @@ class ZoneRefresher:
                 break
         if serial is None:
             reason = "; ".join(reasons)[: limits.ZONE_REFRESH_ERROR_CHARS]
-            await self._all_primaries_failed(zone, reason, 1_000 * (time.monotonic() - began_s))
+            await self._all_primaries_failed(zone, reason, 1_000 * (time.monotonic() - started_s))
             return
         await self._propose(ZoneRefresh(zone.apex, zone.zone_id, serial, state.notices))
         self._failures.pop(zone.apex, None)
 
-    async def _all_primaries_failed(self, zone: FollowedZone, reason: str, took_ms: float) -> None:
-        """Set the time of the next try, and store the reason and whether the zone has expired."""
+    async def _all_primaries_failed(self, zone: FollowedZone, reason: str, duration_ms: float) -> None:
+        """Schedule the next attempt, and store the error and whether the zone has expired."""
         self.results["failed"] += 1
         state = zone.state
-        expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # so that there is a second try
-        left_ms = state.refreshed_at_ms - self._cutoff_ms(1_000 * expire_s)
-        expires = left_ms <= 0 and not zone.expired
-        rest_ms = 0.0
-        if took_ms > limits.ZONE_REFRESH_LONG_MS:
-            rest_ms = min(limits.ZONE_REFRESH_REST * took_ms, limits.ZONE_REFRESH_REST_MS)
-        retry_ms = max(rest_ms, 1_000 * max(state.retry_s, limits.ZONE_REFRESH_MIN_S))
-        by_ms = min(retry_ms, left_ms) if left_ms > 0 else retry_ms
-        self._postpone(zone, by_ms, min(rest_ms, by_ms))
+        expire_s = max(state.expire_s, state.refresh_s + state.retry_s)  # Allow at least one retry.
+        remaining_ms = state.refreshed_at_ms - self._cutoff_ms(1_000 * expire_s)
+        expires = remaining_ms <= 0 and not zone.expired
+        backoff_ms = 0.0
+        if duration_ms > limits.ZONE_REFRESH_LONG_MS:
+            backoff_ms = min(limits.ZONE_REFRESH_REST * duration_ms, limits.ZONE_REFRESH_REST_MS)
+        retry_ms = max(backoff_ms, 1_000 * max(state.retry_s, limits.ZONE_REFRESH_MIN_S))
+        delay_ms = min(retry_ms, remaining_ms) if remaining_ms > 0 else retry_ms
+        self._postpone(zone, delay_ms, min(backoff_ms, delay_ms))
         if expires or reason != state.error:
             log.warning("zone_not_refreshed", zone=name_to_text(zone.apex), reason=reason, expired=expires)
             notice = ZoneNotice(zone.apex, zone.zone_id, expired=expires, error=reason)
             await propose_zone(self._proposer, notice)
 
     async def _refresh_from(self, zone: FollowedZone, primary: NotifyTarget) -> int:
-        """Take what a primary has that is newer. Returns the zone's serial then. Raises `ZoneError` or
-        `ProposalError`."""
+        """Fetch any newer version from one primary, and return the zone's resulting serial.
+
+        Raises `ZoneError` or `ProposalError`.
+        """
         transfer = self._transfers.transfer(zone.apex, primary, self._soa(zone))
         try:
             async with transfer:
-                if (serial := await self._take(zone, primary, transfer)) is not None:
+                serial = await self._apply_transfer(zone, primary, transfer)
+                if serial is not None:
                     return serial
         except ZoneError.TransferFailed:
-            # A primary without IXFR or without its history, or with differences that can't be read, may still
-            # send the whole zone.
+            # Fall back to AXFR if the primary doesn't support IXFR, lacks the history, or sent invalid diffs.
             if not transfer.is_connected or transfer.reader.form not in (None, Form.IXFR):
                 raise
         async with self._transfers.transfer(zone.apex, primary) as transfer:
-            serial = await self._take(zone, primary, transfer)
+            serial = await self._apply_transfer(zone, primary, transfer)
         return soa_serial(self._soa(zone).rdata) if serial is None else serial
 
     def _soa(self, zone: FollowedZone) -> ZoneRecord:
@@ -257,40 +278,46 @@ class ZoneRefresher:
             raise ZoneError.NotFound("the zone was deleted")
         return soa_of(reader)
 
-    async def _take(
+    async def _apply_transfer(
         self, zone: FollowedZone, primary: NotifyTarget, transfer: IncomingTransfer
     ) -> int | None:
-        """Returns the new serial; None if the whole zone must be transferred instead."""
-        form, soa = transfer.reader.form, transfer.reader.soa
-        assert form is not None  # `async with` has read the beginning
+        """Apply a transfer. Return the new serial, or None if a full transfer is needed instead."""
+        form = transfer.reader.form
+        soa = transfer.reader.soa
+        assert form is not None  # Entering the transfer's context has read its first records.
         assert soa is not None
-        serial, offered = soa_serial(self._soa(zone).rdata), soa_serial(soa.rdata)
+        serial = soa_serial(self._soa(zone).rdata)
+        offered = soa_serial(soa.rdata)
         if offered == serial:
             self.results["current"] += 1
             return offered
         if not may_be_newer(offered, serial):
             raise ZoneError.TransferFailed(f"{primary} has serial {offered}, older than {serial} here")
         await transfer.finish()
-        taken: int | None
-        terms = Terms(Author(str(primary), Way.TRANSFER))
+        new_serial: int | None
+        metadata = Terms(Author(str(primary), Way.TRANSFER))
         if form is Form.IXFR:
-            taken = await self._take_differences(zone, serial, transfer.reader.differences, terms)
+            new_serial = await self._apply_diffs(zone, serial, transfer.reader.differences, metadata)
         else:
             is_large = transfer.reader.records > limits.ZONE_DIFFERENCE_RECORDS
-            async with self._whole[is_large], staged(self._proposer, zone.apex, transfer) as sent:
-                command = ZoneRefresh(zone.apex, zone.zone_id, serial, zone.state.handled, sent)
-                taken = await self._propose(command, terms)
-        if taken is not None:
+            async with (
+                self._axfr_slots[is_large],
+                stage_transfer(self._proposer, zone.apex, transfer) as content,
+            ):
+                command = ZoneRefresh(zone.apex, zone.zone_id, serial, zone.state.handled, content)
+                new_serial = await self._propose(command, metadata)
+        if new_serial is not None:
             self.results[form.name.lower()] += 1
             name = name_to_text(zone.apex)
-            log.info("zone_refreshed", zone=name, serial=taken, form=form.value, primary=str(primary))
-        return taken
+            log.info("zone_refreshed", zone=name, serial=new_serial, form=form.value, primary=str(primary))
+        return new_serial
 
-    async def _take_differences(
-        self, zone: FollowedZone, serial: int, differences: Sequence[Difference], terms: Terms
+    async def _apply_diffs(
+        self, zone: FollowedZone, serial: int, differences: Sequence[Difference], metadata: Terms
     ) -> int | None:
-        """Returns the new serial; None if a difference can't be applied."""
-        handled, pace = zone.state.handled, Pace()
+        """Apply IXFR diffs in order. Return the new serial, or None if a diff can't be applied."""
+        handled = zone.state.handled
+        pace = Pace()
         for removed, added in differences:
             command = ZoneRefresh(
                 zone.apex, zone.zone_id, serial, handled, removed=tuple(removed), added=tuple(added)
@@ -301,18 +328,18 @@ class ZoneRefresher:
                         check_rdata(record.rrtype, record.rdata)
                         if record.rrtype not in SIGNED_TYPES:
                             check_place(record, zone.apex)
-                serial = await self._propose(command, terms)
+                serial = await self._propose(command, metadata)
             except (CommandTooLarge, ZoneRuleError, ZoneError.RuleBroken) as error:
-                # The whole zone shows whether it is the difference or the zone that is wrong.
+                # A full transfer will show whether the diff or the zone itself is invalid.
                 log.info("difference_refused", zone=name_to_text(zone.apex), serial=serial, reason=str(error))
                 return None
         return serial
 
-    async def _propose(self, command: ZoneRefresh, terms: Terms = DERIVED) -> int:
-        """Returns the serial."""
-        result = await propose_zone(self._proposer, command, terms)
+    async def _propose(self, command: ZoneRefresh, metadata: Terms = DERIVED) -> int:
+        """Propose a refresh and return the zone's resulting serial."""
+        result = await propose_zone(self._proposer, command, metadata)
         if result.status is ZoneStatus.DONE:
             return result.serial
         if result.status is ZoneStatus.REFUSED:
             raise ZoneError.RuleBroken(result.reason, rule=result.rule)
-        raise Overloaded(result.reason)  # it was changed meanwhile: look again
+        raise Overloaded(result.reason)  # The zone changed concurrently, so the refresh is retried.

@@ -1,10 +1,10 @@
-"""Transfers a zone from another server, over TCP and signed if a key is named (RFC 5936, RFC 1995, RFC 8945).
+"""A client for AXFR (RFC 5936) and IXFR (RFC 1995) over TCP, with optional TSIG (RFC 8945).
 
-Every failure is a `ZoneError.TransferFailed` that says what the operator can do. The first records of an
-answer decide which form it has, whatever was asked: only the SOA, the whole zone, or differences.
+Whatever the query type, the first records of the response determine its form: a single SOA, a full zone, or a
+sequence of diffs. Every failure is raised as a `ZoneError.TransferFailed` that tells the operator what to do.
 
-A whole zone is put aside in a file until all of it has arrived. So nothing of a transfer that fails reaches
-the cluster, and no import waits for a primary.
+A full zone is spooled to a temporary file until it has arrived completely. That way, no data from a failed
+transfer reaches the cluster, and a slow primary never holds an import open.
 """
 
 from __future__ import annotations
@@ -31,10 +31,11 @@ from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSi
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial
 from aspen.errors import ConfigError, DnsWireError, ZoneError
+from aspen.zones.primary.request import FLAGS_OFFSET, read_rcode
 
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RECORD: Final = struct.Struct(">HHIH")
-_OBJECTS_BYTES: Final = 250  # memory that a record needs beside its data
+_RECORD_OVERHEAD_BYTES: Final = 250  # The memory used by a record's Python objects, excluding its data.
 _TSIG_REASONS: Final = {
     TsigError.BADKEY: "{server} doesn't know the key {key}, or uses it with another algorithm (BADKEY)",
     TsigError.BADSIG: "{server} has another secret for the key {key} (BADSIG)",
@@ -44,7 +45,7 @@ _TSIG_REASONS: Final = {
 
 
 def parse_primary(text: str) -> NotifyTarget:
-    """`ADDRESS[:PORT][#KEY]`. Raises `ZoneError.RuleBroken`."""
+    """Parse a primary in the form `ADDRESS[:PORT][#KEY]`. Raises `ZoneError.RuleBroken`."""
     try:
         return parse_target(text, "primary")
     except ConfigError as error:
@@ -53,31 +54,34 @@ def parse_primary(text: str) -> NotifyTarget:
 
 @dataclass
 class TransferClient:
+    """Creates incoming transfers, and holds the configuration and rate limit that they share."""
+
     keys: KnownTsigKeys
     now_s: Callable[[], float]
     local_host: Callable[[], str | None] = lambda: None
-    """Returns the source address, by which primaries recognize their secondaries."""
+    """Returns the source address for transfers. Primaries use it to recognize their secondaries."""
     folder: str | None = None
-    """For large zones while they arrive."""
-    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """The directory in which large zones are spooled."""
+    parse_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     pace: Pace = field(default_factory=Pace)
-    """One message is read at a time, so that all transfers together leave half of the time to others."""
+    """Messages are parsed one at a time, so that all transfers together use at most half of the CPU time."""
     open: set[IncomingTransfer] = field(default_factory=set)
 
     def arriving(self, apex: bytes) -> list[int]:
-        """The transfers of a zone, with the number of records so far."""
+        """Return the number of records received so far by each open transfer of a zone."""
         return [transfer.reader.records for transfer in self.open if transfer.apex == apex]
 
     def transfer(self, apex: bytes, primary: NotifyTarget, soa: ZoneRecord | None = None) -> IncomingTransfer:
-        """An AXFR; with the `soa` that this node has, an IXFR. Raises `ZoneError.TransferFailed`."""
+        """Prepare an IXFR from the version in `soa`, or an AXFR without it. Raises
+        `ZoneError.TransferFailed`."""
         return IncomingTransfer(self, apex, primary, soa)
 
 
 class IncomingTransfer:
-    """One transfer over a connection of its own, which `async with` opens and closes.
+    """One transfer over a dedicated connection, which `async with` opens and closes.
 
-    Inside, `reader.form` tells what the answer has. Call `finish`, then take `reader.differences` of an IXFR,
-    and the `batches` of an AXFR. All of this raises `ZoneError.TransferFailed`.
+    Inside the block, `reader.form` gives the form of the response. Call `finish`, then use
+    `reader.differences` for an IXFR or `batches` for an AXFR. Any step can raise `ZoneError.TransferFailed`.
     """
 
     def __init__(
@@ -93,19 +97,20 @@ class IncomingTransfer:
         self.apex = apex
         self._client = client
         self._bytes = 0
-        self._ends_s = time.monotonic() + limits.DNS_TRANSFER_MS / 1_000
-        self._patience_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000
-        """How long to wait for the next message. Each message adds what its length is worth."""
+        self._deadline_s = time.monotonic() + limits.DNS_TRANSFER_MS / 1_000
+        self._wait_budget_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000
+        """How long to wait for the next message. Waiting uses up this budget, and received bytes refill
+        it."""
         self._primary = primary
         self._local = primary.source(client.local_host())
-        self._query = _query(apex, soa)
+        self._query = _build_query(apex, soa)
         self._verifier: AnswerVerifier | None = None
-        self._kept = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it
+        self._spool = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it.
             limits.DNS_TRANSFER_KEPT_BYTES, dir=client.folder
         )
-        """The messages of a whole zone, each behind its length."""
+        """The messages of a full transfer, each prefixed with its length."""
         self.is_connected = False
-        """Whether there is a server at the primary's address."""
+        """True once a connection to the primary has been established."""
 
     async def __aenter__(self) -> Self:
         query = self._query
@@ -119,7 +124,7 @@ class IncomingTransfer:
             self._writer.write(len(query).to_bytes(2, "big") + query)
             self._client.open.add(self)
             while self.reader.form is None:
-                await self._next()
+                await self._process_next_message()
         except BaseException:
             await self.__aexit__()
             raise
@@ -133,88 +138,97 @@ class IncomingTransfer:
                     primary.host, primary.port, limit=limits.DNS_TRANSFER_AHEAD_BYTES, local_addr=self._local
                 )
         except TimeoutError:
-            raise ZoneError.TransferFailed(f"no server answers at {primary}: it took too long") from None
+            raise ZoneError.TransferFailed(
+                f"no server answers at {primary}: the connection timed out"
+            ) from None
         except OSError as error:
-            why = os.strerror(error.errno) if error.errno else str(error)
-            raise ZoneError.TransferFailed(f"no server answers at {primary}: {why}") from None
+            reason = os.strerror(error.errno) if error.errno else str(error)
+            raise ZoneError.TransferFailed(f"no server answers at {primary}: {reason}") from None
 
     async def __aexit__(self, *_: object) -> None:
         self._client.open.discard(self)
-        with suppress(OSError):  # a full disk
-            self._kept.close()
+        with suppress(OSError):  # The disk may be full.
+            self._spool.close()
         if self.is_connected:
             self._writer.close()
 
     async def finish(self) -> None:
-        """Receive the rest."""
+        """Receive the rest of the transfer."""
         while not self.reader.is_complete:
-            await self._next()
+            await self._process_next_message()
         if self._verifier is not None and not self._verifier.is_complete:
             raise ZoneError.TransferFailed(f"the last message from {self._primary} isn't signed")
 
     async def batches(self) -> AsyncIterator[Sequence[ZoneRecord]]:
-        """The records of the whole zone, message by message, once all have arrived."""
+        """Wait for a full transfer to complete, then yield its records, one message at a time."""
         await self.finish()
-        self._kept.seek(0)
-        again = TransferReader(self.apex, self._serial)
-        while length := int.from_bytes(self._kept.read(2), "big"):
-            yield again.feed(self._kept.read(length))
+        self._spool.seek(0)
+        reader = TransferReader(self.apex, self._serial)
+        while length := int.from_bytes(self._spool.read(2), "big"):
+            yield reader.feed(self._spool.read(length))
 
     # --- messages -----------------------------------------------------------------------------
 
-    async def _next(self) -> None:
+    async def _process_next_message(self) -> None:
         message = await self._receive()
-        async with self._client.turn:
+        async with self._client.parse_lock:
             try:
                 with self._client.pace:
-                    self._check(message)
+                    self._check_message(message)
                     self.reader.feed(message)
                     if self.reader.form is not Form.IXFR:
-                        self._keep(message)
+                        self._write_to_spool(message)
             except DnsWireError as error:
                 raise ZoneError.TransferFailed(
                     f"the transfer from {self._primary} can't be read: {error}"
                 ) from None
             except OSError as error:
-                raise ZoneError.TransferFailed(f"there is no room for the zone: {error.strerror}") from None
+                raise ZoneError.TransferFailed(f"can't store the zone on disk: {error.strerror}") from None
             await self._client.pace.rest()
 
-    def _keep(self, message: bytes) -> None:
-        self._kept.write(len(message).to_bytes(2, "big") + message)
+    def _write_to_spool(self, message: bytes) -> None:
+        self._spool.write(len(message).to_bytes(2, "big") + message)
         if self._bytes > limits.DNS_TRANSFER_KEPT_BYTES:
-            disk = os.fstatvfs(self._kept.fileno())
-            if disk.f_bavail * disk.f_frsize < self._bytes:  # the cluster's own data needs room, too
+            disk = os.fstatvfs(self._spool.fileno())
+            if (
+                disk.f_bavail * disk.f_frsize < self._bytes
+            ):  # Leave room to store the zone in the cluster too.
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async def _receive(self) -> bytes:
-        so_far = f"after {self.reader.records} records" if self.reader.records else "before its first record"
-        silence_s, began_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000, time.monotonic()
+        progress = (
+            f"after {self.reader.records} records" if self.reader.records else "before its first record"
+        )
+        silence_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000
+        started_s = time.monotonic()
         try:
-            async with asyncio.timeout(self._patience_s):
+            async with asyncio.timeout(self._wait_budget_s):
                 length = int.from_bytes(await self._stream.readexactly(2), "big")
                 message = await self._stream.readexactly(length)
         except TimeoutError:
-            reason = f"{self._primary} has sent nothing or too little for {silence_s:.0f} s, {so_far}"
+            reason = f"{self._primary} has sent nothing or too little for {silence_s:.0f} s, {progress}"
             raise ZoneError.TransferFailed(reason) from None
         except (asyncio.IncompleteReadError, OSError):
-            raise ZoneError.TransferFailed(f"{self._primary} ended the transfer {so_far}") from None
-        left_s = self._patience_s - (time.monotonic() - began_s)
-        self._patience_s = min(silence_s, left_s + length / limits.DNS_TRANSFER_BYTES_PER_S)
+            raise ZoneError.TransferFailed(f"{self._primary} ended the transfer {progress}") from None
+        remaining_s = self._wait_budget_s - (time.monotonic() - started_s)
+        self._wait_budget_s = min(silence_s, remaining_s + length / limits.DNS_TRANSFER_BYTES_PER_S)
         self._bytes += length
-        if self._bytes > limits.ZONE_IMPORT_BYTES or time.monotonic() > self._ends_s:
-            most = f"{limits.ZONE_IMPORT_BYTES >> 20} MiB and {limits.DNS_TRANSFER_MS // 60_000} minutes"
+        if self._bytes > limits.ZONE_IMPORT_BYTES or time.monotonic() > self._deadline_s:
+            limit_text = (
+                f"{limits.ZONE_IMPORT_BYTES >> 20} MiB and {limits.DNS_TRANSFER_MS // 60_000} minutes"
+            )
             raise ZoneError.TransferFailed(
-                f"the transfer from {self._primary} has no end: it may take {most}"
+                f"the transfer from {self._primary} exceeds the limits of {limit_text}"
             )
         return message
 
-    def _check(self, message: bytes) -> None:
-        """Check everything but the records. Raises `DnsWireError`, too."""
+    def _check_message(self, message: bytes) -> None:
+        """Validate a message's header and signature. Raises `DnsWireError` or `ZoneError.TransferFailed`."""
         if not is_reply(message, self._query):
             raise DnsWireError("not an answer to the query")
-        if message[3] & 0x0F:
-            raise ZoneError.TransferFailed(self._refusal(message))
-        if message[2] & FLAG_TC:
+        if read_rcode(message):
+            raise ZoneError.TransferFailed(self._describe_error(message))
+        if message[FLAGS_OFFSET] & FLAG_TC:
             raise DnsWireError("a truncated message")
         if self._verifier is None:
             return
@@ -225,18 +239,20 @@ class IncomingTransfer:
             reason = f"the answer of {self._primary} isn't signed with the key {self._primary.key}"
             raise ZoneError.TransferFailed(reason)
 
-    # --- reasons ------------------------------------------------------------------------------
+    # --- error messages -----------------------------------------------------------------------
 
-    def _refusal(self, message: bytes) -> str:
-        server, zone, rcode = self._primary, name_to_text(self.apex), message[3] & 0x0F
+    def _describe_error(self, message: bytes) -> str:
+        server = self._primary
+        zone = name_to_text(self.apex)
+        rcode = read_rcode(message)
         tsig = read_tsig(message)
         if tsig is not None and tsig.error in _TSIG_REASONS:
             return _TSIG_REASONS[TsigError(tsig.error)].format(server=server, key=server.key or "")
         match rcode:
             case Rcode.REFUSED if self._key is None:
                 return (
-                    f"{server} refuses to transfer {zone}: allow this node's address there, or a TSIG key, "
-                    "and name that after a #"
+                    f"{server} refuses to transfer {zone}: allow this node's address there, or allow a TSIG "
+                    "key and specify the primary as ADDRESS#KEY"
                 )
             case Rcode.REFUSED:
                 return f"{server} refuses to transfer {zone}: allow the key {server.key} there"
@@ -251,35 +267,35 @@ class IncomingTransfer:
         return f"{server} answers {name} to the transfer of {zone}"
 
 
-def _query(apex: bytes, soa: ZoneRecord | None) -> bytes:
-    """An AXFR query (RFC 5936 §2.1); with an SOA, an IXFR query (RFC 1995 §3)."""
-    head = _HEADER.pack(secrets.randbits(16), 0, 1, 0, 0 if soa is None else 1, 0)
+def _build_query(apex: bytes, soa: ZoneRecord | None) -> bytes:
+    """Build an AXFR query (RFC 5936 §2.1) or, if `soa` is given, an IXFR query (RFC 1995 §3)."""
+    header = _HEADER.pack(secrets.randbits(16), 0, 1, 0, 0 if soa is None else 1, 0)
     if soa is None:
-        return head + apex + struct.pack(">HH", AXFR, CLASS_IN)
+        return header + apex + struct.pack(">HH", AXFR, CLASS_IN)
     authority = apex + _RECORD.pack(SOA, CLASS_IN, soa.ttl, len(soa.rdata)) + soa.rdata
-    return head + apex + struct.pack(">HH", IXFR, CLASS_IN) + authority
+    return header + apex + struct.pack(">HH", IXFR, CLASS_IN) + authority
 
 
 class Difference(NamedTuple):
-    """The records between two serials. Both lists begin with the SOA."""
+    """The records removed and added between two serials. Both lists start with an SOA record."""
 
     removed: list[ZoneRecord]
     added: list[ZoneRecord]
 
 
 class TransferReader:
-    """Call `feed` with each message until `is_complete`. It raises `DnsWireError`."""
+    """Parses a transfer response. Call `feed` with each message until `is_complete` is True."""
 
     def __init__(self, apex: bytes, serial: int | None) -> None:
-        """`serial` is that of an IXFR query."""
+        """`serial` is the serial sent in the IXFR query, or None for AXFR."""
         self._apex = apex
         self._serial = serial
         self.form: Form | None = None
-        """None until it is known."""
+        """The form of the response, or None until the first records have determined it."""
         self.soa: ZoneRecord | None = None
         """The zone's SOA after the transfer."""
         self.differences: list[Difference] = []
-        """Of an IXFR, the oldest first."""
+        """The diffs of an IXFR, oldest first."""
         self.is_complete = False
         self.records = 0
         """The number of records so far."""
@@ -287,69 +303,77 @@ class TransferReader:
         self._bytes = 0
 
     def feed(self, message_untrusted: bytes) -> list[ZoneRecord]:
-        """The records of the whole zone in this message, without the second SOA. Ignore them if `form` turns
-        out to be another one."""
-        found, before = list[ZoneRecord](), self.records
+        """Parse a message and return its zone records, without the closing SOA. Raises `DnsWireError`.
+
+        The returned records are only meaningful if `form` turns out to be `Form.AXFR`.
+        """
+        records: list[ZoneRecord] = []
+        count_before = self.records
         for record in _answer_records(message_untrusted):
             if self.form is Form.SOA:
-                break  # some servers send the whole zone, whatever serial is asked for
+                break  # Some servers send the full zone even if the client is up to date.
             if self.is_complete:
-                raise DnsWireError("there are records behind the end of the transfer")
+                raise DnsWireError("there are records after the end of the transfer")
             self.records += 1
-            if self._take(record):
-                found.append(record)
-        if self.records == before:
+            if self._process_record(record):
+                records.append(record)
+        if self.records == count_before:
             raise DnsWireError("a message without records")
-        return found
+        return records
 
-    def _take(self, record: ZoneRecord) -> bool:
-        """Whether it is a record of the whole zone."""
+    def _process_record(self, record: ZoneRecord) -> bool:
+        """Process one record. Return True if it may be part of a full zone."""
         is_soa = record.rrtype == SOA and record.owner == self._apex
         if self.soa is None:
             if not is_soa:
-                raise DnsWireError("a transfer begins with the zone's SOA")
+                raise DnsWireError("a transfer must begin with the zone's SOA")
             self.soa = record
             if self._serial is None:
                 self.form = Form.AXFR
             elif not may_be_newer(soa_serial(record.rdata), self._serial):
-                self.form, self.is_complete = Form.SOA, True
-            # The answer to an IXFR query is a whole zone unless an SOA follows.
+                self.form = Form.SOA
+                self.is_complete = True
+            # The response to an IXFR query is a full zone unless the next record is also an SOA.
             return self.form is not Form.SOA
         if self.form is None:
             self.form = Form.IXFR if is_soa else Form.AXFR
         if self.form is Form.IXFR:
-            self._take_difference(record, is_soa)
+            self._process_diff_record(record, is_soa)
             return False
         if is_soa:
             if record.rdata != self.soa.rdata:
-                raise DnsWireError("a transfer ends with another SOA than it began with")
+                raise DnsWireError("the transfer ends with a different SOA than it began with")
             self.is_complete = True
         return not is_soa
 
-    def _take_difference(self, record: ZoneRecord, is_soa: bool) -> None:
-        self._bytes += len(record.owner) + len(record.rdata) + _OBJECTS_BYTES
+    def _process_diff_record(self, record: ZoneRecord, is_soa: bool) -> None:
+        """Process one record of an IXFR, in which SOA records alternately start removals and additions."""
+        self._bytes += len(record.owner) + len(record.rdata) + _RECORD_OVERHEAD_BYTES
         if self._bytes > limits.DNS_IXFR_BYTES:
-            raise DnsWireError("there are too many differences")
+            raise DnsWireError("the diffs are too large")
         if is_soa and not self._adding and self.differences:
             self._adding = True
-            if not may_be_newer(soa_serial(record.rdata), soa_serial(self.differences[-1].removed[0].rdata)):
-                raise DnsWireError("a difference doesn't lead to a newer serial")
+            old_soa = self.differences[-1].removed[0]
+            if not may_be_newer(soa_serial(record.rdata), soa_serial(old_soa.rdata)):
+                raise DnsWireError("a diff doesn't lead to a newer serial")
         elif is_soa:
-            before = self._serial if not self.differences else soa_serial(self.differences[-1].added[0].rdata)
-            if self.differences and self.soa is not None and before == soa_serial(self.soa.rdata):
+            reached = soa_serial(self.differences[-1].added[0].rdata) if self.differences else self._serial
+            if self.differences and self.soa is not None and reached == soa_serial(self.soa.rdata):
                 self.is_complete = True
                 return
-            if soa_serial(record.rdata) != before:
-                raise DnsWireError("a difference begins with another serial than the last one ended with")
+            if soa_serial(record.rdata) != reached:
+                raise DnsWireError("a diff doesn't start at the serial where the previous one ended")
             self.differences.append(Difference([], []))
             self._adding = False
-        removed, added = self.differences[-1]
-        (added if self._adding else removed).append(record)
+        if self._adding:
+            self.differences[-1].added.append(record)
+        else:
+            self.differences[-1].removed.append(record)
 
 
 def _answer_records(message_untrusted: bytes) -> Iterator[ZoneRecord]:
     for record in read_records(message_untrusted):
         if record.rrclass != CLASS_IN:
-            raise DnsWireError("a record of another class than IN")
+            raise DnsWireError("a record's class is not IN")
         ttl = record.ttl if record.ttl <= limits.TTL_MAX_S else 0  # RFC 2181 §8
         yield ZoneRecord(record.owner.lower(), record.rrtype, ttl, rdata_of(message_untrusted, record))
