@@ -136,7 +136,7 @@ class ZoneAuthor:
         for record in deletion.removed:
             aliases.set(record.owner, record.rdata, record.ttl)
         with ZoneHistory(self._zones.store, apex) as history:
-            retained = history.retained(deletion)
+            retained = history.kept(deletion)
         result = await self._propose(ZoneRestore(apex, deletion.number), aliases.attach_to(self._metadata))
         if retained is not None and (edit := self._restore_delegation(apex, retained.delegation)) is not None:
             await self._changes.make(edit)
