@@ -406,7 +406,7 @@ async def test_aspen_goes_on_with_the_keys_of_bind_and_bind_with_ours(algorithm,
     await world.change("set a 60 A 192.0.2.2")
     world.verify("dnssec-verify", "-z", "-o", ZONE)
     assert "Another server" not in await world.told()
-    with refused("signs the zone already"):
+    with refused("already signs the zone"):
         await world.import_keys(signer.stored_keys())
     for key, shown in zip(world.keys().ring.keys, world.export_keys(), strict=True):
         stem = f"K{ZONE}.+{shown.algorithm:03}+{shown.tag:05}"

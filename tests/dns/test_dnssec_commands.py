@@ -82,7 +82,7 @@ async def test_a_secondary_stops_before_its_signatures_expire(node):
 
 
 async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
-    unsigned = "example.com. is not signed, and stays so until you run `aspen zone secure example.com.`.\n"
+    unsigned = "example.com. is not signed. To sign it, run `aspen zone secure example.com.`.\n"
     assert await aspen("ds", ZONE) == (1, "", unsigned)
     for option, reason in (
         ("--zsk-lifetime=3", "a key lives at least 14 days, or for ever (0)"),
@@ -94,19 +94,19 @@ async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
     options = ("--no-single-type-signing", "--algorithm", "ed25519", "--zsk-lifetime", "14")
     code, said, _ = await aspen("secure", ZONE, *options, "--parent", parent.address)
     assert code == 0
-    assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in said
+    assert "the parent zone can get the DS record from `aspen zone ds example.com.`" in said
     code, said, warned = await aspen("ds", ZONE)
     assert said.startswith("example.com. IN DS ")
-    assert "when no cache has unsigned answers any more" in warned  # it is too early
+    assert "when unsigned answers have expired from caches" in warned  # it is too early
 
     assert (await aspen("ds-seen", ZONE))[2].startswith("aspen: caches aren't ready for a new DS before ")
     turn_clock(DAY_S)
     await until_next("Validators trust the zone once its parent zone has")
     assert (await aspen("ds-seen", ZONE))[0] == 0
-    await until_next("nothing is left to do")
+    await until_next("no action is needed")
 
     turn_clock(13 * DAY_S)  # the ZSK's lifetime is over
-    await until_next("it begins to sign the zone")
+    await until_next("it starts signing the zone")
     assert (await aspen("rollover", ZONE))[2] == "aspen: the key is being exchanged already\n"
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
@@ -149,9 +149,9 @@ async def test_the_operator_tells_that_another_provider_publishes_the_new_key(no
     turn_clock(DAY_S)
     await until_next("Validators trust the zone once")
     await aspen("ds-seen", ZONE)
-    await until_next("nothing is left to do")
+    await until_next("no action is needed")
     await aspen("record", "add", "--zone", ZONE, "@", "DNSKEY", f"256 3 13 {86 * 'A'}==")
-    assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key waits for other providers\n")
+    assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key is waiting for other providers\n")
     assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]
     code, said, _ = await aspen("key-seen", ZONE)
-    assert (code, "when every resolver knows the new key, it begins to sign the zone" in said) == (0, True)
+    assert (code, "when every resolver has the new key, it starts signing the zone" in said) == (0, True)

@@ -26,7 +26,7 @@ from tests.support.dns.rollover_model import (
 from tests.support.dns.rollover_model import world as world
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
 
-DONE = "nothing is left to do."
+DONE = "no action is needed."
 
 
 async def parent_here(world: Rolling) -> None:
@@ -78,7 +78,7 @@ async def test_every_rollover(kind, dies, world):
         with suppress(OutcomeUnknown):
             await world.begin(change)
     if dies and kind == "ZSK":
-        assert "finding out when every resolver knows the new key" in (await world.status()).next
+        assert "calculating when every resolver will have the new key" in (await world.status()).next
 
     async def seen() -> None:
         world.check()
@@ -122,7 +122,7 @@ async def test_a_rollover_with_lost_keys_makes_no_new_ones(world):
     await world.signed(zone="example.net")
     before, other = world.served(), world.published(RRSIG, "example.net")
     world.overwrite_keys(b"not a key")
-    assert "can't open the zone's key" in await world.told(3 * DAY_S)
+    assert "can't decrypt the zone's key" in await world.told(3 * DAY_S)
     for change in (world.secure, world.roll_over):
         with pytest.raises(SigningKeyUnusable):
             await change()
@@ -237,7 +237,7 @@ async def test_a_ds_without_signatures_is_told(world):
     assert not (await world.status()).warnings
     await world.change(f"set example DS 1 13 2 {64 * 'a'}", zone="com")
     (warning,) = (await world.status()).warnings
-    assert warning.startswith("com. has a DS record for the zone, so resolvers refuse its answers")
+    assert warning.startswith("com. has a DS record for the zone, so resolvers reject its answers")
 
 
 async def test_a_zone_that_is_signed_again_has_the_key_that_its_ds_is_for(world):
@@ -290,7 +290,7 @@ async def test_a_late_secondary_is_named_with_the_date(world):
     until = when_text(int(world.now_s) + 9 * DAY_S)
     said = await world.told(HOUR_S, 9 * 24 - 1)
     assert "the secondary 192.0.2.9:53 lacks the last change of example.com." in said
-    assert f"may answer without it until {until}" in said
+    assert f"may serve the old version until {until}" in said
     await world.renew(HOUR_S, 3)
     assert world.stages() == {Stage.RESIGN}
 
@@ -299,13 +299,13 @@ async def test_another_provider_holds_a_key_up(world):
     """A lifetime alone begins nothing, and if nobody can be asked, the operator says so."""
     await world.trusted(PolicyChange(single_type_signing=False, zsk_lifetime_s=14 * DAY_S))
     await world.change(f"add @ DNSKEY 256 3 13 {86 * 'A'}==")
-    assert "Another provider signs the zone, too" in await world.told(20 * DAY_S)
+    assert "Another provider also signs the zone" in await world.told(20 * DAY_S)
     assert not world.stages()
-    with refused("no key waits"):
+    with refused("no key is waiting"):
         await world.key_seen()
     said = (await world.roll_over("zsk")).next
     assert f"(ns1.{ZONE}. has no DNSKEY records)" in said
     assert f"`aspen zone key-seen {ZONE}.`" in said
     await world.renew(20 * DAY_S)
     assert world.stages() == {Stage.PUBLISH}
-    assert "every resolver knows the new key" in (await world.key_seen()).next
+    assert "every resolver has the new key" in (await world.key_seen()).next

@@ -45,9 +45,9 @@ async def live(world, until: Stage | None = None) -> None:
 async def test_a_key_is_exchanged_without_a_bogus_moment(world):
     status = await world.secure(zone=ORIGIN)
     assert status.signed
-    assert "when no cache has unsigned answers any more" in status.next
+    assert "when unsigned answers have expired from caches" in status.next
     await live(world)
-    assert (await world.status(ORIGIN)).next.endswith("nothing is left to do.")
+    assert (await world.status(ORIGIN)).next.endswith("no action is needed.")
     (message,) = world.news_for_workers()
     old = world.keys(ORIGIN).signers(SOA)
     await world.roll_over(zone=ORIGIN)

@@ -57,7 +57,7 @@ async def test_what_isn_t_an_answer_of_the_parent(serve):
 
 async def test_zones_without_a_parent(serve):
     assert await serve(({}, "test."), zone=".")[0].ds() == []
-    with pytest.raises(NetworkError, match="doesn't find the parent zone"):
+    with pytest.raises(NetworkError, match="can't find the parent zone"):
         await serve(({}, "test."))[0].ds()
 
 

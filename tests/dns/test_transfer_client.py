@@ -161,12 +161,12 @@ async def test_a_transfer_is_whole_and_fits_together_or_fails():
     for reason, since, *transfers in (
         ("ended the transfer before its first record", 0, []),
         ("ended the transfer after 2 records", 0, ["1A"]),
-        ("begins with the zone's SOA", 0, ["A"]),
+        ("must begin with the zone's SOA", 0, ["A"]),
         ("a message without records", 0, [""], ["1A", ""]),
-        ("ends with another SOA", 0, ["1A", "2"]),
-        ("records behind the end", 0, ["1A", "1A"]),
+        ("ends with a different SOA", 0, ["1A", "2"]),
+        ("records after the end", 0, ["1A", "1A"]),
         # One record a message: dnspython would sort them into RRsets.
-        ("another serial than the last one ended with", 1, "32", "31A21"),
+        ("start at the serial where the previous one ended", 1, "32", "31A21"),
         ("doesn't lead to a newer serial", 1, "31221"),
     ):
         for messages in transfers:

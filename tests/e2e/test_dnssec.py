@@ -126,7 +126,7 @@ def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
     secure(node)
     assert "RRSIG" in str(ask(node, "www", "A").answer)
     assert transfer().rcode() == dns.rcode.REFUSED
-    assert "signed while answering" in transfer().options[0].to_text()
+    assert "online signing" in transfer().options[0].to_text()
     assert "\naspen_zones_signed 1.0\n" in metrics()
     wait_until(lambda: "aspen_dns_signatures_total 0.0" not in metrics(), "signatures count")
     assert node.request("DELETE", f"/v1/zones/{ORIGIN}/dnssec?force=true").json["signed"] is False
@@ -169,7 +169,7 @@ def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
         old = ask("POST", {"policy": {"parents": [parent.address]}})["ds"]
         parent.records[f"{ZONE}.", "DS"] = (old,)
         turn_clocks(-10)
-        wait("nothing is left to do", old)
+        wait("no action is needed", old)
         ask("POST", {"step": "rollover"})
         turn_clocks(-6)
         wait("doesn't have it")
@@ -177,10 +177,10 @@ def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
         kill_the_leader()  # the next one asks at once
         wait("when the TTL of the old DS has passed", old, new)
         turn_clocks(-4)
-        wait("The leader is signing everything with the new key")
+        wait("The leader is re-signing the zone with the new key")
         kill_the_leader()
-        wait("when no cache has signatures of the old key", old, new)
+        wait("when its signatures have left caches", old, new)
         turn_clocks(0)
         wait_until(lambda: len(ask("GET")["keys"]) == 1, "the old key is removed", 60)
-        wait("nothing is left to do", new)
+        wait("no action is needed", new)
         cluster.wait_same_state()

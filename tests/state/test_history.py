@@ -123,7 +123,9 @@ async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, mos
     assert (await node.get(ZONE + "/import"))["imports"] == []
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", 130)
     set_limit(monkeypatch, "ZONE_REWRITE_RECORDS", 100)
-    with pytest.raises(ZoneError.Limit, match="too large for one step in a zone of more than 100 records"):
+    with pytest.raises(
+        ZoneError.Limit, match="too large to apply atomically to a zone of more than 100 records"
+    ):
         await node.author.change(APEX, texts(120, "y"), large=True)
 
 

@@ -373,7 +373,7 @@ def _parse_changes(
 ) -> tuple[list[RecordUpdate], list[str]]:
     """Parse the changes into record updates. Return the updates and the user's text of each."""
     updates: list[RecordUpdate] = []
-    shown: list[str] = []
+    record_texts: list[str] = []
     for edit in read_changes(changes, apex, default_ttl_s, max_records):
         start = len(updates)
         if edit.removes == "name":
@@ -383,9 +383,9 @@ def _parse_changes(
         kind = ChangeKind.DELETE_RECORD if edit.removes == "records" else ChangeKind.ADD
         ttl = OPEN_TTL if edit.ttl is None else edit.ttl
         updates += [RecordUpdate(kind, owner, rrtype, ttl, rdata) for owner, rrtype, _, rdata in edit.records]
-        shown += [edit.shown] * (len(updates) - start - len(edit.records))
-        shown += [_describe_record(record, edit.ttl) for record in edit.records]
-    return updates, shown
+        record_texts += [edit.shown] * (len(updates) - start - len(edit.records))
+        record_texts += [_describe_record(record, edit.ttl) for record in edit.records]
+    return updates, record_texts
 
 
 def _describe_record(record: ZoneRecord, ttl: int | None) -> str:
