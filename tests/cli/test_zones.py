@@ -392,7 +392,7 @@ def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
     assert (done.stdout, first) == ("", "aspen: nothing was imported: 4 mistakes")
     places = [Path(line.split(": ")[0].strip()).name for line in lines]
     assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
-    assert "a.zone:5: '192.0.2' is no A data" in lines[0]
+    assert "a.zone:5: '192.0.2' is not valid A data" in lines[0]
     assert "c.example. is an alias, which has no other data" in lines[3]
     told = json.loads(sh.bring(text, 1, to="example --json").stderr)
     assert [mistake["line"] for mistake in told["mistakes"]] == [5, 6, 2, 8]
@@ -403,15 +403,15 @@ def test_what_cannot_be_imported_says_why(sh, closed):
     for text, says in {
         HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 mistakes\n",
         f"$ORIGIN example.org.\n{HEAD}": "none of the file's 3 records is in the zone example.",
-        HEAD + "+www.example:192.0.2.1:300\n": "a line of tinydns",
-        HEAD + "'example:v=spf1 mx -all\n": "a line of tinydns",
-        HEAD + "@ 86400 AWS ALIAS A x.elb.amazonaws.com. Z35S true\n": "an alias of Route 53: write `ALIAS`",
+        HEAD + "+www.example:192.0.2.1:300\n": "this is tinydns data",
+        HEAD + "'example:v=spf1 mx -all\n": "this is tinydns data",
+        HEAD + "@ 86400 AWS ALIAS A x.elb.amazonaws.com. Z35S true\n": "Route 53 alias with an `ALIAS`",
         HEAD.replace("@ NS ns1\n", ""): "such as `@ NS ns1.example.`",
         "@ 60 NS ns1\nns1 60 A 192.0.2.1\n": "add `@ SOA ns1.",
     }.items():
         sh.bring(text, 1, says)
     refused = sh.bring(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
-    assert "this is the SOA of ., and the zone example. has none" in refused.stderr
+    assert "this SOA record is for ., and there is none for example." in refused.stderr
     sh.bring(HEAD + other_soa)
     Path("b.zone").write_bytes(HEAD.encode("utf-16-le"))
     for source, code, says in (
@@ -441,28 +441,30 @@ def test_what_others_load_is_loaded_with_a_warning(sh):
     done = sh.bring(HEAD + text + "bücher A 192.0.2.4\n")
     assert done.stdout == "imported 7 records into example., serial 1\n"
     assert done.stderr.splitlines() == [
-        "warning: a.zone:6: its TTL isn't that of its RRset, which takes the lowest (RFC 2181 §5.2)",
-        "warning: a.zone:7: `ns9.example.net. 300 IN A 192.0.2.9`: it is outside the zone, and was left out",
+        "warning: a.zone:6: "
+        "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)",
+        "warning: a.zone:7: `ns9.example.net. 300 IN A 192.0.2.9`: "
+        "the record is outside the zone and was skipped",
         "warning: a.zone:8: `example. 300 IN MX 10 mail.example.example.`: "
-        "a name ends in example. twice: is its final dot missing?",
+        "a name ends in example. twice: is its trailing dot missing?",
         r"warning: a.zone:9: `b\195\188cher.example. 300 IN A 192.0.2.4`: "
-        "the name isn't ASCII: programs ask for its form with xn-- (RFC 5890)",
+        "the name is not ASCII, but clients will query its xn-- form (RFC 5890)",
     ]
     assert sh("record get www.example A").stdout.split().count("30") == 2
     text = "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ NS ns.example.\n"
     text += "1 PTR a.example.\n2 PTR b.example\n"
     (warning,) = sh.bring(text, to="2.0.192.in-addr.arpa").stderr.splitlines()
-    assert warning.endswith("`: a host's name ends in 2.0.192.in-addr.arpa.: is its final dot missing?")
+    assert warning.endswith("`: the host name ends in 2.0.192.in-addr.arpa.: is its trailing dot missing?")
 
 
 def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
     for line, reason in {
-        "@ TXT v=spf1 mx include:a.test -all": "readers join its strings, to `v=spf1mx…`",
-        "k._domainkey TXT v=DKIM1; k=rsa; p=MII": "the text ends where `;` begins a comment",
+        "@ TXT v=spf1 mx include:a.test -all": "join the strings without spaces, as `v=spf1mx…`",
+        "k._domainkey TXT v=DKIM1; k=rsa; p=MII": "the text seems to be cut off at a `;`",
         '@ TXT "v=spf1 –all"': "en dash (U+2013)",
         "@ CAA 0 issue “ca.test”": "left double quotation mark (U+201C), right double",
         "www\u00a0IN A 192.0.2.1": "no-break space (U+00A0)",
-        "www\\032 A 192.0.2.1": "a label of the name ends with a blank",
+        "www\\032 A 192.0.2.1": "a label of the name ends with a space",
         "@ NS ns2.example.net": "ns2.example.net.example.: the name is in this zone and has no A or AAAA",
         r"\052.w A 192.0.2.1": "write `*` for a wildcard of Route 53",
         "www CNAME shop.example.org": "there is no such name in this zone: was a final dot left out?",
@@ -476,16 +478,16 @@ def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
 
 def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(sh):
     text = f"{HEAD}@ DNSKEY 257 3 13 {'ab12' * 22}\n@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
-    assert sh.bring(text, 1).stderr.count("Import the zone with --presigned to serve it as it is signed") == 1
-    done = sh.bring(text, says="warning: 4 records of DNSSEC were left out", to="example --drop-dnssec")
+    assert sh.bring(text, 1).stderr.count("Import the zone with --presigned to keep its signatures") == 1
+    done = sh.bring(text, says="warning: 4 DNSSEC records were skipped", to="example --drop-dnssec")
     assert done.stdout == "imported 3 records into example., serial 1\n"
-    assert "refuse the zone until `aspen zone secure` has signed it with the same key" in done.stderr
+    assert "reject the zone until `aspen zone secure` has signed it with the same key" in done.stderr
 
 
 def test_names_of_providers_that_can_mean_one_thing_are_taken(sh):
     text = "$TTL 300\nexample IN SOA ns1.example. jane.doe@mail.example. 1 7200 900 1209600 300\n"
     text += "example NS ns1.example\nns1.example A 192.0.2.1\nwww A 192.0.2.2\n"
-    done = sh.bring(text, says="names that end in example. twice are read as if they had their final dot")
+    done = sh.bring(text, says="names that end in example. twice are treated as if they had a trailing dot")
     assert done.stderr.count("warning: a.zone:2: ") == 2
     listed = sh("record list example").stdout
     assert r"IN SOA ns1.example. jane\.doe.mail.example. 1 " in listed

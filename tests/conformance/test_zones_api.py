@@ -47,7 +47,7 @@ async def test_refusals_say_what_and_why_and_change_nothing(found):
         (store.create(NEW), ZoneError.Exists, None),
         (store.import_zone("example.com", FILE, replace=False), ZoneError.Exists, None),
         (store.change("example.com", [nonsense]), ZoneError.RuleBroken, "`www IN A nonsense`"),
-        (store.configure("example.com", nonsense=True), ZoneError.RuleBroken, "not a setting"),
+        (store.configure("example.com", nonsense=True), ZoneError.RuleBroken, "not a zone setting"),
         (store.records("example.com", rrtype="NOPE"), ZoneError.RuleBroken, None),
         (store.change("example.com", []), ZoneError.Limit, None),
         (store.delete("example.org"), ZoneError.NotFound, None),

@@ -310,9 +310,9 @@ async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(
     assert ZONEMD in world.node(ZONE)
     await world.change("set a A 192.0.2.1")
     assert ZONEMD not in world.node(ZONE)
-    with refused("would soon be wrong"):
+    with refused("would become invalid"):
         await world.change(f"set {digest}")
-    assert "the digest was left out" in (await world.bring_in(FILE_HEAD + digest)).warnings[0].reason
+    assert "ZONEMD record was skipped" in (await world.bring_in(FILE_HEAD + digest)).warnings[0].reason
     assert ZONEMD not in world.node(ZONE)
 
 

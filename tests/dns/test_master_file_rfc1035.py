@@ -230,27 +230,27 @@ def test_public_files_are_read_as_bind_reads_them():
 # --- mistakes -------------------------------------------------------------------------------------
 
 MISTAKES = [
-    ("a A 192.0.2.1\n$INCLUDE other.db", 2, "$INCLUDE is read by"),
+    ("a A 192.0.2.1\n$INCLUDE other.db", 2, "$INCLUDE is supported only by"),
     ("$GENERATE 9-1 h$ A 192.0.2.$", 1, "the range 9-1 is empty"),
-    ("$GENERATE 250-999 h$ A 192.0.2.$", 1, "'192.0.2.256' is no A data"),
+    ("$GENERATE 250-999 h$ A 192.0.2.$", 1, "'192.0.2.256' is not valid A data"),
     *((f"$GENERATE 1-9 {rest}", 1, "is not ${offset") for rest in ("h$ TXT ${1,x}", "h${0 TXT a")),
-    ("a TXT \\06", 1, "\\0 is no escape"),
-    ("$FOO", 1, "not a directive"),
+    ("a TXT \\06", 1, "\\0 is not a valid escape"),
+    ("$FOO", 1, "unknown directive"),
     ("$ORIGIN", 1, "one name"),
-    ("$TTL soon", 1, "'soon' is not a time"),
-    ("a A 192.0.2", 1, "'192.0.2' is no A data"),
+    ("$TTL soon", 1, "'soon' is not a valid duration"),
+    ("a A 192.0.2", 1, "'192.0.2' is not valid A data"),
     *((text, 1, "the type is missing") for text in ("a IN", '"x" "A" 192.0.2.1')),
     ("a CH A 192.0.2.1", 1, "class IN"),
     ("a NOPE x", 1, "unknown record type 'NOPE'"),
     ("\n\n  A 192.0.2.1", 3, "no owner"),
     ("a MX 10", 1, "a field is missing"),
-    ("a MX 10 b c", 1, "'c' is too much"),
+    ("a MX 10 b c", 1, "unexpected 'c'"),
     ("a SOA b c ( 1\n 2\n 3 4 x )", 1, "a time is not well-formed"),
     ("\na TXT ( x\ny", 2, "parenthesis is not closed"),
-    ("a TXT x )", 1, "was not opened"),
+    ("a TXT x )", 1, "no matching opening"),
     ('\na TXT ( x\n"y\n)', 3, "quote is not closed"),
     ("a TXT x\\", 1, "backslash"),
-    ("a TXT \\300", 1, "more than one octet"),
+    ("a TXT \\300", 1, "out of range (0 to 255)"),
     ("a HINFO " + "x" * 256 + " b", 1, "string too long"),
     *((letter * 64 + " A 192.0.2.1", 1, "63 octets") for letter in ("a", "\\097")),
     *((letter + "..b A 192.0.2.1", 1, "empty") for letter in ("a", "\\097")),
@@ -258,8 +258,8 @@ MISTAKES = [
     ("a TYPE65280 \\# 3 abcd", 1, "3 octets"),
     ("a TYPE255 \\# 0", 1, "can be stored"),
     ("a HTTPS 1 . alpn=h2 alpn=h3", 1, "given twice"),
-    ("a 60 ANAME b", 1, "`aspen record set` gives a name"),
-    ("a\xa0 60 IN\xa0A 192.0.2.1", 1, "here is another blank"),
+    ("a 60 ANAME b", 1, "create an ALIAS with `aspen record set`"),
+    ("a\xa0 60 IN\xa0A 192.0.2.1", 1, "contains a Unicode space"),
 ]
 
 
@@ -280,7 +280,7 @@ def test_all_mistakes_are_told_and_the_other_records_read():
 
 
 def test_what_is_no_text_is_named(tmp_path):
-    cases = {HEAD.encode("utf-16-le"): "UTF-16 without a byte-order mark", f"{HEAD}\0": "has a NUL octet"}
+    cases = {HEAD.encode("utf-16-le"): "UTF-16 without a byte-order mark", f"{HEAD}\0": "contains a NUL byte"}
     if shutil.which("named-compilezone"):
         (file := tmp_path / "zone").write_text(HEAD)
         cases[by_bind(file, form="raw")] = "BIND's raw format"
@@ -385,7 +385,7 @@ def test_rdata_is_written_so_that_it_reads_the_same_or_is_refused_if_its_type_do
     try:
         check_rdata(rrtype, rdata)
     except InputError:
-        with pytest.raises(MasterFileError, match=f"no {type_name(rrtype)} data"):
+        with pytest.raises(MasterFileError, match=f"invalid {type_name(rrtype)} data"):
             read(line)
     else:
         assert read(line) == [(b"\1a" + ORIGIN, rrtype, 60, rdata)], line

@@ -172,7 +172,7 @@ def test_a_number_of_thousands_of_digits_is_refused(kind, rest):
 def test_what_is_no_data_of_its_type_is_shown_as_octets():
     short = b"\xec\x45\x08\x02" + bytes(20)
     assert format_rdata(43, short) == f"\\# 24 ec450802{'00' * 20}"
-    with pytest.raises(InputError, match="no DS data"):
+    with pytest.raises(InputError, match="invalid DS data"):
         check_rdata(43, short)
     assert format_rdata(43, b"\0\1\5\0") == "\\# 4 00010500"
     assert format_rdata(2, ROOT) == "."
@@ -214,7 +214,7 @@ def test_what_would_be_cut_off_or_lose_a_backslash_is_refused():
         (type_number("MX"), "10 mail ; the first"),
         (type_number("URI"), "10 1 https://x.example/;a"),
     ):
-        with pytest.raises(InputError, match="put the field that it belongs to in quotes"):
+        with pytest.raises(InputError, match="put the field in quotes"):
             typed_words(rrtype, data)
     for data in (r"C:\dir", r'"^\\\d+$"'):
         with pytest.raises(InputError, match="for a backslash"):

@@ -175,8 +175,8 @@ async def test_an_update_is_one_command_and_every_outcome_has_its_rcode_section_
 
 
 SHORT_DS = bytes.fromhex("ec450802") + bytes(20)
-NO_DS = "no DS data: digest length inc"
-SIGNED = "NSEC3PARAM is of a signed zone, and Aspen makes its own. Import the zone with --presigned"
+NO_DS = "invalid DS data: digest length inc"
+SIGNED = "NSEC3PARAM is a DNSSEC record, which Aspen generates itself. Import the zone with"
 
 
 @pytest.mark.parametrize(
@@ -295,7 +295,7 @@ async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never
         (told,) = (await ask(node, update)).extended_errors()
         assert told.text.endswith("may not change this at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
-        assert "is no rule" in (await node.add_key(only=[never_matches])).json["reason"]
+        assert "is not a valid rule" in (await node.add_key(only=[never_matches])).json["reason"]
 
 
 @pytest.mark.parametrize("way", ["http", "powerdns", "update"])

@@ -108,8 +108,8 @@ def test_reasons_say_what_to_do_and_name_the_missing_dot_and_every_bad_record_wi
     text = f"@ NS ns1.x.test\na DS 1 8 2 {DIGEST}\na DS \\# 5 0001080200\na DS \\# 504 00010802{'ab' * 500}"
     dot, _, short, long = (each.reason for each in check(text)[0] if each)
     assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: was a final dot left out?"
-    assert short.startswith("\\# 5 0001080200: no DS data: digest length")
-    assert re.match(r"\\# 504 00010802abab.*…: no DS data", long)
+    assert short.startswith("\\# 5 0001080200: invalid DS data: digest length")
+    assert re.match(r"\\# 504 00010802abab.*…: invalid DS data", long)
 
 
 def test_the_root_zone_is_checked():
@@ -135,7 +135,7 @@ SIGNED = [RRSIG, "NSEC a A", "DNSKEY 256 3 5 AQPSKmynfzW4", NSEC3, "NSEC3PARAM 1
 NO_DATA = [r"DS \# 24 ec450802" + "00" * 20, r"KEY \# 4 02000303", r"HTTPS \# 10 00010000010003056162"]
 REFUSED = [(f"www {data}", "signed", "") for data in SIGNED] + [(f"www {x}", "rdata", "") for x in NO_DATA]
 REFUSED += [(f"@ DS 1 8 2 {DIGEST}", "ds-at-apex", ""), ("* NS ns1", "ns-at-wildcard", "")]
-REFUSED += [(r"www EUI48 \# 2 abcd", "rdata", ": no EUI48 data: its fields don't fit its length")]
+REFUSED += [(r"www EUI48 \# 2 abcd", "rdata", ": invalid EUI48 data: the fields don't match the data length")]
 
 
 @pytest.mark.parametrize(("line", "rule", "says"), REFUSED)

@@ -63,9 +63,9 @@ async def test_rare_records_are_taken_and_those_that_dns_clients_cannot_read_are
         return signed(message.replace(b"\xff\0\0\1", rrtype.to_bytes(2, "big") + b"\0\1"), NOW_US + rrtype)
 
     for rrtype, rdata, shown in (
-        (65, "00010000020000", "HTTPS \\# 7 00010000020000`: no HTTPS data: no-default-alpn present"),
-        (43, "ec450802abcd", "DS \\# 6 ec450802abcd`: no DS data: digest length inconsistent"),
-        (108, "abcd", "EUI48 \\# 2 abcd`: no EUI48 data"),
+        (65, "00010000020000", "HTTPS \\# 7 00010000020000`: invalid HTTPS data: no-default-alpn present"),
+        (43, "ec450802abcd", "DS \\# 6 ec450802abcd`: invalid DS data: digest length inconsistent"),
+        (108, "abcd", "EUI48 \\# 2 abcd`: invalid EUI48 data"),
     ):
         answer = await client.put(PATH, answering(rrtype, rdata))
         assert answer.error == (400, "dns")

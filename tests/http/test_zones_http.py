@@ -147,7 +147,7 @@ async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node, zone
         ("out-of-zone", "www.example.org.", {**A, "name": "www.example.org."}),
         ("syntax", "63 octets", {**A, "name": "a" * 64}),
         ("syntax", "string too long", op("add", "www", "HINFO", "x " + "x" * 256)),
-        ("syntax", "outside quotes", {**A, "data": ["192.0.2.1 ; mine"]}),
+        ("syntax", "an unquoted `;`", {**A, "data": ["192.0.2.1 ; mine"]}),
         ("syntax", "unknown record type", {**A, "type": "NOPE"}),
         ("syntax", "data", {**A, "data": []}),
         ("rrset-ttl", "300 or 301", {**A, "ttl": 300}, {**A, "ttl": 301, "data": ["192.0.2.2"]}),
@@ -311,7 +311,7 @@ async def test_what_bind_knot_and_nsd_load_is_imported_with_warnings_and_can_be_
     more = b"@ MX 10 192.0.2.1.\n@ MX 20 192.0.2.2\nd DNAME example.net.\nd NS ns.d\nns.d A 192.0.2.54\n"
     more += b"$TTL 2147483648\na 4294967295 A 192.0.2.1\nb A 192.0.2.2"
     told = {w["line"]: w["reason"] for w in (await node.send("POST", IMPORT, FILE + more)).json["warnings"]}
-    too_long = "its TTL is more than 2147483647 seconds, and becomes 0 (RFC 2181 §8)"
+    too_long = "the TTL is more than 2147483647 seconds and was set to 0 (RFC 2181 §8)"
     assert all("is the address" in told.pop(line) for line in (6, 7))
     assert told.pop(9).startswith("the name has both DNAME and NS:")
     assert told == {12: too_long, 13: too_long}

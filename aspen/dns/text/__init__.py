@@ -1,1 +1,1 @@
-"""Record data as text, and back. Sans-IO."""
+"""Conversion between the wire format and the presentation (text) format of DNS records. Does no I/O."""

@@ -1,4 +1,4 @@
-"""Shows a reply in the form of dig (RFC 1035 §4.1)."""
+"""Decodes a DNS response (RFC 1035 §4.1) and formats it like the output of dig, for `aspen dig`."""
 
 from __future__ import annotations
 
@@ -14,25 +14,28 @@ from aspen.errors import DnsWireError
 
 _SECTIONS: Final = ("answer", "authority", "additional")
 _FLAGS: Final = ("qr", "aa", "tc", "rd", "ra", "ad")
-_EXTENDED: Final = {
+_EXTENDED_ERROR_NAMES: Final = {
     3: "stale answer",
     18: "prohibited",
     19: "stale NXDOMAIN answer",
     20: "not authoritative",
     22: "no reachable authority",
 }
-"""The extended errors that Aspen sends (RFC 8914 §4)."""
+"""Names of common extended DNS errors (RFC 8914 §4). Other codes are printed as numbers only."""
+_QUERY_TYPES: Final = {251: "IXFR", 252: "AXFR", 255: "ANY"}
 
 
 class ShownReply(NamedTuple):
+    """A decoded response, with its records formatted as text."""
+
     message_id: int
     rcode: str
     flags: tuple[str, ...]
     question: str
     sections: dict[str, list[str]]
-    """`answer`, `authority`, `additional` → records, as dig prints them."""
+    """The formatted records of the `answer`, `authority` and `additional` sections."""
     notes: list[str]
-    """Extended errors (RFC 8914)."""
+    """The extended DNS errors (RFC 8914) in the response."""
 
     @property
     def truncated(self) -> bool:
@@ -59,7 +62,7 @@ class ShownReply(NamedTuple):
 
 
 def read_reply(reply_untrusted: bytes) -> ShownReply:
-    """Raises `DnsWireError`."""
+    """Decode a response. Raises `DnsWireError` if it is malformed."""
     try:
         return _read_reply(reply_untrusted)
     except DNSError as error:
@@ -78,33 +81,44 @@ def _read_reply(reply_untrusted: bytes) -> ShownReply:
             record = read_record(reply_untrusted, buffer.offset)
             if record.rrtype == QTYPE.OPT:
                 opt = RR.parse(buffer)
+                # The top byte of the OPT record's TTL holds the upper bits of the RCODE (RFC 6891 §6.1.3).
                 rcode |= opt.ttl >> 24 << 4
-                notes += [_extended_error(option.data) for option in opt.rdata if option.code == EDE_OPTION]
+                notes += [
+                    _format_extended_error(option.data) for option in opt.rdata if option.code == EDE_OPTION
+                ]
                 continue
             buffer.offset = record.rdata_end
             text = format_rdata(record.rrtype, rdata_of(reply_untrusted, record))
-            owner, rrclass = name_to_text(record.owner), _class(record.rrclass)
+            owner = name_to_text(record.owner)
+            rrclass = _class_name(record.rrclass)
             sections[section].append(f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)} {text}")
     return ShownReply(
         header.id,
         "BADVERS" if rcode == Rcode.BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
         tuple(flag for flag in _FLAGS if getattr(header, flag)),
-        "; ".join(f"{each.qname} {_class(each.qclass)} {_type(each.qtype)}" for each in questions),
+        "; ".join(
+            f"{question.qname} {_class_name(question.qclass)} {_query_type_name(question.qtype)}"
+            for question in questions
+        ),
         sections,
         notes,
     )
 
 
-def _extended_error(data: bytes) -> str:
+def _format_extended_error(data: bytes) -> str:
     text = data[2:].decode("utf-8", "replace")
-    number = int.from_bytes(data[:2], "big")
-    named = f" ({_EXTENDED[number]})" if number in _EXTENDED else ""
-    return f"extended error {number}{named}" + (f": {text}" if text else "")
+    code = int.from_bytes(data[:2], "big")
+    note = f"extended error {code}"
+    if code in _EXTENDED_ERROR_NAMES:
+        note += f" ({_EXTENDED_ERROR_NAMES[code]})"
+    if text:
+        note += f": {text}"
+    return note
 
 
-def _class(number: int) -> str:
+def _class_name(number: int) -> str:
     return str(CLASS.forward.get(number, f"CLASS{number}"))
 
 
-def _type(number: int) -> str:
-    return {251: "IXFR", 252: "AXFR", 255: "ANY"}.get(number) or type_name(number)
+def _query_type_name(number: int) -> str:
+    return _QUERY_TYPES.get(number) or type_name(number)

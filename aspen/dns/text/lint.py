@@ -1,4 +1,7 @@
-"""Finds records that can be stored, but whose readers will hardly see what their author meant. Pure."""
+"""Lint checks for records that are valid but probably not what their author intended.
+
+Most of these mistakes come from wrong quoting, or from copying a record out of a web page or a document.
+"""
 
 from __future__ import annotations
 
@@ -7,56 +10,68 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Final
 
-from aspen.dns.wire.name import label_offsets
+from aspen.dns.wire.name import label_offsets, labels_of
 
-_TEXTS: Final = frozenset({16, 99})
-"""TXT, SPF."""
-_WITH_TEXT: Final = frozenset({2, 5, 12, 13, 15, 16, 33, 35, 39, 99, 256, 257})
-"""Types whose data is mostly text or names, and not octets that may look like any character."""
-_ODD: Final = re.compile(
+_TEXT_TYPES: Final = frozenset({16, 99})
+"""TXT and SPF."""
+_TEXTUAL_TYPES: Final = frozenset({2, 5, 12, 13, 15, 16, 33, 35, 39, 99, 256, 257})
+"""Types whose data is mostly text or names. Binary data could match `_TYPOGRAPHIC` by chance."""
+_TYPOGRAPHIC: Final = re.compile(
     "[\u00a0\u00ab\u00ad\u00bb\u2000-\u201f\u2026\u202f\u2032\u2033\u2060\u2212\u3000\ufeff]"
 )
-"""Quotes, dashes and blanks that word processors and web pages put in the place of ASCII's."""
+"""Quotes, dashes and spaces that word processors and web pages substitute for the ASCII ones."""
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
-_VERSION: Final = re.compile(rb"v=[a-z0-9]+", re.IGNORECASE)
+_VERSION_TAG: Final = re.compile(rb"v=[a-z0-9]+", re.IGNORECASE)
+"""The tag that starts an SPF, DKIM or similar policy, such as `v=spf1`."""
 _CUT_OFF: Final = re.compile(rb"v=(?:DKIM1|DMARC1|STSv1|TLSRPTv1|BIMI1)|k=(?:rsa|ed25519)", re.IGNORECASE)
+"""The remainder of an unquoted policy after a zone file parser has treated its first `;` as a comment."""
 
 
 def doubt(owner: bytes, rrtype: int, rdata: bytes) -> str:
-    """What is doubtful about a record; empty if nothing is."""
-    if rrtype in _TEXTS and (reason := _of_text(rdata)):
+    """Return a lint warning for a record, or an empty string if the record looks fine."""
+    if rrtype in _TEXT_TYPES and (reason := _lint_text(rdata)):
         return reason
-    if b" " in owner and any(owner[at - 1 : at] == b" " for at in label_offsets(owner)[1:]):
-        return "a label of the name ends with a blank"
-    rest = owner.removeprefix(b"\1*")
-    if b"*" in rest and any(b"*" in rest[at + 1 : at + 1 + rest[at]] for at in label_offsets(rest)):
-        return "`*` is a wildcard only as the whole first label (RFC 4592 §2.1.1)"
-    octets = owner + rdata if rrtype in _WITH_TEXT else owner
-    if not octets.isascii() and (odd := dict.fromkeys(_ODD.findall(octets.decode("utf-8", "replace")))):
-        names = ", ".join(f"{unicodedata.name(each, '?').lower()} (U+{ord(each):04X})" for each in odd)
-        return f"it has characters that programs don't read as quotes, hyphens or blanks: {names}"
-    return ""
-
-
-def doubt_of_texts(owner: bytes, rdatas: Sequence[bytes]) -> str:
-    """What is doubtful about the TXT records of a name together; empty if nothing is."""
-    versions = [found[0].lower() for each in rdatas if (found := _VERSION.match(each, 1))]
-    if len(set(versions)) < len(versions) or (len(rdatas) > 1 and b"\x0a_domainkey" in owner):
+    if b" " in owner and any(owner[offset - 1 : offset] == b" " for offset in label_offsets(owner)[1:]):
+        return "a label of the name ends with a space"
+    name = owner.removeprefix(b"\1*")
+    if b"*" in name and any(b"*" in label for label in labels_of(name)):
+        return "`*` is a wildcard only if it is the entire first label (RFC 4592 §2.1.1)"
+    octets = owner + rdata if rrtype in _TEXTUAL_TYPES else owner
+    if octets.isascii():
+        return ""
+    characters = dict.fromkeys(_TYPOGRAPHIC.findall(octets.decode("utf-8", "replace")))
+    if characters:
+        names = ", ".join(f"{unicodedata.name(char, '?').lower()} (U+{ord(char):04X})" for char in characters)
         return (
-            "readers expect one such record, and may ignore several: is one too many, or a part of another?"
+            f"the record contains typographic characters instead of ASCII quotes, hyphens or spaces: {names}"
         )
     return ""
 
 
-def _of_text(rdata: bytes) -> str:
-    first, rest = rdata[1 : 1 + rdata[0]], rdata[1 + rdata[0] :]
+def doubt_of_texts(owner: bytes, rdatas: Sequence[bytes]) -> str:
+    """Return a lint warning if a name has several TXT records for one policy, or else an empty string."""
+    # The match starts at offset 1, after the length byte of the first string.
+    versions = [match[0].lower() for rdata in rdatas if (match := _VERSION_TAG.match(rdata, 1))]
+    has_duplicate_policy = len(set(versions)) < len(versions)
+    has_several_dkim_keys = len(rdatas) > 1 and b"\x0a_domainkey" in owner
+    if has_duplicate_policy or has_several_dkim_keys:
+        return "clients expect only one such record and may ignore them all; remove or merge the extra ones"
+    return ""
+
+
+def _lint_text(rdata: bytes) -> str:
+    """Check the RDATA of a TXT record, which is a sequence of length-prefixed strings."""
+    first_end = 1 + rdata[0]
+    first = rdata[1:first_end]
+    rest = rdata[first_end:]
     if _CONTROL.search(first):
-        return "it has a line break or another control character"
+        return "the text contains a line break or another control character"
     if first[:1] in (b"'", b'"') or first.count(b'"') % 2:
-        return "a quote is a part of the text: is it one too many?"
+        return "the text contains a literal quote character; check for an extra quote"
     if not rest and _CUT_OFF.fullmatch(first):
-        return "the text ends where `;` begins a comment: put the whole text in quotes"
-    if rest and rest[1:2] not in (b" ", b";", b"") and _VERSION.fullmatch(first):
-        joined = (first + rest[1 : 1 + rest[0]]).decode("ascii", "replace")
-        return f"readers join its strings, to `{joined}…`: put the whole text in quotes"
+        return "the text seems to be cut off at a `;`, which starts a comment; put the whole text in quotes"
+    if rest and rest[1:2] not in (b" ", b";", b"") and _VERSION_TAG.fullmatch(first):
+        second = rest[1 : 1 + rest[0]]
+        joined = (first + second).decode("ascii", "replace")
+        return f"clients will join the strings without spaces, as `{joined}…`; put the whole text in quotes"
     return ""

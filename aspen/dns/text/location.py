@@ -1,6 +1,6 @@
-"""LOC records (RFC 1876): reads their text as BIND does, and checks the ranges. Pure.
+"""Parses and validates LOC records (RFC 1876) the way BIND does.
 
-dnspython cuts digits off that the record has no room for, and takes latitudes beyond the poles.
+dnspython is not used here, because it silently drops excess digits and accepts latitudes beyond the poles.
 """
 
 from __future__ import annotations
@@ -17,63 +17,76 @@ _LOCATION: Final = re.compile(
 )
 _DEGREE_MS: Final = 3_600_000
 _EQUATOR: Final = 1 << 31
-"""Also the prime meridian. Angles are in thousandths of a second from there."""
+"""The encoded value of the equator and the prime meridian. Angles are offsets in milliarcseconds."""
 _BELOW_SPHEROID_CM: Final = 10_000_000
-"""Altitude 0 is 100 km below the spheroid."""
-_SIZES_CM: Final = (100, 1_000_000, 1_000)
-"""Without them, the size is 1 m, the horizontal precision 10 km and the vertical one 10 m."""
+"""Altitudes are measured from a base 100 km below the WGS 84 reference spheroid."""
+_DEFAULT_SIZES_CM: Final = (100, 1_000_000, 1_000)
+"""The defaults for the size (1 m), the horizontal precision (10 km) and the vertical precision (10 m)."""
 _SIZE_MAX_CM: Final = 9_000_000_099
 _RDATA: Final = struct.Struct(">4B3L")
+"""Version, size, horizontal precision, vertical precision, latitude, longitude and altitude."""
 
 
 def read_location(words: Sequence[str]) -> bytes:
-    """Raises `ValueError`."""
-    found = _LOCATION.fullmatch(" ".join(words))
-    if found is None:
-        raise ValueError("it is like 52 22 23.5 N 4 53 32 E -2m")
-    latitude = _angle(found.groups()[:4], 90)
-    longitude = _angle(found.groups()[5:9], 180)
-    altitude, *sizes = (None if text is None else _centimetres(text) for text in found.groups()[10:])
+    """Parse the text of a LOC record and return its RDATA. Raises `ValueError` if it is invalid."""
+    match = _LOCATION.fullmatch(" ".join(words))
+    if match is None:
+        raise ValueError("expected a location such as 52 22 23.5 N 4 53 32 E -2m")
+    # Each angle has four numeric groups, followed by its hemisphere. The lengths come last.
+    groups = match.groups()
+    latitude = _parse_angle(groups[:4], 90)
+    if groups[4] == "S":
+        latitude = -latitude
+    longitude = _parse_angle(groups[5:9], 180)
+    if groups[9] == "W":
+        longitude = -longitude
+    altitude_cm = _parse_centimetres(groups[10])
+    sizes = [
+        _encode_size(default if text is None else _parse_centimetres(text))
+        for text, default in zip(groups[11:], _DEFAULT_SIZES_CM, strict=True)
+    ]
     rdata = _RDATA.pack(
         0,
-        *(_size(default if size is None else size) for size, default in zip(sizes, _SIZES_CM, strict=True)),
-        _EQUATOR + (latitude if found[5] == "N" else -latitude),
-        _EQUATOR + (longitude if found[10] == "E" else -longitude),
-        _in_range(_BELOW_SPHEROID_CM + (altitude or 0), (1 << 32) - 1, "the altitude"),
+        *sizes,
+        _EQUATOR + latitude,
+        _EQUATOR + longitude,
+        _check_range(_BELOW_SPHEROID_CM + altitude_cm, (1 << 32) - 1, "the altitude"),
     )
     check_location(rdata)
     return rdata
 
 
 def check_location(rdata: bytes) -> None:
-    """Raises `ValueError` for angles beyond the poles or the antimeridian."""
+    """Raise `ValueError` if the latitude or the longitude is out of range."""
     *_, latitude, longitude, _ = _RDATA.unpack(rdata)
     if abs(latitude - _EQUATOR) > 90 * _DEGREE_MS or abs(longitude - _EQUATOR) > 180 * _DEGREE_MS:
-        raise ValueError("a latitude is at most 90 degrees, and a longitude 180")
+        raise ValueError("the latitude must be at most 90 degrees, and the longitude at most 180")
 
 
-def _angle(parts: Sequence[str | None], limit: int) -> int:
+def _parse_angle(parts: Sequence[str | None], limit: int) -> int:
+    """Convert degrees, minutes, seconds and the decimals of the seconds to milliarcseconds."""
     degrees, minutes, seconds = (int(part or 0) for part in parts[:3])
     thousandths = int((parts[3] or "").ljust(3, "0"))
-    _in_range(degrees, limit, "an angle")
-    _in_range(max(minutes, seconds), 59, "a number of minutes or seconds")
+    _check_range(degrees, limit, "an angle")
+    _check_range(max(minutes, seconds), 59, "a number of minutes or seconds")
     return degrees * _DEGREE_MS + minutes * 60_000 + seconds * 1_000 + thousandths
 
 
-def _centimetres(text: str) -> int:
-    metres, _, rest = text.lstrip("+-").partition(".")
-    amount = int(metres or 0) * 100 + int(rest.ljust(2, "0"))
+def _parse_centimetres(text: str) -> int:
+    metres, _, decimals = text.lstrip("+-").partition(".")
+    amount = int(metres or 0) * 100 + int(decimals.ljust(2, "0"))
     return -amount if text.startswith("-") else amount
 
 
-def _size(centimetres: int) -> int:
-    """One digit and a power of ten."""
-    _in_range(centimetres, _SIZE_MAX_CM, "a size or precision")
+def _encode_size(centimetres: int) -> int:
+    """Encode a length in one byte: its first digit in the high nibble, and the power of ten in the low
+    one."""
+    _check_range(centimetres, _SIZE_MAX_CM, "a size or precision")
     digits = str(centimetres)
     return int(digits[0]) << 4 | len(digits) - 1
 
 
-def _in_range(number: int, limit: int, what: str) -> int:
+def _check_range(number: int, limit: int, field: str) -> int:
     if not 0 <= number <= limit:
-        raise ValueError(f"{what} is out of range")
+        raise ValueError(f"{field} is out of range")
     return number

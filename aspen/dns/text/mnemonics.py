@@ -1,7 +1,7 @@
-"""Mnemonics of numbers in records with keys, signatures and certificates, as BIND reads them.
+"""Mnemonics for the numeric fields of key, signature and certificate records, such as `RSASHA256` for 8.
 
-They are of RFC 2535 §3.1.2 and §3.1.3, RFC 4034 §A.1, RFC 4398 §2.1 and IANA's registries. BIND has other
-names beside them, like ECDSA256. Pure.
+The names come from RFC 2535 §3.1.2 and §3.1.3, RFC 4034 §A.1, RFC 4398 §2.1 and the IANA registries. BIND's
+additional spellings, such as ECDSA256, are accepted too.
 """
 
 from __future__ import annotations
@@ -62,34 +62,37 @@ _FLAGS: Final = {
     "KSK": 1,
 }
 
-_WITH_FLAGS: Final = frozenset({25, 48, 57, 60})
-"""KEY, DNSKEY, RKEY, CDNSKEY. Their first field is a key's flags, which can also be hexadecimal."""
+_KEY_TYPES: Final = frozenset({25, 48, 57, 60})
+"""KEY, DNSKEY, RKEY and CDNSKEY. Their first field holds the key flags, which may be written in hex."""
 _FIELDS: Final[Mapping[int, Mapping[int, Mapping[str, int]]]] = {
-    **{rrtype: {1: _PROTOCOLS, 2: ALGORITHMS} for rrtype in _WITH_FLAGS},
+    **{rrtype: {1: _PROTOCOLS, 2: ALGORITHMS} for rrtype in _KEY_TYPES},
     **{rrtype: {1: ALGORITHMS} for rrtype in (24, 46)},  # SIG, RRSIG
     **{rrtype: {1: ALGORITHMS, 2: _DIGESTS} for rrtype in (43, 59, 32_768, 32_769)},  # DS, CDS, TA, DLV
     **{rrtype: {0: {"SHA-1": 1}} for rrtype in (50, 51)},  # NSEC3, NSEC3PARAM
     37: {0: _CERTIFICATES, 2: ALGORITHMS},  # CERT
 }
-"""Type → the fields that can be mnemonics, by position."""
+"""For each record type, maps the position of a field to the mnemonics that the field accepts."""
 
 
-def with_numbers(rrtype: int, words: Sequence[str]) -> Sequence[str]:
-    """Replace mnemonics by their numbers. Unknown words stay: who reads the number refuses them."""
+def resolve_mnemonics(rrtype: int, words: Sequence[str]) -> Sequence[str]:
+    """Replace mnemonics with their numbers. Unknown words are left for the record parser to reject."""
     fields = _FIELDS.get(rrtype)
     if fields is None or not words:
         return words
     numbers = list(words)
-    if rrtype in _WITH_FLAGS:
-        numbers[0] = _flags(words[0])
-    for at, mnemonics in fields.items():
-        if at < len(numbers):
-            numbers[at] = str(mnemonics.get(numbers[at].upper(), numbers[at]))
+    if rrtype in _KEY_TYPES:
+        numbers[0] = _resolve_flags(words[0])
+    for position, mnemonics in fields.items():
+        if position < len(numbers):
+            numbers[position] = str(mnemonics.get(numbers[position].upper(), numbers[position]))
     return numbers
 
 
-def _flags(text: str) -> str:
+def _resolve_flags(text: str) -> str:
+    """Convert hexadecimal flags, or flag names joined with `|`, to a decimal number."""
     if text[:2].lower() == "0x":
         return str(int(text, 16))
     names = text.upper().split("|")
-    return str(reduce(or_, map(_FLAGS.__getitem__, names))) if _FLAGS.keys() >= set(names) else text
+    if not _FLAGS.keys() >= set(names):
+        return text
+    return str(reduce(or_, (_FLAGS[name] for name in names)))

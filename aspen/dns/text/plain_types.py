@@ -1,6 +1,6 @@
-"""The most frequent record types as text, and back, without dnspython.
+"""Fast parsers and formatters for the most common record types, which bypass dnspython.
 
-Readers and writers return None for unusual or invalid data, which `presentation` then passes to dnspython.
+A function returns None for unusual or invalid data, and `presentation` then falls back to dnspython.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from aspen.dns.text.tokens import is_quoted, octets_of, parse_name, quote_string
+from aspen.dns.text.tokens import decode_word, is_quoted, parse_name, quote_string
+from aspen.dns.wire.message import AAAA, CNAME, DNAME, DS, MX, NS, SRV, TXT, A
 from aspen.dns.wire.name import name_to_text, read_rdata_name
 from aspen.dns.wire.rdata import character_strings
 
@@ -49,7 +50,7 @@ def _read_ds(words: Sequence[str], _: bytes) -> bytes | None:
     if key_tag > 65_535 or algorithm > 255 or len(words[3]) != 2 * _DIGEST_BYTES.get(digest_type, 0):
         return None
     try:
-        return _DS.pack(key_tag, algorithm, digest_type) + bytes.fromhex(words[3])
+        return _DS_HEADER.pack(key_tag, algorithm, digest_type) + bytes.fromhex(words[3])
     except ValueError:
         return None
 
@@ -57,7 +58,8 @@ def _read_ds(words: Sequence[str], _: bytes) -> bytes | None:
 def _read_texts(words: Sequence[str], _: bytes) -> bytes | None:
     if not words or any('"' in word and not is_quoted(word) for word in words):
         return None
-    return b"".join([character_strings(octets_of(word)) for word in words])  # Knot splits long ones, too
+    # A string longer than 255 bytes is split into several, as Knot does.
+    return b"".join([character_strings(decode_word(word)) for word in words])
 
 
 def _write_numbers_and_name(rdata: bytes, numbers: int) -> str:
@@ -65,52 +67,54 @@ def _write_numbers_and_name(rdata: bytes, numbers: int) -> str:
     name, end = read_rdata_name(rdata, start)
     if end != len(rdata):
         raise ValueError
-    words = [str(rdata[at] << 8 | rdata[at + 1]) for at in range(0, start, 2)]
+    words = [str(rdata[offset] << 8 | rdata[offset + 1]) for offset in range(0, start, 2)]
     return " ".join((*words, name_to_text(name)))
 
 
 def _write_ds(rdata: bytes) -> str | None:
-    key_tag, algorithm, digest_type = _DS.unpack_from(rdata)
-    if len(rdata) != _DS.size + _DIGEST_BYTES.get(digest_type, -1):
+    key_tag, algorithm, digest_type = _DS_HEADER.unpack_from(rdata)
+    if len(rdata) != _DS_HEADER.size + _DIGEST_BYTES.get(digest_type, -1):
         return None
-    return f"{key_tag} {algorithm} {digest_type} {rdata[_DS.size :].hex().upper()}"
+    return f"{key_tag} {algorithm} {digest_type} {rdata[_DS_HEADER.size :].hex().upper()}"
 
 
 def _write_texts(rdata: bytes) -> str:
     texts: list[str] = []
-    at = 0
-    while at < len(rdata) or not texts:
-        end = at + 1 + rdata[at]
-        texts.append(quote_string(rdata[at + 1 : end]))
-        at = end
-    if at != len(rdata):
+    offset = 0
+    while offset < len(rdata) or not texts:
+        end = offset + 1 + rdata[offset]
+        texts.append(quote_string(rdata[offset + 1 : end]))
+        offset = end
+    if offset != len(rdata):
         raise ValueError
     return " ".join(texts)
 
 
-DELEGATION_SIGNER: Final = 43
-_NUMBER: Final = re.compile("[0-9]{1,5}")  # `int` raises for thousands of digits
-_DS: Final = struct.Struct(">HBB")
+_PTR: Final = 12
+_SPF: Final = 99
+_NUMBER: Final = re.compile("[0-9]{1,5}")  # The length is limited because `int` rejects very long numbers.
+_DS_HEADER: Final = struct.Struct(">HBB")
+"""The key tag, algorithm and digest type of a DS record."""
 _DIGEST_BYTES: Final = {1: 20, 2: 32, 4: 48}
-"""By digest type: SHA-1, SHA-256, SHA-384."""
-_NUMBERS_BEFORE_NAME: Final = {2: 0, 5: 0, 12: 0, 15: 1, 33: 3, 39: 0}
-"""NS, CNAME, PTR, MX, SRV, DNAME: how many 16-bit numbers stand before the name."""
+"""The length of each DS digest type: SHA-1, SHA-256 and SHA-384."""
+_NUMBERS_BEFORE_NAME: Final = {NS: 0, CNAME: 0, _PTR: 0, MX: 1, SRV: 3, DNAME: 0}
+"""For types that end with a domain name, the number of 16-bit integers that precede the name."""
 PLAIN_READERS: Final[dict[int, Callable[[Sequence[str], bytes], bytes | None]]] = {
-    1: _read_a,
-    16: _read_texts,
-    28: _read_aaaa,
-    99: _read_texts,
-    DELEGATION_SIGNER: _read_ds,
+    A: _read_a,
+    TXT: _read_texts,
+    AAAA: _read_aaaa,
+    _SPF: _read_texts,
+    DS: _read_ds,
     **{
         rrtype: partial(_read_numbers_and_name, numbers=numbers)
         for rrtype, numbers in _NUMBERS_BEFORE_NAME.items()
     },
 }
 PLAIN_WRITERS: Final[dict[int, Callable[[bytes], str | None]]] = {
-    1: lambda rdata: str(ipaddress.IPv4Address(rdata)),
-    16: _write_texts,
-    28: lambda rdata: str(ipaddress.IPv6Address(rdata)),
-    DELEGATION_SIGNER: _write_ds,
+    A: lambda rdata: str(ipaddress.IPv4Address(rdata)),
+    TXT: _write_texts,
+    AAAA: lambda rdata: str(ipaddress.IPv6Address(rdata)),
+    DS: _write_ds,
     **{
         rrtype: partial(_write_numbers_and_name, numbers=numbers)
         for rrtype, numbers in _NUMBERS_BEFORE_NAME.items()

@@ -1,10 +1,11 @@
-"""RDATA as text, and back, for types that dnspython doesn't read as BIND does: old, rare and new ones.
+"""Parsers and formatters for obsolete, rare and very new record types that dnspython can't read as BIND does.
 
-GPOS, SMIMEA, TLSA and URI are here because dnspython asks more of their data than servers do, and ISDN
-because dnspython drops an empty second string.
-Each type is a row of fields (RFC 1035 §3.3, RFC 2535 §5.2, RFC 2874 §3.1; the others are registered without
-an RFC). Pure. Readers raise `ValueError`, or `InputError` with a reason; the writers `ValueError` or
-`IndexError` for RDATA that its type doesn't allow.
+dnspython lacks most of these types. It is stricter than name servers about GPOS, SMIMEA, TLSA and URI, and it
+drops an empty second string from ISDN.
+
+Each type is described as a sequence of fields (RFC 1035 §3.3, RFC 2535 §5.2 and RFC 2874 §3.1; the others are
+registered without an RFC). For invalid data, parsers raise `ValueError` or `InputError`, and formatters raise
+`ValueError` or `IndexError`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Final, NamedTuple
 
 import dns.rdatatype
 
-from aspen.dns.text.tokens import character_string, octets_of, parse_name, quote_string
+from aspen.dns.text.tokens import character_string, decode_word, parse_name, quote_string
 from aspen.dns.wire.name import name_to_text, read_rdata_name
 from aspen.errors import InputError
 
@@ -25,70 +26,74 @@ _NXT_TYPES: Final = 128
 
 
 class _Field(NamedTuple):
+    """The parser and the formatter for one field of RDATA."""
+
     read: Callable[[list[str], bytes], bytes]
-    """Takes its words off the front; `origin` is what relative names end in."""
+    """Takes the remaining words and the origin, pops the field's words, and returns its wire format."""
     write: Callable[[bytes, int], tuple[str, int]]
-    """The text of what begins at an offset, and where it ends."""
+    """Takes the RDATA and the field's offset, and returns the field's text and the offset of its end."""
 
 
-def _number(size: int) -> _Field:
+def _integer_field(size: int) -> _Field:
     return _Field(
-        lambda words, origin: _digits(words.pop(0), (1 << 8 * size) - 1).to_bytes(size, "big"),
-        lambda rdata, at: (str(int.from_bytes(_take(rdata, at, size), "big")), at + size),
+        lambda words, origin: _parse_number(words.pop(0), (1 << 8 * size) - 1).to_bytes(size, "big"),
+        lambda rdata, offset: (str(int.from_bytes(_slice(rdata, offset, size), "big")), offset + size),
     )
 
 
-def _take(rdata: bytes, at: int, size: int) -> bytes:
-    if at + size > len(rdata):
-        raise ValueError("too short for its fields")
-    return rdata[at : at + size]
+def _slice(rdata: bytes, offset: int, size: int) -> bytes:
+    if offset + size > len(rdata):
+        raise ValueError("the data is too short for its fields")
+    return rdata[offset : offset + size]
 
 
-def _digits(word: str, limit: int) -> int:
+def _parse_number(word: str, limit: int) -> int:
     if not (word.isascii() and word.isdigit() and int(word) <= limit):
         raise InputError(f"{word!r} is not a number up to {limit}")
     return int(word)
 
 
-def _write_name(rdata: bytes, at: int) -> tuple[str, int]:
-    name, end = read_rdata_name(rdata, at)
+def _write_name(rdata: bytes, offset: int) -> tuple[str, int]:
+    name, end = read_rdata_name(rdata, offset)
     return name_to_text(name), end
 
 
-def _write_string(rdata: bytes, at: int) -> tuple[str, int]:
-    size = rdata[at]
-    return quote_string(_take(rdata, at + 1, size)), at + 1 + size
+def _write_string(rdata: bytes, offset: int) -> tuple[str, int]:
+    size = rdata[offset]
+    return quote_string(_slice(rdata, offset + 1, size)), offset + 1 + size
 
 
-def _all(words: list[str]) -> str:
+def _pop_all(words: list[str]) -> str:
     text = "".join(words)
     words.clear()
     return text
 
 
 def _read_base64(words: list[str], _: bytes) -> bytes:
-    text = _all(words)
+    text = _pop_all(words)
     return b"" if text == "-" else base64.b64decode(text, validate=True)
 
 
-def _write_hex(rdata: bytes, at: int) -> tuple[str, int]:
-    if at == len(rdata):
+def _write_hex(rdata: bytes, offset: int) -> tuple[str, int]:
+    if offset == len(rdata):
         raise ValueError("no data")
-    return rdata[at:].hex().upper(), len(rdata)
+    return rdata[offset:].hex().upper(), len(rdata)
 
 
 def _read_atm_address(words: list[str], _: bytes) -> bytes:
-    """`+` and a telephone number, or hexadecimal. Dots may stand between the digits."""
+    """Parse `+` followed by an E.164 number, or a hexadecimal address. Dots between digits are ignored."""
     text = words.pop(0).replace(".", "")
+    # The first byte identifies the address format.
     rdata = b"\1" + text[1:].encode() if text.startswith("+") else b"\0" + bytes.fromhex(text)
-    _write_atm_address(rdata, 0)  # checks it
+    _write_atm_address(rdata, 0)  # Raises if the address is invalid.
     return rdata
 
 
-def _write_atm_address(rdata: bytes, at: int) -> tuple[str, int]:
-    is_number, address = rdata[at] == 1, rdata[at + 1 :]
+def _write_atm_address(rdata: bytes, offset: int) -> tuple[str, int]:
+    is_number = rdata[offset] == 1
+    address = rdata[offset + 1 :]
     if not address or (is_number and not address.isdigit()):
-        raise ValueError("no address")
+        raise ValueError("the address is missing or invalid")
     return "+" + address.decode() if is_number else address.hex(), len(rdata)
 
 
@@ -103,17 +108,17 @@ def _read_bitmap(words: list[str], _: bytes) -> bytes:
     return bytes(bits).rstrip(b"\0")
 
 
-def _write_bitmap(rdata: bytes, at: int) -> tuple[str, int]:
-    bits = rdata[at:]
+def _write_bitmap(rdata: bytes, offset: int) -> tuple[str, int]:
+    bits = rdata[offset:]
     if bits and (bits[0] & 0x80 or not bits[-1] or len(bits) > _NXT_TYPES // 8):
-        raise ValueError("its bitmap lists type 0, ends in zeros or is too long")
+        raise ValueError("the bitmap lists type 0, has trailing zero bytes, or is too long")
     present = (bit for bit in range(8 * len(bits)) if bits[bit // 8] & 0x80 >> bit % 8)
     return " ".join(map(dns.rdatatype.RdataType.to_text, present)), len(rdata)
 
 
 def _read_a6(words: list[str], origin: bytes) -> bytes:
-    """Prefix length, the address's other octets, and the prefix's name if there is a prefix."""
-    prefix = _digits(words.pop(0), _IPV6_BITS)
+    """Parse the prefix length, the address suffix and, unless the length is 0, the name of the prefix."""
+    prefix = _parse_number(words.pop(0), _IPV6_BITS)
     suffix = b""
     if prefix < _IPV6_BITS:
         address = int(ipaddress.IPv6Address(words.pop(0))) & (1 << _IPV6_BITS - prefix) - 1
@@ -121,12 +126,12 @@ def _read_a6(words: list[str], origin: bytes) -> bytes:
     return bytes((prefix,)) + suffix + (parse_name(words.pop(0), origin) if prefix else b"")
 
 
-def _write_a6(rdata: bytes, at: int) -> tuple[str, int]:
-    prefix = rdata[at]
-    end = at + 1 + (_IPV6_BITS - prefix + 7) // 8
+def _write_a6(rdata: bytes, offset: int) -> tuple[str, int]:
+    prefix = rdata[offset]
+    end = offset + 1 + (_IPV6_BITS - prefix + 7) // 8
     words = [str(prefix)]
     if prefix < _IPV6_BITS:
-        words.append(str(ipaddress.IPv6Address(rdata[at + 1 : end].rjust(16, b"\0"))))
+        words.append(str(ipaddress.IPv6Address(rdata[offset + 1 : end].rjust(16, b"\0"))))
     if prefix:
         name, end = _write_name(rdata, end)
         words.append(name)
@@ -134,26 +139,29 @@ def _write_a6(rdata: bytes, at: int) -> tuple[str, int]:
 
 
 _NAME: Final = _Field(lambda words, origin: parse_name(words.pop(0), origin), _write_name)
-_STRING: Final = _Field(lambda words, _: character_string(octets_of(words.pop(0))), _write_string)
-_PERHAPS_STRING: Final = _Field(
+_STRING: Final = _Field(lambda words, _: character_string(decode_word(words.pop(0))), _write_string)
+_OPTIONAL_STRING: Final = _Field(
     lambda words, origin: _STRING.read(words, origin) if words else b"",
-    lambda rdata, at: _write_string(rdata, at) if at < len(rdata) else ("", at),
+    lambda rdata, offset: _write_string(rdata, offset) if offset < len(rdata) else ("", offset),
 )
 _TEXT: Final = _Field(
-    lambda words, _: octets_of(words.pop(0)), lambda rdata, at: (quote_string(rdata[at:]), len(rdata))
+    lambda words, _: decode_word(words.pop(0)),
+    lambda rdata, offset: (quote_string(rdata[offset:]), len(rdata)),
 )
-_HEX: Final = _Field(lambda words, _: bytes.fromhex(_all(words) or "-"), _write_hex)
+_HEX: Final = _Field(lambda words, _: bytes.fromhex(_pop_all(words) or "-"), _write_hex)
 _BASE64: Final = _Field(
-    _read_base64, lambda rdata, at: (base64.b64encode(rdata[at:]).decode() or "-", len(rdata))
+    _read_base64, lambda rdata, offset: (base64.b64encode(rdata[offset:]).decode() or "-", len(rdata))
 )
-_SOME_BASE64: Final = _Field(
-    lambda words, _: base64.b64decode(_all(words) or "-", validate=True),
-    lambda rdata, at: (base64.b64encode(rdata[at:]).decode(), len(rdata)),
+_REQUIRED_BASE64: Final = _Field(
+    lambda words, _: base64.b64decode(_pop_all(words) or "-", validate=True),
+    lambda rdata, offset: (base64.b64encode(rdata[offset:]).decode(), len(rdata)),
 )
-_PERHAPS_BASE64: Final = _Field(
-    lambda words, _: base64.b64decode(_all(words), validate=True), _SOME_BASE64.write
+_OPTIONAL_BASE64: Final = _Field(
+    lambda words, _: base64.b64decode(_pop_all(words), validate=True), _REQUIRED_BASE64.write
 )
-_U8, _U16, _U32 = _number(1), _number(2), _number(4)
+_U8: Final = _integer_field(1)
+_U16: Final = _integer_field(2)
+_U32: Final = _integer_field(4)
 
 RARE_TYPES: Final[dict[str, tuple[int, tuple[_Field, ...]]]] = {
     "MD": (3, (_NAME,)),
@@ -162,43 +170,44 @@ RARE_TYPES: Final[dict[str, tuple[int, tuple[_Field, ...]]]] = {
     "MG": (8, (_NAME,)),
     "MR": (9, (_NAME,)),
     "MINFO": (14, (_NAME, _NAME)),
-    "ISDN": (20, (_STRING, _PERHAPS_STRING)),
+    "ISDN": (20, (_STRING, _OPTIONAL_STRING)),
     "GPOS": (27, (_STRING, _STRING, _STRING)),
     "NXT": (30, (_NAME, _Field(_read_bitmap, _write_bitmap))),
     "EID": (31, (_HEX,)),
     "NIMLOC": (32, (_HEX,)),
     "ATMA": (34, (_Field(_read_atm_address, _write_atm_address),)),
     "A6": (38, (_Field(_read_a6, _write_a6),)),
-    "SINK": (40, (_U8, _U8, _U8, _PERHAPS_BASE64)),
+    "SINK": (40, (_U8, _U8, _U8, _OPTIONAL_BASE64)),
     "TLSA": (52, (_U8, _U8, _U8, _HEX)),
     "SMIMEA": (53, (_U8, _U8, _U8, _HEX)),
     "RKEY": (57, (_U16, _U8, _U8, _BASE64)),
     "TALINK": (58, (_NAME, _NAME)),
-    "HHIT": (67, (_SOME_BASE64,)),
-    "BRID": (68, (_SOME_BASE64,)),
+    "HHIT": (67, (_REQUIRED_BASE64,)),
+    "BRID": (68, (_REQUIRED_BASE64,)),
     "URI": (256, (_U16, _U16, _TEXT)),
     "DOA": (259, (_U32, _U32, _U8, _STRING, _BASE64)),
     "TA": (32_768, (_U16, _U8, _U8, _HEX)),
 }
-"""Name → number and fields."""
+"""Maps the name of each type to its number and its fields."""
 
 
 def read_rare(name: str, words: Sequence[str], origin: bytes) -> bytes:
-    rest = list(words)
+    remaining = list(words)
     try:
-        rdata = b"".join(field.read(rest, origin) for field in RARE_TYPES[name][1])
+        rdata = b"".join(field.read(remaining, origin) for field in RARE_TYPES[name][1])
     except IndexError:
-        raise InputError("some of the data is missing") from None
-    if rest:
-        raise InputError(f"{rest[0]!r} is too much")
+        raise InputError("a field is missing") from None
+    if remaining:
+        raise InputError(f"unexpected {remaining[0]!r} after the last field")
     return rdata
 
 
 def write_rare(name: str, rdata: bytes) -> str:
-    texts, at = [], 0
+    texts = []
+    offset = 0
     for field in RARE_TYPES[name][1]:
-        text, at = field.write(rdata, at)
+        text, offset = field.write(rdata, offset)
         texts.append(text)
-    if at != len(rdata):
-        raise ValueError("the data is shorter or longer than its fields")
+    if offset != len(rdata):
+        raise ValueError("the fields don't match the data length")
     return " ".join(filter(None, texts))

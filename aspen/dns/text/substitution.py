@@ -1,5 +1,8 @@
-"""Checks the REGEXP of NAPTR records: a substitution expression (RFC 3402 §3.2) with a POSIX extended regular
-expression. BIND refuses others, and the whole zone with them when it transfers one. Pure."""
+"""Validates the REGEXP field of NAPTR records.
+
+The field is a substitution expression (RFC 3402 §3.2) such as `!pattern!replacement!`, whose pattern is a
+POSIX extended regular expression. BIND rejects a whole zone transfer if one of these expressions is invalid.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Final
 
 from aspen.errors import InputError
 
-_NO_DELIMITERS: Final = frozenset(b"0123456789\\i")
+_INVALID_DELIMITERS: Final = frozenset(b"0123456789\\i")
 _CHARACTER: Final = re.compile(rb"\\.|.", re.DOTALL)
 _CLASS: Final = (
     rb"\[:(?:alnum|alpha|blank|cntrl|digit|graph|lower|print|punct|space|upper|xdigit):\]|"
@@ -27,11 +30,12 @@ _BOUND_MAX: Final = 255
 
 
 def check_substitution(expression: bytes) -> None:
-    """Raises `InputError`."""
+    """Raise `InputError` unless `expression` is empty or a valid substitution expression."""
     if not expression:
         return
-    if expression[0] in _NO_DELIMITERS or 0 in expression:
-        raise InputError("a substitution expression begins with its delimiter, like ! (RFC 3402 §3.2)")
+    if expression[0] in _INVALID_DELIMITERS or 0 in expression:
+        raise InputError("a substitution expression must start with a delimiter such as ! (RFC 3402 §3.2)")
+    # Split the expression into its pattern, replacement and flags. An escaped delimiter doesn't split.
     parts: list[list[bytes]] = [[]]
     for character in _CHARACTER.findall(expression, 1):
         if character == expression[:1]:
@@ -39,7 +43,7 @@ def check_substitution(expression: bytes) -> None:
         else:
             parts[-1].append(character)
     if len(parts) != 3 or set(parts[2]) - {b"i"}:
-        raise InputError("a substitution expression is like !pattern!replacement! (RFC 3402 §3.2)")
+        raise InputError("a substitution expression must have the form !pattern!replacement! (RFC 3402 §3.2)")
     groups = _check_pattern(b"".join(parts[0]))
     for character in parts[1]:
         if character[1:].isdigit() and not 1 <= int(character[1:]) <= groups:
@@ -47,22 +51,27 @@ def check_substitution(expression: bytes) -> None:
 
 
 def _check_pattern(pattern: bytes) -> int:
-    """Returns the number of its groups. Raises `InputError`."""
-    groups = depth = 0
-    has_atom = is_repeated = may_be_empty = False
-    """Whether there is something to repeat, or for `|` to choose from."""
+    """Validate a POSIX extended regular expression and return its number of groups. Raises `InputError`."""
+    groups = 0
+    depth = 0
+    has_atom = False  # The current branch has something for a quantifier or `|` to apply to.
+    is_repeated = False  # The last atom already has a quantifier, or is an anchor and can't take one.
+    may_be_empty = False  # The current branch is the first of its group, and `()` is allowed.
     for token in _TOKEN.finditer(pattern):
         text = token[0]
         if text == b"(":
-            groups, depth = groups + 1, depth + 1
-            has_atom, is_repeated, may_be_empty = False, False, True
+            groups += 1
+            depth += 1
+            has_atom = False
+            is_repeated = False
+            may_be_empty = True
             continue
         if text == b"|":
             _require(has_atom, text)
             has_atom = is_repeated = may_be_empty = False
             continue
         if text in b"*+?" or token["bound"]:
-            _require(has_atom and not is_repeated and (text in b"*+?" or _is_bound(text)), text)
+            _require(has_atom and not is_repeated and (text in b"*+?" or _is_valid_bound(text)), text)
             is_repeated = True
             continue
         if text == b")":
@@ -71,27 +80,29 @@ def _check_pattern(pattern: bytes) -> int:
         elif token["escape"]:
             _require(not text[1:].isdigit() or int(text[1:]) <= groups, text)
         elif token["set"]:
-            _require(_is_set(re.sub(_CLASS, b"", text)), text)
+            _require(_is_valid_bracket_expression(re.sub(_CLASS, b"", text)), text)
         else:
             _require(text not in (b"[", b"\\"), text)
-        has_atom, is_repeated = True, text in (b"^", b"$")
+        has_atom = True
+        is_repeated = text in (b"^", b"$")
     _require(has_atom and not depth, pattern)
     return groups
 
 
 def _require(condition: bool, text: bytes) -> None:
     if not condition:
-        shown = text.decode("ascii", "backslashreplace")
-        raise InputError(f"{shown!r} isn't valid at its place in the pattern of the substitution expression")
+        token = text.decode("ascii", "backslashreplace")
+        raise InputError(f"{token!r} is not valid at this position in the substitution expression's pattern")
 
 
-def _is_set(text: bytes) -> bool:
+def _is_valid_bracket_expression(text: bytes) -> bool:
     return not _TWO_RANGES.search(text) and all(low <= high for low, high in _RANGE.findall(text))
 
 
-def _is_bound(text: bytes) -> bool:
-    found = _BOUND.fullmatch(text)
-    if found is None:
+def _is_valid_bound(text: bytes) -> bool:
+    match = _BOUND.fullmatch(text)
+    if match is None:
         return False
-    low, high = int(found[1]), int(found[2] or _BOUND_MAX)
+    low = int(match[1])
+    high = int(match[2] or _BOUND_MAX)
     return low <= high <= _BOUND_MAX

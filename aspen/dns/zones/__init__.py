@@ -1,1 +1,1 @@
-"""Authored zones: their records, rules, checks and master files. Sans-IO."""
+"""The data model of zones, their validation rules, and the zone file parser. Does no I/O."""

@@ -1,4 +1,4 @@
-"""What differs between two contents of a zone, RRset by RRset: for dry runs and undo."""
+"""Computes the diff between two versions of a zone, RRset by RRset. Dry runs and undo use it."""
 
 from __future__ import annotations
 
@@ -22,16 +22,21 @@ class ChangedRRset(NamedTuple):
 def compare(
     before: Iterable[tuple[bytes, Node]], after: Iterable[tuple[bytes, Node]]
 ) -> Iterator[ChangedRRset | None]:
-    """The RRsets that differ between two contents in canonical order, as `ZoneReader.walk` gives them. Each
-    name ends with a None, so that the caller can pause. Another serial alone is no difference."""
-    olds = ((canonical_order(owner), False, owner, node) for owner, node in before)
-    news = ((canonical_order(owner), True, owner, node) for owner, node in after)
-    for owner, found in groupby(merge(olds, news), key=lambda each: each[2]):
-        nodes = {is_new: node for _, is_new, _, node in found}
-        old, new = nodes.get(False, {}), nodes.get(True, {})
-        for rrtype in sorted({*old, *new}) if old != new else ():
-            if _without_serial(rrtype, old.get(rrtype)) != _without_serial(rrtype, new.get(rrtype)):
-                yield ChangedRRset(owner, rrtype, old.get(rrtype), new.get(rrtype))
+    """Yield the RRsets that differ between two versions of a zone, ignoring the SOA serial.
+
+    Both inputs must be in canonical order, as `ZoneReader.walk` returns them. None is yielded after each
+    name, so that the caller can yield to the event loop even while there are no differences.
+    """
+    old_entries = ((canonical_order(owner), False, owner, node) for owner, node in before)
+    new_entries = ((canonical_order(owner), True, owner, node) for owner, node in after)
+    for owner, entries in groupby(merge(old_entries, new_entries), key=lambda entry: entry[2]):
+        nodes = {is_new: node for _, is_new, _, node in entries}
+        old = nodes.get(False, {})
+        new = nodes.get(True, {})
+        if old != new:
+            for rrtype in sorted({*old, *new}):
+                if _without_serial(rrtype, old.get(rrtype)) != _without_serial(rrtype, new.get(rrtype)):
+                    yield ChangedRRset(owner, rrtype, old.get(rrtype), new.get(rrtype))
         yield None
 
 
@@ -39,4 +44,6 @@ def _without_serial(rrtype: int, rrset: RRset | None) -> RRset | None:
     if rrtype != SOA or rrset is None:
         return rrset
     soa = rrset.rdatas[0]
-    return RRset(rrset.ttl, (soa[:-SOA_NUMBERS_BYTES] + soa[4 - SOA_NUMBERS_BYTES :],))
+    names = soa[:-SOA_NUMBERS_BYTES]
+    timers = soa[4 - SOA_NUMBERS_BYTES :]  # The serial is the first of the 32-bit numbers.
+    return RRset(rrset.ttl, (names + timers,))

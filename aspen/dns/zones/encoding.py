@@ -1,4 +1,4 @@
-"""The text of a master file: with a byte-order mark, in UTF-16, with the line ends of any system. Pure."""
+"""Detects the character encoding of a zone file (UTF-8 or UTF-16), and normalizes its line endings."""
 
 from __future__ import annotations
 
@@ -8,47 +8,51 @@ from typing import Final
 
 from aspen.errors import InputError
 
-_MARK_BYTES: Final = 3
-_UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_BOM_BYTES: Final = 3
+_UTF16_BOMS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
-_RAW: Final = b"\0\0\0"
-"""How BIND's secondaries begin their files, unless their `masterfile-format` is text."""
+_RAW_FORMAT_PREFIX: Final = b"\0\0\0"
+"""The start of a file in BIND's raw format, which BIND uses for secondary zones by default."""
 
 
 class MasterText:
-    """Decodes a file that comes in pieces; its lines end in `\\n`.
+    """Decodes a zone file incrementally, converting all line endings to `\\n`.
 
-    Octets that are no UTF-8 come through as they are (`surrogateescape`): in strings they have a meaning.
+    Bytes that are not valid UTF-8 are preserved with `surrogateescape`, because strings may contain any byte.
     """
 
     def __init__(self) -> None:
-        self._begin = b""
+        self._head = b""
         self._decoder: io.IncrementalNewlineDecoder | None = None
 
     def decode(self, data_untrusted: bytes, final: bool = False) -> str:
-        """Raises `InputError` for a file that isn't text."""
+        """Decode the next chunk. Raises `InputError` if the file is not text."""
         if self._decoder is None:
-            self._begin += data_untrusted
-            if len(self._begin) < _MARK_BYTES and not final:
+            self._head += data_untrusted
+            if len(self._head) < _BOM_BYTES and not final:
                 return ""
-            data_untrusted, self._begin = self._begin, b""
-            self._decoder = io.IncrementalNewlineDecoder(_decoder(data_untrusted), translate=True)
+            data_untrusted = self._head
+            self._head = b""
+            self._decoder = io.IncrementalNewlineDecoder(_choose_decoder(data_untrusted), translate=True)
         try:
             return self._decoder.decode(data_untrusted, final)
         except UnicodeDecodeError as error:
-            raise InputError(f"the file begins like UTF-16, and isn't: {error.reason}") from None
+            raise InputError(
+                f"the file has a UTF-16 byte-order mark but is not valid UTF-16: {error.reason}"
+            ) from None
 
 
-def _decoder(begin: bytes) -> codecs.IncrementalDecoder:
-    if begin.startswith(_UTF16_MARKS):
+def _choose_decoder(head: bytes) -> codecs.IncrementalDecoder:
+    if head.startswith(_UTF16_BOMS):
         return codecs.getincrementaldecoder("utf-16")()
-    if begin.startswith(_RAW):
+    if head.startswith(_RAW_FORMAT_PREFIX):
         raise InputError(
-            "the file is in BIND's raw format: "
-            "`named-compilezone -f raw -F text -o NEW ZONE FILE` writes it as text"
+            "the file is in BIND's raw format; "
+            "convert it with `named-compilezone -f raw -F text -o NEW ZONE FILE`"
         )
-    if 3 * begin.count(0) > len(begin):
-        raise InputError("the file looks like UTF-16 without a byte-order mark: save it as UTF-8")
-    if 0 in begin:
-        raise InputError("the file has a NUL octet, so it isn't text")
+    # In UTF-16, every second byte of ASCII text is zero.
+    if 3 * head.count(0) > len(head):
+        raise InputError("the file looks like UTF-16 without a byte-order mark; save it as UTF-8")
+    if 0 in head:
+        raise InputError("the file is not text: it contains a NUL byte")
     return codecs.getincrementaldecoder("utf-8-sig")("surrogateescape")

@@ -1,8 +1,8 @@
-"""Additional rules for records that enter a zone: valid data for the type, a valid place, no DNSSEC records.
+"""Checks for new records, in addition to those in `rules`.
 
-`rules` is part of the replicated format, because members of all versions must apply a change alike. Rules
-that were added later are here. They are checked before a command is proposed, and don't concern records that
-a zone already has.
+The checks in `rules` run in the state machine and can never change, because all versions must apply a command
+identically. Checks that were added later therefore live here. They run before a command is proposed, and do
+not apply to records that a zone already contains.
 """
 
 from __future__ import annotations
@@ -16,37 +16,44 @@ from aspen.dns.zones.zone import WILDCARD
 from aspen.errors import ZoneRuleError
 
 SIGNED: Final = "signed"
-"""The name of the rule that DNSSEC records break."""
+"""The name of the rule that forbids adding DNSSEC records."""
 SIGNED_TYPES: Final = frozenset({46, 47, 48, 50, 51})
 """RRSIG, NSEC, DNSKEY, NSEC3, NSEC3PARAM."""
-IMPORT_SIGNED: Final = (
-    "Aspen makes its own. Import the zone with --presigned to serve it as it is signed, or with "
-    "--drop-dnssec to sign it here with its key"
+_SIGNED_ZONE_HINT: Final = (
+    "Import the zone with --presigned to keep its signatures, or with --drop-dnssec to sign it here with "
+    "its existing key"
 )
 PTR: Final = 12
-REVERSE: Final = b"\4arpa\0"
-"""The end of zones whose PTR records name the hosts of addresses."""
+REVERSE_SUFFIX: Final = b"\4arpa\0"
+"""The suffix of reverse zones."""
 ZONEMD: Final = 63
 _DNSKEY: Final = 48
 
 
 def check_entry(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
-    """Check a record in wire form. Raises `ZoneRuleError`."""
+    """Check a record that arrived in wire format, including its data. Raises `ZoneRuleError`."""
     check_rdata(record.rrtype, record.rdata)
     check_place(record, apex, changes=changes)
 
 
 def check_place(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
-    """Check a record whose data was read from text, which has checked the data. A record that `changes` a
-    zone may be the DNSKEY of another provider. Raises `ZoneRuleError`."""
+    """Check that a record's type is allowed at its owner name. Raises `ZoneRuleError`.
+
+    The data is not checked, so use this for records that were parsed from text. `changes` is True if the
+    record is part of an edit and not of a whole zone. An edit may add another provider's DNSKEY at the apex,
+    but not a ZONEMD.
+    """
     owner, rrtype, _, _ = record
     if rrtype in SIGNED_TYPES and not (changes and rrtype == _DNSKEY and owner == apex):
-        raise ZoneRuleError(SIGNED, f"{type_name(rrtype)} is of a signed zone, and {IMPORT_SIGNED}")
+        raise ZoneRuleError(
+            SIGNED,
+            f"{type_name(rrtype)} is a DNSSEC record, which Aspen generates itself. {_SIGNED_ZONE_HINT}",
+        )
     if rrtype == ZONEMD and owner == apex and changes:
         raise ZoneRuleError(
-            "zonemd", "the digest of a zone that is changed here would soon be wrong (RFC 8976)"
+            "zonemd", "a ZONEMD digest would become invalid with the next change to the zone (RFC 8976)"
         )
     if rrtype == DS and owner == apex:
-        raise ZoneRuleError("ds-at-apex", "the DS of a zone belongs to its parent zone (RFC 4035 §2.4)")
+        raise ZoneRuleError("ds-at-apex", "a zone's DS record belongs in its parent zone (RFC 4035 §2.4)")
     if rrtype == NS and owner.startswith(WILDCARD):
         raise ZoneRuleError("ns-at-wildcard", "a wildcard can't be delegated (RFC 4592 §4.2)")

@@ -1,4 +1,8 @@
-"""Finds the mistakes of a master file, for which an import is refused, and makes warnings."""
+"""Validates the records of an import, and collects its errors and warnings.
+
+An import fails if there is any error. Errors are collected up to a limit, so that the user can fix several at
+once. Warnings describe records that were skipped or corrected, or that look wrong.
+"""
 
 from __future__ import annotations
 
@@ -9,203 +13,223 @@ import msgspec
 from aspen.dns.text.lint import doubt
 from aspen.dns.wire.message import DNAME, NS, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, labels_of, name_to_text, relative_to
-from aspen.dns.zones.entry_checks import PTR, REVERSE, SIGNED, SIGNED_TYPES, ZONEMD, check_place
+from aspen.dns.zones.entry_checks import PTR, REVERSE_SUFFIX, SIGNED, SIGNED_TYPES, ZONEMD, check_place
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import MasterRecord, record_text
 from aspen.errors import MasterFileError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, MASTER_MISTAKES, MASTER_WARNINGS, TTL_MAX_S
 
-_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
+_TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""
-_FOR_THE_PARENT: Final = frozenset({59, 60})
-"""CDS and CDNSKEY, which ask the parent for a DS."""
-_DELEGATING: Final = frozenset({NS, DNAME})
-_NOWHERE: Final = bytes(DNS_NAME_BYTES)
-"""Octets that aren't in a name."""
-_UNSIGNED: Final = (
-    "as long as the parent zone has a DS, resolvers refuse the zone until `aspen zone secure` has signed it "
-    "with the same key"
+_CDS_TYPES: Final = frozenset({59, 60})
+"""CDS and CDNSKEY, which ask the parent zone to publish a DS record."""
+_NS_AND_DNAME: Final = frozenset({NS, DNAME})
+_NEVER_MATCHES: Final = bytes(DNS_NAME_BYTES)
+"""A byte string that occurs in no name. It stands in for a pattern that should never match."""
+_UNSIGNED_WARNING: Final = (
+    "while the parent zone has a DS record, resolvers will reject the zone until `aspen zone secure` has "
+    "signed it with the same key"
 )
 
 
 class Remark(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An error or a warning about an imported zone."""
+
     line: int
-    """0 if it concerns the whole file."""
+    """The line number, or 0 if the remark is about the whole file."""
     reason: str
     rule: str = ""
     record: str = ""
 
 
 class ImportReview:
-    """Checks the records of a file before they are staged."""
+    """Checks the records of one import before they are sent to the cluster."""
 
     def __init__(self, apex: bytes, *, drop_dnssec: bool = False, presigned: bool = False) -> None:
-        """`drop_dnssec` leaves DNSSEC records out, `presigned` takes them. Otherwise they are mistakes."""
+        """DNSSEC records are skipped with `drop_dnssec`, accepted with `presigned`, and otherwise errors."""
         self._apex = apex
-        self._apex_twice = apex[:-1] + apex if apex != ROOT else _NOWHERE
-        self._reverse = apex if apex.endswith(REVERSE) else _NOWHERE
+        self._apex_twice = apex[:-1] + apex if apex != ROOT else _NEVER_MATCHES
+        """The suffix of an absolute name that was written without its trailing dot."""
+        self._reverse_apex = apex if apex.endswith(REVERSE_SUFFIX) else _NEVER_MATCHES
         self._drop_dnssec = drop_dnssec
         self.presigned = presigned
-        self._taken = 0
-        self._outside = 0
+        self._in_zone_count = 0
+        self._out_of_zone_count = 0
         self._soa: MasterRecord | None = None
         self._has_ns = False
-        self._without_dots = False
-        """Whether the file's full names lack their final dots."""
-        self._other_soa: MasterRecord | None = None
-        self._signed = 0
-        self._last: dict[int, bytes] = {}
-        """NS and DNAME → the owner of the last record of this type."""
-        self._mistakes: list[Remark] = []
+        self._omits_trailing_dots = False
+        """True if the SOA record shows that the file omits the trailing dot from absolute names."""
+        self._foreign_soa: MasterRecord | None = None
+        """The first SOA record outside the zone, which suggests that this is another zone's file."""
+        self._dnssec_count = 0
+        self._last_owners: dict[int, bytes] = {}
+        """The owners of the most recent NS record and the most recent DNAME record."""
+        self._errors: list[Remark] = []
         self._warnings: list[Remark] = []
-        self._more_warnings = 0
+        self._omitted_warnings = 0
 
-    # --- mistakes -----------------------------------------------------------------------------
+    # --- errors -------------------------------------------------------------------------------
 
     def mistake(self, error: MasterFileError) -> None:
-        self._refuse(Remark(error.line, error.reason, error.rule))
+        """Record an error that the zone file parser has found."""
+        self._add_error(Remark(error.line, error.reason, error.rule))
 
-    def refuse(self, each: MasterRecord, rule: str, reason: str) -> None:
-        self._refuse(Remark(each.line, reason, rule, record_text(each.record)))
+    def refuse(self, entry: MasterRecord, rule: str, reason: str) -> None:
+        """Record that a record violates a rule."""
+        self._add_error(Remark(entry.line, reason, rule, record_text(entry.record)))
 
-    def _refuse(self, remark: Remark) -> None:
-        self._mistakes.append(remark)
-        if len(self._mistakes) == MASTER_MISTAKES:
-            self._end_if_refused()
+    def _add_error(self, remark: Remark) -> None:
+        self._errors.append(remark)
+        if len(self._errors) == MASTER_MISTAKES:
+            self._raise_if_errors()
 
     def end(self) -> None:
-        """Raises `ZoneError.RuleBroken` if there are mistakes."""
+        """Run the checks that need the whole file. Raises `ZoneError.RuleBroken` if there were any errors."""
         zone = name_to_text(self._apex)
-        if not self._taken and self._outside and not self._mistakes:
-            reason = f"none of the file's {self._outside} records is in the zone {zone}"
-            self._refuse(Remark(0, reason, "out-of-zone"))
-        elif self._other_soa is not None and self._soa is None:
-            other = name_to_text(self._other_soa.record.owner)
-            self.refuse(self._other_soa, "soa", f"this is the SOA of {other}, and the zone {zone} has none")
-        elif self._taken and not self._mistakes and self._soa is None:
+        if not self._in_zone_count and self._out_of_zone_count and not self._errors:
+            reason = f"none of the file's {self._out_of_zone_count} records is in the zone {zone}"
+            self._add_error(Remark(0, reason, "out-of-zone"))
+        elif self._foreign_soa is not None and self._soa is None:
+            other = name_to_text(self._foreign_soa.record.owner)
+            self.refuse(
+                self._foreign_soa, "soa", f"this SOA record is for {other}, and there is none for {zone}"
+            )
+        elif self._in_zone_count and not self._errors and self._soa is None:
             reason = "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`"
-            self._refuse(Remark(0, reason, "soa"))
-        elif self._soa is not None and not self._mistakes and not self._has_ns:
-            first = record_text(self._soa.record).split()[4]
-            reason = f"the file has no NS: add a line for each of its name servers, such as `@ NS {first}`"
-            self._refuse(Remark(0, reason, "ns"))
-        self._end_if_refused()
+            self._add_error(Remark(0, reason, "soa"))
+        elif self._soa is not None and not self._errors and not self._has_ns:
+            mname = record_text(self._soa.record).split()[4]
+            reason = f"the file has no NS: add a line for each of its name servers, such as `@ NS {mname}`"
+            self._add_error(Remark(0, reason, "ns"))
+        self._raise_if_errors()
 
-    def _end_if_refused(self) -> None:
-        if self._mistakes:
-            first = self._mistakes[0]
+    def _raise_if_errors(self) -> None:
+        if self._errors:
+            first = self._errors[0]
             raise ZoneError.RuleBroken(
-                first.reason, rule=first.rule, record=first.record, line=first.line, mistakes=self._mistakes
+                first.reason, rule=first.rule, record=first.record, line=first.line, mistakes=self._errors
             )
 
     # --- records ------------------------------------------------------------------------------
 
-    def meant(self, each: MasterRecord) -> MasterRecord:
-        """The record, or what it means in files of providers whose SOA has an owner without its final dot, or
-        a mail address with an `@`: neither can mean anything else."""
-        owner, rrtype, ttl, rdata = each.record
+    def meant(self, entry: MasterRecord) -> MasterRecord:
+        """Return the record with two unambiguous mistakes corrected, which some providers' exports contain.
+
+        If the SOA's owner lacks its trailing dot, the zone's name is assumed to lack it throughout the file.
+        An `@` in the SOA's email address is converted to a label separator.
+        """
+        owner, rrtype, ttl, rdata = entry.record
         if rrtype == SOA:
             if owner == self._apex_twice:
-                self._without_dots = True
+                self._omits_trailing_dots = True
                 twice = f"names that end in {name_to_text(self._apex)} twice"
-                self._warn(each, f"{twice} are read as if they had their final dot")
-            if (mailbox := _with_mailbox(rdata)) != rdata:
-                self._warn(each, "an SOA has its mail address as a name, with a dot for the @: it is read so")
+                self._warn(entry, f"{twice} are treated as if they had a trailing dot")
+            if (mailbox := _fix_mailbox(rdata)) != rdata:
+                self._warn(entry, "the @ in the SOA's email address was replaced with a dot")
                 rdata = mailbox
-        elif not self._without_dots:
-            return each
-        if self._without_dots and owner.endswith(self._apex_twice):
+        elif not self._omits_trailing_dots:
+            return entry
+        if self._omits_trailing_dots and owner.endswith(self._apex_twice):
             owner = owner.removesuffix(self._apex_twice) + self._apex
-        if self._without_dots and rrtype in _WITH_NAMES:
+        if self._omits_trailing_dots and rrtype in _TYPES_WITH_NAMES:
             rdata = rdata.replace(self._apex_twice, self._apex)
-        return each._replace(record=ZoneRecord(owner, rrtype, ttl, rdata))
+        return entry._replace(record=ZoneRecord(owner, rrtype, ttl, rdata))
 
-    def takes(self, each: MasterRecord) -> bool:
-        """Whether a record is to be staged."""
-        record = each.record
+    def takes(self, entry: MasterRecord) -> bool:
+        """Check a record, noting any errors and warnings. Return True if it should be imported."""
+        record = entry.record
         owner, rrtype, ttl, rdata = record
-        if self._drop_dnssec and (rrtype in SIGNED_TYPES or rrtype in _FOR_THE_PARENT):
-            self._signed += 1
+        if self._drop_dnssec and (rrtype in SIGNED_TYPES or rrtype in _CDS_TYPES):
+            self._dnssec_count += 1
             return False
         if not owner.endswith(self._apex) or relative_to(owner, self._apex) is None:
-            self._outside += 1
+            self._out_of_zone_count += 1
             if rrtype == SOA:
-                self._other_soa = self._other_soa or each
-            self._warn(each, "it is outside the zone, and was left out")
+                self._foreign_soa = self._foreign_soa or entry
+            self._warn(entry, "the record is outside the zone and was skipped")
             return False
-        self._taken += 1
+        self._in_zone_count += 1
         if rrtype == SOA:
-            self._soa = each
+            self._soa = entry
         self._has_ns |= rrtype == NS and owner == self._apex
         if self.presigned and rrtype in SIGNED_TYPES:
             return True
         if rrtype == ZONEMD and owner == self._apex and not self.presigned:
-            self._warn(each, "the digest was left out: the next change would make it wrong (RFC 8976)")
+            self._warn(
+                entry, "the ZONEMD record was skipped, because any change would invalidate it (RFC 8976)"
+            )
             return False
         try:
             check_place(record, self._apex)
         except ZoneRuleError as error:
-            if error.rule != SIGNED or not self._signed:
-                self.refuse(each, error.rule, error.reason)
-            self._signed += error.rule == SIGNED
+            # A signed file has DNSSEC records at every name, so report only the first one.
+            if error.rule != SIGNED or not self._dnssec_count:
+                self.refuse(entry, error.rule, error.reason)
+            self._dnssec_count += error.rule == SIGNED
             return False
         if owner.endswith(self._apex_twice):
             if rrtype == SOA:
-                self.refuse(each, "soa", f"the SOA stands at the apex; {self._missing_dot()}")
+                self.refuse(entry, "soa", f"the SOA record must be at the apex; {self._missing_dot_hint()}")
                 return False
-            self._warn(each, self._missing_dot())
-        elif rrtype in _WITH_NAMES and self._apex_twice in rdata.lower():
-            self._warn(each, self._missing_dot())
-        elif rrtype == PTR and rdata.lower().endswith(self._reverse) and b"_" not in owner:
-            self._warn(each, f"a host's name ends in {name_to_text(self._apex)}: is its final dot missing?")
+            self._warn(entry, self._missing_dot_hint())
+        elif rrtype in _TYPES_WITH_NAMES and self._apex_twice in rdata.lower():
+            self._warn(entry, self._missing_dot_hint())
+        elif rrtype == PTR and rdata.lower().endswith(self._reverse_apex) and b"_" not in owner:
+            self._warn(
+                entry, f"the host name ends in {name_to_text(self._apex)}: is its trailing dot missing?"
+            )
         if reason := doubt(owner, rrtype, rdata):
-            self._warn(each, reason)
+            self._warn(entry, reason)
         elif not owner.isascii():
-            self._warn(each, "the name isn't ASCII: programs ask for its form with xn-- (RFC 5890)")
-        if rrtype in _DELEGATING:
-            self._last[rrtype] = owner
-            if owner != self._apex and len(self._last) == 2 and len(set(self._last.values())) == 1:
-                self._warn(each, "the name has both DNAME and NS: resolvers see only NS (RFC 6672 §2.3)")
+            self._warn(entry, "the name is not ASCII, but clients will query its xn-- form (RFC 5890)")
+        if rrtype in _NS_AND_DNAME:
+            self._last_owners[rrtype] = owner
+            has_both_types = len(self._last_owners) == 2 and len(set(self._last_owners.values())) == 1
+            if owner != self._apex and has_both_types:
+                self._warn(entry, "the name has both DNAME and NS: resolvers see only NS (RFC 6672 §2.3)")
         try:
             check_target(record, self._apex)
         except ZoneRuleError as error:
-            self._warn(each, error.reason)
+            self._warn(entry, error.reason)
         if ttl > TTL_MAX_S:
-            self._warn(each, f"its TTL is more than {TTL_MAX_S} seconds, and becomes 0 (RFC 2181 §8)")
+            self._warn(entry, f"the TTL is more than {TTL_MAX_S} seconds and was set to 0 (RFC 2181 §8)")
         return True
 
-    def _missing_dot(self) -> str:
-        return f"a name ends in {name_to_text(self._apex)} twice: is its final dot missing?"
+    def _missing_dot_hint(self) -> str:
+        return f"a name ends in {name_to_text(self._apex)} twice: is its trailing dot missing?"
 
     # --- warnings -----------------------------------------------------------------------------
 
     def other_ttl(self, line: int) -> None:
-        reason = "its TTL isn't that of its RRset, which takes the lowest (RFC 2181 §5.2)"
+        """Warn that the record on this line has a different TTL than the rest of its RRset."""
+        reason = "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)"
         self._add_warning(Remark(line, reason, "rrset-ttl"))
 
     def warnings(self) -> tuple[Remark, ...]:
         warnings = sorted(self._warnings, key=lambda remark: remark.line)
-        if self._more_warnings:
-            warnings.append(Remark(0, f"{self._more_warnings} more warnings"))
-        if self._signed:
-            warnings.append(Remark(0, f"{self._signed} records of DNSSEC were left out: {_UNSIGNED}", SIGNED))
+        if self._omitted_warnings:
+            warnings.append(Remark(0, f"{self._omitted_warnings} more warnings"))
+        if self._dnssec_count:
+            reason = f"{self._dnssec_count} DNSSEC records were skipped: {_UNSIGNED_WARNING}"
+            warnings.append(Remark(0, reason, SIGNED))
         return tuple(warnings)
 
-    def _warn(self, each: MasterRecord, reason: str) -> None:
-        self._add_warning(Remark(each.line, reason, record=record_text(each.record)))
+    def _warn(self, entry: MasterRecord, reason: str) -> None:
+        self._add_warning(Remark(entry.line, reason, record=record_text(entry.record)))
 
     def _add_warning(self, remark: Remark) -> None:
         if len(self._warnings) < MASTER_WARNINGS:
             self._warnings.append(remark)
         else:
-            self._more_warnings += 1
+            self._omitted_warnings += 1
 
 
-def _with_mailbox(soa: bytes) -> bytes:
-    """The data of an SOA, without an `@` in its RNAME (RFC 1035 §8)."""
+def _fix_mailbox(soa: bytes) -> bytes:
+    """Return SOA RDATA in which an RNAME such as `user@example.com.` is encoded as in RFC 1035 §8."""
     start = label_offsets(soa)[-1] + 1
     labels = labels_of(soa[start:])
+    # The user part may contain dots, so it extends up to the first label that contains an `@`.
     count = next((number for number, label in enumerate(labels, 1) if b"@" in label), 0)
     user, _, host = b".".join(labels[:count]).partition(b"@")
     if not (host and 0 < len(user) <= DNS_LABEL_BYTES):

@@ -1,7 +1,7 @@
-"""Reads the records and settings that operators write, and makes changes of a zone from them.
+"""Parses and validates the records, changes and zone settings that users submit through the APIs.
 
-Names are relative to the zone unless they end with a dot. `@` is the zone itself. `typed_data` reads the data
-of records. Errors contain the record as it was written, and the rule that it breaks.
+Names are relative to the zone unless they end with a dot, and `@` is the zone apex. Record data is split by
+`aspen.dns.text.user_input`. An error contains the record as the user wrote it and the rule that it violates.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 
 SYNTAX: Final = "syntax"
-"""The rule that an unreadable record breaks."""
+"""The name of the rule for records that can't be parsed."""
 SOA_TIMES: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_S)
-"""REFRESH, RETRY, EXPIRE and MINIMUM of a new zone (RIPE-203, but for negative answers)."""
+"""The REFRESH, RETRY, EXPIRE and MINIMUM of a new zone, based on RIPE-203 but with a short negative TTL."""
 
 
 class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -41,49 +41,54 @@ class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One change. `set` replaces all records of a name and type, `add` adds to them. `delete` removes the
-    records with this data, or without data all of the type, or without a type all of the name."""
+    """A change to the records of one name.
+
+    `set` replaces all records with the name and type, and `add` adds to them. `delete` removes the records
+    with the given data. Without data it removes the whole RRset, and without a type all records of the name.
+    """
 
     op: Literal["set", "add", "delete"]
     name: str
     type: str | None = None
     data: tuple[str, ...] = ()
-    """As in a master file, but texts of TXT, SPF and CAA need no quotes."""
+    """Record data in zone file syntax. The text of TXT, SPF and CAA records needs no quotes."""
     ttl: int | None = None
-    """Seconds. Without it, `add` keeps the TTL of existing records, and new records get the zone's
-    default."""
+    """The TTL in seconds. If it is omitted, `add` keeps the TTL of an existing RRset, and a new RRset gets
+    the zone's default."""
 
 
 class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A zone to create, with its initial records."""
+
     name: str
     nameservers: tuple[str, ...]
-    """At least one; the first is the SOA's MNAME."""
+    """The zone's name servers. At least one is required, and the first becomes the SOA's MNAME."""
     responsible: str = ""
-    """The SOA's RNAME, a mail address as a name; `hostmaster` in the zone if there is none."""
+    """The SOA's RNAME: an email address written as a domain name. Defaults to `hostmaster` in the zone."""
     ttl: int | None = None
-    """Of SOA and NS."""
+    """The TTL of the SOA and NS records."""
     records: tuple[RecordSet, ...] = ()
     settings: ZoneSettings = ZoneSettings()
 
 
-def _refusal(error: InputError, record: str = "", rule: str = SYNTAX) -> ZoneError:
-    """`rule` is for an error that names none."""
+def _to_zone_error(error: InputError, record: str = "", rule: str = SYNTAX) -> ZoneError:
+    """Convert an input error to a `ZoneError`. `rule` is used unless the error names its own rule."""
     rule = error.rule if isinstance(error, ZoneRuleError) else rule
     return ZoneError.RuleBroken(str(error), rule=rule, record=record)
 
 
 def apex_from_text(text: str) -> bytes:
-    """Raises `ZoneError.RuleBroken`."""
+    """Parse a zone name, whose trailing dot is optional. Raises `ZoneError.RuleBroken`."""
     try:
         apex = parse_name(text if text.endswith(".") else text + ".", ROOT).lower()
         check_apex(apex)
     except InputError as error:
-        raise _refusal(error, rule="name") from None
+        raise _to_zone_error(error, rule="name") from None
     return apex
 
 
 def owner_from_text(text: str, apex: bytes) -> bytes:
-    """Raises `InputError`."""
+    """Parse an owner name and check that it is in the zone. Raises `InputError`."""
     owner = parse_name(text or "@", apex).lower()
     if relative_to(owner, apex) is None:
         raise ZoneRuleError(
@@ -102,12 +107,13 @@ def read_record(
     stored: bool = False,
     changes: bool = False,
 ) -> ZoneRecord:
-    """Read a new record, or one that is `stored` and is to be removed. Without a TTL it gets 0. `changes` as
-    for `check_place`.
+    """Parse and validate one record. Raises `ZoneError.RuleBroken`.
 
-    Raises `ZoneError.RuleBroken`.
+    A missing TTL becomes 0. Set `stored` for an existing record that is to be deleted, which skips the checks
+    for new records. `changes` is passed to `check_place`.
     """
-    shown = f"{name}{'' if ttl is None else f' {ttl}'} IN {type_name(rrtype)} {data}"
+    ttl_text = "" if ttl is None else f" {ttl}"
+    text = f"{name}{ttl_text} IN {type_name(rrtype)} {data}"
     try:
         rdata = parse_rdata(rrtype, typed_words(rrtype, data), apex, stored=stored)
         record = ZoneRecord(owner_from_text(name, apex), rrtype, ttl or 0, rdata)
@@ -115,53 +121,58 @@ def read_record(
         if not stored:
             check_place(record, apex, changes=changes)
     except InputError as error:
-        raise _refusal(error, shown) from None
+        raise _to_zone_error(error, text) from None
     return record
 
 
 def read_type(text: str) -> int:
-    """Raises `ZoneError.RuleBroken`."""
+    """Parse the name of a record type. Raises `ZoneError.RuleBroken`."""
     try:
         return type_number(text)
     except InputError as error:
-        raise _refusal(error) from None
+        raise _to_zone_error(error) from None
 
 
 def new_zone_records(new: NewZone, apex: bytes, serial: int) -> list[ZoneRecord]:
-    """SOA, NS and the other records of a new zone. Raises `ZoneError.RuleBroken`."""
+    """Build the SOA, NS and initial records of a new zone. Raises `ZoneError.RuleBroken`."""
     if not new.nameservers:
-        raise ZoneError.RuleBroken("a zone has at least one nameserver", rule="ns")
+        raise ZoneError.RuleBroken("a zone needs at least one nameserver", rule="ns")
     ttl = new.settings.default_ttl_s if new.ttl is None else new.ttl
     responsible = new.responsible or "hostmaster"
     numbers = " ".join(map(str, (serial, *SOA_TIMES)))
     records = [read_record("@", SOA, ttl, f"{new.nameservers[0]} {responsible} {numbers}", apex)]
     records += [read_record("@", NS, ttl, server, apex) for server in new.nameservers]
-    for given in new.records:
-        rrtype = read_type(given.type)
-        records += [read_record(given.name, rrtype, given.ttl, data, apex) for data in given.data]
+    for rrset in new.records:
+        rrtype = read_type(rrset.type)
+        records += [read_record(rrset.name, rrtype, rrset.ttl, data, apex) for data in rrset.data]
     return records
 
 
 class Edit(msgspec.Struct, frozen=True):
-    """A change that was read: the records to remove and to add."""
+    """A parsed `RecordChange`."""
 
     owner: bytes
     rrtype: int | None
     removes: Literal["name", "rrset", "records", "nothing"]
+    """What to remove first: everything at the name, the RRset, or the given records."""
     records: tuple[ZoneRecord, ...]
+    """The records to remove if `removes` is "records", and otherwise the records to add."""
     shown: str
-    """The text of its author."""
+    """The change as the user wrote it, for error messages."""
     ttl: int | None = None
-    """The TTL of the added records; None if the author gave none."""
+    """The TTL of the added records, or None if the user gave none."""
 
 
 def read_changes(
     changes: Sequence[RecordChange], apex: bytes, default_ttl_s: int, most: int = ZONE_BATCH_RECORDS
 ) -> list[Edit]:
-    """Raises `ZoneError.RuleBroken` or `ZoneError.Limit`; for an ALIAS, `InputError`."""
+    """Parse a batch of changes with at most `most` records.
+
+    Raises `ZoneError.RuleBroken` or `ZoneError.Limit`, or `InputError` for an invalid ALIAS.
+    """
     count = sum(max(1, len(change.data)) for change in changes)
     if not 1 <= count <= most:
-        raise ZoneError.Limit(f"{count} records in one batch; 1 to {most} are allowed")
+        raise ZoneError.Limit(f"the batch has {count} records, but 1 to {most} are allowed")
     edits = [_read_change(change, apex, default_ttl_s) for change in changes]
     ttls: dict[tuple[bytes, int], int] = {}
     for edit in edits:
@@ -170,7 +181,7 @@ def read_changes(
         ttl = ttls.setdefault((edit.owner, edit.rrtype), edit.ttl)
         if ttl != edit.ttl:
             raise ZoneError.RuleBroken(
-                f"the records of one RRset have one TTL (RFC 2181 §5.2): {ttl} or {edit.ttl}",
+                f"all records of an RRset must have the same TTL, not {ttl} and {edit.ttl} (RFC 2181 §5.2)",
                 rule="rrset-ttl",
                 record=edit.shown,
             )
@@ -178,41 +189,41 @@ def read_changes(
 
 
 def _read_change(change: RecordChange, apex: bytes, default_ttl_s: int) -> Edit:
-    shown = " ".join(filter(None, (change.op, change.name, change.type, *change.data)))
+    text = " ".join(filter(None, (change.op, change.name, change.type, *change.data)))
     if (change.type or "").upper() == "ALIAS":
         return read_alias(change, apex)
     try:
         owner = owner_from_text(change.name, apex)
     except InputError as error:
-        raise _refusal(error, shown) from None
+        raise _to_zone_error(error, text) from None
     rrtype = None if change.type is None else read_type(change.type)
     if change.op == "delete":
         if rrtype is None:
             if change.data:
-                raise ZoneError.RuleBroken("data is of a type: name it", rule=SYNTAX, record=shown)
-            return Edit(owner, None, "name", (), shown)
+                raise ZoneError.RuleBroken("a type is required to delete by data", rule=SYNTAX, record=text)
+            return Edit(owner, None, "name", (), text)
         if not change.data:
-            return Edit(owner, rrtype, "rrset", (), shown)
-        gone = tuple(read_record(change.name, rrtype, None, data, apex, stored=True) for data in change.data)
-        return Edit(owner, rrtype, "records", gone, shown)
-    if rrtype is None or not change.data:
-        raise ZoneError.RuleBroken(
-            f"what to {change.op} is missing: a type, and data", rule=SYNTAX, record=shown
+            return Edit(owner, rrtype, "rrset", (), text)
+        records = tuple(
+            read_record(change.name, rrtype, None, data, apex, stored=True) for data in change.data
         )
+        return Edit(owner, rrtype, "records", records, text)
+    if rrtype is None or not change.data:
+        raise ZoneError.RuleBroken(f"{change.op} requires a type and data", rule=SYNTAX, record=text)
     ttl = default_ttl_s if change.ttl is None and change.op == "set" else change.ttl
     records = tuple(read_record(change.name, rrtype, ttl, data, apex, changes=True) for data in change.data)
-    return Edit(owner, rrtype, "rrset" if change.op == "set" else "nothing", records, shown, ttl)
+    return Edit(owner, rrtype, "rrset" if change.op == "set" else "nothing", records, text, ttl)
 
 
 def read_alias(change: RecordChange, apex: bytes) -> Edit:
-    """Raises `InputError`."""
+    """Parse a change to an ALIAS. Raises `InputError`."""
     owner = owner_from_text(change.name, apex)
     if change.op == "delete":
         return Edit(owner, ALIAS, "rrset", (), "")
     if change.op == "add" or len(change.data) != 1:
-        raise InputError("a name has one ALIAS: set it to one target")
+        raise InputError("a name can have only one ALIAS; use set with a single target")
     if not 0 <= (change.ttl or 0) <= TTL_MAX_S:
-        raise InputError(f"a TTL is 0 to {TTL_MAX_S} seconds, not {change.ttl}")
+        raise InputError(f"a TTL must be 0 to {TTL_MAX_S} seconds, not {change.ttl}")
     record = ZoneRecord(owner, ALIAS, change.ttl or 0, parse_name(change.data[0], apex))
     return Edit(owner, ALIAS, "nothing", (record,), "", change.ttl)
 
@@ -221,23 +232,26 @@ def read_alias(change: RecordChange, apex: bytes) -> Edit:
 
 
 def changed_settings(settings: ZoneSettings, changes: dict[str, Any]) -> ZoneSettings:
-    """The settings after changes (field → JSON value). Raises `ZoneError.RuleBroken`."""
+    """Apply changes, which map field names to JSON values, and validate the result.
+
+    Raises `ZoneError.RuleBroken`.
+    """
     unknown = sorted(set(changes) - set(ZoneSettings.__struct_fields__))
     if unknown:
-        known = ", ".join(ZoneSettings.__struct_fields__)
-        raise ZoneError.RuleBroken(f"{unknown[0]!r} is not a setting of a zone ({known})", rule="setting")
+        names = ", ".join(ZoneSettings.__struct_fields__)
+        raise ZoneError.RuleBroken(f"{unknown[0]!r} is not a zone setting ({names})", rule="setting")
     try:
         changed = msgspec.convert({**msgspec.structs.asdict(settings), **changes}, ZoneSettings)
     except msgspec.ValidationError as error:
-        raise ZoneError.RuleBroken(f"a setting can't be used: {error}", rule="setting") from None
+        raise ZoneError.RuleBroken(f"invalid setting: {error}", rule="setting") from None
     return checked_settings(changed)
 
 
 def checked_settings(settings: ZoneSettings) -> ZoneSettings:
-    """The settings with normalized names of keys. Raises `ZoneError.RuleBroken`."""
+    """Validate the settings and return them with normalized key names. Raises `ZoneError.RuleBroken`."""
     if not 0 <= settings.default_ttl_s <= TTL_MAX_S:
         raise ZoneError.RuleBroken(
-            f"default_ttl_s is 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}", rule="ttl"
+            f"default_ttl_s must be 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}", rule="ttl"
         )
     keys: dict[str, tuple[str, ...]] = {}
     for field in ("query_acl", "transfer_acl", "update_acl", "notify", "transfer_keys", "update_keys"):

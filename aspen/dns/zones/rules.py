@@ -1,12 +1,16 @@
-"""The rules for the records of a zone that an operator writes.
+"""The consistency rules for the records of a zone.
 
-The state machine checks them when it applies a change, so that an inconsistent zone is never served: RDATA
-fits its type (RFC 1035 §3.3), owners are inside the zone, a CNAME is alone at its name (RFC 1034 §3.6.2, RFC
-2181 §10.1), there is nothing below a DNAME (RFC 6672 §2.3, §2.4), there are one SOA and at least one NS at
-the apex (RFC 1034 §4.2.1, RFC 2181 §6.1), and targets are names, not addresses.
+The state machine checks these rules when it applies a change, so an inconsistent zone is never served:
 
-**Don't change these rules.** They are part of the replicated format: members of all versions must decide
-alike. New rules belong into `entry_checks`.
+- RDATA is well-formed for its type (RFC 1035 §3.3).
+- Every owner name is inside the zone.
+- A name with a CNAME has no other data (RFC 1034 §3.6.2, RFC 2181 §10.1).
+- There are no names below a DNAME (RFC 6672 §2.3, §2.4).
+- The apex has one SOA record and at least one NS record (RFC 1034 §4.2.1, RFC 2181 §6.1).
+- The targets of NS, MX and SRV records are host names, not addresses.
+
+**Don't change these rules or their error messages.** They are part of the replicated format, so all versions
+must produce the same result for the same command. Add new rules to `entry_checks` instead.
 """
 
 from __future__ import annotations
@@ -22,21 +26,22 @@ from aspen.dns.zones.zone import Node
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_NAME_BYTES, ZONE_RRSET_BYTES
 
-_BESIDE_CNAME: Final = frozenset({CNAME, 25, 46, 47})  # KEY, RRSIG, NSEC: RFC 2181 §10.1, RFC 4034
+_ALLOWED_WITH_CNAME: Final = frozenset({CNAME, 25, 46, 47})  # KEY, RRSIG, NSEC (RFC 2181 §10.1, RFC 4034)
 _TARGETS: Final[Mapping[int, tuple[str, int]]] = {2: ("NS", 0), 15: ("MX", 2), 33: ("SRV", 6)}
-"""Type → its name, and where in the RDATA the name of a host begins."""
-_RECORD_BYTES: Final = 12  # of a record beside its RDATA, the owner being a pointer
+"""For types that point to a host, the type's name and the offset of the host name in the RDATA."""
+_RECORD_OVERHEAD_BYTES: Final = 12
+"""The size of a record without its RDATA, if the owner name is a compression pointer."""
 
 
 class ZoneRecord(NamedTuple):
-    """One record of a zone. Commands contain it as an array of these fields."""
+    """One record of a zone. Raft commands encode it as an array of these fields."""
 
     owner: bytes
-    """Wire name in lower case."""
+    """The owner name, in lower-cased wire format."""
     rrtype: int
     ttl: int
     rdata: bytes
-    """Uncompressed."""
+    """The RDATA, without name compression."""
 
 
 def check_apex(apex: bytes) -> None:
@@ -45,10 +50,10 @@ def check_apex(apex: bytes) -> None:
 
 
 def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> None:
-    """Check one record by itself. Raises `ZoneRuleError`.
+    """Check the rules that concern a single record. Raises `ZoneRuleError`.
 
-    `lenient`: commands of level 1 refuse MX, SRV and NS that name an address, and NS beside a DNAME. Later
-    ones take them from files and other servers, which serve them, too.
+    `lenient` allows MX, SRV and NS records whose target is an IP address. Commands of feature level 1 reject
+    them. Later commands accept them in imports and transfers, because other servers serve them too.
     """
     owner, rrtype, ttl, rdata = record
     _check_name(owner, "the owner")
@@ -62,10 +67,10 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
         raise ZoneRuleError("ttl", f"a TTL is 0 to {TTL_MAX_S} seconds (RFC 2181 §8), not {ttl}")
     try:
         fields = read_rdata(rdata, rrtype, 0, len(rdata))
-        whole = b"".join(octets for _, octets in fields)
+        uncompressed = b"".join(octets for _, octets in fields)
     except DnsWireError as error:
         raise ZoneRuleError("rdata", str(error)) from None
-    if whole != rdata:
+    if uncompressed != rdata:
         raise ZoneRuleError("rdata", "a name in the RDATA is compressed")
     if rrtype in _TARGETS and not lenient:
         check_target(record, apex)
@@ -80,24 +85,24 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
 def check_node(
     owner: bytes, node: Node, apex: bytes, *, complete: bool = True, lenient: bool = False
 ) -> None:
-    """Check the RRsets of one name together. Raises `ZoneRuleError`.
+    """Check the rules that concern all RRsets of one name. Raises `ZoneRuleError`.
 
-    If it isn't `complete`, more records follow, and the apex may still lack SOA and NS. `lenient` as for
-    `check_record`.
+    Pass `complete=False` if more records will follow, so that the apex may still lack its SOA and NS records.
+    `lenient` allows DNAME and NS at the same name, for the same reason as in `check_record`.
     """
-    if CNAME in node and not _BESIDE_CNAME.issuperset(node):
+    if CNAME in node and not _ALLOWED_WITH_CNAME.issuperset(node):
         raise ZoneRuleError(
             "cname-alone", f"{name_to_text(owner)} is an alias, which has no other data (RFC 1034 §3.6.2)"
         )
-    for single, name in ((CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")):
-        if single in node and len(node[single].rdatas) > 1:
+    for rrtype, name in ((CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")):
+        if rrtype in node and len(node[rrtype].rdatas) > 1:
             raise ZoneRuleError(
-                f"one-{name.lower()}", f"{name_to_text(owner)} has {len(node[single].rdatas)} {name} records"
+                f"one-{name.lower()}", f"{name_to_text(owner)} has {len(node[rrtype].rdatas)} {name} records"
             )
     if not lenient:
         check_delegation(owner, node, apex)
     for rrtype, rrset in node.items():
-        size = _RECORD_BYTES * len(rrset.rdatas) + sum(map(len, rrset.rdatas))
+        size = _RECORD_OVERHEAD_BYTES * len(rrset.rdatas) + sum(map(len, rrset.rdatas))
         if size > ZONE_RRSET_BYTES:
             raise ZoneRuleError(
                 "rrset-size",
@@ -111,50 +116,53 @@ def check_node(
 
 
 def check_delegation(owner: bytes, node: Node, apex: bytes) -> None:
-    """Refuse a DNAME at a delegation, where no resolver sees it. Raises `ZoneRuleError`."""
+    """Reject a DNAME at a delegation, where resolvers would never see it. Raises `ZoneRuleError`."""
     if DNAME in node and NS in node and owner != apex:
         raise ZoneRuleError("dname-and-ns", f"{name_to_text(owner)} has both DNAME and NS (RFC 6672 §2.3)")
 
 
 def dname_above(owner: bytes, dname_owner: bytes) -> ZoneRuleError:
-    """The error for a name under one that has a DNAME."""
+    """Return the error for a name that is below a DNAME."""
     return ZoneRuleError(
         "below-dname",
         f"{name_to_text(owner)} lies below {name_to_text(dname_owner)}, which has a DNAME (RFC 6672 §2.4)",
     )
 
 
-def _check_name(name: bytes, what: str) -> None:
-    """`name` must be exactly one uncompressed wire name in lower case."""
-    offset, size = 0, len(name)
+def _check_name(name: bytes, description: str) -> None:
+    """Check that `name` is exactly one uncompressed, lower-cased name in wire format."""
+    offset = 0
+    size = len(name)
     while offset < size and 0 < name[offset] <= DNS_LABEL_BYTES:
         offset += 1 + name[offset]
     if offset != size - 1 or name[offset]:
-        raise ZoneRuleError("name", f"{what} is not a domain name")
+        raise ZoneRuleError("name", f"{description} is not a domain name")
     if size > DNS_NAME_BYTES:
-        raise ZoneRuleError("name", f"{what} is longer than {ZONE_NAME_BYTES} characters")
+        raise ZoneRuleError("name", f"{description} is longer than {ZONE_NAME_BYTES} characters")
     if name != name.lower():
-        raise ZoneRuleError("name", f"{what} is not in lower case")
+        raise ZoneRuleError("name", f"{description} is not in lower case")
 
 
 def check_target(record: ZoneRecord, apex: bytes) -> None:
-    """Refuse addresses as targets: `MX 10 192.0.2.1` names a host. Raises `ZoneRuleError`."""
+    """Reject a record such as `MX 10 192.0.2.1`, whose target is an address. Raises `ZoneRuleError`."""
     if record.rrtype not in _TARGETS:
         return
-    kind, start = _TARGETS[record.rrtype]
+    type_name, start = _TARGETS[record.rrtype]
     target = record.rdata[start:]
     labels = labels_of(target)
+    # An IPv4 address parses as four labels, followed by the root or, if it had no trailing dot, the apex.
+    # An IPv6 address parses as a single label.
     first_four = b".".join(labels[:4]).decode("latin-1")
-    rest = target[sum(1 + len(label) for label in labels[:4]) :].lower()
+    suffix = target[sum(1 + len(label) for label in labels[:4]) :].lower()
     address = ""
-    if len(labels) >= 4 and (rest in (b"\x00", apex)) and _is_address(first_four):
+    if len(labels) >= 4 and (suffix in (b"\x00", apex)) and _is_address(first_four):
         address = first_four
     elif labels and b":" in labels[0] and _is_address(labels[0].decode("latin-1")):
         address = labels[0].decode("latin-1")
     if address:
         raise ZoneRuleError(
             "target-address",
-            f"the target of {kind} is the address {address}; it must be the name of a host "
+            f"the target of {type_name} is the address {address}; it must be the name of a host "
             f"that has A or AAAA records",
         )
 

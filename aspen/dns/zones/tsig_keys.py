@@ -1,7 +1,6 @@
-"""TSIG keys in the cluster's settings, as `tsig/<name of the key>`.
+"""Stores TSIG keys in the cluster's replicated settings, under `tsig/<key name>`.
 
-All members know a key as soon as it is replicated. The value contains the secret, so it is never logged or
-shown.
+The stored value contains the secret, so it must never be logged or displayed.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _LIMITED: Final = "limited/"
 
 
 class TsigKeySettings(Protocol):
-    """The cluster's settings in the local replica."""
+    """Read access to the replicated settings in the local replica."""
 
     def get(self, name: str) -> bytes | None: ...
     def under(self, prefix: str) -> dict[str, bytes]: ...
@@ -32,8 +31,8 @@ class TsigKeySettings(Protocol):
 
 class _Stored(msgspec.Struct, frozen=True, array_like=True):
     algorithm: str
-    """With `_LIMITED` in front if there are rules. Version 0.1.0, which knows no rules, then ignores the
-    key."""
+    """The algorithm's name, prefixed with `_LIMITED` if the key has update rules. Version 0.1.0 can't enforce
+    rules, and the prefix makes it ignore the key instead of treating it as unrestricted."""
     secret: bytes
     only: tuple[str, ...] = ()
 
@@ -42,33 +41,33 @@ _DECODER: Final = msgspec.msgpack.Decoder(_Stored)
 
 
 class TsigKeys:
-    """The stored keys (`KnownTsigKeys`)."""
+    """Looks up the cluster's TSIG keys. Implements `KnownTsigKeys`."""
 
     def __init__(self, settings: TsigKeySettings) -> None:
         self._settings = settings
 
     def get(self, name: bytes) -> TsigKey | None:
-        """The key of a folded wire name."""
+        """Return the key with this lower-cased wire-format name, or None."""
         value = self._settings.get(setting_name(name_to_text(name)))
         return None if value is None else decode_key(name, value)
 
     def all(self) -> list[TsigKey]:
-        """All keys by name."""
+        """Return all keys, ordered by name."""
         stored = self._settings.under(PREFIX)
         keys = ((name_from_text(name[len(PREFIX) :]), value) for name, value in stored.items())
         return [key for name, value in keys if (key := decode_key(name, value)) is not None]
 
     def missing(self, settings: ZoneSettings) -> tuple[str, ...]:
-        """The keys that a zone's settings name but that don't exist."""
-        of_notify = (entry.partition("#")[2] for entry in settings.notify)
-        of_acls = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
-        named = [*settings.transfer_keys, *settings.update_keys, *of_acls, *filter(None, of_notify)]
-        stored = {name: self._settings.get(setting_name(name)) for name in named}
+        """Return the names of the keys that a zone's settings refer to but that don't exist."""
+        notify_keys = (entry.partition("#")[2] for entry in settings.notify)
+        acl_keys = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
+        names = [*settings.transfer_keys, *settings.update_keys, *acl_keys, *filter(None, notify_keys)]
+        stored = {name: self._settings.get(setting_name(name)) for name in names}
         return tuple(name for name, value in stored.items() if value is None or not decode_key(b"", value))
 
 
 def setting_name(key_name: str) -> str:
-    """The name of a key's setting. Case and final dot of the key's name don't matter."""
+    """Return the name of the setting that stores a key, ignoring case and the trailing dot."""
     return PREFIX + (key_name.lower().rstrip(".") or ".")
 
 
@@ -78,32 +77,33 @@ def encode_key(key: TsigKey) -> bytes:
 
 
 def decode_key(name: bytes, value: bytes) -> TsigKey | None:
-    """None if a later version has stored the key, with an algorithm that this one doesn't know."""
+    """Decode a stored key. Return None if a newer version stored it with an algorithm that is unknown
+    here."""
     stored = _DECODER.decode(value)
     algorithm = ALGORITHMS.get(stored.algorithm.removeprefix(_LIMITED))
     return None if algorithm is None else TsigKey(name, algorithm, stored.secret, stored.only)
 
 
 def find_algorithm(name: str) -> Algorithm:
-    """Read the name of an algorithm, in any case. Raises `InputError`."""
-    wanted = name.lower().rstrip(".")
+    """Look up an algorithm by its case-insensitive name. Raises `InputError`."""
+    normalized = name.lower().rstrip(".")
     for algorithm in ALGORITHMS.values():
-        if wanted in (algorithm.text, name_to_text(algorithm.wire).rstrip(".")):
+        if normalized in (algorithm.text, name_to_text(algorithm.wire).rstrip(".")):
             return algorithm
-    raise InputError(f"the algorithm is one of {', '.join(ALGORITHMS)}")
+    raise InputError(f"the algorithm must be one of {', '.join(ALGORITHMS)}")
 
 
 def make_key(name: str, algorithm: str, secret: bytes, only: Collection[str] = ()) -> TsigKey:
-    """Read a key. Raises `InputError`, whose text never contains the secret."""
-    found = find_algorithm(algorithm)
+    """Validate user input and build a key. Raises `InputError`, whose message never contains the secret."""
+    tsig_algorithm = find_algorithm(algorithm)
     if not TSIG_SECRET_MIN_BYTES <= len(secret) <= TSIG_SECRET_BYTES:
-        raise InputError(f"a secret is {TSIG_SECRET_MIN_BYTES} to {TSIG_SECRET_BYTES} bytes")
+        raise InputError(f"the secret must be {TSIG_SECRET_MIN_BYTES} to {TSIG_SECRET_BYTES} bytes")
     if len(name) > TSIG_KEY_NAME_CHARS or not name.isascii() or not name.strip("."):
-        raise InputError(f"a key's name is a domain name of at most {TSIG_KEY_NAME_CHARS} characters")
+        raise InputError(f"the key name must be a domain name of at most {TSIG_KEY_NAME_CHARS} characters")
     try:
         wire = name_from_text(name.lower())
     except DnsWireError as error:
-        raise InputError(f"not a name for a key: {error}") from None
+        raise InputError(f"invalid key name: {error}") from None
     if len(only) > TSIG_KEY_RULES:
-        raise InputError(f"a key has at most {TSIG_KEY_RULES} rules")
-    return TsigKey(wire, found, secret, tuple(map(checked_rule, only)))
+        raise InputError(f"a key can have at most {TSIG_KEY_RULES} rules")
+    return TsigKey(wire, tsig_algorithm, secret, tuple(map(checked_rule, only)))

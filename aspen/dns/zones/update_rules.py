@@ -1,7 +1,7 @@
-"""Rules that limit the changes of a TSIG key or a token to some names and types.
+"""Update rules, which limit a TSIG key or an access token to certain names and record types.
 
-A rule is `NAME` or `NAME TYPE,TYPE…`. The name is absolute; `*.dyn.example.com` stands for all names below
-`dyn.example.com`, `_acme-challenge.*` for that label in front of any name.
+A rule has the form `NAME` or `NAME TYPE,TYPE…`, with an absolute name. `*.dyn.example.com` matches all names
+below `dyn.example.com`, and `_acme-challenge.*` matches all names that start with that label.
 """
 
 from __future__ import annotations
@@ -17,32 +17,32 @@ from aspen.limits import TSIG_KEY_RULES
 
 _ANY_NAME = b"\x01*\x00"
 _NAME = re.compile(r"\*\.?|(?:\*\.)?[^*@:]+|[^*@:]+\.\*\.?")
-"""Others would never match."""
+"""A name with at most one `*`, as its first or last label. Any other pattern would never match."""
 
 
 def checked_rule(text: str) -> str:
-    """The rule in its usual form. Raises `InputError`."""
+    """Validate a rule and return it in normalized form. Raises `InputError`."""
     name, _, types = text.strip().partition(" ")
     try:
         if not _NAME.fullmatch(name):
-            raise InputError("the name is whole, or has one `*` as its first or last label")
+            raise InputError("expected a domain name, optionally with one `*` as its first or last label")
         pattern = name_from_text(name.lower())
-        numbers = [type_number(each) for each in types.replace(",", " ").split()]
+        numbers = [type_number(type_text) for type_text in types.replace(",", " ").split()]
     except (DnsWireError, InputError) as error:
-        raise InputError(f"{text[:100]!r} is no rule (NAME or NAME TYPE,TYPE): {error}") from None
+        raise InputError(f"{text[:100]!r} is not a valid rule (NAME or NAME TYPE,TYPE): {error}") from None
     if pattern in (b"\x00", _ANY_NAME) and not numbers:
-        raise InputError("a rule for all names and types limits nothing")
+        raise InputError("a rule that matches all names and types does not restrict anything")
     return f"{name_to_text(pattern).removesuffix('.') or '.'} {types.upper()}".rstrip()
 
 
 def permits(rules: Iterable[str], owner: bytes, rrtype: int) -> bool:
-    """Whether one of the rules permits a change of this name and type."""
-    read = map(_read, rules)
-    return any(_matches(owner, pattern) and (not types or rrtype in types) for pattern, types in read)
+    """Return True if one of the rules allows changing records with this name and type."""
+    parsed = map(_parse_rule, rules)
+    return any(_matches(owner, pattern) and (not types or rrtype in types) for pattern, types in parsed)
 
 
 @lru_cache(TSIG_KEY_RULES)
-def _read(rule: str) -> tuple[bytes, frozenset[int]]:
+def _parse_rule(rule: str) -> tuple[bytes, frozenset[int]]:
     name, _, types = rule.partition(" ")
     return name_from_text(name), frozenset(map(type_number, types.replace(",", " ").split()))
 

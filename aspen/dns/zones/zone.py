@@ -1,9 +1,12 @@
-"""Zones as the code for answers, transfers and updates sees them (RFC 1034 §4.2, RFC 4034 §6).
+"""The read interface to zones, used by queries, transfers and updates (RFC 1034 §4.2, RFC 4034 §6).
 
-A zone is a tree of nodes below its apex. A node maps types to RRsets. It is empty if the name exists only
-because there are names below it (RFC 4592 §2.2.2). Names are wire names in lower case (RFC 4343), here called
-*folded*. RDATA is uncompressed and keeps its case. `ZoneReader` is the interface; `aspen.state.zones.reader`
-implements it for stored zones, `MemoryZone` for those that are made from settings.
+A zone is a tree of nodes below its apex, and a node maps record types to RRsets. An empty node is an empty
+non-terminal: a name that exists only because there are names below it (RFC 4592 §2.2.2).
+
+All names are in lower-cased wire format (RFC 4343). RDATA is uncompressed and keeps its original case.
+
+`ZoneReader` is the main interface. `aspen.state.zones.reader` implements it for stored zones, and
+`MemoryZone` for zones that are generated from the configuration.
 """
 
 from __future__ import annotations
@@ -20,21 +23,25 @@ from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import DnsWireError
 
-WILDCARD: Final = b"\x01*"  # the first label of a wildcard, RFC 4592 §2.1.1
-SOA_NUMBERS_BYTES: Final = 20  # SERIAL, REFRESH, RETRY, EXPIRE, MINIMUM end the SOA's RDATA
-# Types younger than RFC 4034 (§6.2 as amended by RFC 6840 §5.1): their RDATA is compared as it stands.
-_CASE_KEPT: Final = frozenset({47, 64, 65, 107})  # NSEC, SVCB, HTTPS, LP
-_RECORD: Final = struct.Struct(">HHHI")
-_QUESTIONED: Final = 0xC00C  # an owner: a pointer to the question's name
+WILDCARD: Final = b"\x01*"
+"""The first label of a wildcard name (RFC 4592 §2.1.1)."""
+SOA_NUMBERS_BYTES: Final = 20
+"""The size of SERIAL, REFRESH, RETRY, EXPIRE and MINIMUM, which are the last fields of an SOA record."""
+_CASE_SENSITIVE_TYPES: Final = frozenset({47, 64, 65, 107})  # NSEC, SVCB, HTTPS, LP
+"""Types whose names are not lower-cased in canonical form (RFC 4034 §6.2, as amended by RFC 6840 §5.1)."""
+_RECORD_HEADER: Final = struct.Struct(">HHHI")
+_QNAME_POINTER: Final = 0xC00C
+"""A compression pointer to the name in the question section."""
 
 
 Node = Mapping[int, RRset]
-"""Type → RRset of one name; empty for an empty non-terminal."""
+"""The RRsets of one name, by type. It is empty for an empty non-terminal."""
 
 Consistency = Literal["stale", "consistent", "leader"]
 
 Ready = tuple[int, bytes]
-"""How many records a name has of a type, and their octets for a reply whose question has that name."""
+"""An RRset that is already encoded for a response: the number of records and their wire format. The owner
+names are compression pointers to the question."""
 NO_DATA: Final[Ready] = (0, b"")
 NO_NAME: Final[Ready] = (-1, b"")
 
@@ -42,34 +49,36 @@ NO_NAME: Final[Ready] = (-1, b"")
 class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The settings of a zone.
 
-    Networks are written as `192.0.2.0/24` or `::1/128`, keys by their names.
+    Networks are written in CIDR notation, such as `192.0.2.0/24` or `::1/128`. TSIG keys are given by name.
     """
 
     enabled: bool = True
-    """A disabled zone doesn't answer."""
+    """A disabled zone is not served."""
     default_ttl_s: int = 3_600
     consistency: Consistency = "stale"
     query_acl: tuple[str, ...] = ()
-    """Networks that may query; empty: all."""
+    """The networks that may query the zone. If the list is empty, everyone may."""
     transfer_acl: tuple[str, ...] = ()
-    """Networks that may transfer the zone without a key; empty: none."""
+    """The networks that may transfer the zone, as `NETWORK`, or `NETWORK#KEY` to also require a TSIG key."""
     transfer_keys: tuple[str, ...] = ()
     update_acl: tuple[str, ...] = ()
-    """Networks that may update the zone without a key; empty: none."""
+    """The networks that may update the zone, as `NETWORK`, or `NETWORK#KEY` to also require a TSIG key."""
     update_keys: tuple[str, ...] = ()
     notify: tuple[str, ...] = ()
-    """Secondaries that receive NOTIFY, as `notification.parse_target` reads them."""
+    """The secondaries that receive NOTIFY, as `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY`."""
 
 
 class SearchedZone(Protocol):
-    """What a search needs of a zone. All names are folded."""
+    """The minimal interface that a name lookup needs from a zone."""
 
     @property
     def apex(self) -> bytes: ...
 
     def node(self, owner: bytes) -> Node | None:
-        """The node of a name at or under the apex: empty for an empty non-terminal, None for a name that does
-        not exist."""
+        """Return the node of a name in the zone, or None if the name does not exist.
+
+        The node is empty for an empty non-terminal.
+        """
         ...
 
 
@@ -77,78 +86,86 @@ class SignedZone(SearchedZone, Protocol):
     """One version of a signed zone."""
 
     def dnssec_node(self, owner: bytes) -> Node:
-        """The DNSSEC records of a name; empty if the name isn't in the NSEC chain."""
+        """Return the DNSSEC records of a name, or an empty node if the name is not in the NSEC chain."""
         ...
 
     def rrsig(self, owner: bytes, rrtype: int) -> bytes:
-        """The signature of an RRset; empty if there is none or several."""
+        """Return the RRSIG of an RRset, or empty bytes unless there is exactly one."""
         ...
 
     def gap(self, name: bytes) -> bytes:
-        """A value that is equal for exactly those names that lie between the same two names of the NSEC
-        chain."""
+        """Return an identifier of the gap in the NSEC chain that contains the name.
+
+        Two names get the same value if and only if they are between the same two names of the chain.
+        """
         ...
 
     def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
-        """The previous name of the NSEC chain, and its DNSSEC records."""
+        """Return the preceding name in the NSEC chain, with its DNSSEC records."""
         ...
 
     @property
     def nsec3param(self) -> bytes:
-        """The RDATA that says how the names of the NSEC3 chain are hashed; empty for a zone with NSEC."""
+        """The NSEC3PARAM RDATA, or empty bytes if the zone uses NSEC."""
         ...
 
     def nsec3(self, hashed: bytes) -> tuple[tuple[bytes, Node], bool]:
-        """The NSEC3 record of a hash, or the one before it, by owner; and whether it is the hash's own."""
+        """Find the NSEC3 record that matches or covers a hash.
+
+        Return its owner and node, and True if it matches the hash exactly.
+        """
         ...
 
 
 class ZoneReader(SearchedZone, Protocol):
-    """One version of a zone, which doesn't change while it is read."""
+    """A snapshot of a zone, which does not change while it is being read."""
 
     settings: ZoneSettings
     primaries: tuple[str, ...]
-    """The servers that the zone follows; none for a zone that is edited here."""
+    """The primaries of a secondary zone. The tuple is empty for a primary zone."""
     expired: bool
-    """Whether the zone follows primaries and has expired: it must not be served (RFC 1034 §4.3.5)."""
+    """True for a secondary zone that has expired and must not be served (RFC 1034 §4.3.5)."""
 
     @property
     def serial(self) -> int: ...
 
     @property
     def edition(self) -> object:
-        """Two readers of a zone have the same value if neither its settings nor its records have changed in
-        between."""
+        """An opaque version identifier, which changes whenever the zone's records or settings change."""
         ...
 
     @property
     def signed(self) -> SignedZone | None:
-        """None for an unsigned zone."""
+        """The zone's DNSSEC data, or None if the zone is unsigned."""
         ...
 
     def ready(self, owner: bytes, rrtype: int) -> Ready | None:
-        """The records of a name (as for `node`) and a type other than NS and CNAME; `NO_DATA` or `NO_NAME` if
-        there are none. None if the name has an NS or CNAME record, or must be read as a node."""
+        """Return an RRset that is already encoded for a response. This is the fast path for lookups.
+
+        `rrtype` must not be NS or CNAME. The result is `NO_NAME` if the name does not exist, and `NO_DATA` if
+        it has no records of this type. It is None if the caller must use `node` instead, for example because
+        the name has an NS or CNAME record.
+        """
         ...
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
-        """All owners with records, in canonical order (RFC 4034 §6.1), beginning with the apex."""
+        """Iterate over all names that have records, in canonical order (RFC 4034 §6.1), apex first."""
         ...
 
 
 class Zones(Protocol):
-    """The zones of a server."""
+    """All zones of a server."""
 
     def find(self, name: bytes) -> ZoneReader | None:
-        """The enabled zone with the longest apex that a folded wire name is at or under."""
+        """Return the closest enabled zone that contains the name, or None."""
         ...
 
     def get(self, apex: bytes) -> ZoneReader | None:
-        """The zone of this apex, enabled or not."""
+        """Return the zone with this apex, even if it is disabled, or None."""
         ...
 
     def has(self, apex: bytes) -> bool:
-        """Whether there is a zone of this apex, enabled or not."""
+        """Return True if a zone with this apex exists, even if it is disabled."""
         ...
 
 
@@ -157,28 +174,31 @@ class NotifyingZone(NamedTuple):
 
     apex: bytes
     targets: tuple[str, ...]
-    """As in its settings."""
+    """The entries of the `notify` setting."""
     serial: int
 
 
 def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
-    """RDATA (uncompressed) with the names in it folded where RFC 4034 §6.2 says so: two records of one
-    name and type are the same if this is the same. Raises `DnsWireError` for RDATA of wrong form."""
-    if rrtype in _CASE_KEPT:
+    """Return the canonical form of RDATA, with names lower-cased as RFC 4034 §6.2 requires.
+
+    Two records of an RRset are duplicates if their canonical forms are equal. Raises `DnsWireError` if the
+    RDATA is malformed.
+    """
+    if rrtype in _CASE_SENSITIVE_TYPES:
         return rdata
     fields = read_rdata(rdata, rrtype, 0, len(rdata))
     return b"".join(octets.lower() if kind in (NAME, PLAIN_NAME) else octets for kind, octets in fields)
 
 
 def canonical_order(name: bytes) -> tuple[bytes, ...]:
-    """The sort key of a folded wire name (RFC 4034 §6.1): its labels, beginning at the root."""
+    """Return the key that sorts names in canonical order (RFC 4034 §6.1): the labels from right to left."""
     return tuple(reversed(labels_of(name)))
 
 
 def make_rrset(rrtype: int, ttl: int, rdatas: Iterable[bytes]) -> RRset:
-    """An RRset in canonical order without duplicates; of two that differ in case, the first stays.
+    """Build an RRset in canonical order. Of records that differ only in case, the first one is kept.
 
-    Raises `DnsWireError` for RDATA of wrong form.
+    Raises `DnsWireError` if any RDATA is malformed.
     """
     unique: dict[bytes, bytes] = {}
     for rdata in rdatas:
@@ -191,18 +211,19 @@ def soa_serial(rdata: bytes) -> int:
 
 
 def soa_timers(rdata: bytes) -> tuple[int, int, int]:
-    """REFRESH, RETRY and EXPIRE in an SOA's RDATA, in seconds."""
-    refresh, retry, expire = (int.from_bytes(rdata[at : at + 4], "big") for at in range(-16, -4, 4))
+    """Return the REFRESH, RETRY and EXPIRE fields of SOA RDATA, in seconds."""
+    # The offsets count from the end, where only the four bytes of MINIMUM follow these fields.
+    refresh, retry, expire = (int.from_bytes(rdata[offset : offset + 4], "big") for offset in (-16, -12, -8))
     return refresh, retry, expire
 
 
 def negative_ttl(soa: RRset) -> int:
-    """The TTL of an SOA in a negative answer: the lower of its own and its MINIMUM (RFC 2308 §3)."""
+    """Return the TTL for negative answers: the lower of the SOA's TTL and its MINIMUM (RFC 2308 §3)."""
     return min(soa.ttl, int.from_bytes(soa.rdatas[0][-4:], "big"))
 
 
 class MemoryZone:
-    """A zone in memory (`ZoneReader`). It doesn't check the rules for records."""
+    """An immutable in-memory `ZoneReader`. It does not enforce the rules in `rules`."""
 
     primaries: tuple[str, ...] = ()
     expired = False
@@ -216,27 +237,29 @@ class MemoryZone:
         *,
         empty_names: Iterable[bytes] = (),
     ) -> None:
-        """`records` are (owner, type, TTL, uncompressed RDATA); an RRset's TTL is its lowest. Names in
-        `empty_names` (folded, in the zone) exist even without records.
+        """Build a zone from `(owner, type, TTL, RDATA)` tuples. Each RRset gets its lowest TTL.
 
-        Raises `DnsWireError` for an owner outside the zone, RDATA of wrong form, or no SOA at the apex.
+        `empty_names` are lower-cased names in the zone that exist even if they have no records.
+
+        Raises `DnsWireError` if an owner is outside the zone, RDATA is malformed, or the apex has no SOA.
         """
         self.apex = apex.lower()
         self.settings = settings or ZoneSettings()
-        gathered: dict[tuple[bytes, int], list[tuple[int, bytes]]] = {}
+        grouped: dict[tuple[bytes, int], list[tuple[int, bytes]]] = {}
         for owner, rrtype, ttl, rdata in records:
             if relative_to(owner.lower(), self.apex) is None:
-                raise DnsWireError("an owner outside its zone")
-            gathered.setdefault((owner.lower(), rrtype), []).append((ttl, rdata))
+                raise DnsWireError("an owner name is outside the zone")
+            grouped.setdefault((owner.lower(), rrtype), []).append((ttl, rdata))
         nodes: dict[bytes, dict[int, RRset]] = {}
-        for (name, rrtype), found in gathered.items():
-            ttls, rdatas = zip(*found, strict=True)
+        for (name, rrtype), ttls_and_rdatas in grouped.items():
+            ttls, rdatas = zip(*ttls_and_rdatas, strict=True)
             nodes.setdefault(name, {})[rrtype] = make_rrset(rrtype, min(ttls), rdatas)
+        # Add the empty non-terminals between each name and the apex.
         for name in (*nodes, *empty_names):
             for offset in label_offsets(name[: len(name) - len(self.apex)] + b"\x00"):
                 nodes.setdefault(name[offset:], {})
         if SOA not in nodes.get(self.apex, {}):
-            raise DnsWireError("a zone without SOA")
+            raise DnsWireError("the zone has no SOA record")
         self._nodes = nodes
 
     @property
@@ -245,7 +268,7 @@ class MemoryZone:
 
     @property
     def edition(self) -> object:
-        return self  # it never changes
+        return self  # The zone never changes.
 
     def node(self, owner: bytes) -> Node | None:
         return self._nodes.get(owner)
@@ -259,8 +282,8 @@ class MemoryZone:
         rrset = node.get(rrtype)
         if rrset is None:
             return NO_DATA
-        head = _RECORD.pack(_QUESTIONED, rrtype, CLASS_IN, rrset.ttl)
-        records = [head + len(rdata).to_bytes(2, "big") + rdata for rdata in rrset.rdatas]
+        header = _RECORD_HEADER.pack(_QNAME_POINTER, rrtype, CLASS_IN, rrset.ttl)
+        records = [header + len(rdata).to_bytes(2, "big") + rdata for rdata in rrset.rdatas]
         return len(records), b"".join(records)
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:

@@ -1,16 +1,21 @@
-"""Master files (RFC 1035 §5), read piece by piece and written line by line.
+"""An incremental parser and a writer for zone files (RFC 1035 §5).
 
-An entry is a line, or several where parentheses hold them together. `;` begins a comment, quotes
-group, `\\X` and `\\DDD` escape (RFC 1035 §5.1). A record is `[owner] [TTL] [class] type RDATA`, TTL
-and class in either order; a line that begins with a blank has the owner before. TTLs may have units.
+An *entry* is one line, or several lines that are joined by parentheses. It is either a directive or a record
+of the form `[owner] [TTL] [class] type RDATA`, where the TTL and the class may be swapped. A line that starts
+with whitespace reuses the previous owner. `;` starts a comment, and `\\X` and `\\DDD` are escapes.
 
-Where a record has no TTL, BIND's rule holds: that of `$TTL` (RFC 2308 §4); else the SOA's MINIMUM, if the
-SOA had no TTL either, as in files of Windows DNS; else the last one stated (RFC 1035 §5.1).
+A record without a TTL gets the first of these values that is available, as in BIND:
 
-`$GENERATE 1-3/2 host$ A 192.0.2.${10}` makes `host1 A 192.0.2.11` and `host3 A 192.0.2.13`, as in BIND. `$`
-is the number; `${offset,width,base}` adds to it and says how it is written; `$$` and `\\$` are a dollar sign.
+1. The value of `$TTL` (RFC 2308 §4).
+2. The SOA's MINIMUM, if the SOA had no TTL either. Windows DNS writes such files.
+3. The last explicit TTL (RFC 1035 §5.1).
 
-`$INCLUDE` would read files of the server: `cli.includes` puts the other file's text in its place before.
+`$GENERATE` also works as in BIND. `$GENERATE 1-3/2 host$ A 192.0.2.${10}` produces `host1 A 192.0.2.11` and
+`host3 A 192.0.2.13`. `$` is the counter, `${offset,width,base}` shifts and formats it, and `$$` or `\\$` is a
+literal dollar sign.
+
+`$INCLUDE` is rejected, because it would read files on the server. Instead, `aspen.cli.zone.includes` inlines
+the file on the client, between the markers `$INCLUDED` and `$INCLUDED end`.
 """
 
 from __future__ import annotations
@@ -31,200 +36,209 @@ from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
 from aspen.limits import MASTER_ENTRY_BYTES, MASTER_GENERATED_RECORDS
 
-_SPECIAL: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
+_NEEDS_TOKENIZER: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
+"""Characters that need the full tokenizer. Other lines are simply split at whitespace."""
 _TTL_START: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
 _CLASSES: Final = frozenset({"IN", "CLASS1"})
 _OTHER_CLASSES: Final = frozenset({"CH", "HS", "CS", "NONE", "ANY"})
 _BLANKS: Final = (" ", "\t")
-_ALIAS: Final = ";aspen "
-"""Begins the ALIAS records of exported zones, which are comments to other servers."""
+_ALIAS_PREFIX: Final = ";aspen "
+"""The prefix of an exported ALIAS record, which makes it a comment for other servers."""
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
-_OTHER_BLANK: Final = re.compile(r"[^\S\x00-\x7f]")
-_NAMES_KEPT: Final = 256
+_UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
+_OWNER_CACHE_SIZE: Final = 256
 _RANGE: Final = re.compile(r"(\d{1,9})-(\d{1,9})(?:/(\d{1,9}))?", re.ASCII)
-_NUMBER: Final = re.compile(r"\\.|\$\$|\$(?:\{([^}]*)\}?)?", re.DOTALL)
+_PLACEHOLDER: Final = re.compile(r"\\.|\$\$|\$(?:\{([^}]*)\}?)?", re.DOTALL)
 _FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re.ASCII)
 _WIDTH_MAX: Final = 255
 
 
 class MasterRecord(NamedTuple):
+    """A record and its position in the zone file."""
+
     line: int
-    """The first line of the record's entry, counted from 1."""
+    """The number of the line on which the record starts, counting from 1."""
     record: ZoneRecord
 
 
 class MasterFileReader:
-    """Reads a master file in pieces. Call `feed` for each, then `finish`. Both return records."""
+    """Parses a zone file incrementally. Call `feed` for each chunk and then `finish`; both yield records."""
 
     def __init__(
-        self, origin: bytes, default_ttl_s: int, on_mistake: Callable[[MasterFileError], None]
+        self, origin: bytes, default_ttl_s: int, on_error: Callable[[MasterFileError], None]
     ) -> None:
-        """`origin` is a wire name: what relative names are relative to at first. Unless `on_mistake`
-        raises, the entry is left out and reading goes on."""
+        """`origin` is the initial origin, in wire format.
+
+        `on_error` is called for each invalid entry. If it returns, the parser skips the entry and continues.
+        """
         self._origin = origin
         self._default_ttl = default_ttl_s
-        self._mistake = on_mistake
-        self._stated_ttl: int | None = None
-        """The TTL of `$TTL`, or the MINIMUM of an SOA without a TTL."""
+        self._on_error = on_error
+        self._file_ttl: int | None = None
+        """The value of `$TTL`, or the MINIMUM of an SOA record that has no TTL."""
         self._last_ttl: int | None = None
         self._owner: bytes | None = None
-        self._outside: list[tuple[bytes, bytes | None]] = []
-        """Origin and owner of the files that include this one."""
-        self._text = MasterText()
-        self._rest = ""
+        self._include_stack: list[tuple[bytes, bytes | None]] = []
+        """The origin and owner to restore at the end of each included file."""
+        self._decoder = MasterText()
+        self._partial_line = ""
         self._line = 0
-        # The entry that is being gathered, while parentheses are open.
+        # The state of the current entry, which spans several lines while parentheses are open.
         self._entry: list[str] = []
         self._entry_line = 0
-        self._entry_blank = False
+        self._entry_omits_owner = False
         self._entry_bytes = 0
         self._depth = 0
-        self._is_spoilt = False
-        """Whether a mistake was reported for this entry."""
+        self._entry_failed = False
+        """True if an error has been reported for the current entry."""
         self._generated: Iterator[str] | None = None
-        """The entries that a `$GENERATE` has made."""
+        """The pending entries from a `$GENERATE` directive."""
         self.aliases: list[RecordChange] | None = None
-        """Receives the ALIAS records. Without a list they are mistakes."""
+        """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
 
     def feed(self, data_untrusted: bytes) -> Iterator[MasterRecord]:
-        """Raises `MasterFileError` for what leaves the rest unreadable."""
-        return self._records(self._decoded(data_untrusted))
+        """Parse the next chunk. Raises `MasterFileError` for an error that makes it impossible to
+        continue."""
+        return self._parse_text(self._decode(data_untrusted))
 
     def finish(self) -> Iterator[MasterRecord]:
-        """Raises `MasterFileError` for what leaves the rest unreadable."""
-        yield from self._records(self._decoded(b"", final=True) + "\n")
+        """Parse any remaining input. Raises `MasterFileError` as `feed` does."""
+        yield from self._parse_text(self._decode(b"", final=True) + "\n")
         if self._depth:
-            self._mistake(MasterFileError(self._entry_line, "a parenthesis is not closed"))
+            self._on_error(MasterFileError(self._entry_line, "a parenthesis is not closed"))
 
-    def _decoded(self, data_untrusted: bytes, final: bool = False) -> str:
+    def _decode(self, data_untrusted: bytes, final: bool = False) -> str:
         try:
-            return self._text.decode(data_untrusted, final)
+            return self._decoder.decode(data_untrusted, final)
         except InputError as error:
             raise MasterFileError(self._line + 1, str(error)) from None
 
-    def _records(self, text: str) -> Iterator[MasterRecord]:
-        *lines, self._rest = (self._rest + text).split("\n")
+    def _parse_text(self, text: str) -> Iterator[MasterRecord]:
+        *lines, self._partial_line = (self._partial_line + text).split("\n")
         for line in lines:
             self._line += 1
             if len(line) > MASTER_ENTRY_BYTES:
-                raise _too_long(self._line)
-            record = self._take(line)
+                raise _line_too_long(self._line)
+            record = self._parse_line(line)
             if record is not None:
                 yield record
             elif self._generated is not None:
                 yield from self._generate(self._generated)
-        if len(self._rest) > MASTER_ENTRY_BYTES:
-            raise _too_long(self._line + 1)
+        if len(self._partial_line) > MASTER_ENTRY_BYTES:
+            raise _line_too_long(self._line + 1)
 
     # --- lines and entries --------------------------------------------------------------------
 
-    def _take(self, line: str) -> MasterRecord | None:
-        """The record that ends on this line, if any."""
+    def _parse_line(self, line: str) -> MasterRecord | None:
+        """Process one line. Return the record that ends on it, if any."""
         if not self._depth:
-            if not _SPECIAL.search(line):
+            if not _NEEDS_TOKENIZER.search(line):
                 words = line.split()
-                return self._read(words, self._line, line.startswith(_BLANKS)) if words else None
-            if line.startswith(_ALIAS) and self.aliases is not None:
-                return self._take(line.removeprefix(_ALIAS))
-            self._entry, self._entry_line, self._entry_bytes = [], self._line, 0
-            self._entry_blank = line.startswith(_BLANKS)
-            self._is_spoilt = False
+                return self._parse_entry(words, self._line, line.startswith(_BLANKS)) if words else None
+            if line.startswith(_ALIAS_PREFIX) and self.aliases is not None:
+                return self._parse_line(line.removeprefix(_ALIAS_PREFIX))
+            self._entry = []
+            self._entry_line = self._line
+            self._entry_bytes = 0
+            self._entry_omits_owner = line.startswith(_BLANKS)
+            self._entry_failed = False
         self._entry_bytes += len(line) + 1
         if self._entry_bytes > MASTER_ENTRY_BYTES:
             raise MasterFileError(self._entry_line, f"an entry is longer than {MASTER_ENTRY_BYTES} bytes")
         try:
-            self._scan(line)
+            self._tokenize(line)
         except InputError as error:
-            self._is_spoilt = True  # and over where its parentheses end
-            self._mistake(MasterFileError(self._line, str(error)))
-        if self._depth or self._is_spoilt or not self._entry:
+            self._entry_failed = True  # Skip the rest of the entry, up to its closing parenthesis.
+            self._on_error(MasterFileError(self._line, str(error)))
+        if self._depth or self._entry_failed or not self._entry:
             return None
-        entry, self._entry = self._entry, []
-        return self._read(entry, self._entry_line, self._entry_blank)
+        entry = self._entry
+        self._entry = []
+        return self._parse_entry(entry, self._entry_line, self._entry_omits_owner)
 
-    def _scan(self, line: str) -> None:
+    def _tokenize(self, line: str) -> None:
         for match in WORD.finditer(line):
-            raw = match.group()
-            if raw.startswith(";"):
+            word = match.group()
+            if word.startswith(";"):
                 return
-            if raw == "(":
+            if word == "(":
                 self._depth += 1
-            elif raw == ")":
+            elif word == ")":
                 if not self._depth:
-                    raise InputError("a parenthesis is closed that was not opened")
+                    raise InputError("a closing parenthesis has no matching opening one")
                 self._depth -= 1
-            elif raw == '"':
+            elif word == '"':
                 raise InputError("a quote is not closed on its line")
-            elif raw == "\\":
-                raise InputError("a backslash stands at the end of the line")
+            elif word == "\\":
+                raise InputError("the line ends with a backslash")
             else:
-                self._entry.append(raw)
+                self._entry.append(word)
 
     # --- entries ------------------------------------------------------------------------------
 
-    def _read(self, words: list[str], line: int, blank: bool) -> MasterRecord | None:
+    def _parse_entry(self, words: list[str], line: int, omits_owner: bool) -> MasterRecord | None:
         try:
-            if not blank and words[0].startswith("$"):
-                self._directive(words[0], words[1:])
+            if not omits_owner and words[0].startswith("$"):
+                self._apply_directive(words[0], words[1:])
                 return None
-            record = self._record(words, blank)
+            record = self._parse_record(words, omits_owner)
             return None if record is None else MasterRecord(line, record)
         except InputError as error:
             if words[2:4] == ["ANY", "TSIG"]:
-                return None  # the signature of a transfer that dig has written to the file
-            # Windows writes before the TTL when a dynamic record was refreshed: `dnscmd` with /ZoneExport
-            # and /ZonePrint.
-            others = [word for word in words if not word.startswith(("[AGE:", "[Aging:"))]
-            if len(others) < len(words):
-                return self._read(others, line, blank)
+                return None  # dig includes the TSIG record when it saves a signed transfer.
+            # Windows (`dnscmd /ZoneExport` and `/ZonePrint`) writes a timestamp before a dynamic record's
+            # TTL.
+            without_age = [word for word in words if not word.startswith(("[AGE:", "[Aging:"))]
+            if len(without_age) < len(words):
+                return self._parse_entry(without_age, line, omits_owner)
             reason = str(error)
-            if _OTHER_BLANK.search("".join(words)):  # copied from a page or a document
-                reason += "; only spaces and tabs separate words, and here is another blank"
+            if _UNICODE_SPACE.search("".join(words)):  # Probably pasted from a web page or a document.
+                reason += "; the line contains a Unicode space, but only spaces and tabs separate fields"
             if _TINYDNS.match(words[0]):
-                reason = "this is a line of tinydns, not of a master file: import the zone --from its axfrdns"
+                reason = "this is tinydns data, not a zone file; import the zone from axfrdns with --from"
             rule = error.rule if isinstance(error, ZoneRuleError) else "syntax"
-            self._mistake(MasterFileError(line, reason, rule))
+            self._on_error(MasterFileError(line, reason, rule))
             return None
 
-    def _directive(self, name: str, arguments: list[str]) -> None:
+    def _apply_directive(self, name: str, arguments: list[str]) -> None:
         match name.upper(), arguments:
             case "$ORIGIN", [origin]:
                 self._origin = parse_name(origin, self._origin)
             case "$TTL", [ttl]:
-                self._stated_ttl = parse_ttl(ttl)
+                self._file_ttl = parse_ttl(ttl)
             case "$GENERATE", [_, _, *rest] if ALIASES.isdisjoint(word.upper() for word in rest[:-1]):
-                self._generated = _expanded(arguments)
+                self._generated = _expand_generate(arguments)
             case "$INCLUDED", []:
-                self._outside.append((self._origin, self._owner))
-            case "$INCLUDED", ["end"] if self._outside:
-                self._origin, self._owner = self._outside.pop()
+                self._include_stack.append((self._origin, self._owner))
+            case "$INCLUDED", ["end"] if self._include_stack:
+                self._origin, self._owner = self._include_stack.pop()
             case "$INCLUDE", _:
-                raise InputError("$INCLUDE is read by `aspen zone import`, from the folder of the first file")
-            case "$GENERATE", _:
                 raise InputError(
-                    "$GENERATE is followed by a range, an owner, a type other than ALIAS, and data"
+                    "$INCLUDE is supported only by `aspen zone import`, for files in the zone file's folder"
                 )
+            case "$GENERATE", _:
+                raise InputError("$GENERATE requires a range, an owner, a type other than ALIAS, and data")
             case "$ORIGIN", _:
-                raise InputError(f"{name} is followed by one name")
+                raise InputError(f"{name} requires exactly one name")
             case "$TTL", _:
-                raise InputError(f"{name} is followed by one TTL")
+                raise InputError(f"{name} requires exactly one TTL")
             case _:
-                raise InputError(f"{name} is not a directive ($ORIGIN, $TTL, $GENERATE and $INCLUDE are)")
+                raise InputError(f"unknown directive {name} (expected $ORIGIN, $TTL, $GENERATE or $INCLUDE)")
 
     def _generate(self, entries: Iterator[str]) -> Iterator[MasterRecord]:
         self._generated = None
         owner = self._owner
         for entry in entries:
-            record = self._read(split_words(entry), self._line, blank=False)
+            record = self._parse_entry(split_words(entry), self._line, omits_owner=False)
             if record is None:
-                break  # the others have the same mistake
+                break  # The remaining entries would repeat the same error.
             yield record
         self._owner = owner
 
-    def _record(self, words: list[str], blank: bool) -> ZoneRecord | None:
+    def _parse_record(self, words: list[str], omits_owner: bool) -> ZoneRecord | None:
         position = 0
-        if not blank:
-            self._owner = _owner_name(words[0], self._origin)
+        if not omits_owner:
+            self._owner = _parse_owner(words[0], self._origin)
             position = 1
         owner = self._owner
         if owner is None:
@@ -232,23 +246,23 @@ class MasterFileReader:
         ttl: int | None = None
         has_class = False
         while position < len(words):
-            raw = words[position]
-            if ttl is None and raw[0].isdigit() and _TTL_START.fullmatch(raw):
-                ttl = parse_ttl(raw)
-            elif not has_class and raw.upper() in _CLASSES:
+            word = words[position]
+            if ttl is None and word[0].isdigit() and _TTL_START.fullmatch(word):
+                ttl = parse_ttl(word)
+            elif not has_class and word.upper() in _CLASSES:
                 has_class = True
-            elif raw.upper() in _OTHER_CLASSES or (raw.upper().startswith("CLASS") and raw[5:].isdigit()):
-                raise InputError(f"the class is {raw}; zones are of class IN")
+            elif word.upper() in _OTHER_CLASSES or (word.upper().startswith("CLASS") and word[5:].isdigit()):
+                raise InputError(f"the class is {word}, but only class IN is supported")
             else:
                 break
             position += 1
         if position == len(words):
-            raise InputError("the type is missing: a record is [owner] [TTL] [class] type data")
+            raise InputError("the type is missing; expected [owner] [TTL] [class] type data")
         if words[position].startswith('"'):
             raise InputError(f"the type is missing before {words[position]}")
         if words[position].upper() in ALIASES and self.aliases is not None:
             if len(words) != position + 2:
-                raise InputError("an ALIAS has one target")
+                raise InputError("an ALIAS must have exactly one target")
             target = name_to_text(parse_name(words[position + 1], self._origin))
             self.aliases.append(RecordChange("set", name_to_text(owner), "ALIAS", (target,), ttl))
             return None
@@ -256,68 +270,75 @@ class MasterFileReader:
         rdata = parse_rdata(rrtype, words[position + 1 :], self._origin)
         if ttl is not None:
             self._last_ttl = ttl
-        elif self._stated_ttl is not None:
-            ttl = self._stated_ttl
+        elif self._file_ttl is not None:
+            ttl = self._file_ttl
         elif self._last_ttl is not None:
             ttl = self._last_ttl
         elif rrtype == SOA:
-            ttl = self._stated_ttl = int.from_bytes(rdata[-4:], "big")
+            ttl = self._file_ttl = int.from_bytes(rdata[-4:], "big")
         else:
             ttl = self._default_ttl
         return ZoneRecord(owner, rrtype, ttl, rdata)
 
 
-@lru_cache(_NAMES_KEPT)  # most names are on several lines
-def _owner_name(text: str, origin: bytes) -> bytes:
+@lru_cache(_OWNER_CACHE_SIZE)  # Most owner names occur on several lines.
+def _parse_owner(text: str, origin: bytes) -> bytes:
     return parse_name(text, origin).lower()
 
 
-def _too_long(line: int) -> MasterFileError:
+def _line_too_long(line: int) -> MasterFileError:
     return MasterFileError(line, f"a line is longer than {MASTER_ENTRY_BYTES} bytes")
 
 
-def _expanded(words: list[str]) -> Iterator[str]:
-    """The lines that `$GENERATE` with these `words` makes. Raises `InputError` before the first one."""
+def _expand_generate(words: list[str]) -> Iterator[str]:
+    """Return the entries that a `$GENERATE` directive expands to. Raises `InputError` if it is invalid."""
     if len(words) < 4:
-        raise InputError("$GENERATE is followed by a range, an owner, a type and data")
-    found = _RANGE.fullmatch(words[0])
-    if found is None:
-        raise InputError(f"{words[0]!r} is not a range: start-stop or start-stop/step")
-    start, stop, step = int(found[1]), int(found[2]), int(found[3] or 1)
+        raise InputError("$GENERATE requires a range, an owner, a type and data")
+    match = _RANGE.fullmatch(words[0])
+    if match is None:
+        raise InputError(f"{words[0]!r} is not a range; expected start-stop or start-stop/step")
+    start = int(match[1])
+    stop = int(match[2])
+    step = int(match[3] or 1)
     if stop < start or step < 1:
         raise InputError(f"the range {words[0]} is empty")
     numbers = range(start, stop + 1, step)
     if len(numbers) > MASTER_GENERATED_RECORDS:
-        raise InputError(f"$GENERATE makes at most {MASTER_GENERATED_RECORDS} records, not {len(numbers)}")
+        raise InputError(
+            f"$GENERATE can create at most {MASTER_GENERATED_RECORDS} records, not {len(numbers)}"
+        )
     data = words[-1]
-    if is_quoted(data):  # quotes hold the data together, and aren't part of it
+    if is_quoted(data):  # The quotes only group the data, and are not part of it.
         data = data[1:-1].replace('\\"', '"')
     template = " ".join((*words[1:-1], data))
-    _with_number(template, start)
-    return (_with_number(template, number) for number in numbers)
+    _substitute(template, start)  # Raise now, rather than during iteration, if the template is invalid.
+    return (_substitute(template, number) for number in numbers)
 
 
-def _with_number(template: str, number: int) -> str:
-    def shown(match: re.Match[str]) -> str:
+def _substitute(template: str, number: int) -> str:
+    def replace(match: re.Match[str]) -> str:
         if match[0].startswith("\\"):
             return match[0]
         if match[0] == "$$":
             return "\\$"
-        return str(number) if match[1] is None else _formatted(match[1], number)
+        return str(number) if match[1] is None else _format_counter(match[1], number)
 
-    return _NUMBER.sub(shown, template)
+    return _PLACEHOLDER.sub(replace, template)
 
 
-def _formatted(how: str, number: int) -> str:
-    found = _FORMAT.fullmatch(how)
-    if found is None or int(found[2] or 0) > _WIDTH_MAX:
-        raise InputError(f"${{{how}}} is not ${{offset,width,base}}, with a base of d, o, x, X, n or N")
-    value, width, base = number + int(found[1]), int(found[2] or 0), found[3] or "d"
+def _format_counter(modifier: str, number: int) -> str:
+    """Format the counter according to the `offset,width,base` between the braces of `${…}`."""
+    match = _FORMAT.fullmatch(modifier)
+    if match is None or int(match[2] or 0) > _WIDTH_MAX:
+        raise InputError(f"${{{modifier}}} is not ${{offset,width,base}}, with a base of d, o, x, X, n or N")
+    value = number + int(match[1])
+    width = int(match[2] or 0)
+    base = match[3] or "d"
     if base not in "nN":
         return f"{value:0{width}{base}}"
     if value < 0:
-        raise InputError(f"${{{how}}} is negative for {number}")
-    # One hexadecimal digit for each label, the last first, as under ip6.arpa; the dots count for the width.
+        raise InputError(f"${{{modifier}}} is negative for {number}")
+    # Nibble format, as in ip6.arpa: one hex digit per label, in reverse order. The width includes the dots.
     digits = f"{value:0{(width + 1) // 2}{'x' if base == 'n' else 'X'}}"
     text = ".".join(reversed(digits))
     return text + "." if len(text) < width else text
@@ -329,27 +350,30 @@ def _formatted(how: str, number: int) -> str:
 def write_master_file(
     apex: bytes, nodes: Iterable[tuple[bytes, Node]], aliases: Iterable[tuple[bytes, int, str]] = ()
 ) -> Iterator[str]:
-    """Lines (with their newlines) of a zone given in canonical order; SOA first, as readers want it. An alias
-    has an owner, TTL and target."""
+    """Yield the lines of a zone file, including their newlines.
+
+    `nodes` must be in canonical order. The SOA record is written first, as parsers expect. `aliases` are
+    `(owner, TTL, target)` tuples.
+    """
     yield f"$ORIGIN {name_to_text(apex)}\n"
     for owner, node in nodes:
         name = owner_text(owner, apex)
         for rrtype in sorted(node, key=lambda rrtype: (rrtype != SOA, rrtype)):
             rrset = node[rrtype]
-            kind = type_name(rrtype)
+            type_text = type_name(rrtype)
             for rdata in rrset.rdatas:
-                yield f"{name}\t{rrset.ttl}\tIN\t{kind}\t{format_rdata(rrtype, rdata)}\n"
+                yield f"{name}\t{rrset.ttl}\tIN\t{type_text}\t{format_rdata(rrtype, rdata)}\n"
     for owner, ttl, target in aliases:
-        yield f"{_ALIAS}{owner_text(owner, apex)}\t{ttl}\tIN\tALIAS\t{target}\n"
+        yield f"{_ALIAS_PREFIX}{owner_text(owner, apex)}\t{ttl}\tIN\tALIAS\t{target}\n"
 
 
 def owner_text(owner: bytes, apex: bytes) -> str:
-    """An owner relative to its zone; `@` for the apex."""
+    """Format an owner name relative to its zone, or as `@` for the apex."""
     relative = relative_to(owner, apex)
     return name_to_text(relative + b"\0")[:-1] if relative else "@"
 
 
 def record_text(record: ZoneRecord) -> str:
-    """One record as dig prints it, in one line without tabs."""
+    """Format a record as dig does, but with spaces instead of tabs."""
     owner, rrtype, ttl, rdata = record
     return f"{name_to_text(owner)} {ttl} IN {type_name(rrtype)} {format_rdata(rrtype, rdata)}"
