@@ -7,7 +7,7 @@ __version__: str
 if not TYPE_CHECKING:
 
     def __getattr__(name):
-        """`__version__` is looked up when it is used: short commands don't need it."""
+        """Compute `__version__` on demand, because it is slow and most commands don't need it."""
         if name != "__version__":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from aspen.build import version

@@ -1,6 +1,6 @@
-"""This build: its version, and whether it has compiled modules.
+"""Reports Aspen's version and whether this installation has compiled modules.
 
-Hatchling takes the version from here. It runs this file alone, so nothing of Aspen is imported.
+Hatchling reads the package version by running this file on its own, so it must not import from `aspen`.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import Final
 
 RELEASE: Final = "0.1.0"
 RELEASE_COMMITS: Final = 507
-"""`git rev-list --count` of the last release, to number the commits after it."""
+"""The `git rev-list --count` of the last release. Later commits are numbered relative to it."""
 VERSION_VARIABLE: Final = "ASPEN_BUILD_VERSION"
-"""Tells the version to builds without git."""
+"""The environment variable that provides the version when a source tree is built without git."""
 _SOURCE: Final = Path(__file__).parents[1]
 
 
 @cache
 def version() -> str:
-    """For instance `0.1.0.post488+g0a5793d`: 488 commits after release 0.1.0, at commit 0a5793d."""
+    """Return the version, such as `0.1.0.post488+g0a5793d` (commit 0a5793d, 488 commits after 0.1.0)."""
     if _is_checkout():
         return os.environ.get(VERSION_VARIABLE) or _version_of_checkout()
     from importlib.metadata import version as installed  # slow to import
@@ -40,25 +40,25 @@ def _version_of_checkout() -> str:
         after = int(_git("rev-list", "--count", "HEAD")) - RELEASE_COMMITS
     except (OSError, subprocess.CalledProcessError):
         return f"{RELEASE}+unknown"
-    if shallow == "true":  # its history begins too late to count commits
+    if shallow == "true":  # a shallow clone lacks the history needed to count commits
         return f"{RELEASE}+g{commit}"
     return f"{RELEASE}.post{after}+g{commit}" if after else RELEASE
 
 
 def _git(*words: str) -> str:
-    # Named by its path, a repository may belong to another user: `make install` runs as root.
+    # With --git-dir, git accepts a repository that belongs to another user. `make install` runs as root.
     command = ["git", f"--git-dir={_SOURCE / '.git'}", *words]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603  constants
 
 
 def describe() -> str:
-    """The version, and if no modules are compiled, how to get them."""
+    """Return the version, followed by a hint if the compiled modules are missing."""
     if find_spec("aspen_dns__mypyc") is not None:
         return f"aspen {version()}"
-    way = "Debian: apt-get install gcc python3-dev, then install Aspen again"
+    hint = "Debian: apt-get install gcc python3-dev, then install Aspen again"
     if _is_checkout():
-        way = "`make install` compiles them"
-    return f"aspen {version()}\nWithout compiled modules, it needs up to a third more processor time ({way})."
+        hint = "`make install` compiles them"
+    return f"aspen {version()}\nWithout compiled modules, Aspen needs up to a third more CPU time ({hint})."
 
 
 if __name__ == "__main__":

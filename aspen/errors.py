@@ -1,25 +1,27 @@
-"""All exceptions that Aspen raises on purpose.
+"""The exceptions that cross package boundaries, including all those of the public Python API.
+
+A few exceptions that are only used within one package are defined there instead.
 
 ::
 
     AspenError
-    ├── InvariantViolation      a bug in Aspen: the node must stop
-    ├── ConfigError             settings can't be used
+    ├── InvariantViolation      a bug in Aspen; the node must stop
+    ├── ConfigError             invalid settings
     │   └── CertificateError
-    ├── InputError              the sender's fault: HTTP status 400, or an RCODE
+    ├── InputError              invalid input, answered with HTTP status 400 or an RCODE
     │   ├── IdentityError, DnsWireError, RaftWireError, ZoneRuleError, MasterFileError
     │   ├── CodedInputError     PacketError, GossipError, TicketError, RelayError, HandshakeError
     │   └── CommandError        CommandTooLarge
     ├── BackupError, CannotSign
-    ├── HttpError               an HTTP request is refused
-    ├── StorageError            the disk or LMDB failed: StorageFull, StorageSetBack
+    ├── HttpError               a rejected HTTP request
+    ├── StorageError            a disk or LMDB failure: StorageFull, StorageSetBack
     ├── RemovedError, DuplicateNodeError, JoinError, NetworkError
-    ├── ClientError             what the HTTP client raises: one class for each kind of outcome
-    └── StatusError             each class has one `code` and one HTTP status
-        ├── ProposalError       a write did not certainly happen
-        ├── ZoneError           what `ZoneStore` raises
-        ├── ControlPlaneError   what `ClusterController` raises
-        └── KeyValueStoreError  what `KeyValueStore` raises
+    ├── ClientError             raised by `aspen.client`, with a subclass for each outcome
+    └── StatusError             each subclass has a fixed `code` and HTTP status
+        ├── ProposalError       a write failed, or its outcome is unknown
+        ├── ZoneError           raised by `ZoneStore`
+        ├── ControlPlaneError   raised by `ClusterController`
+        └── KeyValueStoreError  raised by `KeyValueStore`
 """
 
 from __future__ import annotations
@@ -27,18 +29,18 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple
 
-_COME_BACK = (
+_REJOIN_HINT = (
     "To use this machine again: run `aspen cluster remove` if the node is still a member, delete its data "
     "directory with identity.key, and join as a new node"
 )
 
 
 class AspenError(Exception):
-    """The base class."""
+    """Base class of Aspen's exceptions."""
 
 
 class CodedError(AspenError):
-    """An error with several causes. `code` names the cause, for programs and counters."""
+    """An error with several possible causes. `code` identifies the cause for programs and metrics."""
 
     def __init__(self, code: str, reason: str) -> None:
         super().__init__(reason)
@@ -46,17 +48,17 @@ class CodedError(AspenError):
 
 
 class InvariantViolation(AspenError):
-    """A condition that must always hold doesn't: a bug in Aspen."""
+    """An internal invariant was violated. This indicates a bug in Aspen."""
 
 
 def invariant(condition: object, message: str) -> None:
-    """Raise `InvariantViolation` unless `condition` holds. Checked in production too."""
+    """Raise `InvariantViolation` if `condition` is false. Unlike `assert`, this is never optimized away."""
     if not condition:
         raise InvariantViolation(message)
 
 
 class ConfigError(AspenError):
-    """Settings can't be used. The message has all `problems`, each with the setting and its source."""
+    """The configuration is invalid. `problems` has one message per error, naming its setting and source."""
 
     def __init__(self, *problems: str) -> None:
         super().__init__("; ".join(problems))
@@ -64,35 +66,35 @@ class ConfigError(AspenError):
 
 
 class CertificateError(ConfigError):
-    """A certificate, or its private key, can't be used."""
+    """A certificate or its private key is unusable."""
 
 
 class RateLimited(CertificateError):
-    """A certificate authority has received too many requests."""
+    """The CA rejected a request because of its rate limit."""
 
     def __init__(self, reason: str, retry_after_s: int) -> None:
-        """`retry_after_s` is 0 if the authority doesn't say when to try again."""
+        """`retry_after_s` is 0 if the CA didn't say when to retry."""
         super().__init__(reason)
         self.retry_after_s = retry_after_s
 
 
 class CannotSign(AspenError):
-    """An answer can't be signed now (`aspen.dns.dnssec.online`)."""
+    """Online signing of a response is not possible at the moment (see `aspen.dns.dnssec.online`)."""
 
 
-# --- input from outside ---------------------------------------------------------------------------
+# --- invalid input --------------------------------------------------------------------------------
 
 
 class InputError(AspenError):
-    """Bytes or text from outside are invalid. Nothing was changed."""
+    """External input is invalid. Nothing was changed."""
 
 
 class IdentityError(InputError):
-    """Not an identity key, public key or z-base-32 text."""
+    """An identity key, a public key or a z-base-32 string is invalid."""
 
 
 class DnsWireError(InputError):
-    """Not a well-formed DNS message (RFC 1035 §4). `rcode` is what to answer with."""
+    """A DNS message is malformed (RFC 1035 §4). `rcode` is the response code, FORMERR by default."""
 
     def __init__(self, reason: str, rcode: int = 1) -> None:
         super().__init__(reason)
@@ -100,28 +102,30 @@ class DnsWireError(InputError):
 
 
 class RaftWireError(InputError):
-    """Not a Raft frame, or one over the limits."""
+    """A Raft frame is malformed or exceeds a limit."""
 
 
 class CodedInputError(CodedError, InputError):
-    """Input that can be wrong in several ways."""
+    """Invalid input, with a `code` that identifies what is wrong."""
 
 
 class PacketError(CodedInputError):
-    """Not a valid pkarr signed packet. `code` is the check that failed: `key`, `size`, `signature`,
-    `timestamp` or `dns`."""
+    """A pkarr signed packet is invalid.
+
+    `code` names the check that failed: `key`, `size`, `signature`, `timestamp` or `dns`.
+    """
 
 
 class GossipError(CodedInputError):
-    """Not a gossip message, or an announcement that fails verification. `code` names the counter."""
+    """A gossip message is malformed, or an announcement failed verification. `code` is a metric label."""
 
 
 class TicketError(CodedInputError):
-    """Not a ticket, or an invalid one. `code`: `malformed`, `forged`, `expired`, `not_yet`, `foreign`."""
+    """A join ticket is invalid. `code` is `malformed`, `forged`, `expired`, `not_yet` or `foreign`."""
 
 
 class RelayError(CodedInputError):
-    """A relay or its client refuses the other.
+    """A NAT relay rejected a client, or a client rejected the relay.
 
     `code` is one of `malformed`, `too_large`, `version`, `wrong_name`, `wrong_key`, `not_allowed`, `full`,
     `timeout`, `replaced`, `stopping`.
@@ -129,11 +133,11 @@ class RelayError(CodedInputError):
 
 
 class HandshakeError(CodedInputError):
-    """A peer failed authentication. `code` names the counter."""
+    """A peer failed authentication. `code` is the reason under which the failure is counted."""
 
 
 class ZoneRuleError(InputError):
-    """A record or name breaks a rule of authored zones. `rule` is its short name, for programs."""
+    """A record or name violates a rule for primary zones. `rule` is the rule's machine-readable name."""
 
     def __init__(self, rule: str, reason: str) -> None:
         super().__init__(reason)
@@ -142,8 +146,10 @@ class ZoneRuleError(InputError):
 
 
 class MasterFileError(InputError):
-    """A master file can't be read. `line` counts from 1; 0 means the file as a whole. `rule` as for
-    `ZoneRuleError`."""
+    """A zone file can't be parsed.
+
+    `line` starts at 1, and is 0 for an error in the file as a whole. `rule` is as in `ZoneRuleError`.
+    """
 
     def __init__(self, line: int, reason: str, rule: str = "syntax") -> None:
         super().__init__(f"line {line}: {reason}" if line else reason)
@@ -153,18 +159,18 @@ class MasterFileError(InputError):
 
 
 class CommandError(InputError):
-    """Not a replicated command, or one that breaks a limit."""
+    """A replicated command is malformed or exceeds a limit."""
 
 
 class CommandTooLarge(CommandError):
-    """A command is too much work for one transaction. Split into several commands, it can be done."""
+    """A command is too large for one transaction. It can succeed if it is split into smaller commands."""
 
 
-# --- this node ------------------------------------------------------------------------------------
+# --- errors of the local node ---------------------------------------------------------------------
 
 
 class BackupError(AspenError):
-    """Not a backup, or a damaged one. `offset` is the byte of the file where that was found."""
+    """A file is not a backup, or is damaged. `offset` is the byte position at which this was detected."""
 
     def __init__(self, reason: str, offset: int = 0) -> None:
         super().__init__(f"at byte {offset}: {reason}")
@@ -172,8 +178,12 @@ class BackupError(AspenError):
 
 
 class HttpError(AspenError):
-    """An HTTP request is refused. `code` is the JSON `error` value, the message its `reason`. With `close`,
-    the connection ends after the answer, because the bytes that follow can't be trusted."""
+    """An HTTP request is rejected.
+
+    In the JSON response, `code` becomes `error`, the message becomes `reason`, and `details` adds further
+    fields. Set `close` to close the connection after the response, when the bytes that follow on it can't be
+    trusted.
+    """
 
     def __init__(
         self,
@@ -185,7 +195,6 @@ class HttpError(AspenError):
         details: Mapping[str, object] | None = None,
         close: bool = False,
     ) -> None:
-        """`details` are further members of the JSON answer."""
         super().__init__(reason)
         self.status = status
         self.code = code
@@ -195,33 +204,36 @@ class HttpError(AspenError):
 
 
 class StorageError(AspenError):
-    """The store failed; the write is not durable."""
+    """The store failed, so the write is not durable."""
 
 
 class StorageFull(StorageError):
-    """The disk, its quota or the map has no room for a transaction. Nothing was changed."""
+    """The disk, the disk quota or the LMDB map is full. Nothing was changed."""
 
 
 class StorageSetBack(StorageError):
-    """The log lacks entries that this node had acknowledged: its data is an older copy, or damaged. Its
-    acknowledgements may have committed them, so it must not continue as the same member."""
+    """The Raft log is missing entries that this node has acknowledged.
+
+    The data directory was rolled back to an older copy, or is damaged. The leader may have committed those
+    entries based on this node's acknowledgement, so the node must not continue as the same member.
+    """
 
     def __init__(self, last_index: int, commit_index: int) -> None:
         super().__init__(
-            f"this node's data was set back, or damaged: its log ends at entry {last_index}, and it had "
-            f"acknowledged entry {commit_index}. {_COME_BACK}"
+            f"this node's data was rolled back or is damaged: its log ends at entry {last_index}, but it had "
+            f"acknowledged entry {commit_index}. {_REJOIN_HINT}"
         )
 
 
 class RemovedError(AspenError):
-    """This node was removed from its cluster. It receives no more entries and can't take part."""
+    """This node was removed from its cluster and no longer receives log entries."""
 
     def __init__(self) -> None:
-        super().__init__(f"this node was removed from its cluster. {_COME_BACK}")
+        super().__init__(f"this node was removed from its cluster. {_REJOIN_HINT}")
 
 
 class DuplicateNodeError(AspenError):
-    """The cluster is connected to another process with this node's identity key."""
+    """The cluster is already connected to another process that has this node's identity key."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -231,35 +243,44 @@ class DuplicateNodeError(AspenError):
 
 
 class JoinError(CodedError):
-    """This node can't become a member. `code`: as of `TicketError`, or `node_id_taken`, `removed` (its key),
-    `wrong_cookie`, `full` (the cluster), `unreachable` (no member answered: try again), `unanswered`
-    (a member was asked and may have added it: try again with the same data directory).
+    """This node failed to join a cluster.
+
+    `code` is one of the `TicketError` codes, or one of these:
+
+    - `node_id_taken`: another member has this node ID.
+    - `removed`: this node's identity key was removed from the cluster.
+    - `wrong_cookie`: the cluster has a different cluster secret.
+    - `full`: the cluster has the maximum number of members.
+    - `unreachable`: no member responded. Try again.
+    - `unanswered`: a member received the request and may have added this node. Try again with the same data
+      directory.
     """
 
 
 class NetworkError(CodedError):
-    """The DHT can't be asked now; nothing was changed. `code` is the JSON `error` value.
+    """The DHT can't be queried at the moment. Nothing was changed.
 
-    `network_busy`: too many lookups are under way. `network_unreachable`: no DHT node answers.
+    `code` becomes `error` in the JSON response. It is `network_busy` if too many lookups are in progress, and
+    `network_unreachable` if no DHT node responds.
     """
 
 
-# --- errors with one code and one HTTP status -----------------------------------------------------
+# --- errors with a fixed code and HTTP status -----------------------------------------------------
 
 
 class StatusError(AspenError):
-    """`code` is the JSON `error` value, `status` the HTTP status."""
+    """An error that maps to an HTTP response. `code` is its JSON `error` value, and `status` its status."""
 
     code: ClassVar[str] = "failed"
     status: ClassVar[int] = 503
 
     def details(self) -> dict[str, Any]:
-        """Further members of the JSON answer."""
+        """Return additional fields for the JSON response."""
         return {}
 
 
-class _Kind(NamedTuple):
-    """Becomes a subclass of the class whose body it stands in."""
+class _SubclassSpec(NamedTuple):
+    """A class attribute that replaces itself with a subclass of its owner once the owner has been created."""
 
     code: str
     status: int
@@ -271,38 +292,42 @@ class _Kind(NamedTuple):
         setattr(owner, name, type(f"{owner.__name__}.{name}", (base,), body))
 
 
-def _kind(code: str, status: int, parent: str = "") -> Any:
-    """`NotFound: ClassVar[type[E]] = _kind(…)` in the body of `E` declares the class `E.NotFound(E)`. Python
-    can't write it as a nested class, because `E` doesn't exist before its body ends."""
-    return _Kind(code, status, parent)
+def _subclass(code: str, status: int, parent: str = "") -> Any:
+    """Declare an exception that is both an attribute and a subclass of the class being defined.
+
+    For example, `NotFound = _subclass(…)` in the body of `E` creates `E.NotFound`, which inherits from `E`. A
+    nested class statement can't do that, because `E` doesn't exist until its body has run. To inherit from a
+    sibling instead, pass its name as `parent`.
+    """
+    return _SubclassSpec(code, status, parent)
 
 
 class ProposalError(StatusError):
-    """A proposed write did not certainly happen."""
+    """A write failed, or its outcome is unknown. The subclass says which."""
 
     code = "proposal_failed"
 
 
 class NoLeader(ProposalError):
-    """No leader is known here; the write was not proposed."""
+    """This node doesn't know of a leader. The write was not proposed."""
 
     code = "no_leader"
 
 
 class NotReady(ProposalError):
-    """This node has not received the cluster's data yet, so it can't answer from its replica."""
+    """This node has not received the cluster's data yet, so it can't serve reads from its replica."""
 
     code = "not_ready"
 
 
 class NotLeader(ProposalError):
-    """Only the leader can do this. `leader_id` is the node id of the leader, 0 if unknown."""
+    """The operation requires the leader. `leader_id` is the leader's node ID, or 0 if it is unknown."""
 
     code = "not_leader"
 
     def __init__(self, leader_id: int) -> None:
-        where = f"the leader is node {leader_id}" if leader_id else "no leader is known"
-        super().__init__(f"this node is not the leader; {where}")
+        hint = f"the leader is node {leader_id}" if leader_id else "no leader is known"
+        super().__init__(f"this node is not the leader; {hint}")
         self.leader_id = leader_id
 
     def details(self) -> dict[str, Any]:
@@ -310,118 +335,131 @@ class NotLeader(ProposalError):
 
 
 class Overloaded(ProposalError):
-    """A bounded queue is full; the write was not proposed."""
+    """A queue is full. The write was not proposed."""
 
     code = "overloaded"
 
 
 class NoRoom(ProposalError):
-    """This node's disk is full; the write was not proposed."""
+    """This node's disk is full. The write was not proposed."""
 
     code = "no_room"
 
 
 class LevelTooLow(ProposalError):
-    """Not every member can apply such a command yet (`aspen.state.level`); the write was not proposed."""
+    """The cluster's feature level is too low for the command (see `aspen.state.level`).
+
+    At least one member can't apply it yet. The write was not proposed.
+    """
 
     code = "level_too_low"
 
 
 class SigningKeyUnusable(ProposalError):
-    """This node can't sign for the zone; the write was not proposed. Another node may be able to."""
+    """This node can't sign the zone, although another node may be able to. The write was not proposed."""
 
     code = "signing_key_unusable"
 
 
 class OutcomeUnknown(ProposalError):
-    """The write was proposed, but this node doesn't know whether it was or will be committed. Don't repeat it
-    without an idempotency key or a condition."""
+    """The write was proposed, but this node doesn't know whether it was or will be committed.
+
+    Retry it only with an idempotency key or a precondition.
+    """
 
     code = "outcome_unknown"
 
 
 class ZoneError(StatusError):
-    """A zone was not changed. Catch it, or one of its kinds: `ZoneError.NotFound`.
+    """A zone operation failed, and the zone was not changed.
 
-    `rule` is the short name of the rule that was broken, `record` the record as its author wrote it,
-    `line` its line in a master file (0: in none). `mistakes` are all those of a master file.
+    The subclasses are attributes of this class, such as `ZoneError.NotFound`.
+
+    `rule` is the machine-readable name of the violated rule. `record` is the offending record as it was
+    submitted, and `line` is its line number in a zone file (0 if it didn't come from one). `mistakes` lists
+    all errors found in a zone file.
     """
 
-    NotFound: ClassVar[type[ZoneError]] = _kind("no_such_zone", 404)
-    Exists: ClassVar[type[ZoneError]] = _kind("zone_exists", 409)
-    RuleBroken: ClassVar[type[ZoneError]] = _kind("rule_broken", 422)
-    PrerequisiteFailed: ClassVar[type[ZoneError]] = _kind("prerequisite_failed", 409)
-    ImportLost: ClassVar[type[ZoneError]] = _kind("import_lost", 409)
-    Limit: ClassVar[type[ZoneError]] = _kind("limit", 413)
-    TransferFailed: ClassVar[type[ZoneError]] = _kind("transfer_failed", 424)
-    NoChange: ClassVar[type[ZoneError]] = _kind("no_such_change", 404)
-    ChangedSince: ClassVar[type[ZoneError]] = _kind("changed_since", 409)
-    NotKept: ClassVar[type[ZoneError]] = _kind("not_kept", 409)
+    NotFound: ClassVar[type[ZoneError]] = _subclass("no_such_zone", 404)
+    Exists: ClassVar[type[ZoneError]] = _subclass("zone_exists", 409)
+    RuleBroken: ClassVar[type[ZoneError]] = _subclass("rule_broken", 422)
+    PrerequisiteFailed: ClassVar[type[ZoneError]] = _subclass("prerequisite_failed", 409)
+    ImportLost: ClassVar[type[ZoneError]] = _subclass("import_lost", 409)
+    Limit: ClassVar[type[ZoneError]] = _subclass("limit", 413)
+    TransferFailed: ClassVar[type[ZoneError]] = _subclass("transfer_failed", 424)
+    NoChange: ClassVar[type[ZoneError]] = _subclass("no_such_change", 404)
+    ChangedSince: ClassVar[type[ZoneError]] = _subclass("changed_since", 409)
+    NotKept: ClassVar[type[ZoneError]] = _subclass("not_kept", 409)
 
     def __init__(
         self, reason: str, *, rule: str = "", record: str = "", line: int = 0, mistakes: Sequence[Any] = ()
     ) -> None:
-        where = f"line {line}: " if line else ""
-        what = f"in the record `{record}`: " if record else ""
-        super().__init__(_printable(where + what + reason))
+        line_prefix = f"line {line}: " if line else ""
+        record_prefix = f"in the record `{record}`: " if record else ""
+        super().__init__(_printable(line_prefix + record_prefix + reason))
         self.rule = rule
         self.record = _printable(record)
         self.line = line
         self.mistakes = mistakes
 
     def details(self) -> dict[str, Any]:
-        names = ("rule", "record", "line", "mistakes")
-        return {name: value for name in names if (value := getattr(self, name))}
+        fields = {"rule": self.rule, "record": self.record, "line": self.line, "mistakes": self.mistakes}
+        return {name: value for name, value in fields.items() if value}
 
 
 def _printable(text: str) -> str:
-    """The text with escapes for bytes that were not text, so that every encoder takes it."""
+    """Escape the surrogates that stand for undecodable bytes, so that the text can be encoded as UTF-8."""
     return text.encode("utf-8", "backslashreplace").decode()
 
 
 class ControlPlaneError(StatusError):
-    """What `ClusterController` raises. Catch it, or one of its kinds: `ControlPlaneError.Timeout`.
+    """A `ClusterController` operation failed.
 
-    All but `OutcomeUnknown` mean that the membership is unchanged. The exception is a `Timeout` of `init`:
-    then the cluster is founded and waits for a quorum of its members. Aspen's controllers never raise
-    `NotLeader`, since any member forwards a change to the leader.
+    The subclasses are attributes of this class, such as `ControlPlaneError.Timeout`.
+
+    The membership is unchanged after any of them except `OutcomeUnknown`. There is one special case: if
+    `init` raises `Timeout`, the cluster has been bootstrapped and is waiting for a quorum. Aspen's own
+    controllers never raise `NotLeader`, because every member forwards changes to the leader.
     """
 
-    InvalidRequest: ClassVar[type[ControlPlaneError]] = _kind("invalid_request", 400)
-    UnknownNode: ClassVar[type[ControlPlaneError]] = _kind("unknown_node", 404, "InvalidRequest")
-    NotInitialized: ClassVar[type[ControlPlaneError]] = _kind("not_initialized", 409)
-    Failed: ClassVar[type[ControlPlaneError]] = _kind("failed", 409)
-    Timeout: ClassVar[type[ControlPlaneError]] = _kind("timeout", 503)
-    NotLeader: ClassVar[type[ControlPlaneError]] = _kind("not_leader", 503)
-    OutcomeUnknown: ClassVar[type[ControlPlaneError]] = _kind("outcome_unknown", 503)
+    InvalidRequest: ClassVar[type[ControlPlaneError]] = _subclass("invalid_request", 400)
+    UnknownNode: ClassVar[type[ControlPlaneError]] = _subclass("unknown_node", 404, "InvalidRequest")
+    NotInitialized: ClassVar[type[ControlPlaneError]] = _subclass("not_initialized", 409)
+    Failed: ClassVar[type[ControlPlaneError]] = _subclass("failed", 409)
+    Timeout: ClassVar[type[ControlPlaneError]] = _subclass("timeout", 503)
+    NotLeader: ClassVar[type[ControlPlaneError]] = _subclass("not_leader", 503)
+    OutcomeUnknown: ClassVar[type[ControlPlaneError]] = _subclass("outcome_unknown", 503)
 
 
 class KeyValueStoreError(StatusError):
-    """What `KeyValueStore` raises. Catch it, or one of its kinds: `KeyValueStoreError.NotFound`.
+    """A `KeyValueStore` operation failed.
 
-    `revision` is the store's revision when the request was refused, or the oldest that can still be read; 0
-    if there is none. `TooMany` means that a bounded table is full (leases, idempotency keys, watches).
+    The subclasses are attributes of this class, such as `KeyValueStoreError.NotFound`. `TooMany` means that
+    the limit on leases, idempotency keys or watches has been reached.
+
+    `revision` is the store's revision when the request was rejected or, for `Compacted`, the oldest revision
+    that can still be read. It is 0 if neither applies.
     """
 
-    NotFound: ClassVar[type[KeyValueStoreError]] = _kind("not_found", 404)
-    EmptyKey: ClassVar[type[KeyValueStoreError]] = _kind("empty_key", 400)
-    KeyTooLarge: ClassVar[type[KeyValueStoreError]] = _kind("key_too_large", 400)
-    ValueTooLarge: ClassVar[type[KeyValueStoreError]] = _kind("value_too_large", 413)
-    BatchTooLarge: ClassVar[type[KeyValueStoreError]] = _kind("batch_too_large", 413)
-    ReservedKey: ClassVar[type[KeyValueStoreError]] = _kind("reserved_key", 403)
-    InvalidRequest: ClassVar[type[KeyValueStoreError]] = _kind("invalid_request", 400)
-    CompareFailed: ClassVar[type[KeyValueStoreError]] = _kind("compare_failed", 409)
-    LeaseNotFound: ClassVar[type[KeyValueStoreError]] = _kind("lease_not_found", 404)
-    NotANumber: ClassVar[type[KeyValueStoreError]] = _kind("not_a_number", 409)
-    Compacted: ClassVar[type[KeyValueStoreError]] = _kind("compacted", 410)
-    FutureRevision: ClassVar[type[KeyValueStoreError]] = _kind("future_revision", 409)
-    ResultTooLarge: ClassVar[type[KeyValueStoreError]] = _kind("result_too_large", 413)
-    RequestReused: ClassVar[type[KeyValueStoreError]] = _kind("request_reused", 409)
-    TooMany: ClassVar[type[KeyValueStoreError]] = _kind("too_many", 503)
-    NotLeader: ClassVar[type[KeyValueStoreError]] = _kind("not_leader", 503)
-    Timeout: ClassVar[type[KeyValueStoreError]] = _kind("timeout", 503)
-    OutcomeUnknown: ClassVar[type[KeyValueStoreError]] = _kind("outcome_unknown", 503)
-    Failed: ClassVar[type[KeyValueStoreError]] = _kind("failed", 503)
+    NotFound: ClassVar[type[KeyValueStoreError]] = _subclass("not_found", 404)
+    EmptyKey: ClassVar[type[KeyValueStoreError]] = _subclass("empty_key", 400)
+    KeyTooLarge: ClassVar[type[KeyValueStoreError]] = _subclass("key_too_large", 400)
+    ValueTooLarge: ClassVar[type[KeyValueStoreError]] = _subclass("value_too_large", 413)
+    BatchTooLarge: ClassVar[type[KeyValueStoreError]] = _subclass("batch_too_large", 413)
+    ReservedKey: ClassVar[type[KeyValueStoreError]] = _subclass("reserved_key", 403)
+    InvalidRequest: ClassVar[type[KeyValueStoreError]] = _subclass("invalid_request", 400)
+    CompareFailed: ClassVar[type[KeyValueStoreError]] = _subclass("compare_failed", 409)
+    LeaseNotFound: ClassVar[type[KeyValueStoreError]] = _subclass("lease_not_found", 404)
+    NotANumber: ClassVar[type[KeyValueStoreError]] = _subclass("not_a_number", 409)
+    Compacted: ClassVar[type[KeyValueStoreError]] = _subclass("compacted", 410)
+    FutureRevision: ClassVar[type[KeyValueStoreError]] = _subclass("future_revision", 409)
+    ResultTooLarge: ClassVar[type[KeyValueStoreError]] = _subclass("result_too_large", 413)
+    RequestReused: ClassVar[type[KeyValueStoreError]] = _subclass("request_reused", 409)
+    TooMany: ClassVar[type[KeyValueStoreError]] = _subclass("too_many", 503)
+    NotLeader: ClassVar[type[KeyValueStoreError]] = _subclass("not_leader", 503)
+    Timeout: ClassVar[type[KeyValueStoreError]] = _subclass("timeout", 503)
+    OutcomeUnknown: ClassVar[type[KeyValueStoreError]] = _subclass("outcome_unknown", 503)
+    Failed: ClassVar[type[KeyValueStoreError]] = _subclass("failed", 503)
 
     def __init__(self, reason: str, *, revision: int = 0) -> None:
         super().__init__(reason)
@@ -432,17 +470,20 @@ class KeyValueStoreError(StatusError):
 
     @classmethod
     def of(cls, code: str, reason: str, revision: int) -> KeyValueStoreError:
-        """The kind that a code stands for."""
-        kinds = {kind.code: kind for kind in cls.__subclasses__()}
-        return kinds.get(code, cls.Failed)(reason, revision=revision)
+        """Create an instance of the subclass that has this error code, or of `Failed` if none does."""
+        subclasses = {subclass.code: subclass for subclass in cls.__subclasses__()}
+        return subclasses.get(code, cls.Failed)(reason, revision=revision)
 
 
 # --- the HTTP client ------------------------------------------------------------------------------
 
 
 class ClientError(AspenError):
-    """A request to a node failed. `status` is 0 if no answer came; `code` is the JSON `error` value;
-    `mistakes` are those of a master file, as JSON."""
+    """A request to a node failed.
+
+    `status` is the HTTP status, or 0 if there was no response. `code` is the `error` field of the JSON
+    response. For a rejected zone file, `mistakes` lists its errors as JSON objects.
+    """
 
     def __init__(
         self, status: int, code: str, reason: str, *, mistakes: Sequence[dict[str, Any]] = ()
@@ -458,8 +499,10 @@ class ClientNotFound(ClientError):
 
 
 class ClientCompareFailed(ClientError):
-    """The key is not as the write expected; nothing was changed. `current` is the entry as JSON, None if
-    there is no such key."""
+    """The precondition of a write was not met, so nothing was changed.
+
+    `current` is the key's current entry as a JSON object, or None if the key doesn't exist.
+    """
 
     def __init__(self, status: int, code: str, reason: str, *, current: dict[str, Any] | None = None) -> None:
         super().__init__(status, code, reason)
@@ -467,7 +510,7 @@ class ClientCompareFailed(ClientError):
 
 
 class ClientOlder(ClientError):
-    """A more recent packet is stored, or was deleted; `stored_timestamp_us` is its timestamp."""
+    """The key already has a newer pkarr packet, stored or deleted. `stored_timestamp_us` is its timestamp."""
 
     def __init__(self, status: int, code: str, reason: str, *, stored_timestamp_us: int = 0) -> None:
         super().__init__(status, code, reason)
@@ -475,7 +518,7 @@ class ClientOlder(ClientError):
 
 
 class ClientCompacted(ClientError):
-    """That revision is no longer kept; `revision` is the oldest that is."""
+    """The requested revision has been compacted. `revision` is the oldest one that is still available."""
 
     def __init__(self, status: int, code: str, reason: str, *, revision: int = 0) -> None:
         super().__init__(status, code, reason)
@@ -483,8 +526,8 @@ class ClientCompacted(ClientError):
 
 
 class ClientUnavailable(ClientError):
-    """The node can't be reached or can't serve now; the request changed nothing."""
+    """The node is unreachable or temporarily unable to serve the request. Nothing was changed."""
 
 
 class ClientOutcomeUnknown(ClientError):
-    """A write was sent, but no answer says whether it happened."""
+    """A write was sent, but it is unknown whether it was applied."""

@@ -1,4 +1,4 @@
-"""Start a node inside a program, found a cluster of one, look at its state, and end it cleanly.
+"""Embed a node, bootstrap a single-node cluster, read its state and shut down cleanly.
 
 Run it: `python examples/basic_cluster.py`
 """
@@ -20,8 +20,8 @@ async def main() -> None:
         config = ClusterBootstrapConfig(
             node_id=1,
             data_dir=Path(folder) / "node-1",
-            cookie=secrets.token_urlsafe(24),  # the cluster's shared secret; there is no default
-            http_addr="127.0.0.1:0",  # port 0: whichever is free
+            cluster_secret=secrets.token_urlsafe(24),  # required; the same on all nodes of a cluster
+            http_addr="127.0.0.1:0",  # port 0 selects any free port
             quic_port=0,
             dns_server=DnsServerConfig(enable=False),
             iroh=IrohConfig(enable_gossip=False, enable_mdns=False),
@@ -32,11 +32,11 @@ async def main() -> None:
             cluster = RaftControlClient(node)
             host, port = node.quic_address
             await cluster.init(InitRequest(initial_members=[ClusterNode(1, f"{host}:{port}")]))
-            print("Cluster founded, with node 1 as its only member")
+            print("Bootstrapped a cluster with node 1 as its only member")
 
             state = await cluster.current_state()
             print(f"Members: {list(state.members)}; leader: node {state.leader_id} in term {state.term}")
-        print("Node 1 has ended")
+        print("Node 1 has stopped")
 
 
 if __name__ == "__main__":

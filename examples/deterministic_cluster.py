@@ -1,7 +1,8 @@
-"""How to test a program that builds on Aspen: a whole cluster in memory, on simulated time.
+"""Test a program against an in-memory cluster that runs on simulated time.
 
-`Counter` stands for the program. It is given a `KeyValueStore` and can't tell this one from a real
-cluster's. Run this: `python examples/deterministic_cluster.py`
+`Counter` is the program under test. It takes any `KeyValueStore`, so it works unchanged with a real cluster.
+
+Run it: `python examples/deterministic_cluster.py`
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from aspen.errors import KeyValueStoreError
 
 
 class Counter:
-    """Counts in the store."""
+    """A counter that is stored under one key."""
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
@@ -31,30 +32,30 @@ class Counter:
 
 
 async def main() -> None:
-    began = time.monotonic()
-    cluster = DeterministicCluster([1, 2, 3], seed=7)  # the same seed, the same story
-    members = [ClusterNode(m.node_id, m.address, m.identity.z32) for m in cluster]
+    started_at = time.monotonic()
+    cluster = DeterministicCluster([1, 2, 3], seed=7)  # the same seed always gives the same run
+    members = [ClusterNode(member.node_id, member.address, member.identity.z32) for member in cluster]
     await RaftControlClient(cluster[1]).init(InitRequest(members))
 
     store = KvClient(cluster[3])
     counter = Counter(store)
     for _ in range(10):
         await counter.add()
-    print(f"The counter stands at {await counter.value()}")
+    print(f"The counter is {await counter.value()}")
 
     leader = cluster.leader
     assert leader is not None
     cluster.crash(leader.node_id)
     print(f"Node {leader.node_id}, the leader, crashes")
     try:
-        await store.write(WriteCommand.Set("on its way", "to the leader"))
+        await store.write(WriteCommand.Set("status", "sent to the crashed leader"))
     except KeyValueStoreError.OutcomeUnknown as error:
         print(f"A write may or may not have happened: {error}")
 
-    await counter.add()  # by now another leads
-    print(f"The counter stands at {await counter.value()}")
+    await counter.add()  # a new leader has been elected by now
+    print(f"The counter is {await counter.value()}")
     simulated_ms = cluster.time.now_ms()
-    print(f"{simulated_ms} ms of simulated time took {(time.monotonic() - began) * 1000:.0f} ms")
+    print(f"{simulated_ms} ms of simulated time took {(time.monotonic() - started_at) * 1000:.0f} ms")
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
-"""How iroh endpoints find each other: one tells where it is, the other knows nothing but its id.
+"""Discover an iroh endpoint's addresses from nothing but its endpoint ID.
 
-An endpoint signs its addresses (`_iroh` TXT records under its key) and keeps them published at a relay; who
-wants to dial it asks that relay, or any DNS server that serves the keys. Here a node in this program is both.
-Give `PkarrRelayClient` another URL and `PlainDns` another server: any will do, iroh's own included.
+An endpoint signs its addresses as `_iroh` TXT records under its public key, and publishes them to a pkarr
+relay. A peer that wants to connect resolves them through that relay, or through any DNS server that serves
+the key's records. Here, one embedded node plays both roles. `PkarrRelayClient` and `PlainDns` also work with
+other servers, including iroh's.
 
 Run it: `python examples/iroh_discovery.py`
 """
@@ -29,7 +30,7 @@ async def main() -> None:
         config = ClusterBootstrapConfig(
             node_id=1,
             data_dir=Path(folder) / "node-1",
-            cookie=secrets.token_urlsafe(24),
+            cluster_secret=secrets.token_urlsafe(24),
             http_addr="127.0.0.1:0",
             dns_port=0,
             quic_port=0,
@@ -38,37 +39,38 @@ async def main() -> None:
         )
         async with await bootstrap_node(config) as node:
             host, port = node.quic_address
-            founder = ClusterNode(1, f"{host}:{port}")
-            await RaftControlClient(node).init(InitRequest(initial_members=[founder]))
+            member = ClusterNode(1, f"{host}:{port}")
+            await RaftControlClient(node).init(InitRequest(initial_members=[member]))
             assert node.dns_address is not None
             http_host, http_port = node.http.address
             async with PkarrRelayClient(f"http://{http_host}:{http_port}/pkarr") as relay:
-                await find_and_follow(relay, DnsSource("endpoints.example", PlainDns([node.dns_address])))
+                await publish_and_resolve(relay, DnsSource("endpoints.example", PlainDns([node.dns_address])))
 
 
-async def find_and_follow(relay: PkarrRelayClient, dns: DnsSource) -> None:
-    identity = Identity.generate()  # `identity.save(path)` would keep it
-    where = EndpointInfo(addresses=(("192.0.2.1", 7300),), relay_urls=("https://relay.example./",))
+async def publish_and_resolve(relay: PkarrRelayClient, dns: DnsSource) -> None:
+    identity = Identity.generate()  # call `identity.save(path)` to keep it
+    info = EndpointInfo(addresses=(("192.0.2.1", 7300),), relay_urls=("https://relay.example./",))
 
-    publisher = Publisher(identity, [relay], lambda: where.records(), wall_us=lambda: time.time_ns() // 1_000)
-    publisher.start()  # and again every ten minutes
+    publisher = Publisher(identity, [relay], lambda: info.records(), wall_us=lambda: time.time_ns() // 1_000)
+    publisher.start()  # publishes now, and again every ten minutes
     async with asyncio.timeout(10):
         await publisher.wait_published()
-    print(f"Endpoint {identity.z32} has said where it is")
+    print(f"Endpoint {identity.z32} has published its addresses")
 
-    by_relay, by_dns = Resolver([relay]), Resolver([], [dns])
-    found = await by_relay.resolve(identity.endpoint_id)
-    print(f"By relay: {found.info}, verified: {found.verified}")
-    found = await by_dns.resolve(identity.endpoint_id)
-    print(f"By DNS: {found.info}, verified: {found.verified}")
+    relay_resolver = Resolver([relay])
+    dns_resolver = Resolver([], [dns])
+    result = await relay_resolver.resolve(identity.endpoint_id)
+    print(f"By relay: {result.info}, verified: {result.verified}")
+    result = await dns_resolver.resolve(identity.endpoint_id)
+    print(f"By DNS: {result.info}, verified: {result.verified}")
 
-    where = EndpointInfo(addresses=(("198.51.100.7", 7300),))
-    publisher.changed()  # the endpoint has moved
+    info = EndpointInfo(addresses=(("198.51.100.7", 7300),))
+    publisher.changed()  # republishes with the new address
     async with asyncio.timeout(10):
-        while found.info != where:
+        while result.info != info:
             await asyncio.sleep(0.05)
-            found = await by_dns.resolve(identity.endpoint_id)
-    print(f"It has moved; by DNS: {found.info}")
+            result = await dns_resolver.resolve(identity.endpoint_id)
+    print(f"After the address changed, by DNS: {result.info}")
     await publisher.close()
 
 

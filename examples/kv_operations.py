@@ -1,4 +1,4 @@
-"""Write, read, scan and delete keys; every read here is linearizable.
+"""Write, read, scan and delete keys. All reads in this example are linearizable.
 
 Run it: `python examples/kv_operations.py`
 """
@@ -16,12 +16,12 @@ from aspen.errors import KeyValueStoreError
 from aspen.node import bootstrap_node
 
 
-async def operate(kv: KvClient) -> None:
+async def run_operations(kv: KvClient) -> None:
     await kv.write(WriteCommand.Set("app:name", "Aspen"))
     entry = await kv.read("app:name")
     print(f"app:name = {entry.value.decode()}")
 
-    # Several keys in one entry of the log: all of them, or none.
+    # Set several keys atomically, in one Raft log entry.
     await kv.write(
         WriteCommand.SetMulti({"config:timeout": "30", "config:retries": "3", "config:mode": "fast"})
     )
@@ -29,7 +29,7 @@ async def operate(kv: KvClient) -> None:
     for item in page.entries:
         print(f"{item.key.decode()} = {item.value.decode()}")
 
-    # Revisions tell when a key was made, and when it changed last.
+    # Each entry has a version, and the revisions at which it was created and last modified.
     await kv.write(WriteCommand.Set("app:name", "Aspen 2"))
     changed = await kv.read("app:name")
     print(f"app:name is at version {changed.version}: {changed.value.decode()}")
@@ -38,7 +38,7 @@ async def operate(kv: KvClient) -> None:
     try:
         await kv.read("config:timeout")
     except KeyValueStoreError.NotFound:
-        print("config:timeout is gone")
+        print("config:timeout has been deleted")
 
 
 async def main() -> None:
@@ -46,7 +46,7 @@ async def main() -> None:
         config = ClusterBootstrapConfig(
             node_id=1,
             data_dir=Path(folder) / "node-1",
-            cookie=secrets.token_urlsafe(24),
+            cluster_secret=secrets.token_urlsafe(24),
             http_addr="127.0.0.1:0",
             quic_port=0,
             dns_server=DnsServerConfig(enable=False),
@@ -55,7 +55,7 @@ async def main() -> None:
         async with await bootstrap_node(config) as node:
             host, port = node.quic_address
             await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"{host}:{port}")]))
-            await operate(KvClient(node))
+            await run_operations(KvClient(node))
 
 
 if __name__ == "__main__":

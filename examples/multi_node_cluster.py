@@ -1,7 +1,9 @@
-"""A cluster of one grows to three, in one program; what one node is told, all of them know.
+"""Grow a cluster from one node to three, then write to one node and read from all of them.
 
-Usually each node is a process of its own on a machine of its own; `aspen dev --nodes 3` runs them
-as three processes on one. Run this: `python examples/multi_node_cluster.py`
+All three nodes run in this process. In production, each node runs on its own machine. To run three node
+processes on one machine, use `aspen dev --nodes 3`.
+
+Run it: `python examples/multi_node_cluster.py`
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ def free_udp_port() -> int:
 
 
 async def main() -> None:
-    cookie = secrets.token_urlsafe(24)
+    cluster_secret = secrets.token_urlsafe(24)
     identities = {node_id: Identity.generate() for node_id in (1, 2, 3)}
     ports = {node_id: free_udp_port() for node_id in identities}
 
@@ -46,7 +48,7 @@ async def main() -> None:
             ClusterBootstrapConfig(
                 node_id=node_id,
                 data_dir=Path(folder) / f"node-{node_id}",
-                cookie=cookie,
+                cluster_secret=cluster_secret,
                 http_addr=f"{HOST}:0",
                 quic_port=ports[node_id],
                 profile=Profile.LAN,
@@ -60,7 +62,10 @@ async def main() -> None:
             nodes = [await stack.enter_async_context(node) for node in started]
             print("Three nodes have started")
 
-            first, *others = [ClusterNode(i, f"{HOST}:{ports[i]}", identities[i].z32) for i in identities]
+            first, *others = [
+                ClusterNode(node_id, f"{HOST}:{ports[node_id]}", identity.z32)
+                for node_id, identity in identities.items()
+            ]
             control = RaftControlClient(nodes[0])
             await control.init(InitRequest([first]))
             for other in others:
@@ -69,7 +74,7 @@ async def main() -> None:
             state = await control.change_membership(ChangeMembershipRequest(list(identities)))
             print(f"Voters: {list(state.members)}; leader: node {state.leader_id}")
 
-            # A write may go to any node; it returns once a majority has it on disk.
+            # Any node accepts writes. A write returns once a quorum has it on disk.
             await KvClient(nodes[2]).write(WriteCommand.SetMulti({"city": "Zürich", "river": "Limmat"}))
             for node_id, node in zip(identities, nodes, strict=True):
                 entry = await KvClient(node).read("city")

@@ -1,8 +1,9 @@
-"""Two workers, one lock, and somebody who watches: when the first dies without a word, the second has the
-lock, with a greater token.
+"""Two workers compete for a lock while a watcher prints every change.
 
-All of them talk to the node over HTTP, as they would from other machines. Run it:
-`python examples/watch_and_lock.py`
+When the first worker crashes, its lease expires and the second worker acquires the lock with a higher fencing
+token. All of them talk to the node over HTTP, as they would from other machines.
+
+Run it: `python examples/watch_and_lock.py`
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ from aspen.node import bootstrap_node
 
 
 async def watch(client: Client, start: int) -> None:
-    """Tell every change under `jobs/`, in order, until the last job is done."""
-    async for told in client.kv_watch(b"jobs/", start=start):
-        for change in told.changes:
-            key, value = change.key.decode(), change.value.decode()
-            print(f"  revision {told.revision}: {change.type} {key} {value}")
+    """Print every change under `jobs/`, in order, until the second worker has finished."""
+    async for event in client.kv_watch(b"jobs/", start=start):
+        for change in event.changes:
+            key = change.key.decode()
+            value = change.value.decode()
+            print(f"  revision {event.revision}: {change.type} {key} {value}")
             if change.key == b"jobs/last" and change.value == b"done by the second":
                 return
 
@@ -31,14 +33,14 @@ async def watch(client: Client, start: int) -> None:
 async def work(client: Client) -> None:
     async with Session(client, ttl_ms=1_000) as second:
         first = await Session(client, ttl_ms=1_000).__aenter__()
-        token = await Lock(first, b"jobs/lock", b"first").acquire()
+        first_token = await Lock(first, b"jobs/lock", b"first").acquire()
         print("The first worker has the lock")
-        await client.kv_put(b"jobs/last", b"begun by the first")
+        await client.kv_put(b"jobs/last", b"started by the first")
 
         waiting = asyncio.create_task(Lock(second, b"jobs/lock", b"second").acquire())
         await first.abandon()  # as if its process had been killed
-        greater = await waiting
-        print(f"The second worker has the lock; its token is greater: {greater > token}")
+        second_token = await waiting
+        print(f"The second worker has the lock; its token is greater: {second_token > first_token}")
         await client.kv_put(b"jobs/last", b"done by the second")
         await Lock(second, b"jobs/lock").release()
 
@@ -48,7 +50,7 @@ async def main() -> None:
         config = ClusterBootstrapConfig(
             node_id=1,
             data_dir=Path(folder) / "node-1",
-            cookie=secrets.token_urlsafe(24),
+            cluster_secret=secrets.token_urlsafe(24),
             http_addr="127.0.0.1:0",
             quic_port=0,
             dns_server=DnsServerConfig(enable=False),

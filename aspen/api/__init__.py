@@ -1,11 +1,16 @@
-"""The Python interface of a cluster, for programs that contain a node.
+"""The Python API for programs that embed an Aspen node.
 
-`ClusterController`, `KeyValueStore` and `ZoneStore` are Protocols. `RaftControlClient`, `KvClient` and
-`ZoneClient` implement them over a node in this process: one started by `aspen.node.bootstrap_node`, or a
-member of an `aspen.deterministic.DeterministicCluster`, for tests without network, disk and clock. Errors are
-kinds of `ControlPlaneError`, `KeyValueStoreError` or `ZoneError`.
+There are three protocols, each with an implementation that calls a node in the same process:
 
-For a cluster in other processes there is `aspen.client`.
+- `ClusterController` manages cluster membership. It is implemented by `RaftControlClient`.
+- `KeyValueStore` reads and writes keys. It is implemented by `KvClient`.
+- `ZoneStore` manages primary zones. It is implemented by `ZoneClient`.
+
+The node comes from `aspen.node.bootstrap_node`. In tests, it can instead be a member of an
+`aspen.deterministic.DeterministicCluster`, which needs no network, disk or real time. Failures raise
+subclasses of `ControlPlaneError`, `KeyValueStoreError` and `ZoneError` from `aspen.errors`.
+
+To talk to a cluster that runs in other processes, use `aspen.client`.
 """
 
 from aspen.api.control import AddLearnerRequest as AddLearnerRequest

@@ -1,4 +1,4 @@
-"""Control of the membership: requests, the Protocol, and its implementation over a member in this process."""
+"""The API for cluster membership: the `ClusterController` protocol and its in-process implementation."""
 
 from __future__ import annotations
 
@@ -12,141 +12,161 @@ from aspen.errors import ControlPlaneError, IdentityError
 from aspen.identity import parse_endpoint_id
 from aspen.limits import CONTROL_MS
 
-# --- requests and answers ---------------------------------------------------------------------
+# --- requests and results ---------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterNode:
-    """A member as the caller names it; `endpoint_id` in z-base-32 or hexadecimal."""
+    """The ID, address and public key of a cluster member."""
 
     node_id: int
     address: str
-    """`host:port` of its QUIC endpoint; several may be given, separated by commas."""
+    """The `host:port` of the node's QUIC endpoint. Separate multiple addresses with commas."""
     endpoint_id: str | None = None
-    """May be left out for the node that is asked."""
+    """The node's public key, in z-base-32 or hexadecimal. It is optional for the local node."""
 
 
 @dataclass(frozen=True, slots=True)
 class InitRequest:
+    """The argument of `ClusterController.init`."""
+
     initial_members: list[ClusterNode] = field(default_factory=list)
+    """The voters of the new cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddLearnerRequest:
+    """The argument of `ClusterController.add_learner`."""
+
     learner: ClusterNode
     timeout_ms: int = CONTROL_MS
 
 
 @dataclass(frozen=True, slots=True)
 class ChangeMembershipRequest:
+    """The argument of `ClusterController.change_membership`."""
+
     members: list[int]
-    """Node ids of all who are to vote. Each is a member already; voters left out leave the cluster."""
+    """The node IDs of the new voters, which must already be members. Voters not listed are removed."""
     timeout_ms: int = CONTROL_MS
-    """Learners among them must catch up within it."""
+    """Learners that are being promoted must catch up within this time."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """The membership as this node has applied it."""
+    """The cluster's membership, as far as the local node has applied it."""
 
     node_id: int
+    """The ID of the local node."""
     leader_id: int
+    """The node ID of the leader, or 0 if none is known."""
     term: int
     members: tuple[int, ...]
-    """Node ids of the voters."""
+    """The node IDs of the voters."""
     nodes: tuple[ClusterNode, ...]
-    """All members, learners too."""
+    """All members, including learners."""
     learners: tuple[int, ...] = ()
+    """The node IDs of the learners."""
 
 
 class ClusterController(Protocol):
-    """Control of membership, through any member. Each returns the state once it is as asked.
+    """Manages cluster membership through any member, not only the leader.
 
-    Raises `ControlPlaneError.InvalidRequest`, `.NotInitialized`, `.Failed` or `.Timeout` when
-    nothing was changed, and `.OutcomeUnknown` when that can't be known from here.
+    Each method waits for the change to take effect and returns the resulting state. If nothing was changed,
+    it raises `ControlPlaneError.InvalidRequest`, `.NotInitialized`, `.Failed` or `.Timeout`. If the local
+    node can't tell whether the change was made, it raises `.OutcomeUnknown`.
     """
 
     async def init(self, request: InitRequest) -> ClusterState:
-        """Found a cluster of the initial members."""
+        """Bootstrap a new cluster with the given members."""
 
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:
-        """Add a member that gets the log but has no vote; for one that is a member, its new address."""
+        """Add a non-voting member that replicates the log. For an existing member, update its address."""
 
     async def change_membership(self, request: ChangeMembershipRequest) -> ClusterState:
-        """Make these members the voters, all at once."""
+        """Replace the set of voters in one atomic change."""
 
     async def promote(self, node_id: int) -> ClusterState:
-        """Give a learner its vote, once it has caught up."""
+        """Wait for a learner to catch up, and then make it a voter."""
 
     async def remove(self, node_id: int) -> ClusterState:
-        """Take a member out of the cluster."""
+        """Remove a member from the cluster."""
 
     async def transfer_leader(self, node_id: int) -> ClusterState:
-        """Have another voter lead."""
+        """Transfer leadership to the given voter."""
 
-    async def current_state(self) -> ClusterState: ...
+    async def current_state(self) -> ClusterState:
+        """Return the membership, as far as the local node has applied it."""
 
 
 class RaftControlClient:
-    """`ClusterController` over a member in this process."""
+    """The `ClusterController` of a node in this process."""
 
     def __init__(self, node: Handle) -> None:
         self._control = node.control
 
     async def init(self, request: InitRequest) -> ClusterState:
-        """See `ClusterController.init`. `.Timeout`: it is founded, but nobody leads yet."""
-        await self._control.found([self._identified(member) for member in request.initial_members])
+        """Bootstrap a new cluster with the given members.
+
+        `ControlPlaneError.Timeout` means that the cluster was bootstrapped but has not elected a leader yet.
+        """
+        await self._control.found([self._resolve_member(member) for member in request.initial_members])
         return await self.current_state()
 
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:
-        await self._control.add_learner(*self._identified(request.learner), request.timeout_ms)
+        """Add a non-voting member that replicates the log. For an existing member, update its address."""
+        await self._control.add_learner(*self._resolve_member(request.learner), request.timeout_ms)
         return await self.current_state()
 
     async def change_membership(self, request: ChangeMembershipRequest) -> ClusterState:
+        """Replace the set of voters in one atomic change."""
         await self._control.change_membership(frozenset(request.members), request.timeout_ms)
         return await self.current_state()
 
     async def promote(self, node_id: int) -> ClusterState:
+        """Wait for a learner to catch up, and then make it a voter."""
         await self._control.promote(node_id)
         return await self.current_state()
 
     async def remove(self, node_id: int) -> ClusterState:
+        """Remove a member from the cluster."""
         await self._control.remove(node_id)
         return await self.current_state()
 
     async def transfer_leader(self, node_id: int) -> ClusterState:
+        """Transfer leadership to the given voter."""
         await self._control.transfer_leader(node_id)
         return await self.current_state()
 
     async def current_state(self) -> ClusterState:
-        """The membership as this node has applied it."""
-        member = self._control.member
-        roster = member.roster
+        """Return the membership, as far as the local node has applied it."""
+        local = self._control.member
+        roster = local.roster
         if not roster.members:
             raise ControlPlaneError.NotInitialized("this node belongs to no cluster yet")
-        nodes = tuple(
-            ClusterNode(m.node_id, ",".join(map(format_address, m.addresses)), encode_key(m.endpoint_id))
-            for m in roster.members
-        )
+        nodes = []
+        for member in roster.members:
+            addresses = ",".join(map(format_address, member.addresses))
+            nodes.append(ClusterNode(member.node_id, addresses, encode_key(member.endpoint_id)))
         return ClusterState(
-            node_id=member.node_id,
-            leader_id=member.leader_id,
-            term=member.term,
+            node_id=local.node_id,
+            leader_id=local.leader_id,
+            term=local.term,
             members=tuple(sorted(roster.conf_state.voters)),
-            nodes=nodes,
+            nodes=tuple(nodes),
             learners=tuple(sorted({*roster.conf_state.learners, *roster.conf_state.learners_next})),
         )
 
-    def _identified(self, node: ClusterNode) -> tuple[int, bytes, tuple[tuple[str, int], ...]]:
-        """(node id, endpoint id, addresses). Raises `ControlPlaneError.InvalidRequest`."""
-        own = self._control.member
+    def _resolve_member(self, node: ClusterNode) -> tuple[int, bytes, tuple[tuple[str, int], ...]]:
+        """Return a node's ID, endpoint ID and addresses. Raises `ControlPlaneError.InvalidRequest`."""
+        local = self._control.member
         if node.endpoint_id is not None:
             try:
                 endpoint_id = parse_endpoint_id(node.endpoint_id)
             except IdentityError as error:
                 raise ControlPlaneError.InvalidRequest(f"member {node.node_id}: {error}") from None
-        elif node.node_id == own.node_id:
-            endpoint_id = own.endpoint_id
+        elif node.node_id == local.node_id:
+            endpoint_id = local.endpoint_id
         else:
             raise ControlPlaneError.InvalidRequest(f"member {node.node_id} needs an endpoint id")
         return node.node_id, endpoint_id, tuple(map(_split_address, node.address.split(",")))

@@ -1,4 +1,4 @@
-"""`KeyValueStore`, its commands, and its implementation over a member in this process."""
+"""The API for the key-value store: the `KeyValueStore` protocol and its in-process implementation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from aspen.state.zones.reader import LmdbZones
 
 
 class Handle(Protocol):
-    """A member in this process: a `Node`, or one of a `DeterministicCluster`."""
+    """A node in this process: either an `aspen.node.Node` or a member of a `DeterministicCluster`."""
 
     @property
     def control(self) -> MembershipControl: ...
@@ -33,29 +33,34 @@ class Handle(Protocol):
     def zones(self) -> LmdbZones: ...
 
     def kv_beyond(self, revision: int, /) -> Awaitable[None]:
-        """Return once this member's replica has a change after `revision`."""
+        """Wait until the node's replica contains a key-value change later than `revision`."""
 
 
 Text = str | bytes
-"""A key or a value; text stands for its UTF-8."""
+"""A key or a value. Strings are encoded as UTF-8."""
 Pairs = Mapping[str, str] | Mapping[bytes, bytes] | tuple[tuple[Text, Text], ...]
 
 
 class WriteCommand:
-    """`WriteCommand.Set("k", "v")` and others. Each takes effect whole or not at all."""
+    """The commands that `KeyValueStore.write` accepts, such as `WriteCommand.Set("k", "v")`.
+
+    Every command is applied atomically.
+    """
 
     @dataclass(frozen=True, slots=True)
     class Set:
+        """Set one key."""
+
         key: Text
         value: Text
         lease: int = 0
-        """The key ends with this lease; 0 for none."""
+        """The lease to attach the key to, or 0 for none. The key is deleted when the lease ends."""
         ttl_ms: int = 0
-        """The key ends after so long, unless it is set again; 0 for never."""
+        """Delete the key after this time unless it is set again. 0 means no expiry."""
 
     @dataclass(frozen=True, slots=True)
     class SetMulti:
-        """Several keys, all or none."""
+        """Set several keys. `lease` and `ttl_ms` are as in `Set`."""
 
         pairs: Pairs
         lease: int = 0
@@ -63,21 +68,25 @@ class WriteCommand:
 
     @dataclass(frozen=True, slots=True)
     class Delete:
+        """Delete one key."""
+
         key: Text
 
     @dataclass(frozen=True, slots=True)
     class DeleteMulti:
+        """Delete several keys."""
+
         keys: tuple[Text, ...]
 
     @dataclass(frozen=True, slots=True)
     class DeletePrefix:
-        """The first 1,000 keys that begin with `prefix`; the result says whether there are `more`."""
+        """Delete up to 1,000 keys that start with `prefix`. `more` in the result is true if any remain."""
 
         prefix: Text
 
     @dataclass(frozen=True, slots=True)
     class CompareAndSwap:
-        """Set the key if its value is `expected` (None: if there is no such key)."""
+        """Set the key if its value is `expected`. Pass None to require that the key doesn't exist."""
 
         key: Text
         expected: Text | None
@@ -93,13 +102,13 @@ class WriteCommand:
 
     @dataclass(frozen=True, slots=True)
     class Batch:
-        """Set some keys and delete others, all or none. No key may be in it twice."""
+        """Set some keys and delete others. A key may appear only once."""
 
         pairs: Pairs = ()
         deletes: tuple[Text, ...] = ()
 
     Any: ClassVar[object]
-    """The union of them."""
+    """The union of all command types, for annotations."""
 
 
 AnyWrite = (
@@ -115,43 +124,49 @@ AnyWrite = (
 WriteCommand.Any = AnyWrite
 
 
-def octets(text: Text) -> bytes:
+def _to_bytes(text: Text) -> bytes:
     return text.encode() if isinstance(text, str) else text
 
 
-def _items(pairs: Pairs) -> tuple[tuple[bytes, bytes], ...]:
+def _encode_pairs(pairs: Pairs) -> tuple[tuple[bytes, bytes], ...]:
     items = pairs.items() if isinstance(pairs, Mapping) else pairs
-    return tuple((octets(key), octets(value)) for key, value in items)
+    return tuple((_to_bytes(key), _to_bytes(value)) for key, value in items)
 
 
-def as_replicated(command: AnyWrite) -> KvPlainCommand:
-    """The command as it is proposed."""
+def _to_replicated(command: AnyWrite) -> KvPlainCommand:
+    """Translate a public write command into the command that is proposed to Raft."""
     match command:
         case WriteCommand.Set(key, value, lease, ttl_ms):
-            return commands.KvSet(((octets(key), octets(value)),), lease, ttl_ms)
+            return commands.KvSet(((_to_bytes(key), _to_bytes(value)),), lease, ttl_ms)
         case WriteCommand.SetMulti(pairs, lease, ttl_ms):
-            return commands.KvSet(_items(pairs), lease, ttl_ms)
+            return commands.KvSet(_encode_pairs(pairs), lease, ttl_ms)
         case WriteCommand.Delete(key):
-            return commands.KvDelete((octets(key),))
+            return commands.KvDelete((_to_bytes(key),))
         case WriteCommand.DeleteMulti(keys):
-            return commands.KvDelete(tuple(map(octets, keys)))
+            return commands.KvDelete(tuple(map(_to_bytes, keys)))
         case WriteCommand.DeletePrefix(prefix):
-            range_ = under(octets(prefix))
-            return commands.KvDeleteRange(range_.start, range_.end)
+            key_range = under(_to_bytes(prefix))
+            return commands.KvDeleteRange(key_range.start, key_range.end)
         case WriteCommand.CompareAndSwap(key, expected, new_value, lease):
-            there = commands.is_as_expected(octets(key), value=None if expected is None else octets(expected))
-            return commands.compare_and_swap(there, octets(new_value), lease)
+            expected_value = None if expected is None else _to_bytes(expected)
+            condition = commands.is_as_expected(_to_bytes(key), value=expected_value)
+            return commands.compare_and_swap(condition, _to_bytes(new_value), lease)
         case WriteCommand.CompareAndDelete(key, expected):
-            return commands.compare_and_delete(commands.is_as_expected(octets(key), value=octets(expected)))
+            return commands.compare_and_delete(
+                commands.is_as_expected(_to_bytes(key), value=_to_bytes(expected))
+            )
         case WriteCommand.Batch(pairs, deletes):
-            return commands.batch(_items(pairs), map(octets, deletes))
+            return commands.batch(_encode_pairs(pairs), map(_to_bytes, deletes))
 
 
 T = TypeVar("T")
 
 
 class KeyValueStore(Protocol):
-    """Linearizable key-value operations. Every error is a kind of `KeyValueStoreError`."""
+    """A linearizable key-value store. See `KvClient` for a description of each method.
+
+    Failures raise subclasses of `KeyValueStoreError`.
+    """
 
     async def write(self, command: AnyWrite, *, idempotency_key: str | None = None) -> KvResult: ...
 
@@ -183,33 +198,38 @@ class KeyValueStore(Protocol):
 
 
 class KvClient:
-    """`KeyValueStore` over a member in this process."""
+    """The `KeyValueStore` of a node in this process. Failures raise subclasses of `KeyValueStoreError`."""
 
     def __init__(self, node: Handle) -> None:
         self._node = node
 
     async def write(self, command: AnyWrite, *, idempotency_key: str | None = None) -> KvResult:
-        """Raises a kind of `KeyValueStoreError`: `.CompareFailed` for a comparison that does not hold;
-        `.OutcomeUnknown` means that the write may have happened. Commands with the same `idempotency_key`
-        are applied once."""
-        replicated = as_replicated(command)
+        """Apply a `WriteCommand`. A command repeated with the same `idempotency_key` is applied only once.
+
+        Raises `KeyValueStoreError.CompareFailed` if the command's condition is not met, and
+        `KeyValueStoreError.OutcomeUnknown` if the write may or may not have been applied.
+        """
+        replicated = _to_replicated(command)
         if not isinstance(replicated, commands.KvTxn):
             return await self._propose(replicated, KvResult, idempotency_key)
         result = await self._propose(replicated, KvTxnResult, idempotency_key)
         if result.succeeded:
             return KvResult(result.revision, result.changed)
-        found = result.outcomes[0].entry
-        there = "there is no such key" if found is None else f"it was modified at {found.mod_revision}"
-        reason = f"the key is not as expected: {there}"
+        entry = result.outcomes[0].entry
+        actual = "there is no such key" if entry is None else f"it was modified at {entry.mod_revision}"
+        reason = f"the key is not as expected: {actual}"
         raise KeyValueStoreError.CompareFailed(reason, revision=result.revision)
 
     async def read(
         self, key: Text, consistency: Consistency = Consistency.CONSISTENT, *, revision: int | None = None
     ) -> KvEntry:
-        """Raises `KeyValueStoreError.NotFound`, or another kind. With a `revision`: as it was then."""
-        commands.validate_key(octets(key))
+        """Return the entry for a key, optionally as of an earlier `revision`.
+
+        Raises `KeyValueStoreError.NotFound` if the key doesn't exist.
+        """
+        commands.validate_key(_to_bytes(key))
         await self._barrier(consistency)
-        entry = self._node.kv.get(octets(key), revision)
+        entry = self._node.kv.get(_to_bytes(key), revision)
         if entry is None:
             raise KeyValueStoreError.NotFound(f"no such key: {key!r}")
         return entry
@@ -225,14 +245,17 @@ class KvClient:
         keys_only: bool = False,
         descending: bool = False,
     ) -> KvPage:
-        """One page of the keys under `prefix`. Continue with `after` = the last key; with `revision` =
-        the page's revision, as of the same moment."""
+        """Return one page of the keys that start with `prefix`.
+
+        To get the next page, pass the last key as `after`. Also pass the page's `revision` to read all pages
+        from the same snapshot.
+        """
         if not 1 <= limit <= KV_SCAN_MAX:
-            raise KeyValueStoreError.Failed(f"a scan's limit is 1 to {KV_SCAN_MAX}, not {limit}")
+            raise KeyValueStoreError.Failed(f"a scan's limit must be from 1 to {KV_SCAN_MAX}, not {limit}")
         await self._barrier(consistency)
-        start = None if after is None else octets(after)
-        range_ = under(octets(prefix), after=start, descending=descending)
-        return self._node.kv.scan(range_, limit, KV_SCAN_BYTES, revision=revision, keys_only=keys_only)
+        start = None if after is None else _to_bytes(after)
+        key_range = under(_to_bytes(prefix), after=start, descending=descending)
+        return self._node.kv.scan(key_range, limit, KV_SCAN_BYTES, revision=revision, keys_only=keys_only)
 
     async def txn(
         self,
@@ -242,46 +265,56 @@ class KvClient:
         *,
         idempotency_key: str | None = None,
     ) -> KvTxnResult:
+        """Atomically run `success` if all comparisons are true, and `failure` otherwise."""
         command = commands.KvTxn(tuple(compares), tuple(success), tuple(failure))
         return await self._propose(command, KvTxnResult, idempotency_key)
 
     async def increment(self, key: Text, delta: int = 1, *, idempotency_key: str | None = None) -> int:
-        """Add to the decimal integer under `key`; the sum."""
-        command = commands.KvIncrement(octets(key), delta)
+        """Atomically add `delta` to a key whose value is a decimal integer, and return the new value."""
+        command = commands.KvIncrement(_to_bytes(key), delta)
         return (await self._propose(command, commands.KvIncrementResult, idempotency_key)).value
 
     async def watch(
         self, prefix: Text = b"", *, key: Text | None = None, after: int | None = None
     ) -> AsyncIterator[tuple[int, list[KvEvent]]]:
-        """Every change under `prefix` (or of `key` alone) after a revision, or from now on: the revision
-        and its changes, in order, none left out. Raises `KeyValueStoreError.Compacted` if the changes
-        after it are no longer known."""
-        range_ = under(octets(prefix)) if key is None else KvRange(octets(key), octets(key) + b"\0")
-        seen = self._node.kv.revision() if after is None else after
+        """Yield each revision that changes keys under `prefix` (or a single `key`), with its changes.
+
+        The watch starts after revision `after`, or now if that is None. Changes arrive in order and without
+        gaps. Raises `KeyValueStoreError.Compacted` if the required history has been compacted.
+        """
+        if key is None:
+            key_range = under(_to_bytes(prefix))
+        else:
+            key_range = KvRange(_to_bytes(key), _to_bytes(key) + b"\0")
+        position = self._node.kv.revision() if after is None else after
         while True:
-            events = self._node.kv.events(seen, range_.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
+            events = self._node.kv.events(position, key_range.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
             for revision, changes in events.batches:
                 yield revision, changes
-            seen = events.through
-            if seen >= self._node.kv.revision():
-                await self._node.kv_beyond(seen)
+            position = events.through
+            if position >= self._node.kv.revision():
+                await self._node.kv_beyond(position)
 
     # --- leases -------------------------------------------------------------------------------
 
     async def grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> LeaseResult:
+        """Create a lease that expires unless it is renewed within `ttl_ms`."""
         return await self._propose(commands.LeaseGrant(ttl_ms), LeaseResult, idempotency_key)
 
     async def keep_alive(self, lease: int) -> LeaseResult:
-        """Raises `KeyValueStoreError.LeaseNotFound` if it has ended."""
+        """Renew a lease. Raises `KeyValueStoreError.LeaseNotFound` if it has already ended."""
         return await self._propose(commands.LeaseKeepAlive((lease,)), LeaseResult)
 
     async def revoke(self, lease: int) -> LeaseResult:
+        """End a lease now, and delete the keys attached to it."""
         return await self._propose(commands.LeaseRevoke(lease), LeaseResult)
 
-    # --- the node -----------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------
 
-    async def _propose(self, command: KvPlainCommand, kind: type[T], idempotency_key: str | None = None) -> T:
-        """Raises a kind of `KeyValueStoreError`."""
+    async def _propose(
+        self, command: KvPlainCommand, result_type: type[T], idempotency_key: str | None = None
+    ) -> T:
+        """Propose a command and return its result. Errors are translated into `KeyValueStoreError`."""
         request_id = None if idempotency_key is None else idempotency_key.encode()
         try:
             result, _ = await propose_kv(self._node.proposer, command, request_id)
@@ -289,8 +322,8 @@ class KvClient:
             raise _kv_error(error) from error
         except CommandError as error:
             raise KeyValueStoreError.Failed(str(error)) from error
-        if not isinstance(result, kind):
-            raise KeyValueStoreError.Failed(f"the write was refused: {result}")
+        if not isinstance(result, result_type):
+            raise KeyValueStoreError.Failed(f"the write was rejected: {result}")
         return result
 
     async def _barrier(self, consistency: Consistency) -> None:

@@ -1,4 +1,4 @@
-"""`ZoneStore` and its implementation over a member in this process: authored zones for programs."""
+"""The API for primary zones: the `ZoneStore` protocol and its in-process implementation."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ from aspen.zones.edit.proposing import PlainChanges
 
 
 class ZoneStore(Protocol):
-    """Authored zones. Every error is a kind of `ZoneError` (nothing was changed), or a `ProposalError`."""
+    """Manages primary zones. See `ZoneClient` for a description of each method.
+
+    Failures raise a subclass of `ZoneError`, in which case nothing was changed, or of `ProposalError`.
+    """
 
     async def create(self, zone: NewZone) -> ZoneResult: ...
 
@@ -49,30 +52,33 @@ class ZoneStore(Protocol):
 
 
 class ZoneClient:
-    """`ZoneStore` over a member in this process.
+    """The `ZoneStore` of a node in this process.
 
-    Names are as people write them, with or without the final dot; owners are relative to the zone unless
-    they have one.
+    Zone names may be written with or without the trailing dot. An owner name is relative to its zone unless
+    it ends with a dot.
     """
 
     def __init__(self, node: Handle) -> None:
         self._node = node
-        signing = getattr(node, "zone_changes", None)  # a node has them; `Handle` doesn't ask for them
-        changes = signing or PlainChanges(node.proposer, node.zones)
+        # A node's `zone_changes` also signs DNSSEC zones. It is optional, because `Handle` doesn't require
+        # it.
+        changes = getattr(node, "zone_changes", None) or PlainChanges(node.proposer, node.zones)
         self._author = ZoneAuthor(changes, Author("this process", Way.PYTHON))
 
     async def create(self, zone: NewZone) -> ZoneResult:
+        """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
         return await self._author.create(zone)
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
-        """Change some of a zone's settings (the fields of `ZoneSettings`); all of them, as they are now."""
+        """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
         return await self._author.configure(apex_from_text(name), settings)
 
     async def delete(self, name: str) -> ZoneResult:
+        """Delete a zone and all of its records."""
         return await self._author.delete(apex_from_text(name))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult:
-        """All of the changes, or none."""
+        """Apply a list of record changes atomically."""
         return await self._author.change(apex_from_text(name), tuple(changes))
 
     async def records(
@@ -82,26 +88,24 @@ class ZoneClient:
         rrtype: str | None = None,
         consistency: Consistency = Consistency.CONSISTENT,
     ) -> list[RecordSet]:
-        """RRsets in canonical order: all of a zone, or those of an owner, of a type."""
+        """Return a zone's RRsets in canonical order, optionally filtered by owner name and type."""
         apex = apex_from_text(name)
         try:
-            wanted = None if rrtype is None else type_number(rrtype)
-            of = None if owner is None else owner_from_text(owner, apex)
+            type_filter = None if rrtype is None else type_number(rrtype)
+            owner_filter = None if owner is None else owner_from_text(owner, apex)
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule="syntax") from None
         zone = await self._zone(apex, consistency)
-        nodes = zone.walk() if of is None else [(of, zone.node(of) or {})]
-        return [
-            RecordSet(
-                name_to_text(at),
-                type_name(kind),
-                rrset.ttl,
-                tuple(format_rdata(kind, rdata) for rdata in rrset.rdatas),
-            )
-            for at, node in nodes
-            for kind, rrset in sorted(node.items())
-            if wanted is None or kind == wanted
-        ]
+        nodes = zone.walk() if owner_filter is None else [(owner_filter, zone.node(owner_filter) or {})]
+        record_sets = []
+        for node_name, node in nodes:
+            for node_type, rrset in sorted(node.items()):
+                if type_filter is None or node_type == type_filter:
+                    data = tuple(format_rdata(node_type, rdata) for rdata in rrset.rdatas)
+                    record_sets.append(
+                        RecordSet(name_to_text(node_name), type_name(node_type), rrset.ttl, data)
+                    )
+        return record_sets
 
     async def import_zone(
         self,
@@ -112,20 +116,24 @@ class ZoneClient:
         drop_dnssec: bool = False,
         presigned: bool = False,
     ) -> ImportResult:
-        """Make a master file the content of a zone, whole or not at all. `drop_dnssec` leaves its signatures
-        out, `presigned` has them verified and served."""
-        pieces = _pieces(master_file) if isinstance(master_file, bytes) else master_file
+        """Atomically replace a zone's contents with a zone file, given as bytes or as a stream of chunks.
+
+        For a signed zone file, set `drop_dnssec` to discard its signatures, or `presigned` to verify and
+        serve them.
+        """
+        chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
         return await self._author.bring_in(
-            apex_from_text(name), pieces, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+            apex_from_text(name), chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
         )
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
+        """Return the zone as a zone file."""
         apex = apex_from_text(name)
         with await self._zone(apex, consistency) as zone:
             return "".join(write_master_file(apex, zone.walk()))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
-        """All zones, by name."""
+        """Return a summary of every zone, sorted by name."""
         await self._node.proposer.barrier(consistency)
         return self._node.zones.summaries()
 
@@ -134,6 +142,6 @@ class ZoneClient:
         return self._node.zones.existing(apex)
 
 
-async def _pieces(master_file: bytes) -> AsyncIterator[bytes]:
+async def _split_into_chunks(master_file: bytes) -> AsyncIterator[bytes]:
     for start in range(0, len(master_file), CLIENT_IMPORT_BYTES):
         yield master_file[start : start + CLIENT_IMPORT_BYTES]

@@ -1,8 +1,13 @@
-"""Clients of a cluster, over the HTTP interface of its nodes.
+"""Python clients for Aspen's HTTP API.
 
-`Client` talks to a whole cluster, `NodeClient` to one node and never sends anything twice; `SyncClient` is
-for programs without an event loop. `coordination` has locks, elections and barriers. The
-package shares nothing with the server but errors, limits and the declarations of operations.
+- `Client` is a key-value client for a whole cluster. It retries requests and fails over between nodes.
+- `NodeClient` talks to a single node and never retries. It also has the administrative operations.
+- `SyncClient` is a blocking version of `Client`, for programs that don't use asyncio.
+- `NodeZones` manages zones and records, and `Services` manages registered services.
+- `Session`, `Lock`, `Election`, `Counter` and `Barrier` coordinate processes through the key-value store.
+
+All of them raise subclasses of `aspen.errors.ClientError`. The package imports nothing from the server except
+errors, limits and the declarations of the HTTP operations.
 """
 
 from __future__ import annotations
@@ -11,13 +16,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from aspen.client.exports import *  # noqa: F403  type checkers see what `__getattr__` gives
+    from aspen.client.exports import *  # noqa: F403  shows type checkers the names that `__getattr__` loads
 
 
 def __getattr__(name: str) -> Any:
-    """The first name asked for imports all: who needs `aspen.client.plain` alone doesn't wait for aiohttp."""
-    names = import_module("aspen.client.exports")
-    globals().update({name: value for name, value in vars(names).items() if not name.startswith("_")})
+    """Import the public names on first use, so that importing `aspen.client.plain` doesn't load aiohttp."""
+    exports = import_module("aspen.client.exports")
+    globals().update({name: value for name, value in vars(exports).items() if not name.startswith("_")})
     if name not in globals():
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return globals()[name]

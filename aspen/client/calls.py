@@ -1,8 +1,8 @@
-"""The requests of Aspen's HTTP interface, and what the answers mean.
+"""Builds the requests of Aspen's HTTP API and interprets the responses, independently of any transport.
 
-`KvCalls` has the key-value store's, `NodeCalls` also those that concern one node, `zones.py` those of zones.
-A client inherits the first or second and sends them. Keys and values are bytes. Every method raises a kind of
-`ClientError`.
+`KvCalls` implements the key-value operations on top of an abstract `call`. `NodeCalls` adds the operations
+that address a single node, on top of an abstract `exchange`. Each concrete client inherits from one of them
+and supplies the transport. The zone operations are in `zones.py`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ accepts_once: Final = renamed_keyword("once", "idempotency_key")
 
 DEFAULT_ADDR: Final = "http://127.0.0.1:8080"
 
-# Codes which say that the node changed nothing (`aspen.errors.ProposalError`).
+# These codes belong to an `aspen.errors.ProposalError` that guarantees that the node changed nothing.
 _NOT_PROPOSED: Final = {
     "no_leader",
     "not_leader",
@@ -49,11 +49,11 @@ _NOT_FOUND: Final = frozenset(
 
 
 _HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?")
-_SHOWN_CHARS: Final = 300  # of an address that is none
+_SHOWN_CHARS: Final = 300  # how much of an invalid address an error message quotes
 
 
 class NodeUrl(NamedTuple):
-    """Where a node answers."""
+    """The base URL of a node. Unlike `yarl.URL`, it costs no import time."""
 
     scheme: str
     host: str
@@ -65,34 +65,38 @@ class NodeUrl(NamedTuple):
 
 
 def parse_url(text: str) -> NodeUrl:
-    """Read a node's base URL; `host:port` means http. Raises `ConfigError`."""
+    """Parse a node's base URL. A bare `host:port` means HTTP. Raises `ConfigError` if it is invalid."""
     try:
-        url = urlsplit(text if "://" in text else f"http://{text}")
-        found = NodeUrl(url.scheme, url.hostname or "", url.port)
-        found.host.encode("idna")  # as the resolver does, which takes no label beyond 63 octets
+        parts = urlsplit(text if "://" in text else f"http://{text}")
+        url = NodeUrl(parts.scheme, parts.hostname or "", parts.port)
+        url.host.encode("idna")  # rejects labels longer than 63 bytes, which the resolver would fail on
     except ValueError:
-        found = NodeUrl("", "", None)
-    if found.scheme not in ("http", "https") or not _HOST.fullmatch(found.host):
-        raise errors.ConfigError(f"not the address of a node: {text[:_SHOWN_CHARS]!r} (as in {DEFAULT_ADDR})")
-    return found
+        url = NodeUrl("", "", None)
+    if url.scheme not in ("http", "https") or not _HOST.fullmatch(url.host):
+        raise errors.ConfigError(f"invalid node address: {text[:_SHOWN_CHARS]!r} (example: {DEFAULT_ADDR})")
+    return url
 
 
 class HttpAnswer(NamedTuple):
-    """An answer of 200 to 299."""
+    """A successful HTTP response."""
 
     body: bytes
     revision: int
-    """The key-value store's revision; 0 if the answer doesn't have it."""
+    """The revision of the key-value store, or 0 if the response doesn't include it."""
 
     def read(self, kind: type[T]) -> T:
-        """Its JSON. Raises `ClientError` if no Aspen node answers like this."""
+        """Decode the JSON body as the given type. Raises `ClientError` if it doesn't match."""
         try:
             return msgspec.json.decode(self.body or b"{}", type=kind)
         except UNDECODABLE as error:
-            raise errors.ClientError(200, "bad_answer", f"not the answer of an Aspen node: {error}") from None
+            raise errors.ClientError(
+                200, "bad_answer", f"not a response from an Aspen node: {error}"
+            ) from None
 
 
 class _Problem(msgspec.Struct):
+    """The JSON body of an error response."""
+
     error: str = "failed"
     reason: str = ""
     revision: int = 0
@@ -101,16 +105,17 @@ class _Problem(msgspec.Struct):
     mistakes: list[dict[str, Any]] = []
 
 
-def refusal(status: int, answer: bytes, writes: bool, path: str = "") -> errors.ClientError:
-    """The error that an answer of 300 or more stands for."""
+def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> errors.ClientError:
+    """Return the exception for a response with a status of 300 or above."""
     try:
-        problem = msgspec.json.decode(answer, type=_Problem)
+        problem = msgspec.json.decode(body, type=_Problem)
     except UNDECODABLE:
-        problem = _Problem(f"http_{status}", f"HTTP status {status}, and not the answer of an Aspen node")
+        problem = _Problem(f"http_{status}", f"HTTP status {status}, not a response from an Aspen node")
         if status == 404 and path.startswith("/v1/"):
-            # Another server doesn't know this route: the key or zone may well exist.
+            # The 404 came from some other server, so it says nothing about whether the key or zone exists.
             return errors.ClientUnavailable(status, problem.error, problem.reason)
-    code, reason = problem.error, problem.reason or problem.error
+    code = problem.error
+    reason = problem.reason or problem.error
     if status == 404 and code in _NOT_FOUND:
         return errors.ClientNotFound(status, code, reason)
     if code == "compare_failed":
@@ -124,94 +129,126 @@ def refusal(status: int, answer: bytes, writes: bool, path: str = "") -> errors.
     if code in _NOTHING_DONE or status == 429:
         return errors.ClientUnavailable(status, code, reason)
     if status >= 500:
-        # An unknown error leaves open whether a write happened.
-        return (errors.ClientOutcomeUnknown if writes else errors.ClientUnavailable)(status, code, reason)
+        # After an unrecognized server error, a write may or may not have been applied.
+        error_class = errors.ClientOutcomeUnknown if is_write else errors.ClientUnavailable
+        return error_class(status, code, reason)
     return errors.ClientError(status, code, reason, mistakes=problem.mistakes)
 
 
-def sendable(what: str, text: str) -> str:
-    """The text, if it can be a header's value. Raises `ConfigError`, without it: it may be a secret."""
+def check_header_value(description: str, text: str) -> str:
+    """Return the text if it is a valid header value, else raise `ConfigError`.
+
+    The error doesn't quote the text, because it may be a secret.
+    """
     if not text.isprintable():
-        raise errors.ConfigError(f"{what} has a line break or another unprintable character")
+        raise errors.ConfigError(f"{description} contains a line break or another unprintable character")
     return text
 
 
-def path_of(operation: Operation, *names: str | bytes | int) -> str:
-    """The path of an operation. The names stand for its parameter."""
-    spelled = [quote(str(name) if isinstance(name, int) else name, safe="") for name in names]
-    # Bare dots would be taken for steps in the path.
-    text = "/".join(each if each.strip(".") else each.replace(".", "%2E") for each in spelled)
-    return operation.path.format_map({each.name: text for each in operation.in_path})
+def build_path(operation: Operation, *names: str | bytes | int) -> str:
+    """Return the path of an operation. The names are joined with slashes to fill in its path parameter."""
+    segments = []
+    for name in names:
+        segment = quote(str(name) if isinstance(name, int) else name, safe="")
+        if not segment.strip("."):
+            segment = segment.replace(".", "%2E")  # or URL normalization would remove `.` and `..`
+        segments.append(segment)
+    value = "/".join(segments)
+    return operation.path.format_map({parameter.name: value for parameter in operation.in_path})
 
 
-def query_of(operation: Operation, **given: object) -> dict[str, str | bytes]:
-    """The query of an operation; `from_` is `from`. None isn't sent, nor is False unless the default is True.
-    Raises `TypeError` for a parameter that the operation doesn't declare."""
-    defaults = {each.name: each.default for each in operation.parameters if each.where == "query"}
+def build_query(operation: Operation, **arguments: object) -> dict[str, str | bytes]:
+    """Return the query parameters of an operation.
+
+    A trailing underscore is dropped from each keyword, so `from_` becomes `from`. None is omitted, and so is
+    False unless the parameter defaults to True. Raises `TypeError` for an undeclared parameter.
+    """
+    defaults = {
+        parameter.name: parameter.default for parameter in operation.parameters if parameter.where == "query"
+    }
     query: dict[str, str | bytes] = {}
-    for keyword, value in given.items():
+    for keyword, value in arguments.items():
         name = keyword.removesuffix("_")
         if name not in defaults:
             raise TypeError(f"{operation.route} has no parameter {name!r}")
-        if isinstance(value, bool):
-            value = "true" if value else "false" if defaults[name] else None
+        if value is True:
+            value = "true"
+        elif value is False:
+            value = "false" if defaults[name] else None
         if value is not None:
             query[name] = value if isinstance(value, bytes) else str(value)
     return query
 
 
-def target(path: str, query: Query | None) -> str:
-    tail = "&".join(f"{name}={quote(value, safe='')}" for name, value in (query or {}).items())
-    return path + ("?" + tail if tail else "")
+def request_target(path: str, query: Query | None) -> str:
+    """Return the path with the percent-encoded query string appended."""
+    query_string = "&".join(f"{name}={quote(value, safe='')}" for name, value in (query or {}).items())
+    return f"{path}?{query_string}" if query_string else path
 
 
-# --- no answer --------------------------------------------------------------------------------
+# --- transport errors -------------------------------------------------------------------------
 
 
-def unreachable(base: object, error: OSError) -> errors.ClientUnavailable:
-    """There is no connection: nothing was sent, so nothing happened."""
-    code = error.errno
-    # In the system's words; resolvers have negative codes of their own.
-    why = os.strerror(code) if code is not None and code > 0 else error.strerror or str(error)
-    return errors.ClientUnavailable(0, "unreachable", f"no node answers at {base}: {why}")
+def connect_error(base: object, error: OSError) -> errors.ClientUnavailable:
+    """Return the exception for a failed connection attempt. Nothing was sent, so nothing was changed."""
+    # Prefer the operating system's message. Negative codes come from the resolver and have no such message.
+    if error.errno is not None and error.errno > 0:
+        cause = os.strerror(error.errno)
+    else:
+        cause = error.strerror or str(error)
+    return errors.ClientUnavailable(0, "unreachable", f"no node answers at {base}: {cause}")
 
 
-def no_tls(base: object, cause: Exception) -> errors.ClientUnavailable:
-    why = getattr(cause, "verify_message", "") or getattr(cause, "reason", "") or cause
-    return errors.ClientUnavailable(0, "certificate", f"no TLS with {base}: {why}")
+def tls_error(base: object, error: Exception) -> errors.ClientUnavailable:
+    """Return the exception for a failed TLS handshake."""
+    cause = getattr(error, "verify_message", "") or getattr(error, "reason", "") or error
+    return errors.ClientUnavailable(0, "certificate", f"TLS handshake with {base} failed: {cause}")
 
 
-def unanswered(base: object, method: str, error: Exception) -> errors.ClientError:
-    """The request was sent, or a part of it."""
-    why = "it took too long" if isinstance(error, TimeoutError) else str(error)
-    reason = f"{base} gave no answer: {why or type(error).__name__}"
+def no_response_error(base: object, method: str, error: Exception) -> errors.ClientError:
+    """Return the exception for a request that was at least partly sent but got no complete response."""
+    cause = "timed out" if isinstance(error, TimeoutError) else str(error)
+    reason = f"no response from {base}: {cause or type(error).__name__}"
     if method not in ("GET", "HEAD"):
         return errors.ClientOutcomeUnknown(0, "outcome_unknown", reason)
     return errors.ClientUnavailable(0, "unreachable", reason)
 
 
+# --- transactions -----------------------------------------------------------------------------
+
+
 def compare(key: bytes, **condition: Any) -> dict[str, Any]:
-    """A condition of a transaction: `compare(b"k", value=b"v")`, `compare(b"k", mod_revision=0)`,
-    `compare(b"k", version=3, is_=">")`, `compare(b"k", exists=True)`."""
+    """Build a comparison for `kv_txn`.
+
+    Pass one of `value`, `version`, `create_revision`, `mod_revision`, `lease` or `exists`. The operator is
+    `=` unless you pass `is_`. For example: `compare(b"k", value=b"v")`, `compare(b"k", exists=True)` or
+    `compare(b"k", version=3, is_=">")`.
+    """
     relation = condition.pop("is_", "=")
     return {"key": key, "is": relation, **condition}
 
 
 def op_get(key: bytes) -> dict[str, Any]:
+    """Build an operation for `kv_txn` that reads a key."""
     return {"op": "get", "key": key}
 
 
 def op_put(key: bytes, value: bytes, lease: int = 0) -> dict[str, Any]:
+    """Build an operation for `kv_txn` that sets a key, optionally attached to a lease."""
     return {"op": "put", "key": key, "value": value, "lease": lease}
 
 
 def op_delete(key: bytes) -> dict[str, Any]:
+    """Build an operation for `kv_txn` that deletes a key."""
     return {"op": "delete", "key": key}
 
 
 class KvCalls:
-    """The calls. `idempotency_key` is an idempotency key: a write that is sent again with the same key is
-    done once."""
+    """The operations of the key-value store, shared by all clients.
+
+    Keys and values are bytes. Every method raises a subclass of `ClientError` on failure. A write that is
+    sent more than once with the same `idempotency_key` is applied only once.
+    """
 
     async def call(
         self,
@@ -224,8 +261,11 @@ class KvCalls:
         repeat: bool = False,
         timeout_ms: int | None = None,
     ) -> HttpAnswer:
-        """Send a request and return the answer, within `timeout_ms` or the client's own limit. `repeat` says
-        that the request may be carried out twice: without an answer, another node may be asked."""
+        """Send a request and return the response.
+
+        `timeout_ms` overrides the client's timeout. Set `repeat` if it is safe to execute the request twice,
+        which allows a cluster client to retry it on another node when there is no response.
+        """
         raise NotImplementedError
 
     @accepts_once
@@ -240,34 +280,43 @@ class KvCalls:
         timeout_ms: int | None = None,
         **query: object,
     ) -> T:
-        """Send an operation, with `names` in its path, and read its answer as `kind`. The body becomes JSON
-        unless the operation takes bytes as they are."""
+        """Send one of the operations declared in `aspen.operations`, and decode the response as `kind`.
+
+        `names` fill in the path, and any other keyword arguments become query parameters. The body is encoded
+        as JSON unless the operation takes raw bytes.
+        """
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
-        answer = await self.call(
+        if idempotency_key is not None:
+            headers = {**(headers or {}), kv.ONCE.name: idempotency_key}
+        response = await self.call(
             operation.method,
-            path_of(operation, *names),
-            query_of(operation, **query),
+            build_path(operation, *names),
+            build_query(operation, **query),
             body=body,
-            headers=headers
-            if idempotency_key is None
-            else {**(headers or {}), kv.ONCE.name: idempotency_key},
+            headers=headers,
             repeat=operation.repeatable,
             timeout_ms=timeout_ms,
         )
-        return answer.read(kind)
+        return response.read(kind)
 
     def kv_watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[kv_types.Changes, None]:
+        """Yield the changes to the keys under `prefix`, or to a single `key`, from revision `start`."""
         raise NotImplementedError
 
-    # --- one key ------------------------------------------------------------------------------
+    # --- single keys --------------------------------------------------------------------------
 
     async def kv_get(
         self, key: bytes, consistency: str = "consistent", *, revision: int | None = None
     ) -> kv_types.KvEntry:
-        """Raises `ClientNotFound` if there is no such key."""
+        """Return the entry for a key, optionally as of an earlier `revision`.
+
+        `consistency` is `"consistent"` (linearizable), `"leader"` (linearizable, and served only by the
+        leader) or `"stale"` (from the node's local replica). Raises `ClientNotFound` if the key doesn't
+        exist.
+        """
         return await self.perform(kv.GET, kv_types.KvEntry, key, consistency=consistency, revision=revision)
 
     @accepts_once
@@ -282,8 +331,11 @@ class KvCalls:
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
-        """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
-        `ClientCompareFailed` if it is not as expected."""
+        """Set a key. It is deleted when its `lease` ends or after `ttl_ms`, if you pass either.
+
+        `if_value` and `if_mod_revision` make the write conditional: it raises `ClientCompareFailed` unless
+        the key matches. Use `if_mod_revision=0` to require that the key doesn't exist.
+        """
         query: Json = {"if_value": if_value, "if_mod_revision": if_mod_revision}
         query |= {"lease": lease or None, "ttl_ms": ttl_ms or None}
         return await self.perform(
@@ -299,7 +351,11 @@ class KvCalls:
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
-        """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
+        """Delete a key.
+
+        Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
+        or `if_mod_revision`.
+        """
         written = await self.perform(
             kv.DELETE,
             kv_types.KvWritten,
@@ -316,13 +372,13 @@ class KvCalls:
     async def kv_increment(
         self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None
     ) -> kv_types.KvIncremented:
-        """Add to the decimal integer that the value is."""
+        """Atomically add `delta` to a key whose value is a decimal integer."""
         body = kv_types.IncrementBody(delta)
         return await self.perform(
             kv.INCREMENT, kv_types.KvIncremented, key, body=body, idempotency_key=idempotency_key
         )
 
-    # --- several ------------------------------------------------------------------------------
+    # --- multiple keys ------------------------------------------------------------------------
 
     async def kv_scan(
         self,
@@ -340,14 +396,17 @@ class KvCalls:
         consistency: str = "consistent",
         **query: Any,
     ) -> kv_types.KvScan:
-        """One page of the keys that begin with `prefix`, from `start` on and before `end`. With the
-        `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
-        long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
+        """Return one page of the keys that have the given prefix and lie in the range [`start`, `end`).
+
+        To get the next page, pass the `cursor` of the previous one. All pages are read at the same revision,
+        so this raises `ClientCompacted` if that revision has been compacted in the meantime. Other keyword
+        arguments are sent as additional parameters of `GET /v1/kv`.
+        """
         if cursor is None:
             if start is None and end is None:
                 query["prefix"] = prefix
-            else:  # the node takes a prefix or a range
-                ends = [each for each in (end, kv_types.prefix_end(prefix)) if each is not None]
+            else:  # the node accepts either a prefix or a range, so send their intersection
+                ends = [key for key in (end, kv_types.prefix_end(prefix)) if key is not None]
                 query |= {"start": max(prefix, start or b""), "end": min(ends, default=None)}
             query |= {"after": after, "revision": revision, "order": "desc" if descending else None}
             query |= {"keys_only": keys_only, "count_only": count_only}
@@ -365,14 +424,17 @@ class KvCalls:
         ttl_ms: int = 0,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
-        """Set and delete keys, all or none."""
+        """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
         body = kv_types.BatchBody(
             [kv_types.PairBody(key, value) for key, value in pairs], list(deletes), lease, ttl_ms
         )
         return await self.perform(kv.BATCH, kv_types.KvWritten, body=body, idempotency_key=idempotency_key)
 
     async def kv_delete_prefix(self, prefix: bytes) -> kv_types.KvWritten:
-        """Delete every key under the prefix, in as many commands as it takes; `changed` counts them all."""
+        """Delete all keys with the given prefix. `changed` in the result is the number of deleted keys.
+
+        A large range takes several requests, so the deletion as a whole is not atomic.
+        """
         changed = 0
         while True:
             written = await self.perform(kv.DELETE_RANGE, kv_types.KvWritten, prefix=prefix)
@@ -389,7 +451,10 @@ class KvCalls:
         *,
         idempotency_key: str | None = None,
     ) -> kv_types.TxnResult:
-        """If all comparisons hold, run `success`, else `failure`; see `compare` and `op_…`."""
+        """Atomically run `success` if all comparisons are true, and `failure` otherwise.
+
+        Build the comparisons with `compare`, and the operations with `op_get`, `op_put` and `op_delete`.
+        """
         request = {"compare": list(compares), "success": list(success), "failure": list(failure)}
         return await self.perform(kv.TXN, kv_types.TxnResult, body=request, idempotency_key=idempotency_key)
 
@@ -397,40 +462,44 @@ class KvCalls:
 
     @accepts_once
     async def lease_grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> kv_types.LeaseInfo:
+        """Create a lease that expires unless it is renewed within `ttl_ms`."""
         return await self.perform(
             kv.GRANT, kv_types.LeaseInfo, body=kv_types.LeaseBody(ttl_ms), idempotency_key=idempotency_key
         )
 
     async def lease_keep_alive(self, lease: int, *, timeout_ms: int | None = None) -> kv_types.LeaseInfo:
-        """Raises `ClientError` with code `lease_not_found` if it has ended."""
+        """Renew a lease. Raises `ClientNotFound` with code `lease_not_found` if it has already ended."""
         return await self.perform(kv.KEEP_ALIVE, kv_types.LeaseInfo, lease, body=b"", timeout_ms=timeout_ms)
 
     async def lease_revoke(self, lease: int) -> kv_types.KvWritten:
+        """End a lease now, and delete the keys attached to it."""
         return await self.perform(kv.REVOKE, kv_types.KvWritten, lease)
 
     async def lease_get(self, lease: int, consistency: str = "consistent") -> kv_types.LeaseInfo:
+        """Return information about a lease. Raises `ClientNotFound` if it doesn't exist."""
         return await self.perform(kv.LEASE, kv_types.LeaseInfo, lease, consistency=consistency)
 
     async def leases(self, *, after: int = 0, consistency: str = "consistent") -> kv_types.LeaseList:
+        """Return one page of leases, starting after the lease ID `after`."""
         return await self.perform(kv.LEASES, kv_types.LeaseList, consistency=consistency, after=after)
 
 
 def read_event(name: str, data: bytes) -> kv_types.Changes:
-    """Raises `ClientError` for an event that ends the stream with an error."""
+    """Decode a server-sent event of a watch. Raises `ClientError` if the event ends the stream."""
     try:
         if name == "end":
-            raise refusal(410, data, False)
+            raise response_error(410, data, is_write=False)
         return msgspec.json.decode(data, type=kv_types.Changes)
     except UNDECODABLE as error:
-        raise errors.ClientError(200, "bad_answer", f"not an event of an Aspen node: {error}") from None
+        raise errors.ClientError(200, "bad_answer", f"not an event from an Aspen node: {error}") from None
 
 
 class NodeCalls(KvCalls):
-    """The calls. A subclass sends them in `exchange`."""
+    """The operations of a single node. A subclass provides the transport by implementing `exchange`."""
 
     base: NodeUrl | URL
     has_written = False
-    """Whether a write was sent that may have changed something."""
+    """Whether this client has sent a write that may have been applied."""
 
     async def exchange(
         self,
@@ -441,7 +510,7 @@ class NodeCalls(KvCalls):
         headers: Mapping[str, str] | None,
         timeout_ms: int | None,
     ) -> tuple[int, bytes, str]:
-        """Send a request once. Returns the answer's status, its body and the header Aspen-Revision."""
+        """Send a request once. Return the response's status, its body and its `Aspen-Revision` header."""
         raise NotImplementedError
 
     async def request(
@@ -455,29 +524,32 @@ class NodeCalls(KvCalls):
         timeout_ms: int | None = None,
         accept: Collection[int] = (),
     ) -> HttpAnswer:
-        """Send a request once and return the answer. An error status raises a kind of `ClientError`, unless
-        it is in `accept`. `timeout_ms` covers the whole request; 0 sets no limit."""
-        writes = method not in ("GET", "HEAD")
+        """Send a request once and return the response.
+
+        An error status raises a subclass of `ClientError`, unless the status is listed in `accept`.
+        `timeout_ms` applies to the whole request, and 0 disables it.
+        """
+        is_write = method not in ("GET", "HEAD")
         try:
-            status, answer, revision = await self.exchange(method, path, query, body, headers, timeout_ms)
+            status, content, revision = await self.exchange(method, path, query, body, headers, timeout_ms)
             if not (200 <= status < 300 or status in accept):
-                raise refusal(status, answer, writes, path)
+                raise response_error(status, content, is_write, path)
         except errors.ClientUnavailable:
-            raise  # it changed nothing
+            raise  # nothing was changed
         except errors.ClientError:
-            self.has_written |= writes
+            self.has_written |= is_write
             raise
-        self.has_written |= writes
-        return HttpAnswer(answer, int(revision) if revision.isdigit() else 0)
+        self.has_written |= is_write
+        return HttpAnswer(content, int(revision) if revision.isdigit() else 0)
 
     ask = request  # the old name
 
     def parts(self, path: str, query: Query | None = None) -> AsyncGenerator[bytes, None]:
-        """The bytes of an answer of any length, as they arrive. Raises a kind of `ClientError`."""
+        """Send a GET request and yield the response body in chunks as they arrive."""
         raise NotImplementedError
 
     def end_streams(self) -> None:
-        """End all streams: their readers get `ClientUnavailable` at once."""
+        """Close all open streams. Their readers immediately get `ClientUnavailable`."""
 
     async def call(
         self,
@@ -487,38 +559,46 @@ class NodeCalls(KvCalls):
         *,
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
-        repeat: bool = False,  # there is no other node to ask
+        repeat: bool = False,  # ignored, because there is no other node to fail over to
         timeout_ms: int | None = None,
     ) -> HttpAnswer:
         return await self.request(method, path, query, body=body, headers=headers, timeout_ms=timeout_ms)
 
     async def status(self) -> dict[str, Any]:
+        """Return this node's view of the cluster: its members, the leader and the Raft state."""
         return await self.perform(admin.STATUS, Json)
 
     async def ticket(self, *, signed: bool = False, ttl_s: int | None = None) -> dict[str, Any]:
-        """A `ticket` that tells a new node where the cluster is. With a signed one the node may join, until
-        `expires_at_s`."""
+        """Return a join ticket for a new node, in the `ticket` field.
+
+        A plain ticket only contains the cluster's addresses. A signed ticket also authorizes the node to join
+        until `expires_at_s`.
+        """
         return await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
 
     async def peers(self) -> dict[str, Any]:
+        """Return the peers that this node knows, with their addresses and connections."""
         return await self.perform(admin.PEERS, Json)
 
     async def control(
         self, action: str, request: dict[str, Any], *, timeout_ms: int = CONTROL_MS
     ) -> dict[str, Any]:
-        """`POST /v1/cluster/<action>`; the cluster has `timeout_ms` to carry it out."""
-        request = {**request, "timeout_ms": timeout_ms} if action != "init" else request
+        """Send `POST /v1/cluster/<action>`. The cluster has `timeout_ms` to complete the action."""
+        if action != "init":
+            request = {**request, "timeout_ms": timeout_ms}
         timeout_ms += CLIENT_REQUEST_MS
         return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
 
     async def profile(self, seconds: float, node_id: int | None = None) -> dict[str, Any]:
-        """Measure for so many seconds where the asked node, or another member, spends its time."""
-        wanted: dict[str, Any] = {"seconds": seconds} | ({} if node_id is None else {"node_id": node_id})
+        """Profile this node, or the member `node_id`, for the given number of seconds."""
+        body: dict[str, Any] = {"seconds": seconds}
+        if node_id is not None:
+            body["node_id"] = node_id
         timeout_ms = round(seconds * 1000) + PROFILE_ASK_MS + CLIENT_REQUEST_MS
-        return await self.perform(admin.PROFILE, Json, body=wanted, timeout_ms=timeout_ms)
+        return await self.perform(admin.PROFILE, Json, body=body, timeout_ms=timeout_ms)
 
     async def ready(self) -> bool:
-        """Whether the node serves reads and knows a leader."""
+        """Return True if the node serves reads and knows a leader."""
         try:
             await self.request("GET", admin.READYZ.path)
         except errors.ClientError:
@@ -526,11 +606,11 @@ class NodeCalls(KvCalls):
         return True
 
     async def health(self) -> dict[str, Any]:
-        """`GET /health`, of an unhealthy node too."""
+        """Return the node's health report. This doesn't raise if the node is unhealthy."""
         return (await self.request("GET", admin.HEALTH.path, accept=(503,))).read(dict[str, Any])
 
     async def tsig_keys(self) -> list[dict[str, Any]]:
-        """Names and algorithms of the TSIG keys."""
+        """Return the name and algorithm of each TSIG key."""
         return list((await self.perform(zones.TSIG_KEYS, Json))["keys"])
 
     async def tsig_key_put(
@@ -542,43 +622,50 @@ class NodeCalls(KvCalls):
         replace: bool = False,
         only: Sequence[str] = (),
     ) -> dict[str, Any]:
-        """Add a TSIG key. Without a secret (in base64) the node generates one and returns it. `only` has the
-        names and types that it may change, as `NAME TYPE,TYPE`.
+        """Add a TSIG key.
 
-        Raises `ClientError` with status 409 if there is a key of this name.
+        `secret` is in base64. If it is None, the node generates a secret and returns it. `only` restricts the
+        records that the key may update, with entries of the form `NAME TYPE,TYPE`.
+
+        Raises `ClientError` with status 409 if the key already exists and `replace` is false.
         """
-        wanted: dict[str, Any] = {"algorithm": algorithm} | ({"only": list(only)} if only else {})
-        wanted |= {} if secret is None else {"secret": secret}
+        body: dict[str, Any] = {"algorithm": algorithm}
+        if only:
+            body["only"] = list(only)
+        if secret is not None:
+            body["secret"] = secret
         return await self.perform(
-            zones.ADD_TSIG_KEY, Json, name.rstrip(".") or ".", replace=replace, body=wanted
+            zones.ADD_TSIG_KEY, Json, name.rstrip(".") or ".", replace=replace, body=body
         )
 
     async def tsig_key_delete(self, name: str) -> dict[str, Any]:
-        """Raises `ClientNotFound` if there is no such key."""
+        """Delete a TSIG key. Raises `ClientNotFound` if it doesn't exist."""
         return await self.perform(zones.REMOVE_TSIG_KEY, Json, name.rstrip(".") or ".")
 
     async def tokens(self) -> list[dict[str, Any]]:
-        """The tokens with limited rights, without their secrets."""
+        """Return the scoped API tokens, without their secrets."""
         return list((await self.perform(admin.TOKENS, Json))["tokens"])
 
     async def token_put(self, name: str, new: Mapping[str, Any]) -> dict[str, Any]:
-        """Create a token that may `read` and `write` some resources. Only this answer has it.
+        """Create an API token. `new` lists the resources that it may `read` and `write`.
 
-        Raises `ClientError` with status 409 if there is a token of this name.
+        The token's secret appears only in this response. Raises `ClientError` with status 409 if a token with
+        this name already exists.
         """
         return await self.perform(admin.CREATE_TOKEN, Json, name, body=new)
 
     async def token_delete(self, name: str) -> dict[str, Any]:
-        """Raises `ClientNotFound` if there is no such token."""
+        """Revoke an API token. Raises `ClientNotFound` if it doesn't exist."""
         return await self.perform(admin.REVOKE_TOKEN, Json, name)
 
     async def pkarr_put(self, z32: str, payload: bytes) -> None:
-        """Publish a signed packet. Raises `ClientError` with status 409 if a more recent one is stored."""
-        await self.request("PUT", path_of(pkarr.PUT, z32), body=payload)
+        """Publish a signed packet. Raises `ClientError` with status 409 if a newer packet is stored."""
+        await self.request("PUT", build_path(pkarr.PUT, z32), body=payload)
 
     async def pkarr_get(self, z32: str) -> bytes:
-        """The relay payload stored under a key. It is not verified: `SignedPacket.parse` does that."""
-        return (await self.request("GET", path_of(pkarr.GET, z32))).body
+        """Return the pkarr relay payload for a public key, unverified. Verify it with
+        `SignedPacket.parse`."""
+        return (await self.request("GET", build_path(pkarr.GET, z32))).body
 
     async def json(
         self,
@@ -589,6 +676,7 @@ class NodeCalls(KvCalls):
         value: object = None,
         timeout_ms: int | None = None,
     ) -> dict[str, Any]:
+        """Send a request with `value` as its JSON body, and return the decoded JSON response."""
         body = None if value is None else msgspec.json.encode(value)
-        answer = await self.request(method, path, query, body=body, timeout_ms=timeout_ms)
-        return answer.read(dict[str, Any])
+        response = await self.request(method, path, query, body=body, timeout_ms=timeout_ms)
+        return response.read(dict[str, Any])

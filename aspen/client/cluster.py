@@ -1,4 +1,4 @@
-"""A client of a whole cluster (see `failover.py`)."""
+"""The asyncio client for a whole cluster. The retry rules are in `failover.py`."""
 
 from __future__ import annotations
 
@@ -16,10 +16,15 @@ from aspen.operations.kv_types import Changes
 
 
 class Client(ClusterCalls):
-    """`async with Client(["http://10.0.0.1:8080", …]) as client:`
+    """A key-value client for a cluster, which fails over between the given nodes.
 
-    With `monotonic`, no read shows an earlier state than a read or write before it did, whichever
-    nodes answer.
+    Use it as an async context manager::
+
+        async with Client(["http://10.0.0.1:8080", "http://10.0.0.2:8080"]) as client:
+            await client.kv_put(b"key", b"value")
+
+    With `monotonic=True`, a read never returns an older state than an earlier read or write of this client,
+    regardless of which node serves it.
     """
 
     def __init__(
@@ -30,7 +35,8 @@ class Client(ClusterCalls):
         timeout_ms: int = limits.CLIENT_REQUEST_MS,
         monotonic: bool = False,
     ) -> None:
-        """`timeout_ms` covers a call with all its tries. Raises `ConfigError`."""
+        """`timeout_ms` applies to a call including its retries. Raises `ConfigError` for an invalid
+        address."""
         addrs = [addrs] if isinstance(addrs, str) else addrs
         self._clients = [NodeClient(addr, token=token, timeout_ms=timeout_ms) for addr in addrs]
         super().__init__(self._clients, timeout_ms, monotonic)
@@ -50,34 +56,42 @@ class Client(ClusterCalls):
     async def kv_watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[Changes, None]:
-        """Every change, once and in order. If a node fails or is silent, the watch continues at another. Ends
-        with `ClientCompacted` if the nodes don't have its revision (any more), or when no node answers for
-        `timeout_ms`."""
+        """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
+
+        The watch starts at revision `start`, or now if that is None. If a node fails or stops responding, the
+        watch resumes on another node. Raises `ClientCompacted` if the nodes don't have the revision to resume
+        from, and `ClientUnavailable` if no node responds for the client's `timeout_ms`.
+        """
         loop = asyncio.get_running_loop()
         silence_ms = limits.CLIENT_WATCH_SILENCE_MS if len(self._nodes) > 1 else None
-        pause_ms, failed, failing_since = limits.CLIENT_RETRY_MIN_MS, 0, 0.0
+        backoff_ms = limits.CLIENT_RETRY_MIN_MS
+        failures = 0
+        failing_since = 0.0
         while True:
-            at = self._at
-            watch = self._clients[at].kv_watch(prefix, key=key, start=start, silence_ms=silence_ms)
+            index = self._current
+            watch = self._clients[index].kv_watch(prefix, key=key, start=start, silence_ms=silence_ms)
             try:
                 async with aclosing(watch):
-                    async for told in watch:
-                        failed, self._failures[at], pause_ms = 0, 0, limits.CLIENT_RETRY_MIN_MS
-                        if start is not None and told.changes and told.revision < start:
+                    async for event in watch:
+                        failures = 0
+                        self._failures[index] = 0
+                        backoff_ms = limits.CLIENT_RETRY_MIN_MS
+                        if start is not None and event.changes and event.revision < start:
                             continue
-                        start = told.revision + 1
-                        self.revision = max(self.revision, told.revision)
-                        yield told
+                        start = event.revision + 1
+                        self.revision = max(self.revision, event.revision)
+                        yield event
                 failure = ClientUnavailable(0, "unreachable", "the watch ended")
             except ClientUnavailable as error:
                 failure = error
-            self._turn_from(at)
-            failing_since = failing_since if failed else loop.time()
-            failed += 1
-            if failed >= len(self._nodes) and failure.code == "future_revision":
+            self._fail_over(index)
+            if not failures:
+                failing_since = loop.time()
+            failures += 1
+            if failures >= len(self._nodes) and failure.code == "future_revision":
                 raise ClientCompacted(failure.status, failure.code, str(failure))
-            # Every node is tried once, however long the first one was silent.
-            if failed > len(self._nodes) and loop.time() - failing_since > self._timeout_s:
+            # Try every node at least once, even if the first one used up the timeout.
+            if failures > len(self._nodes) and loop.time() - failing_since > self._timeout_s:
                 raise failure
-            await asyncio.sleep(random.uniform(0.5, 1.0) * pause_ms / 1_000)  # noqa: S311
-            pause_ms = min(2 * pause_ms, limits.CLIENT_RETRY_MAX_MS)
+            await asyncio.sleep(random.uniform(0.5, 1.0) * backoff_ms / 1_000)  # noqa: S311  jitter
+            backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)

@@ -1,14 +1,15 @@
-"""Locks, elections, counters and barriers, made of keys, leases and watches.
+"""Distributed locks, leader election, counters and barriers, built on keys, leases and watches.
 
-A holder has a key with a lease (`Session`) that it keeps alive. If it dies or is cut off, the lease ends, the
-key is deleted, and the next in the queue is the holder. The old one may not notice at once. So each holder
-gets a *fencing token*, a number that grows with each holder: what the lock protects should refuse a token
-smaller than one it has seen.
+A `Session` keeps a lease alive, and every key that it creates is attached to that lease. If the process dies
+or loses its connection, the lease expires, its keys are deleted, and the next waiter acquires the lock. The
+previous holder may not notice this immediately. Each holder therefore gets a *fencing token*, a number that
+increases with every holder. The protected resource should reject a token lower than the highest it has seen.
 
-Each task has a key of its own, a *place* in a queue, which ends with the session's lease at the latest. The
-queue is ordered by the create revisions of the keys. Each waiter watches the key before its own, so a
-released lock wakes one waiter, not all. Places are put and deleted on conditions. So a request can be
-repeated through other nodes, and a late copy of it can't affect a later place.
+Locks and elections are queues. Each waiting task creates one key under the queue's prefix, called its
+*place*, and places are ordered by create revision. A waiter watches only the place before its own, so
+releasing a lock wakes one waiter rather than all of them. Places are created and deleted in conditional
+transactions. That makes it safe to retry a request on another node, and a delayed duplicate can't affect a
+later place with the same key.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ from aspen.operations.kv_types import KvEntry
 
 T = TypeVar("T")
 
-_KEEP_ALIVES: Final = 3
-"""How often a lease is renewed within its time to live."""
-_PAUSES: Final = 20
-"""How many pauses between tries fit into its time to live."""
+_RENEWALS_PER_TTL: Final = 3
+"""How many times a lease is renewed within its TTL."""
+_RETRIES_PER_TTL: Final = 20
+"""The delay between retries is the lease's TTL divided by this number."""
 
 
-class Repeating(KvCalls):
-    """Calls that may be carried out twice, so that the client can repeat them at another node."""
+class RetryableCalls(KvCalls):
+    """Wraps a client and marks every request as safe to repeat, so that it can be retried on another node."""
 
     def __init__(self, client: KvCalls) -> None:
         self._client = client
@@ -45,101 +46,120 @@ class Repeating(KvCalls):
 
 
 class Place:
+    """A task's position in a queue, represented by one key."""
+
     def __init__(self, queue: bytes, key: bytes, owner: object, value: bytes) -> None:
         self.queue = queue
         self.key = key
         self.owner: object = owner
-        """The object that asked for it; None once it is being deleted."""
+        """The lock, election or barrier that created the place, or None once it is being deleted."""
         self.value = value
         self.revision = 0
-        """The revision that created the key; 0 if it may not exist."""
+        """The key's create revision, or 0 while it is unknown whether the key exists."""
         self.held = False
-        """Whether it is the first in its queue."""
-        self.gone = asyncio.Event()
+        """Whether the place has reached the front of its queue."""
+        self.deleted = asyncio.Event()
 
 
 class Session:
-    """A lease that is kept alive: `async with Session(client, ttl_ms=10_000) as session:`.
+    """A lease that is renewed in the background. Locks, elections and barriers need one.
 
-    `lost` is set when the lease may have ended, counted from the start of the last successful renewal. The
-    program must then give up what it holds under the session.
+    Use it as an async context manager::
+
+        async with Session(client, ttl_ms=10_000) as session:
+            async with Lock(session, b"locks/a") as fencing_token:
+                ...
+
+    The event `lost` is set as soon as the lease may have expired: one TTL after the start of the last
+    successful renewal. The program must then stop using anything that it acquired through the session.
     """
 
     def __init__(self, client: KvCalls, ttl_ms: int) -> None:
         self.client = client
         self.lease = 0
         self.lost = asyncio.Event()
-        self.calls = Repeating(client)
+        self.calls = RetryableCalls(client)
         self.places: dict[bytes, Place] = {}
-        """By key. A place stays here until its key is certainly deleted."""
+        """This session's places, by key. A place is removed only when its key has definitely been deleted."""
         self._ttl_ms = ttl_ms
-        self._lives_until = 0.0
+        self._expires_at = 0.0
         self._tasks = Tasks()
-        self._limits: set[asyncio.Timeout] = set()
+        self._timeouts: set[asyncio.Timeout] = set()
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
-        begun = loop.time()
+        started_at = loop.time()
         self.lease = (await self.calls.lease_grant(self._ttl_ms)).lease
-        if loop.time() - begun > self._ttl_ms / 1_000 / _KEEP_ALIVES:
-            # A silent node took most of the time before another one granted the lease.
-            begun = loop.time()
+        if loop.time() - started_at > self._ttl_ms / 1_000 / _RENEWALS_PER_TTL:
+            # The grant was slow, probably because of a failover, so much of the TTL may already be used up.
+            started_at = loop.time()
             await self.client.lease_keep_alive(self.lease)
-        self._lives_until = begun + self._ttl_ms / 1_000
+        self._expires_at = started_at + self._ttl_ms / 1_000
         self._tasks.start(self._keep_alive())
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Revoke the lease. If no node answers, it ends by itself."""
+        """Revoke the lease. If no node responds, it is left to expire."""
         await self.abandon()
-        self._end()
+        self._interrupt_waits()
         with suppress(errors.ClientError):
             await self.calls.lease_revoke(self.lease)
 
     async def abandon(self) -> None:
-        """Stop renewing the lease and send nothing more, as if this process had died."""
+        """Stop renewing the lease without revoking it, as if this process had crashed."""
         self.lost.set()
         await self._tasks.stop()
 
     @property
     def valid(self) -> bool:
-        """Whether the session certainly holds at this moment what it held. When a stopped process continues,
-        `lost` is set a moment later; this compares the clock."""
-        return not self.lost.is_set() and time.monotonic() < self._lives_until
+        """Whether the lease is guaranteed to be valid right now.
 
-    # --- for the recipes ----------------------------------------------------------------------
+        Unlike `lost`, this reads the clock. It is therefore also accurate right after a suspended process
+        resumes, before the background task has had a chance to set `lost`.
+        """
+        return not self.lost.is_set() and time.monotonic() < self._expires_at
+
+    # --- building blocks for locks, elections and barriers ------------------------------------
 
     @asynccontextmanager
     async def while_alive(self) -> AsyncIterator[None]:
-        """Ends the block with `ClientUnavailable`, code `lease_not_found`, when the session is lost."""
+        """Run a block only while the session is alive.
+
+        If the session is lost, the block is cancelled and `ClientUnavailable` is raised with code
+        `lease_not_found`.
+        """
         if not self.lease:
             raise RuntimeError("use the session as an async context manager")
         if self.lost.is_set():
-            raise session_lost()
+            raise _session_lost_error()
         try:
-            async with asyncio.timeout(None) as limit:
-                self._limits.add(limit)
+            async with asyncio.timeout(None) as timeout:
+                self._timeouts.add(timeout)
                 try:
                     yield
                 finally:
-                    self._limits.discard(limit)
+                    self._timeouts.discard(timeout)
         except TimeoutError:
             if not self.lost.is_set():
                 raise
-            raise session_lost() from None
+            raise _session_lost_error() from None
         except errors.ClientNotFound as error:
             if error.code != "lease_not_found":
                 raise
-            raise session_lost() from None
+            raise _session_lost_error() from None
 
     async def take(self, queue: bytes, owner: object, value: bytes = b"") -> Place:
-        """Put a key under the prefix `queue` that no other task of this session has."""
-        first = queue + b"%016x" % self.lease
-        for n in count():
-            key = first + (b"-%d" % n if n else b"")
+        """Join the queue with the key prefix `queue`, and return the new place.
+
+        The key is named after the lease, with a numeric suffix if that name is already in use.
+        """
+        base_key = queue + b"%016x" % self.lease
+        for number in count():
+            key = base_key + (b"-%d" % number if number else b"")
             if key in self.places:
                 continue
-            place = self.places[key] = Place(queue, key, owner, value)
+            place = Place(queue, key, owner, value)
+            self.places[key] = place
             try:
                 if await self._put(place):
                     return place
@@ -147,15 +167,15 @@ class Session:
                 self.leave(place)
                 raise
             del self.places[key]
-        raise AssertionError("count() has no end")
+        raise AssertionError("unreachable: count() is infinite")
 
     def leave(self, place: Place) -> asyncio.Task[None]:
-        """Delete its key in a background task."""
+        """Give up a place. Return the background task that deletes its key."""
         place.owner = None
         return self._tasks.start(self._leave(place))
 
     async def retry(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Repeat `ask` until a node answers."""
+        """Call `ask` until it succeeds, retrying while the cluster is unavailable."""
         while True:
             try:
                 return await ask()
@@ -163,9 +183,11 @@ class Session:
                 await self._pause()
 
     async def scan(self, queue: bytes, *, keys_only: bool = True) -> tuple[list[KvEntry], int]:
-        """The places of all sessions under `queue`, in the order of the queue, and their revision. Other keys
-        there lack the lease that their name has."""
-        # A place begins with a hexadecimal digit.
+        """Return the places of all sessions in a queue, in queue order, and the revision of the read.
+
+        Unrelated keys under the prefix are skipped: a key is a place only if it is named after its own lease.
+        """
+        # The range covers all keys that continue with a hexadecimal digit.
         page = await self.client.kv_scan(start=queue + b"0", end=queue + b"g", keys_only=keys_only)
         entries = list(page.entries)
         while page.cursor is not None:
@@ -175,19 +197,19 @@ class Session:
         return sorted(places, key=lambda entry: entry.create_revision), page.revision
 
     async def wait_deleted(self, key: bytes, revision: int) -> None:
-        """Return when a place that existed at that revision is deleted, or may be."""
+        """Wait until a place that existed at `revision` is deleted. This may return early, so check again."""
         place = self.places.get(key)
         if place is not None:
-            await place.gone.wait()  # tasks of one session need no watch
+            await place.deleted.wait()  # the place belongs to this session, so no watch is needed
         else:
             await self.wait_changed(revision + 1, key=key)
 
     async def wait_changed(self, start: int, prefix: bytes = b"", *, key: bytes | None = None) -> None:
-        """Return when there is a change from revision `start` on, or may be."""
+        """Wait for a change at revision `start` or later. This may return early, so check again."""
         try:
             async with aclosing(self.client.kv_watch(prefix, key=key, start=start)) as watch:
-                async for told in watch:
-                    if told.changes:
+                async for event in watch:
+                    if event.changes:
                         return
         except errors.ClientCompacted:
             return
@@ -200,62 +222,63 @@ class Session:
     gone = wait_deleted
     changed = wait_changed
 
-    # --- in the background --------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------
 
     async def _put(self, place: Place) -> bool:
-        """False if another program has put a key of that name."""
+        """Create the key of a place. Return False if another program already has a key with that name."""
         put = op_put(place.key, place.value, self.lease)
         absent = compare(place.key, exists=False)
-        done = await self.calls.kv_txn([absent], [put], [op_get(place.key)])
-        entry = done.results[0].entry
+        result = await self.calls.kv_txn([absent], [put], [op_get(place.key)])
+        entry = result.results[0].entry
         if entry is not None and entry.lease != self.lease:
             return False
-        # If the key exists, an earlier copy of this request put it.
-        place.revision = done.revision if entry is None else entry.create_revision
+        # If the key already exists with our lease, an earlier attempt of this request created it.
+        place.revision = result.revision if entry is None else entry.create_revision
         return True
 
     async def _leave(self, place: Place) -> None:
-        # Also deleted, with one try, after the session is lost: the lease may still live under a new leader.
+        # A held place gets one attempt even after the session is lost, because a new leader may have kept the
+        # lease alive.
         while place.held or not self.lost.is_set():
             try:
-                # Its put may still be under way. A second one comes after it in the log.
+                # The original put may still be in flight. Repeat it to learn the key's create revision.
                 if not place.revision and not await self._put(place):
                     break
-                same = compare(place.key, create_revision=place.revision)
-                await self.calls.kv_txn([same], [op_delete(place.key)])
+                is_same_key = compare(place.key, create_revision=place.revision)
+                await self.calls.kv_txn([is_same_key], [op_delete(place.key)])
             except (errors.ClientUnavailable, errors.ClientOutcomeUnknown):
                 if self.lost.is_set():
                     break
                 await self._pause()
             except errors.ClientError:
-                break  # refused, as its put was
+                break  # the node rejects the request, so it must have rejected the put too
             else:
                 break
         self.places.pop(place.key, None)
-        place.gone.set()
+        place.deleted.set()
 
     async def _keep_alive(self) -> None:
         loop = asyncio.get_running_loop()
         ttl_s = self._ttl_ms / 1_000
         try:
             while True:
-                async with asyncio.timeout_at(self._lives_until):
-                    await asyncio.sleep(ttl_s / _KEEP_ALIVES)
-                    begun = loop.time()
+                async with asyncio.timeout_at(self._expires_at):
+                    await asyncio.sleep(ttl_s / _RENEWALS_PER_TTL)
+                    started_at = loop.time()
                     await self._renew()
-                self._lives_until = begun + ttl_s
+                self._expires_at = started_at + ttl_s
         except TimeoutError:
             pass
         finally:
-            if not self.lost.is_set():  # not abandoned
+            if not self.lost.is_set():  # `abandon` sets it beforehand
                 self.lost.set()
-                self._end()
+                self._interrupt_waits()
 
     async def _renew(self) -> None:
         while True:
-            left_s = self._lives_until - asyncio.get_running_loop().time()
+            remaining_s = self._expires_at - asyncio.get_running_loop().time()
             try:
-                await self.client.lease_keep_alive(self.lease, timeout_ms=max(int(left_s * 1_000), 1))
+                await self.client.lease_keep_alive(self.lease, timeout_ms=max(int(remaining_s * 1_000), 1))
             except errors.ClientError as error:
                 if error.code == "lease_not_found":
                     raise TimeoutError from None
@@ -264,43 +287,43 @@ class Session:
                 return
 
     async def _pause(self) -> None:
-        await asyncio.sleep(self._ttl_ms / 1_000 / _PAUSES)
+        await asyncio.sleep(self._ttl_ms / 1_000 / _RETRIES_PER_TTL)
 
-    def _end(self) -> None:
-        """End all waits under this session."""
+    def _interrupt_waits(self) -> None:
+        """Cancel every block that is running in `while_alive`."""
         now = asyncio.get_running_loop().time()
-        while self._limits:
-            self._limits.pop().reschedule(now)
+        while self._timeouts:
+            self._timeouts.pop().reschedule(now)
 
 
-def session_lost() -> errors.ClientUnavailable:
+def _session_lost_error() -> errors.ClientUnavailable:
     return errors.ClientUnavailable(0, "lease_not_found", "the session was lost while it waited")
 
 
-def _is_place(entry: KvEntry, start: int) -> bool:
-    named_for, _, number = entry.key[start:].partition(b"-")
-    return entry.lease != 0 and named_for == b"%016x" % entry.lease and (not number or number.isdigit())
+def _is_place(entry: KvEntry, prefix_length: int) -> bool:
+    lease_hex, _, suffix = entry.key[prefix_length:].partition(b"-")
+    return entry.lease != 0 and lease_hex == b"%016x" % entry.lease and (not suffix or suffix.isdigit())
 
 
 class _Queue:
-    """Tasks that wait for what only one can hold. Tasks that share a session queue like all others."""
+    """A fair queue for an exclusive resource. Tasks that share a session also exclude each other."""
 
     def __init__(self, session: Session, name: bytes) -> None:
         self._session = session
         self._prefix = name + b"/"
-        self._asked = False
+        self._has_queued = False
 
     async def _enter(self, value: bytes) -> int:
-        """Wait in the queue; return the revision of this task's place when it is the first."""
-        self._asked = True
+        """Join the queue and wait to reach its front. Return the create revision of this task's place."""
+        self._has_queued = True
         session = self._session
         async with session.while_alive():
             place = await session.take(self._prefix, self, value)
             try:
-                while (before := await self._before(place)) is not None:
-                    await session.wait_deleted(*before)
+                while (predecessor := await self._predecessor(place)) is not None:
+                    await session.wait_deleted(*predecessor)
                 if not session.valid:
-                    raise session_lost()
+                    raise _session_lost_error()
             except BaseException:
                 session.leave(place)
                 raise
@@ -308,34 +331,35 @@ class _Queue:
             return place.revision
 
     async def _leave(self) -> None:
-        """Leave the place that is held, or else the places that wait."""
+        """Give up the held place or, if there is none, all places that are still waiting."""
         places = [
             place
             for place in self._session.places.values()
-            # An object that never queued releases for all objects of its session.
-            if place.queue == self._prefix and place.owner and (place.owner is self or not self._asked)
+            # An object that has never queued acts on behalf of all objects in its session.
+            if place.queue == self._prefix and place.owner and (place.owner is self or not self._has_queued)
         ]
-        leaving = [self._session.leave(place) for place in [p for p in places if p.held] or places]
-        if leaving:
-            await asyncio.wait(leaving, timeout=CLIENT_REQUEST_MS / 1_000)
+        held = [place for place in places if place.held]
+        deletions = [self._session.leave(place) for place in held or places]
+        if deletions:
+            await asyncio.wait(deletions, timeout=CLIENT_REQUEST_MS / 1_000)
 
     async def _first(self) -> KvEntry | None:
         queue, _ = await self._session.scan(self._prefix, keys_only=False)
         return queue[0] if queue else None
 
-    async def _before(self, own: Place) -> tuple[bytes, int] | None:
-        """The key before this one in the queue, and the revision at which that was so."""
+    async def _predecessor(self, place: Place) -> tuple[bytes, int] | None:
+        """Return the key directly before `place` and the revision of the read, or None if it is first."""
         queue, revision = await self._session.retry(lambda: self._session.scan(self._prefix))
-        if all(entry.create_revision != own.revision for entry in queue):
-            raise session_lost()
-        earlier = [entry.key for entry in queue if entry.create_revision < own.revision]
+        if all(entry.create_revision != place.revision for entry in queue):
+            raise _session_lost_error()
+        earlier = [entry.key for entry in queue if entry.create_revision < place.revision]
         return (earlier[-1], revision) if earlier else None
 
 
 class Lock(_Queue):
-    """Mutual exclusion: `async with Lock(session, b"locks/a") as token:`.
+    """A distributed mutex. Use it as `async with Lock(session, b"locks/a") as token:`.
 
-    `token` is the fencing token. Not reentrant: a task that asks for a lock it holds waits for itself.
+    `token` is the fencing token. The lock is not reentrant: a task that acquires it twice deadlocks.
     """
 
     def __init__(self, session: Session, name: bytes, value: bytes = b"") -> None:
@@ -350,39 +374,44 @@ class Lock(_Queue):
         await self.release()
 
     async def acquire(self) -> int:
-        """Wait for the lock; return the fencing token. Raises a kind of `ClientError`: `ClientUnavailable`
-        with code `lease_not_found` if the session is lost meanwhile."""
+        """Wait for the lock and return the fencing token.
+
+        Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        """
         self.token = await self._enter(self._value)
         return self.token
 
     async def release(self) -> None:
-        """Release the lock. While no node answers, the session keeps trying, until the lease ends."""
+        """Release the lock. If no node responds, the session retries in the background until its lease
+        ends."""
         self.token = 0
         await self._leave()
 
     async def holder(self) -> KvEntry | None:
-        """The key of the holder; None if the lock is free."""
+        """Return the key-value entry of the current holder, or None if the lock is free."""
         return await self._first()
 
 
 class Election(_Queue):
-    """Several candidates, one leader at a time. All can read the value that the leader campaigned with."""
+    """Elects one leader at a time among several candidates. The leader publishes a value that all can
+    read."""
 
     async def campaign(self, value: bytes) -> int:
-        """Wait to be elected; return the term, a number that grows with every leader."""
+        """Wait to be elected, and return the term: a number that increases with every new leader."""
         return await self._enter(value)
 
     async def resign(self) -> None:
-        if self._asked:
+        """Give up leadership, or withdraw from the election if not yet elected."""
+        if self._has_queued:
             await self._leave()
 
     async def leader(self) -> KvEntry | None:
-        """The leader's `value` and term (`create_revision`); None if there is no leader."""
+        """Return the leader's entry, or None if there is no leader. Its `create_revision` is the term."""
         return await self._first()
 
 
 class Counter:
-    """A number that many clients add to."""
+    """An integer that many clients can increment atomically."""
 
     def __init__(self, client: KvCalls, key: bytes) -> None:
         self._client = client
@@ -390,11 +419,15 @@ class Counter:
 
     @accepts_once
     async def add(self, delta: int = 1, *, idempotency_key: str | None = None) -> int:
-        """Return the sum. After `ClientOutcomeUnknown` without an idempotency key, `delta` may or may not be
-        in it."""
+        """Add `delta` and return the new value.
+
+        After `ClientOutcomeUnknown`, the addition may or may not have been applied. Pass an `idempotency_key`
+        to make retrying safe.
+        """
         return (await self._client.kv_increment(self._key, delta, idempotency_key=idempotency_key)).value
 
     async def value(self) -> int:
+        """Return the current value, or 0 if the counter doesn't exist yet."""
         try:
             return int((await self._client.kv_get(self._key)).value)
         except errors.ClientNotFound:
@@ -402,9 +435,9 @@ class Counter:
 
 
 class Barrier:
-    """Blocks until `parties` wait at it. One that dies while it waits doesn't count.
+    """Blocks its waiters until there are `parties` of them. A waiter whose session ends no longer counts.
 
-    Used again, it waits for as many anew.
+    The barrier is reusable: after it has opened, it waits for another `parties` waiters.
     """
 
     def __init__(self, session: Session, name: bytes, parties: int) -> None:
@@ -413,29 +446,33 @@ class Barrier:
         self._parties = parties
 
     async def wait(self) -> None:
-        """Return when enough parties wait. Raises as `Lock.acquire` does."""
+        """Wait until the barrier opens. Raises the same errors as `Lock.acquire`."""
         session = self._session
         async with session.while_alive():
             place = await session.take(self._prefix + b"at/", self)
             try:
-                while (seen := await session.retry(lambda: self._closed_at(place))) is not None:
-                    await session.wait_changed(seen + 1, self._prefix)
+                while (revision := await session.retry(lambda: self._closed_at(place))) is not None:
+                    await session.wait_changed(revision + 1, self._prefix)
             finally:
                 session.leave(place)
 
-    async def _closed_at(self, own: Place) -> int | None:
-        """Open the barrier if enough parties wait. Return None if it is open to this one, else the revision
-        at which it was closed."""
-        session, key = self._session, self._prefix + b"open"
+    async def _closed_at(self, place: Place) -> int | None:
+        """Return the revision at which the barrier was still closed for `place`, or None if it has opened.
+
+        If enough parties are waiting, also open the barrier, which the next call will observe.
+        """
+        session = self._session
+        key = self._prefix + b"open"
         arrivals, revision = await session.scan(self._prefix + b"at/")
         try:
             opened = (await session.client.kv_get(key, revision=revision)).mod_revision
         except errors.ClientNotFound:
             opened = 0
-        if opened > own.revision:
+        if opened > place.revision:
             return None
         if sum(entry.create_revision > opened for entry in arrivals) >= self._parties:
-            # It opens for all who came before. Another party may be doing the same: hence the condition.
+            # Writing the key releases everyone who arrived earlier. The write is conditional because another
+            # party may be opening the barrier concurrently.
             with suppress(errors.ClientCompareFailed):
                 await session.calls.kv_put(key, b"", if_mod_revision=opened)
         return revision

@@ -1,4 +1,4 @@
-"""What `aspen.client` offers."""
+"""The public names of `aspen.client`, which imports this module lazily."""
 
 from aspen.client.calls import DEFAULT_ADDR as DEFAULT_ADDR
 from aspen.client.calls import compare as compare

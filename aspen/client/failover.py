@@ -1,9 +1,9 @@
-"""Requests to a whole cluster, with or without an event loop.
+"""Failover between the nodes of a cluster, shared by the asyncio client and the blocking client.
 
-A request that a node certainly did not carry out goes to the next one, with growing pauses, until the
-deadline. A write of unknown outcome is sent again only if that is harmless: with an idempotency key (`once`),
-or if its second execution changes nothing. Otherwise the caller gets the error, and the next request goes to
-another node.
+If a node has definitely not executed a request, the request is retried on the next node, with exponential
+backoff, until the deadline. A write with an unknown outcome is retried only if that is safe: it has an
+idempotency key, or executing it twice has no further effect. Otherwise the caller gets the error, and the
+next request goes to another node.
 """
 
 from __future__ import annotations
@@ -18,30 +18,32 @@ from aspen.client.calls import HttpAnswer, KvCalls, NodeCalls, Query
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.operations import kv
 
-_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
-_FAILURES: Final = 3
-"""More failures in a row than this don't count."""
+_PATHS_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
+_MAX_COUNTED_FAILURES: Final = 3
+"""A node's count of consecutive failures is capped at this value."""
 
 
 class ClusterCalls(KvCalls):
-    """The calls. A subclass waits in `pause`."""
+    """The key-value operations, with failover. A subclass implements `pause`."""
 
     def __init__(
         self, nodes: Sequence[NodeCalls], timeout_ms: int = limits.CLIENT_REQUEST_MS, monotonic: bool = False
     ) -> None:
-        """`timeout_ms` covers a call with all its tries. Raises `ConfigError`."""
+        """`timeout_ms` applies to a call including its retries. Raises `ConfigError` if `nodes` is empty."""
         if not nodes:
-            raise ConfigError("a client needs the address of a node, or of several")
+            raise ConfigError("a client needs the address of at least one node")
         self._nodes = nodes
         self._timeout_s = timeout_ms / 1_000
         self._monotonic = monotonic
-        self._at = 0
+        self._current = 0
+        """The index of the node that receives the next request."""
         self._failures = [0] * len(nodes)
-        """Of each node, since its last answer."""
+        """The number of failures of each node since its last successful response."""
         self.revision = 0
-        """The highest revision in any answer so far, of the history that the nodes have."""
+        """The highest revision seen in any response. It is reset if the cluster's history is replaced."""
 
     async def pause(self, seconds: float) -> None:
+        """Sleep between two attempts."""
         raise NotImplementedError
 
     async def call(
@@ -56,67 +58,73 @@ class ClusterCalls(KvCalls):
         timeout_ms: int | None = None,
     ) -> HttpAnswer:
         may_repeat = repeat or method == "GET" or kv.ONCE.name in (headers or {})
-        monotonic = self._monotonic and method == "GET" and path.startswith(_WITH_MIN_REVISION)
-        lacks_revision, consistency = False, dict[str, str]()
+        is_monotonic = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)
-        pause_ms, tried = limits.CLIENT_RETRY_MIN_MS, 0
-        unknown: ClientError | None = None
+        backoff_ms = limits.CLIENT_RETRY_MIN_MS
+        attempts = 0
+        is_revision_missing = False  # whether a node in this round didn't have `min_revision`
+        consistency_override: dict[str, str] = {}
+        outcome_unknown: ClientError | None = None
         while True:
-            left_ms = int((deadline - time.monotonic()) * 1_000)
-            at = self._at
-            asked = {**(query or {}), **consistency}
-            if monotonic and (seen := self.revision):
-                asked["min_revision"] = str(seen)
+            remaining_ms = int((deadline - time.monotonic()) * 1_000)
+            if may_repeat and len(self._nodes) > 1:
+                # A node may accept the connection and then hang, so save half of the time for another node.
+                remaining_ms //= 2
+            index = self._current
+            parameters = {**(query or {}), **consistency_override}
+            min_revision = self.revision
+            if is_monotonic and min_revision:
+                parameters["min_revision"] = str(min_revision)
             try:
-                # A node may accept the connection and never answer: keep half the time for another.
-                try_ms = max(left_ms // 2 if may_repeat and len(self._nodes) > 1 else left_ms, 1)
-                answer = await self._nodes[at].ask(
-                    method, path, asked, body=body, headers=headers, timeout_ms=try_ms
+                response = await self._nodes[index].request(
+                    method, path, parameters, body=body, headers=headers, timeout_ms=max(remaining_ms, 1)
                 )
             except ClientOutcomeUnknown as error:
-                self._turn_from(at, silent=not error.status)
+                self._fail_over(index, is_unreachable=not error.status)
                 if not may_repeat:
                     raise
                 failure: ClientError = error
-                unknown = error
+                outcome_unknown = error
             except ClientUnavailable as error:
-                self._turn_from(at, silent=not error.status)
+                self._fail_over(index, is_unreachable=not error.status)
                 failure = error
-                lacks_revision |= error.code == "future_revision" and "min_revision" in asked
+                if error.code == "future_revision" and "min_revision" in parameters:
+                    is_revision_missing = True
             except BaseException as error:
                 if not isinstance(error, Exception):
-                    self._turn_from(at)  # cancelled: the caller may have waited long enough for this node
+                    self._fail_over(index)  # the caller may have cancelled because this node was too slow
                 raise
             else:
-                self.revision = max(self.revision, answer.revision)
-                self._failures[at] = 0
-                return answer
-            tried += 1
-            if tried % len(self._nodes) == 0:
-                pause_s = random.uniform(0.5, 1.0) * pause_ms / 1_000  # noqa: S311  spreads load
-                pause_ms = min(2 * pause_ms, limits.CLIENT_RETRY_MAX_MS)
-                if not lacks_revision or "revision" in asked:
-                    consistency = {}
-                elif asked.get("consistency") == "stale":
-                    consistency = {"consistency": "consistent"}  # the replica may only be behind
-                elif self.revision >= seen:
-                    # It has all writes of its cluster: the revision is of another history, such as that of a
-                    # backup that was restored elsewhere.
+                self.revision = max(self.revision, response.revision)
+                self._failures[index] = 0
+                return response
+            attempts += 1
+            pause_s = 0.0
+            if attempts % len(self._nodes) == 0:  # back off after each round of attempts
+                pause_s = random.uniform(0.5, 1.0) * backoff_ms / 1_000  # noqa: S311  jitter
+                backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)
+                if not is_revision_missing or "revision" in parameters:
+                    consistency_override = {}
+                elif parameters.get("consistency") == "stale":
+                    consistency_override = {"consistency": "consistent"}  # the replica may just be lagging
+                elif self.revision >= min_revision:
+                    # Even a linearizable read didn't reach the revision, so it belongs to a different
+                    # history. For example, the cluster may have been restored from a backup.
                     self.revision = 0
-                lacks_revision = False
-            else:
-                pause_s = 0.0
+                is_revision_missing = False
             if time.monotonic() + pause_s >= deadline:
-                # An earlier try may yet take effect, whatever later ones were answered.
-                raise unknown or failure
+                # An attempt with an unknown outcome may still take effect, however later attempts failed.
+                raise outcome_unknown or failure
             await self.pause(pause_s)
 
-    def _turn_from(self, at: int, *, silent: bool = False) -> None:
-        """Ask another node from now on, unless a concurrent request has switched already."""
-        if silent and len(self._nodes) > 1:
-            self._nodes[at].end_streams()  # its watches would notice only after a longer silence
-        self._failures[at] = min(self._failures[at] + 1, _FAILURES)
-        if self._at == at and len(self._nodes) > 1:
-            others = [(at + n) % len(self._nodes) for n in range(1, len(self._nodes))]
-            # Two slow nodes must not send requests back to a silent one again and again.
-            self._at = min(others, key=self._failures.__getitem__)
+    def _fail_over(self, index: int, *, is_unreachable: bool = False) -> None:
+        """Record a node's failure and switch to another node, unless a concurrent request already has."""
+        node_count = len(self._nodes)
+        if is_unreachable and node_count > 1:
+            self._nodes[index].end_streams()  # otherwise its watches would wait for their longer timeout
+        self._failures[index] = min(self._failures[index] + 1, _MAX_COUNTED_FAILURES)
+        if self._current == index and node_count > 1:
+            others = [(index + offset) % node_count for offset in range(1, node_count)]
+            # Prefer the node with the fewest failures, so that timeouts of two slow nodes don't keep sending
+            # requests back to an unreachable one.
+            self._current = min(others, key=self._failures.__getitem__)

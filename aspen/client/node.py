@@ -1,6 +1,4 @@
-"""A client of one node's HTTP interface. It raises kinds of `ClientError` and sends nothing twice: only the
-caller knows whether a write that got no answer may be repeated.
-"""
+"""The asyncio client for a single node, built on aiohttp."""
 
 from __future__ import annotations
 
@@ -15,15 +13,15 @@ from aspen.client.calls import (
     DEFAULT_ADDR,
     NodeCalls,
     Query,
-    no_tls,
+    build_query,
+    check_header_value,
+    connect_error,
+    no_response_error,
     parse_url,
-    query_of,
     read_event,
-    refusal,
-    sendable,
-    target,
-    unanswered,
-    unreachable,
+    request_target,
+    response_error,
+    tls_error,
 )
 from aspen.errors import ClientError
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES, CLIENT_SILENCE_MS
@@ -32,18 +30,27 @@ from aspen.operations.kv_types import Changes
 
 
 def parse_addr(text: str) -> URL:
-    """Read a node's base URL; `host:port` means http. Raises `ConfigError`."""
+    """Parse a node's base URL. A bare `host:port` means HTTP. Raises `ConfigError` if it is invalid."""
     return URL(str(parse_url(text)))
 
 
 class NodeClient(NodeCalls):
-    """Use as an async context manager: `async with NodeClient(addr) as client:`."""
+    """A client for the HTTP API of a single node.
+
+    Use it as an async context manager::
+
+        async with NodeClient("http://127.0.0.1:8080") as client:
+            print(await client.status())
+
+    It never retries a request, because only the caller knows whether it is safe to repeat a write that got no
+    response. Failures raise subclasses of `ClientError`.
+    """
 
     def __init__(
         self, addr: str = DEFAULT_ADDR, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS
     ) -> None:
         self.base = parse_addr(addr)
-        self._headers = {"Authorization": f"Bearer {sendable('the token', token)}"} if token else {}
+        self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
         self._timeout = aiohttp.ClientTimeout(
             total=timeout_ms / 1_000, sock_connect=min(CLIENT_CONNECT_MS, timeout_ms) / 1_000
         )
@@ -53,10 +60,11 @@ class NodeClient(NodeCalls):
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession(timeout=self._timeout, headers=self._headers)
-        # aiohttp would send a PUT or DELETE again when the connection ends before the answer: a write
-        # of unknown outcome, repeated behind the caller's back. It has no public switch for that.
+        # By default, aiohttp silently resends a PUT or DELETE if the connection closes before the response.
+        # That would repeat a write whose outcome is unknown. There is no public option to turn this off.
         self._session._retry_connection = False
-        # A stream occupies its connection while it lasts: other requests must not wait for one of these.
+        # A stream holds its connection until it ends. Streams get their own pool, so they can't starve
+        # requests.
         unlimited = aiohttp.TCPConnector(limit=0)
         self._streaming = aiohttp.ClientSession(connector=unlimited, headers=self._headers)
         return self
@@ -79,7 +87,9 @@ class NodeClient(NodeCalls):
         timeout = self._timeout
         if timeout_ms is not None:
             timeout = aiohttp.ClientTimeout(total=timeout_ms / 1_000, sock_connect=timeout.sock_connect)
-        async with self._sent(self._session, method, target(path, query), body, headers, timeout) as response:
+        async with self._send(
+            self._session, method, request_target(path, query), body, headers, timeout
+        ) as response:
             revision = response.headers.get("Aspen-Revision", "")
             return response.status, await _read_bounded(response), revision
 
@@ -91,17 +101,17 @@ class NodeClient(NodeCalls):
         headers: Mapping[str, str] | None = None,
         silence_ms: int | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """The lines of a stream as they arrive. Raises as `parts` does."""
-        rest = bytearray()
-        async with aclosing(self.parts(path, query, headers=headers, silence_ms=silence_ms)) as parts:
-            async for part in parts:
-                rest += part
-                *lines, last = rest.split(b"\n")
+        """Send a GET request and yield the lines of the response as they arrive. Raises like `parts`."""
+        buffer = bytearray()
+        async with aclosing(self.parts(path, query, headers=headers, silence_ms=silence_ms)) as chunks:
+            async for chunk in chunks:
+                buffer += chunk
+                *lines, incomplete_line = buffer.split(b"\n")
                 for line in lines:
                     yield bytes(line)
-                rest = last
-                if len(rest) > CLIENT_RESPONSE_BYTES:
-                    raise ClientError(200, "answer_too_large", "the node's answer is too large")
+                buffer = incomplete_line
+                if len(buffer) > CLIENT_RESPONSE_BYTES:
+                    raise ClientError(200, "answer_too_large", "the node's response is too large")
 
     async def parts(
         self,
@@ -111,19 +121,23 @@ class NodeClient(NodeCalls):
         headers: Mapping[str, str] | None = None,
         silence_ms: int | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """The bytes of an answer of any length, as they arrive. Raises a kind of `ClientError`:
-        `ClientUnavailable` when the connection breaks or is silent for `silence_ms`."""
+        """Send a GET request and yield the response body, of any length, in chunks as they arrive.
+
+        Raises `ClientUnavailable` if the connection breaks or no data arrives for `silence_ms`.
+        """
         silence_s = (silence_ms or CLIENT_SILENCE_MS) / 1_000
         timeout = aiohttp.ClientTimeout(sock_connect=self._timeout.sock_connect, sock_read=silence_s)
-        async with self._sent(
-            self._streaming, "GET", target(path, query), None, headers, timeout
+        async with self._send(
+            self._streaming, "GET", request_target(path, query), None, headers, timeout
         ) as response:
             if response.status != 200:
-                raise refusal(response.status, await _read_bounded(response), False, path)
+                raise response_error(
+                    response.status, await _read_bounded(response), is_write=False, path=path
+                )
             self._streams.add(response)
             try:
-                async for part in response.content.iter_any():
-                    yield part
+                async for chunk in response.content.iter_any():
+                    yield chunk
             finally:
                 self._streams.discard(response)
 
@@ -139,64 +153,73 @@ class NodeClient(NodeCalls):
         start: int | None = None,
         silence_ms: int | None = None,
     ) -> AsyncGenerator[Changes, None]:
-        """Every change under `prefix`, or of `key` alone, from revision `start` on or from now on. `Changes`
-        without changes, the first of them at once, say how far the watch has come. Raises `ClientUnavailable`
-        when the connection breaks, `ClientCompacted` if the history no longer has `start`."""
-        query = query_of(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
-        name, data = "message", b""
+        """Yield every change under `prefix`, or to a single `key`, from revision `start` (default: now).
+
+        A `Changes` object with no changes is a progress notification: it reports the revision that the watch
+        has reached. The first one arrives immediately.
+
+        Raises `ClientUnavailable` if the connection breaks, and `ClientCompacted` if `start` has been
+        compacted.
+        """
+        query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
+        name = "message"  # the default type of a server-sent event
+        data = b""
         async with aclosing(self.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
             async for line in lines:
                 if line.startswith(b"event: "):
-                    name = line[7:].decode("ascii", "replace")
+                    name = line.removeprefix(b"event: ").decode("ascii", "replace")
                 elif line.startswith(b"data: "):
-                    data = line[6:]
+                    data = line.removeprefix(b"data: ")
                 elif not line and data:
                     yield read_event(name, data)
-                    name, data = "message", b""
+                    name = "message"
+                    data = b""
 
     def backup(self) -> AsyncGenerator[bytes, None]:
-        """A backup of the node's state, in pieces. Its trailer shows whether it is complete."""
+        """Yield a backup of the node's state in chunks. The backup's trailer shows whether it is complete."""
         return self.parts(admin.BACKUP.path)
 
     @asynccontextmanager
-    async def _sent(
+    async def _send(
         self,
         session: aiohttp.ClientSession | None,
         method: str,
         path_and_query: str,
         body: bytes | AsyncIterable[bytes] | None,
         headers: Mapping[str, str] | None,
-        times: aiohttp.ClientTimeout,
+        time_limits: aiohttp.ClientTimeout,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request and yield its response. Errors of aiohttp are translated into `ClientError`."""
         if session is None:
             raise RuntimeError("use the client as an async context manager")
         url = URL(str(self.base) + path_and_query, encoded=True)
         all_headers = {"Accept": "*/*"}
         for name, text in (headers or {}).items():
-            all_headers[name] = sendable(name, text)
+            all_headers[name] = check_header_value(name, text)
         try:
             async with session.request(
-                method, url, data=body, headers=all_headers, allow_redirects=False, timeout=times
+                method, url, data=body, headers=all_headers, allow_redirects=False, timeout=time_limits
             ) as response:
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:
-            raise no_tls(self.base, error.certificate_error) from None
+            raise tls_error(self.base, error.certificate_error) from None
         except aiohttp.ClientConnectorSSLError as error:
-            raise no_tls(self.base, error.os_error) from None
+            raise tls_error(self.base, error.os_error) from None
         except aiohttp.ClientConnectorError as error:
-            raise unreachable(self.base, error.os_error) from None
+            raise connect_error(self.base, error.os_error) from None
         except aiohttp.ConnectionTimeoutError as error:
-            raise unreachable(self.base, OSError(str(error))) from None
+            raise connect_error(self.base, OSError(str(error))) from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            raise unanswered(self.base, method, error) from None
+            raise no_response_error(self.base, method, error) from None
 
 
 async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:
-    parts: list[bytes] = []
+    """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
+    chunks: list[bytes] = []
     size = 0
-    async for part in response.content.iter_any():
-        size += len(part)
+    async for chunk in response.content.iter_any():
+        size += len(chunk)
         if size > CLIENT_RESPONSE_BYTES:
-            raise ClientError(response.status, "answer_too_large", "the node's answer is too large")
-        parts.append(part)
-    return b"".join(parts)
+            raise ClientError(response.status, "answer_too_large", "the node's response is too large")
+        chunks.append(chunk)
+    return b"".join(chunks)

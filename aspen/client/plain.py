@@ -1,5 +1,15 @@
-"""Clients without an event loop or streams, for the command line: importing asyncio and aiohttp would take
-most of a short command's time. Answers and errors are those of `NodeClient` and `Client`.
+"""Blocking clients for the command line, built on `http.client`.
+
+Importing asyncio and aiohttp would take most of the run time of a short command such as `aspen kv get`, so
+these clients avoid both. They return the same results and raise the same errors as `NodeClient` and `Client`,
+but don't support streams.
+
+The methods are still coroutines, so that all clients share one implementation of the API (`calls.py`) and of
+failover (`failover.py`) instead of having a synchronous copy of each. A coroutine needs an event loop only if
+it suspends. Here the two methods that would suspend, `exchange` and `pause`, block instead, so a call runs
+to completion the first time it is resumed. `finish` does that::
+
+    entry = finish(PlainNode("127.0.0.1:8080").kv_get(b"key"))
 """
 
 from __future__ import annotations
@@ -21,7 +31,16 @@ from threading import Timer
 from typing import TypeVar
 
 from aspen.base.happy_eyeballs import connect
-from aspen.client.calls import NodeCalls, Query, no_tls, parse_url, sendable, target, unanswered, unreachable
+from aspen.client.calls import (
+    NodeCalls,
+    Query,
+    check_header_value,
+    connect_error,
+    no_response_error,
+    parse_url,
+    request_target,
+    tls_error,
+)
 from aspen.client.failover import ClusterCalls
 from aspen.errors import ClientError
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
@@ -30,11 +49,11 @@ T = TypeVar("T")
 
 
 class PlainNode(NodeCalls):
-    """The calls, run by `finish`. Each request opens a connection."""
+    """A blocking client for one node. Run its calls with `finish`. Each request opens a new connection."""
 
     def __init__(self, addr: str, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS) -> None:
         self.base = parse_url(addr)
-        self._headers = {"Authorization": f"Bearer {sendable('the token', token)}"} if token else {}
+        self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
         self._timeout_s = timeout_ms / 1_000
 
     async def exchange(
@@ -50,80 +69,85 @@ class PlainNode(NodeCalls):
         if body is not None:
             all_headers["Content-Type"] = "application/octet-stream"
         for name, text in (headers or {}).items():
-            all_headers[name] = sendable(name, text)
-        octets = {name: text.encode() for name, text in all_headers.items()}
+            all_headers[name] = check_header_value(name, text)
+        encoded_headers = {name: text.encode() for name, text in all_headers.items()}
         timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1_000
         deadline = time.monotonic() + timeout_s
-        connection = self._connected(path, min(CLIENT_CONNECT_MS / 1_000, timeout_s))
-        # A time-out of the socket would begin anew with every part of the answer.
-        timer = Timer(deadline - time.monotonic(), _break_off, (connection.sock,))
+        connection = self._connect(path, min(CLIENT_CONNECT_MS / 1_000, timeout_s))
+        # A socket timeout restarts with every read, so a timer enforces the deadline for the whole request.
+        timer = Timer(deadline - time.monotonic(), _abort, (connection.sock,))
         timer.start()
         assert not isinstance(body, AsyncIterable)  # for the type checker
         try:
-            connection.request(method, target(path, query), body, octets)
+            connection.request(method, request_target(path, query), body, encoded_headers)
             with connection.getresponse() as response:
-                answer = _read_bounded(response)
+                content = _read_bounded(response)
             if time.monotonic() >= deadline:
-                raise TimeoutError  # what was read may be a part
+                raise TimeoutError  # the timer may have cut the body short
         except (OSError, HTTPException) as error:
             cause: Exception = error
             if time.monotonic() >= deadline:
                 cause = TimeoutError()
             elif isinstance(error, RemoteDisconnected):
                 cause = ConnectionError("Server disconnected")
-            raise unanswered(self.base, method, cause) from None
+            raise no_response_error(self.base, method, cause) from None
         finally:
             timer.cancel()
             connection.close()
-        return response.status, answer, response.headers.get("Aspen-Revision", "")
+        return response.status, content, response.headers.get("Aspen-Revision", "")
 
-    def _connected(self, path: str, timeout_s: float) -> HTTPConnection:
-        place = str(self.base).partition("//")[2]
+    def _connect(self, path: str, timeout_s: float) -> HTTPConnection:
+        netloc = str(self.base).partition("//")[2]
         tls = ssl.create_default_context() if self.base.scheme == "https" else None
-        connection = HTTPConnection(place) if tls is None else HTTPSConnection(place, context=tls)
+        connection = HTTPConnection(netloc) if tls is None else HTTPSConnection(netloc, context=tls)
         try:
             connection.sock = connect(connection.host, connection.port, timeout_s)
             if tls is not None:
                 connection.sock = tls.wrap_socket(connection.sock, server_hostname=connection.host)
         except ssl.SSLError as error:
-            raise no_tls(self.base, error) from None
+            raise tls_error(self.base, error) from None
         except TimeoutError:
-            why = f"Connection timeout to host {self.base}{path}"
-            raise unreachable(self.base, OSError(why)) from None
+            message = f"Connection timeout to host {self.base}{path}"
+            raise connect_error(self.base, OSError(message)) from None
         except OSError as error:
-            raise unreachable(self.base, error) from None
+            raise connect_error(self.base, error) from None
         connection.sock.settimeout(None)
         return connection
 
 
 class PlainCluster(ClusterCalls):
-    """The calls to several nodes, run by `finish`."""
+    """A blocking client that fails over between several `PlainNode` clients. Run its calls with `finish`."""
 
     async def pause(self, seconds: float) -> None:
-        time.sleep(seconds)  # noqa: ASYNC251  there is nobody else to run
+        time.sleep(seconds)  # noqa: ASYNC251  there is no event loop to block
 
 
 def finish(call: Awaitable[T]) -> T:
-    """Run a call that waits for such clients only, and return its result."""
+    """Run a coroutine to completion without an event loop, and return its result.
+
+    The coroutine may await only the blocking clients of this module. Raises `RuntimeError` if it suspends.
+    """
     try:
         next(call.__await__())
-    except StopIteration as done:
-        result: T = done.value
+    except StopIteration as stop:  # this is how a coroutine returns its result
+        result: T = stop.value
         return result
     raise RuntimeError("the call waits for an event loop")
 
 
-def _break_off(sock: socket.socket) -> None:
-    with suppress(OSError):  # it has ended
+def _abort(sock: socket.socket) -> None:
+    """Wake up the thread that is blocked on the socket."""
+    with suppress(OSError):  # the socket is already closed
         sock.shutdown(socket.SHUT_RDWR)
 
 
 def _read_bounded(response: HTTPResponse) -> bytes:
+    """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
     if (response.length or 0) <= CLIENT_RESPONSE_BYTES:
-        # Given a number, `read` would take a part for the whole of an answer that tells its length.
-        answer = response.read(CLIENT_RESPONSE_BYTES + 1) if response.length is None else response.read()
-        if not answer and response.length is None and not response.chunked:
-            raise IncompleteRead(answer)  # a head that was cut off looks like this
-        if len(answer) <= CLIENT_RESPONSE_BYTES:
-            return answer
-    raise ClientError(response.status, "answer_too_large", "the node's answer is too large")
+        # `read` detects a body that is shorter than its Content-Length only if it is called without a size.
+        body = response.read(CLIENT_RESPONSE_BYTES + 1) if response.length is None else response.read()
+        if not body and response.length is None and not response.chunked:
+            raise IncompleteRead(body)  # this is how a response with truncated headers appears
+        if len(body) <= CLIENT_RESPONSE_BYTES:
+            return body
+    raise ClientError(response.status, "answer_too_large", "the node's response is too large")

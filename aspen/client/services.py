@@ -1,4 +1,4 @@
-"""Registered services over HTTP, and health checks that keep an instance registered."""
+"""A client for the service registry, and the health checks that it can run for an instance."""
 
 from __future__ import annotations
 
@@ -33,22 +33,27 @@ from aspen.operations.registry import (
     service_key,
 )
 
-_BEATS: Final = 3
-"""How often an instance is registered within its time to live."""
-_TRIES: Final = 10
-"""How often it is tried in that third of the time, if no node answers or another process has the instance."""
+_RENEWALS_PER_TTL: Final = 3
+"""How many times an instance is renewed within its TTL."""
+_RETRIES_PER_RENEWAL: Final = 10
+"""How many attempts fit into one renewal interval, if no node responds or another process owns the
+instance."""
 
 Check = Callable[[], Awaitable[str | None]]
-"""Returns None if all is well, else what is wrong."""
+"""A health check. It returns None if the instance is healthy, and a description of the failure otherwise."""
 
 
 class Services:
-    """Calls over a `Client` or `NodeClient`, which must be open. Raises kinds of `ClientError`."""
+    """Registers and looks up service instances through an open `Client` or `NodeClient`.
+
+    Failures raise subclasses of `ClientError`.
+    """
 
     def __init__(self, client: KvCalls) -> None:
         self._client = client
 
     async def list_all(self, consistency: str = "consistent") -> ServiceList:
+        """Return all registered services."""
         return await self._client.perform(services.LIST, ServiceList, consistency=consistency)
 
     async def instances(
@@ -61,8 +66,11 @@ class Services:
         wait_ms: int = 0,
         consistency: str = "consistent",
     ) -> ServiceInstances:
-        """The instances of a service. With `after`, the revision of an earlier answer, wait up to `wait_ms`
-        for a change."""
+        """Return the instances of a service, optionally only those that are `passing` or have a `tag`.
+
+        To long-poll, pass the revision of an earlier response as `after`. The call then waits up to `wait_ms`
+        for a change.
+        """
         query: dict[str, Any] = {"consistency": consistency, "passing": passing, "tag": tag}
         if after is not None:
             query |= {"after": after, "wait_ms": wait_ms, "timeout_ms": wait_ms + SERVICE_TTL_MS}
@@ -78,39 +86,44 @@ class Services:
         owner: str = "",
         timeout_ms: int | None = None,
     ) -> ServiceRegistered:
-        """Register an instance, or renew it. It ends after `ttl_ms` without another call. With an `owner`,
-        raises `ClientError` with code `taken` while another one renews it."""
-        service_key(service, instance_id)
+        """Register or renew an instance. It expires after `ttl_ms` unless it is registered again.
+
+        If you pass an `owner`, this raises `ClientError` with code `taken` while a different owner is
+        renewing the instance.
+        """
+        service_key(service, instance_id)  # validates both names
         return await self._client.perform(
             services.REGISTER,
             ServiceRegistered,
             service,
             instance_id,
             body=checked(instance),
-            headers=_by(owner),
+            headers=_owner_header(owner),
             timeout_ms=timeout_ms,
             ttl_ms=ttl_ms,
         )
 
     async def remove(self, service: str, instance_id: str, *, owner: str = "") -> ServiceRemoved:
-        """Raises `ClientNotFound` if there is no such instance, or not of this `owner`."""
+        """Remove an instance. Raises `ClientNotFound` if it doesn't exist or doesn't belong to `owner`."""
         return await self._client.perform(
-            services.REMOVE, ServiceRemoved, service, instance_id, headers=_by(owner)
+            services.REMOVE, ServiceRemoved, service, instance_id, headers=_owner_header(owner)
         )
 
     async def drain(self, service: str, instance_id: str) -> int:
-        """Keep an instance out of DNS until `undrain`, whoever renews it or registers it again; return the
-        revision. Raises `ClientNotFound` if there is no such instance."""
+        """Exclude an instance from DNS until `undrain`, even if it is renewed or registered again.
+
+        Returns the revision of the change. Raises `ClientNotFound` if the instance doesn't exist.
+        """
         return await self._set_drained(service, instance_id, DrainBody(drained=True))
 
     async def undrain(self, service: str, instance_id: str) -> int:
-        """Raises `ClientNotFound` if the instance isn't drained."""
+        """Undo `drain` and return the revision. Raises `ClientNotFound` if the instance isn't drained."""
         return await self._set_drained(service, instance_id, DrainBody(drained=False))
 
     async def _set_drained(self, service: str, instance_id: str, body: DrainBody) -> int:
-        service_key(service, instance_id)
-        done = await self._client.perform(services.DRAIN, ServiceDrained, service, instance_id, body=body)
-        return done.revision
+        service_key(service, instance_id)  # validates both names
+        result = await self._client.perform(services.DRAIN, ServiceDrained, service, instance_id, body=body)
+        return result.revision
 
     async def keep(
         self,
@@ -126,77 +139,92 @@ class Services:
         on_change: Callable[[ListedInstance], None] = lambda _: None,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """Keep an instance registered until this task is cancelled; then remove it. If it `hands_over`, leave
-        the instance to the next process, which can take it at once.
+        """Keep an instance registered until the task is cancelled, and then remove it.
 
-        `check` runs three times within `ttl_ms`, for a sixth of it at most. After so many `failures` in a row
-        the instance leaves DNS, but stays registered; after so many `successes` it returns. `on_change` is
-        called with what was registered first, and whenever that changes.
+        `check` runs three times per `ttl_ms`, with a timeout of one sixth of it. After `failures` consecutive
+        failures, the instance is excluded from DNS but stays registered. It is included again after
+        `successes` consecutive successes. `on_change` is called after the first registration and whenever the
+        instance's state changes.
 
-        If another process keeps an instance of this id, wait until that ends or has missed a renewal, and
-        tell `on_wait` the reason.
+        If another process owns an instance with this ID, `on_wait` is called with the reason, and this method
+        waits until that process stops or misses a renewal.
+
+        If `hands_over()` returns True on cancellation, the instance stays registered without an owner, so
+        that a successor process can take it over immediately.
         """
-        import asyncio  # slow to import, and other calls need no event loop
+        import asyncio  # slow to import, and the other methods also work without an event loop
 
-        owner, pause_s = process_label(), ttl_ms / 1_000 / _BEATS
+        owner = process_label()
+        interval_s = ttl_ms / 1_000 / _RENEWALS_PER_TTL
         registered: ListedInstance | None = None
-        current, streak = instance, max(failures, successes)  # the first check decides alone
-        waits, next_s, timeout_ms = False, 0.0, None
+        current = instance
+        # Counts consecutive checks that contradict `current`. The initial value lets the first check decide.
+        streak = max(failures, successes)
+        is_waiting = False
+        next_check_at = 0.0
+        timeout_ms = None
         loop = asyncio.get_running_loop()
         try:
             while True:
-                if loop.time() >= next_s:
-                    next_s = loop.time() + pause_s
-                    output = None if check is None else await check_within(check, pause_s / 2)
+                if loop.time() >= next_check_at:
+                    next_check_at = loop.time() + interval_s
+                    output = None if check is None else await check_within(check, interval_s / 2)
                     passes = output is None
                     streak += 1
                     if passes == current.passing or streak >= (successes if passes else failures):
-                        current, streak = replace(instance, passing=passes, output=output or ""), 0
-                wait_s = pause_s / _TRIES
+                        current = replace(instance, passing=passes, output=output or "")
+                        streak = 0
+                wait_s = interval_s / _RETRIES_PER_RENEWAL
                 try:
-                    done = await self.register(
+                    result = await self.register(
                         service, instance_id, current, ttl_ms=ttl_ms, owner=owner, timeout_ms=timeout_ms
                     )
                 except (ClientUnavailable, ClientOutcomeUnknown):
-                    if timeout_ms is None:  # the first try; later, the lease covers an election
+                    if (
+                        timeout_ms is None
+                    ):  # only the first attempt is fatal; later, the TTL covers an election
                         raise
                 except ClientError as error:
                     if error.code != "taken":
                         raise
-                    if not waits:
+                    if not is_waiting:
                         on_wait(str(error))
-                    waits, registered = True, None
+                    is_waiting = True
+                    registered = None
                 else:
-                    found = replace(current, passing=current.passing and not done.drained)
-                    listed = ListedInstance(**asdict(found), id=instance_id, drained=done.drained)
+                    effective = replace(current, passing=current.passing and not result.drained)
+                    listed = ListedInstance(**asdict(effective), id=instance_id, drained=result.drained)
                     if listed != registered:
                         on_change(listed)
-                    waits, registered = False, listed
-                    wait_s, next_s = max(next_s - loop.time(), 0), 0.0
-                timeout_ms = round(pause_s * 1_000)  # a silent node must leave time for another one
+                    is_waiting = False
+                    registered = listed
+                    wait_s = max(next_check_at - loop.time(), 0)
+                    next_check_at = 0.0
+                timeout_ms = round(interval_s * 1_000)  # leaves time to fail over if a node hangs
                 await asyncio.sleep(wait_s)
         finally:
             if registered is not None:
                 if hands_over():
                     await self.register(
-                        service, instance_id, current, ttl_ms=ttl_ms, timeout_ms=round(pause_s * 1_000)
+                        service, instance_id, current, ttl_ms=ttl_ms, timeout_ms=round(interval_s * 1_000)
                     )
                 else:
-                    with suppress(ClientNotFound):  # somebody else has removed it
+                    with suppress(ClientNotFound):  # it has already been removed
                         await self.remove(service, instance_id, owner=owner)
 
 
 def process_label() -> str:
-    """A label for this process alone, from which people see its machine and its number."""
+    """Return a unique label for this process, made of the host name, the PID and a random suffix."""
     host = re.sub(r"[^a-z0-9]+", "-", socket.gethostname().partition(".")[0].lower()).strip("-") or "host"
-    process = f"-{os.getpid()}-{secrets.token_hex(2)}"  # machines may have the same name
+    process = f"-{os.getpid()}-{secrets.token_hex(2)}"  # host names are not necessarily unique
     return host[: DNS_LABEL_BYTES - len(process)] + process
 
 
-# --- checks ---------------------------------------------------------------------------------------
+# --- health checks --------------------------------------------------------------------------------
 
 
 async def check_within(check: Check, timeout_s: float) -> str | None:
+    """Run a health check, and report a timeout as a failure."""
     import asyncio
 
     try:
@@ -207,25 +235,28 @@ async def check_within(check: Check, timeout_s: float) -> str | None:
 
 
 def check_of(text: str, instance: ServiceInstance) -> Check:
-    """The check that a text describes: `tcp` (the instance's own port), `tcp://HOST:PORT`, `http://…`,
-    `https://…`, or a shell command. Raises `InputError`."""
+    """Parse the description of a health check. Raises `InputError` if it is invalid.
+
+    It is `tcp` (connect to the instance's own port), `tcp://HOST:PORT`, an HTTP or HTTPS URL, or a shell
+    command.
+    """
     if text == "tcp":
         if not instance.port:
-            raise InputError("the check tcp needs a port")
-        return lambda: _connect(instance.addresses[0], instance.port)
+            raise InputError("the tcp check needs a port")
+        return lambda: _check_tcp(instance.addresses[0], instance.port)
     if "://" not in text.partition(" ")[0]:
-        return lambda: _run(text)
+        return lambda: _check_command(text)
     with suppress(ValueError):
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
         if host and parts.scheme in ("http", "https"):
-            return lambda: _get(text)
+            return lambda: _check_http(text)
         if host and port and parts.scheme == "tcp":
-            return lambda: _connect(host, port)
-    raise InputError(f"a check is tcp, tcp://HOST:PORT, http://…, https://… or a command, not {text!r}")
+            return lambda: _check_tcp(host, port)
+    raise InputError(f"a check must be tcp, tcp://HOST:PORT, http://…, https://… or a command, not {text!r}")
 
 
-async def _connect(host: str, port: int) -> str | None:
+async def _check_tcp(host: str, port: int) -> str | None:
     import asyncio
 
     try:
@@ -236,7 +267,7 @@ async def _connect(host: str, port: int) -> str | None:
     return None
 
 
-async def _get(url: str) -> str | None:
+async def _check_http(url: str) -> str | None:
     import aiohttp
 
     try:
@@ -246,35 +277,38 @@ async def _get(url: str) -> str | None:
         return f"{url}: {error or type(error).__name__}"
 
 
-async def _run(command: str) -> str | None:
+async def _check_command(command: str) -> str | None:
     import asyncio
 
-    # A pipe of asyncio's would stay open for as long as any descendant of the shell has it.
-    loop, printed, output = asyncio.get_running_loop(), asyncio.StreamReader(), b""
-    reading, writing = os.pipe()
-    with os.fdopen(reading, "rb", 0) as ours, os.fdopen(writing, "wb", 0) as theirs:
-        pipe, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(printed), ours)
+    # Create the pipe here, because asyncio's would stay open as long as any descendant of the shell holds it.
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
+    output = b""
+    read_fd, write_fd = os.pipe()
+    with os.fdopen(read_fd, "rb", 0) as read_end, os.fdopen(write_fd, "wb", 0) as write_end:
+        pipe, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), read_end)
         with closing(pipe):
             process = await asyncio.create_subprocess_shell(
                 command,
                 stdin=asyncio.subprocess.DEVNULL,
-                stdout=theirs,
-                stderr=theirs,
+                stdout=write_end,
+                stderr=write_end,
                 start_new_session=True,
             )
-            theirs.close()
+            write_end.close()
             try:
-                while part := await printed.read(4_096):
-                    output = (output + part)[-SERVICE_OUTPUT_CHARS:]
+                while chunk := await reader.read(4_096):
+                    output = (output + chunk)[-SERVICE_OUTPUT_CHARS:]
                 code = await process.wait()
             finally:
-                # With all that the shell has started, also if it has ended.
+                # Kill the whole process group: the shell's children may outlive it.
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
-    said = output.decode("utf-8", "replace").strip()
-    return None if code == 0 else said or f"exit code {code}"
+    if code == 0:
+        return None
+    return output.decode("utf-8", "replace").strip() or f"exit code {code}"
 
 
-def _by(owner: str) -> dict[str, str]:
+def _owner_header(owner: str) -> dict[str, str]:
     return {OWNER: owner} if owner else {}

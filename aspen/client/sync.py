@@ -1,7 +1,9 @@
-"""`SyncClient` and the recipes for programs without an event loop.
+"""Blocking versions of `Client` and the coordination primitives, for programs that don't use asyncio.
 
-What needs `await`, `async for` or `async with` in their asynchronous namesakes needs none here. `make pages`
-writes `sync.pyi`, which tells editors and type checkers what there is.
+Each class wraps the asyncio class of the same name and has the same methods, without `await`, `async for` or
+`async with`. A `SyncClient` runs an event loop in a background thread, and every call is submitted to it.
+
+The wrappers are created at import time, so `make pages` generates `sync.pyi` for editors and type checkers.
 """
 
 from __future__ import annotations
@@ -23,17 +25,21 @@ T = TypeVar("T")
 
 
 def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap an async method. A coroutine is run to completion, and an async generator becomes an iterator."""
+
     @wraps(method)
     def call(self: _Sync, *arguments: Any, **options: Any) -> Any:
         result = method(self.calls, *arguments, **options)
-        return self._follow(result) if inspect.isasyncgen(result) else self.run(result)
+        return self._iterate(result) if inspect.isasyncgen(result) else self.run(result)
 
     return call
 
 
 class _Sync:
+    """Base class of the wrappers. A subclass gets a blocking version of each public method of `kind`."""
+
     calls: Any = None
-    """The asynchronous object, for `run`."""
+    """The wrapped asyncio object. Its coroutines can be passed to `run`."""
 
     def __init_subclass__(cls, kind: type) -> None:
         cls._kind = kind
@@ -42,7 +48,8 @@ class _Sync:
                 setattr(cls, name, _blocking(method))
 
     def __init__(self, client: _Sync, *arguments: Any, **options: Any) -> None:
-        self._loop, self._thread = client._loop, client._thread
+        self._loop = client._loop
+        self._thread = client._thread
         self.calls = self._kind(client.calls, *arguments, **options)
 
     def __getattr__(self, name: str) -> Any:
@@ -57,17 +64,17 @@ class _Sync:
             self.run(self.calls.__aexit__(*error))
 
     def run(self, call: Coroutine[Any, Any, T]) -> T:
-        """Wait for what an asynchronous call gives. Raises what it raises."""
+        """Run a coroutine in the client's event loop, and return its result or raise its exception."""
         if not self._thread.is_alive():
             call.close()
-            raise RuntimeError("this client is closed, or was made before a fork: make another one")
-        running = asyncio.run_coroutine_threadsafe(call, self._loop)
+            raise RuntimeError("this client is closed, or was created before a fork: create a new one")
+        future = asyncio.run_coroutine_threadsafe(call, self._loop)
         try:
-            return running.result()
+            return future.result()
         finally:
-            running.cancel()  # if Ctrl-C has ended the wait
+            future.cancel()  # stops the coroutine if Ctrl-C interrupted the wait
 
-    def _follow(self, items: Any) -> Iterator[Any]:
+    def _iterate(self, items: Any) -> Iterator[Any]:
         try:
             while True:
                 yield self.run(anext(items))
@@ -75,24 +82,33 @@ class _Sync:
             if self._thread.is_alive():
                 self.run(items.aclose())
         except (StopAsyncIteration, CancelledError):
-            pass  # the second if the client is closed
+            pass  # closing the client cancels the iteration
 
 
 class SyncClient(_Sync, kind=Client):
-    """`with SyncClient(["http://127.0.0.1:8080"]) as client: client.kv_put(b"k", b"v")`"""
+    """A blocking key-value client for a cluster. It takes the same arguments as `Client`.
 
-    get, put, delete, scan = map(_blocking, (Client.kv_get, Client.kv_put, Client.kv_delete, Client.kv_scan))
+    Use it as a context manager::
+
+        with SyncClient(["http://127.0.0.1:8080"]) as client:
+            client.kv_put(b"key", b"value")
+    """
+
+    get = _blocking(Client.kv_get)
+    put = _blocking(Client.kv_put)
+    delete = _blocking(Client.kv_delete)
+    scan = _blocking(Client.kv_scan)
 
     @wraps(Client.__init__)
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self.calls = Client(*arguments, **options)
         self._loop = asyncio.new_event_loop()
-        self._thread = Thread(target=self._serve, name="aspen-client", daemon=True)
+        self._thread = Thread(target=self._run_loop, name="aspen-client", daemon=True)
         self._thread.start()
         self.run(self.calls.__aenter__())
 
-    def _serve(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:  # cancels in the end what still waits
+    def _run_loop(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:  # cancels pending tasks on exit
             runner.get_loop().run_forever()
 
     def __enter__(self) -> Self:
@@ -106,14 +122,20 @@ class SyncClient(_Sync, kind=Client):
 
     @accepts_once
     def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+        """Atomically add `delta` to a key whose value is a decimal integer, and return the new value."""
         return self.kv_increment(key, delta, idempotency_key=idempotency_key).value
 
     def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
-        """Every change under the prefix, for ever. Close the iterator, or the client, to end it."""
-        return (told for told in self.kv_watch(prefix, start=start) if told.changes)
+        """Yield every change under the prefix, until the iterator or the client is closed."""
+        return (event for event in self.kv_watch(prefix, start=start) if event.changes)
 
 
-Session, Lock, Election, Counter, Barrier = (
-    type(name, (_Sync,), {}, kind=getattr(aspen.client.coordination, name))
-    for name in ("Session", "Lock", "Election", "Counter", "Barrier")
-)
+def _wrapper_class(kind: type) -> type:
+    return type(kind.__name__, (_Sync,), {}, kind=kind)
+
+
+Session = _wrapper_class(aspen.client.coordination.Session)
+Lock = _wrapper_class(aspen.client.coordination.Lock)
+Election = _wrapper_class(aspen.client.coordination.Election)
+Counter = _wrapper_class(aspen.client.coordination.Counter)
+Barrier = _wrapper_class(aspen.client.coordination.Barrier)

@@ -19,7 +19,13 @@ from aspen.operations.kv_types import (
 T = TypeVar("T")
 
 class SyncClient:
-    """`with SyncClient(["http://127.0.0.1:8080"]) as client: client.kv_put(b"k", b"v")`"""
+    """A blocking key-value client for a cluster. It takes the same arguments as `Client`.
+
+    Use it as a context manager::
+
+        with SyncClient(["http://127.0.0.1:8080"]) as client:
+            client.kv_put(b"key", b"value")
+    """
 
     revision: int
     calls: Client
@@ -31,7 +37,8 @@ class SyncClient:
         timeout_ms: int = 10000,
         monotonic: bool = False,
     ) -> None:
-        """`timeout_ms` covers a call with all its tries. Raises `ConfigError`."""
+        """`timeout_ms` applies to a call including its retries. Raises `ConfigError` for an invalid
+        address."""
     def __enter__(self) -> Self: ...
     def __exit__(self, *_: object) -> None: ...
     def call(
@@ -53,10 +60,20 @@ class SyncClient:
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
-        """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
+        """Delete a key.
+
+        Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
+        or `if_mod_revision`.
+        """
     def get(self, key: bytes, consistency: str = "consistent", *, revision: int | None = None) -> KvEntry:
-        """Raises `ClientNotFound` if there is no such key."""
-    def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int: ...
+        """Return the entry for a key, optionally as of an earlier `revision`.
+
+        `consistency` is `"consistent"` (linearizable), `"leader"` (linearizable, and served only by the
+        leader) or `"stale"` (from the node's local replica). Raises `ClientNotFound` if the key doesn't
+        exist.
+        """
+    def increment(self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None) -> int:
+        """Atomically add `delta` to a key whose value is a decimal integer, and return the new value."""
     def kv_batch(
         self,
         pairs: Iterable[tuple[bytes, bytes]] = (),
@@ -66,7 +83,7 @@ class SyncClient:
         ttl_ms: int = 0,
         idempotency_key: str | None = None,
     ) -> KvWritten:
-        """Set and delete keys, all or none."""
+        """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
     def kv_delete(
         self,
         key: bytes,
@@ -75,15 +92,27 @@ class SyncClient:
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
-        """Raises `ClientNotFound` if there was no such key, `ClientCompareFailed` if it was another."""
+        """Delete a key.
+
+        Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
+        or `if_mod_revision`.
+        """
     def kv_delete_prefix(self, prefix: bytes) -> KvWritten:
-        """Delete every key under the prefix, in as many commands as it takes; `changed` counts them all."""
+        """Delete all keys with the given prefix. `changed` in the result is the number of deleted keys.
+
+        A large range takes several requests, so the deletion as a whole is not atomic.
+        """
     def kv_get(self, key: bytes, consistency: str = "consistent", *, revision: int | None = None) -> KvEntry:
-        """Raises `ClientNotFound` if there is no such key."""
+        """Return the entry for a key, optionally as of an earlier `revision`.
+
+        `consistency` is `"consistent"` (linearizable), `"leader"` (linearizable, and served only by the
+        leader) or `"stale"` (from the node's local replica). Raises `ClientNotFound` if the key doesn't
+        exist.
+        """
     def kv_increment(
         self, key: bytes, delta: int = 1, *, idempotency_key: str | None = None
     ) -> KvIncremented:
-        """Add to the decimal integer that the value is."""
+        """Atomically add `delta` to a key whose value is a decimal integer."""
     def kv_put(
         self,
         key: bytes,
@@ -95,8 +124,11 @@ class SyncClient:
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
-        """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
-        `ClientCompareFailed` if it is not as expected."""
+        """Set a key. It is deleted when its `lease` ends or after `ttl_ms`, if you pass either.
+
+        `if_value` and `if_mod_revision` make the write conditional: it raises `ClientCompareFailed` unless
+        the key matches. Use `if_mod_revision=0` to require that the key doesn't exist.
+        """
     def kv_scan(
         self,
         prefix: bytes = b"",
@@ -113,9 +145,12 @@ class SyncClient:
         consistency: str = "consistent",
         **query: Any,
     ) -> KvScan:
-        """One page of the keys that begin with `prefix`, from `start` on and before `end`. With the
-        `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
-        long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
+        """Return one page of the keys that have the given prefix and lie in the range [`start`, `end`).
+
+        To get the next page, pass the `cursor` of the previous one. All pages are read at the same revision,
+        so this raises `ClientCompacted` if that revision has been compacted in the meantime. Other keyword
+        arguments are sent as additional parameters of `GET /v1/kv`.
+        """
     def kv_txn(
         self,
         compares: Sequence[Mapping[str, Any]],
@@ -124,19 +159,29 @@ class SyncClient:
         *,
         idempotency_key: str | None = None,
     ) -> TxnResult:
-        """If all comparisons hold, run `success`, else `failure`; see `compare` and `op_…`."""
+        """Atomically run `success` if all comparisons are true, and `failure` otherwise.
+
+        Build the comparisons with `compare`, and the operations with `op_get`, `op_put` and `op_delete`.
+        """
     def kv_watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, start: int | None = None
     ) -> Generator[Changes]:
-        """Every change, once and in order. If a node fails or is silent, the watch continues at another. Ends
-        with `ClientCompacted` if the nodes don't have its revision (any more), or when no node answers for
-        `timeout_ms`."""
-    def lease_get(self, lease: int, consistency: str = "consistent") -> LeaseInfo: ...
-    def lease_grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> LeaseInfo: ...
+        """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
+
+        The watch starts at revision `start`, or now if that is None. If a node fails or stops responding, the
+        watch resumes on another node. Raises `ClientCompacted` if the nodes don't have the revision to resume
+        from, and `ClientUnavailable` if no node responds for the client's `timeout_ms`.
+        """
+    def lease_get(self, lease: int, consistency: str = "consistent") -> LeaseInfo:
+        """Return information about a lease. Raises `ClientNotFound` if it doesn't exist."""
+    def lease_grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> LeaseInfo:
+        """Create a lease that expires unless it is renewed within `ttl_ms`."""
     def lease_keep_alive(self, lease: int, *, timeout_ms: int | None = None) -> LeaseInfo:
-        """Raises `ClientError` with code `lease_not_found` if it has ended."""
-    def lease_revoke(self, lease: int) -> KvWritten: ...
-    def leases(self, *, after: int = 0, consistency: str = "consistent") -> LeaseList: ...
+        """Renew a lease. Raises `ClientNotFound` with code `lease_not_found` if it has already ended."""
+    def lease_revoke(self, lease: int) -> KvWritten:
+        """End a lease now, and delete the keys attached to it."""
+    def leases(self, *, after: int = 0, consistency: str = "consistent") -> LeaseList:
+        """Return one page of leases, starting after the lease ID `after`."""
     def put(
         self,
         key: bytes,
@@ -148,10 +193,13 @@ class SyncClient:
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
     ) -> KvWritten:
-        """Set the key; with `if_value` or `if_mod_revision` (0: if it is absent), raises
-        `ClientCompareFailed` if it is not as expected."""
+        """Set a key. It is deleted when its `lease` ends or after `ttl_ms`, if you pass either.
+
+        `if_value` and `if_mod_revision` make the write conditional: it raises `ClientCompareFailed` unless
+        the key matches. Use `if_mod_revision=0` to require that the key doesn't exist.
+        """
     def run(self, call: Coroutine[Any, Any, T]) -> T:
-        """Wait for what an asynchronous call gives. Raises what it raises."""
+        """Run a coroutine in the client's event loop, and return its result or raise its exception."""
     def scan(
         self,
         prefix: bytes = b"",
@@ -168,36 +216,48 @@ class SyncClient:
         consistency: str = "consistent",
         **query: Any,
     ) -> KvScan:
-        """One page of the keys that begin with `prefix`, from `start` on and before `end`. With the
-        `cursor` of the page before, the next one, of the same moment; `ClientCompacted` if that is too
-        long ago. `query` takes further parameters of `aspen.operations.kv.SCAN`."""
+        """Return one page of the keys that have the given prefix and lie in the range [`start`, `end`).
+
+        To get the next page, pass the `cursor` of the previous one. All pages are read at the same revision,
+        so this raises `ClientCompacted` if that revision has been compacted in the meantime. Other keyword
+        arguments are sent as additional parameters of `GET /v1/kv`.
+        """
     def watch(self, prefix: bytes = b"", *, start: int | None = None) -> Iterator[Changes]:
-        """Every change under the prefix, for ever. Close the iterator, or the client, to end it."""
+        """Yield every change under the prefix, until the iterator or the client is closed."""
 
 class Session:
-    """A lease that is kept alive: `with Session(client, ttl_ms=10_000) as session:`.
+    """A lease that is renewed in the background. Locks, elections and barriers need one.
 
-    `lost` is set when the lease may have ended, counted from the start of the last successful renewal. The
-    program must then give up what it holds under the session.
+    Use it as an context manager::
+
+        with Session(client, ttl_ms=10_000) as session:
+            with Lock(session, b"locks/a") as fencing_token:
+                ...
+
+    The event `lost` is set as soon as the lease may have expired: one TTL after the start of the last
+    successful renewal. The program must then stop using anything that it acquired through the session.
     """
 
     lease: int
     lost: Event
     @property
     def valid(self) -> bool:
-        """Whether the session certainly holds at this moment what it held. When a stopped process continues,
-        `lost` is set a moment later; this compares the clock."""
+        """Whether the lease is guaranteed to be valid right now.
+
+        Unlike `lost`, this reads the clock. It is therefore also accurate right after a suspended process
+        resumes, before the background task has had a chance to set `lost`.
+        """
     def __init__(self, client: SyncClient, ttl_ms: int) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *_: object) -> None:
-        """Revoke the lease. If no node answers, it ends by itself."""
+        """Revoke the lease. If no node responds, it is left to expire."""
     def abandon(self) -> None:
-        """Stop renewing the lease and send nothing more, as if this process had died."""
+        """Stop renewing the lease without revoking it, as if this process had crashed."""
 
 class Lock:
-    """Mutual exclusion: `with Lock(session, b"locks/a") as token:`.
+    """A distributed mutex. Use it as `with Lock(session, b"locks/a") as token:`.
 
-    `token` is the fencing token. Not reentrant: a task that asks for a lock it holds waits for itself.
+    `token` is the fencing token. The lock is not reentrant: a task that acquires it twice deadlocks.
     """
 
     token: int
@@ -205,35 +265,44 @@ class Lock:
     def __enter__(self) -> int: ...
     def __exit__(self, *_: object) -> None: ...
     def acquire(self) -> int:
-        """Wait for the lock; return the fencing token. Raises a kind of `ClientError`: `ClientUnavailable`
-        with code `lease_not_found` if the session is lost meanwhile."""
+        """Wait for the lock and return the fencing token.
+
+        Raises `ClientUnavailable` with code `lease_not_found` if the session is lost while waiting.
+        """
     def holder(self) -> KvEntry | None:
-        """The key of the holder; None if the lock is free."""
+        """Return the key-value entry of the current holder, or None if the lock is free."""
     def release(self) -> None:
-        """Release the lock. While no node answers, the session keeps trying, until the lease ends."""
+        """Release the lock. If no node responds, the session retries in the background until its lease
+        ends."""
 
 class Election:
-    """Several candidates, one leader at a time. All can read the value that the leader campaigned with."""
+    """Elects one leader at a time among several candidates. The leader publishes a value that all can
+    read."""
     def __init__(self, session: Session, name: bytes) -> None: ...
     def campaign(self, value: bytes) -> int:
-        """Wait to be elected; return the term, a number that grows with every leader."""
+        """Wait to be elected, and return the term: a number that increases with every new leader."""
     def leader(self) -> KvEntry | None:
-        """The leader's `value` and term (`create_revision`); None if there is no leader."""
-    def resign(self) -> None: ...
+        """Return the leader's entry, or None if there is no leader. Its `create_revision` is the term."""
+    def resign(self) -> None:
+        """Give up leadership, or withdraw from the election if not yet elected."""
 
 class Counter:
-    """A number that many clients add to."""
+    """An integer that many clients can increment atomically."""
     def __init__(self, client: SyncClient, key: bytes) -> None: ...
     def add(self, delta: int = 1, *, idempotency_key: str | None = None) -> int:
-        """Return the sum. After `ClientOutcomeUnknown` without an idempotency key, `delta` may or may not be
-        in it."""
-    def value(self) -> int: ...
+        """Add `delta` and return the new value.
+
+        After `ClientOutcomeUnknown`, the addition may or may not have been applied. Pass an `idempotency_key`
+        to make retrying safe.
+        """
+    def value(self) -> int:
+        """Return the current value, or 0 if the counter doesn't exist yet."""
 
 class Barrier:
-    """Blocks until `parties` wait at it. One that dies while it waits doesn't count.
+    """Blocks its waiters until there are `parties` of them. A waiter whose session ends no longer counts.
 
-    Used again, it waits for as many anew.
+    The barrier is reusable: after it has opened, it waits for another `parties` waiters.
     """
     def __init__(self, session: Session, name: bytes, parties: int) -> None: ...
     def wait(self) -> None:
-        """Return when enough parties wait. Raises as `Lock.acquire` does."""
+        """Wait until the barrier opens. Raises the same errors as `Lock.acquire`."""

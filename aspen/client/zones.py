@@ -1,4 +1,4 @@
-"""Zones over one node's HTTP interface. Results are the JSON that the node answers."""
+"""A client for the zone routes of a node's HTTP API."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ from typing import Any
 
 import msgspec
 
-from aspen.client.calls import Json, NodeCalls, path_of, query_of
+from aspen.client.calls import Json, NodeCalls, build_path, build_query
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import CLIENT_REQUEST_MS, CLIENT_SILENCE_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
 from aspen.operations import Operation, zones
 
 
 class NodeZones:
-    """Calls over the client of a node, which must be open. Raises kinds of `ClientError`: `ClientNotFound` if
-    there is no such zone; status 422 and code `rule_broken` for what a zone may not hold."""
+    """Manages zones and their records through an open `NodeClient`.
+
+    Arguments and results are the JSON objects of the HTTP API. Failures raise subclasses of `ClientError`:
+    `ClientNotFound` if the zone doesn't exist, and status 422 with code `rule_broken` for invalid records.
+    """
 
     def __init__(self, client: NodeCalls) -> None:
         self._client = client
@@ -25,45 +28,52 @@ class NodeZones:
         return await self._client.perform(operation, Json, *zone, **options)
 
     async def list_all(self, consistency: str = "consistent") -> list[dict[str, Any]]:
-        """All zones, by name."""
+        """Return all zones, sorted by name."""
         return [zone async for page in self.pages(consistency) for zone in page]
 
     async def pages(
         self, consistency: str = "consistent", *, after: str = ""
     ) -> AsyncIterator[list[dict[str, Any]]]:
-        """All zones by name, or those after `after`, page by page."""
+        """Yield pages of zones, sorted by name and starting after the zone `after`."""
         async for page in self._pages(zones.LIST, "zones", after=after, consistency=consistency):
             yield page
 
     async def find_zone(self, name: str, consistency: str = "consistent") -> str:
-        """The zone that an absolute name is in. Raises `ClientNotFound`."""
+        """Return the zone that contains an absolute name. Raises `ClientNotFound` if there is none."""
         page = await self._call(zones.LIST, for_=name, consistency=consistency)
         if not page["zones"]:
             raise ClientNotFound(404, "no_such_zone", f"{name} is in none of the zones")
         return str(page["zones"][0]["name"])
 
     async def create(self, new: Mapping[str, Any]) -> dict[str, Any]:
+        """Create a primary zone. `new` is the request body of `POST /v1/zones`."""
         return await self._call(zones.CREATE, body=new)
 
     async def default_nameservers(self, wanted: Iterable[str] | None = None) -> dict[str, Any]:
-        """Those of zones that are created by the PowerDNS API without any. With `wanted`, set them first."""
+        """Return the default name servers, after setting them to `wanted` if that is not None.
+
+        They apply to zones that are created through the PowerDNS API without name servers.
+        """
         if wanted is None:
             return await self._call(zones.DEFAULTS)
         return await self._call(zones.SET_DEFAULTS, body={"nameservers": [*wanted]})
 
     async def show(self, zone: str, consistency: str = "consistent") -> dict[str, Any]:
+        """Return a zone's serial, record count and settings."""
         return await self._call(zones.SHOW, zone, consistency=consistency)
 
     async def configure(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+        """Change the given settings of a zone."""
         return await self._call(zones.CONFIGURE, zone, body={"settings": settings})
 
     async def delete(self, zone: str) -> dict[str, Any]:
+        """Delete a zone and all of its records."""
         return await self._call(zones.DELETE, zone)
 
     async def records(
         self, zone: str, name: str | None = None, rrtype: str | None = None, consistency: str = "consistent"
     ) -> list[dict[str, Any]]:
-        """RRsets in canonical order: all, or those of a name, of a type."""
+        """Return a zone's RRsets in canonical order, optionally filtered by owner name and type."""
         pages = self._pages(zones.RECORDS, "records", zone, consistency=consistency, name=name, type=rrtype)
         return [rrset async for page in pages for rrset in page]
 
@@ -76,16 +86,18 @@ class NodeZones:
         after: str = "",
         names: int | None = None,
     ) -> AsyncIterator[list[dict[str, Any]]]:
-        """All RRsets of a zone in canonical order, or those after a name, page by page, each of so many
-        `names` at most."""
+        """Yield pages of a zone's RRsets in canonical order, starting after the owner name `after`.
+
+        `names` limits the number of owner names per page.
+        """
         query = {"consistency": consistency, "type": rrtype, "limit": names}
         async for page in self._pages(zones.RECORDS, "records", zone, after=after, **query):
             yield page
 
     async def change(self, zone: str, changes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-        return await self._call(
-            zones.CHANGE, zone, body={"changes": [_with_old_field_name(change) for change in changes]}
-        )
+        """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format."""
+        body = {"changes": [_with_old_field_name(change) for change in changes]}
+        return await self._call(zones.CHANGE, zone, body=body)
 
     async def import_zone(
         self,
@@ -96,28 +108,31 @@ class NodeZones:
         drop_dnssec: bool = False,
         presigned: bool = False,
     ) -> dict[str, Any]:
-        """Import a master file, however long that takes. Raises `ClientOutcomeUnknown` when the import makes
-        no progress: the node reads no more of the file, and the cluster receives no more of its records.
-        What `pieces` raises ends the import: nothing is changed."""
-        sent = 0
-        unreadable: Exception | None = None
+        """Import a zone file, which `pieces` yields in chunks.
 
-        async def counted() -> AsyncIterator[bytes]:
-            nonlocal sent, unreadable
+        There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if the import stalls, meaning
+        that the node stops reading the file and the cluster stops receiving records. If `pieces` raises an
+        exception, the import is aborted without changing the zone, and the exception propagates.
+        """
+        bytes_sent = 0
+        read_error: Exception | None = None
+
+        async def counted_chunks() -> AsyncIterator[bytes]:
+            nonlocal bytes_sent, read_error
             try:
-                async for piece in pieces:
-                    yield piece
-                    sent += len(piece)
-            except Exception as error:  # aiohttp would report a broken connection
-                unreadable = error
+                async for chunk in pieces:
+                    yield chunk
+                    bytes_sent += len(chunk)
+            except Exception as error:  # save it, because aiohttp only reports a broken connection
+                read_error = error
                 raise
 
-        query = query_of(zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned)
+        query = build_query(zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned)
         try:
-            return await self._import(zones.IMPORT, zone, query, counted(), lambda: sent)
+            return await self._import(zones.IMPORT, zone, query, counted_chunks(), lambda: bytes_sent)
         except ClientError:
-            if unreadable is not None:
-                raise unreadable from None
+            if read_error is not None:
+                raise read_error from None
             raise
 
     async def transfer(
@@ -129,8 +144,8 @@ class NodeZones:
         drop_dnssec: bool = False,
         presigned: bool = False,
     ) -> dict[str, Any]:
-        """As `import_zone`, but the node transfers the zone from another server: `ADDRESS:PORT#KEY`."""
-        query = query_of(
+        """Import a zone once by zone transfer from `primary`, given as `ADDRESS[:PORT][#TSIG_KEY]`."""
+        query = build_query(
             zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, from_=primary
         )
         return await self._import(zones.IMPORT, zone, query, None, lambda: 0)
@@ -138,16 +153,20 @@ class NodeZones:
     async def make_secondary(
         self, zone: str, primaries: Iterable[str], *, replace: bool = False
     ) -> dict[str, Any]:
-        """Follow these servers. Returns when the zone is transferred, if it followed none before."""
+        """Make the zone a secondary zone of the given primaries, or change its primaries.
+
+        For a new secondary zone, this returns after the first zone transfer. Set `replace` to allow replacing
+        an existing primary zone.
+        """
         body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
         return await self._import(zones.FOLLOW, zone, {}, body, lambda: 0)
 
     async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Create the zone that lists all others for secondaries."""
+        """Create a catalog zone, from which secondary servers learn about all other zones."""
         return await self._call(zones.CATALOG, zone, body={"settings": settings})
 
     async def promote(self, zone: str) -> dict[str, Any]:
-        """Make it a zone that is edited here."""
+        """Turn a secondary zone into a primary zone, keeping its current records."""
         return await self._call(zones.UNFOLLOW, zone)
 
     async def _import(
@@ -156,105 +175,115 @@ class NodeZones:
         zone: str,
         query: dict[str, str | bytes],
         body: bytes | AsyncIterable[bytes] | None,
-        sent: Callable[[], int],
+        bytes_sent: Callable[[], int],
     ) -> dict[str, Any]:
-        import asyncio  # the other calls need no event loop, and commands start faster without it
+        """Send a long-running request, and wait for the response as long as the import makes progress."""
+        import asyncio  # slow to import, and the other methods also work without an event loop
 
-        path = path_of(operation, zone)
-        sending = asyncio.ensure_future(
+        path = build_path(operation, zone)
+        request = asyncio.ensure_future(
             self._client.request(operation.method, path, query, body=body, timeout_ms=0)
         )
-        before: tuple[int, list[Any]] | None = None
+        previous_progress: tuple[int, list[Any]] | None = None
         try:
-            while not (await asyncio.wait({sending}, timeout=CLIENT_SILENCE_MS / 1_000))[0]:
+            while True:
+                done, _ = await asyncio.wait({request}, timeout=CLIENT_SILENCE_MS / 1_000)
+                if done:
+                    return request.result().read(dict[str, Any])
                 try:
-                    now = sent(), await self._imports(zone)
+                    progress = (bytes_sent(), await self._running_imports(zone))
                 except ClientError:
-                    now = sent(), []
-                if now == before:
+                    progress = (bytes_sent(), [])
+                if progress == previous_progress:
                     reason = f"{self._client.base} makes no progress with the import"
                     raise ClientOutcomeUnknown(0, "outcome_unknown", reason)
-                before = now
-            return sending.result().read(dict[str, Any])
+                previous_progress = progress
         finally:
-            sending.cancel()
-            await asyncio.wait({sending})
+            request.cancel()
+            await asyncio.wait({request})
 
     async def imported_so_far(self, zone: str) -> int:
-        """How many records the zone's most advanced import has; 0 if none is under way."""
-        return max((each["records"] for each in await self._imports(zone)), default=0)
+        """Return the record count of the zone's furthest advanced import, or 0 if no import is running."""
+        return max((running["records"] for running in await self._running_imports(zone)), default=0)
 
-    async def _imports(self, zone: str) -> list[Any]:
-        found: list[Any] = (await self._call(zones.IMPORTS, zone))["imports"]
-        return found
+    async def _running_imports(self, zone: str) -> list[Any]:
+        imports: list[Any] = (await self._call(zones.IMPORTS, zone))["imports"]
+        return imports
 
     async def export(self, zone: str, consistency: str = "consistent") -> bytes:
-        """A master file."""
-        return b"".join([part async for part in self.export_parts(zone, consistency)])
+        """Return the zone as a zone file."""
+        return b"".join([chunk async for chunk in self.export_parts(zone, consistency)])
 
     def export_parts(self, zone: str, consistency: str = "consistent") -> AsyncGenerator[bytes, None]:
-        """A master file in pieces. Raises `ClientUnavailable` if the connection breaks."""
+        """Yield the zone file in chunks. Raises `ClientUnavailable` if the connection breaks."""
         return self._client.parts(
-            path_of(zones.EXPORT, zone), query_of(zones.EXPORT, consistency=consistency)
+            build_path(zones.EXPORT, zone), build_query(zones.EXPORT, consistency=consistency)
         )
 
     async def check(
         self, zone: str, consistency: str = "consistent", name: str | None = None, *, signatures: bool = True
     ) -> dict[str, Any]:
-        """What is wrong with a zone, or with one name in it."""
+        """Check a zone, or a single name in it, and return the errors and lint warnings."""
         query = {"consistency": consistency, "name": name, "signatures": signatures}
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS
         return await self._call(zones.CHECK, zone, timeout_ms=timeout_ms, **query)
 
     async def history(self, zone: str, consistency: str = "consistent", **query: Any) -> dict[str, Any]:
-        """A page of changes, the newest first: `limit` of them `before` a number, or that of a `serial`."""
+        """Return one page of the zone's change history, newest first.
+
+        Page through it with `limit` and `before` (a change number), or pass `serial` to get a single change.
+        """
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS if query.get("serial") else None
         return await self._call(zones.HISTORY, zone, timeout_ms=timeout_ms, consistency=consistency, **query)
 
     async def undo(
         self, zone: str, serial: int | None = None, *, number: int | None = None, since: bool = False
     ) -> dict[str, Any]:
-        """Undo the change with this serial or number, or else the newest; with `since`, all later ones,
-        too."""
-        which = {"serial": serial, "number": number, "since": since}
-        return await self._signing(zones.UNDO, zone, body=which)
+        """Undo the change with the given serial or number, or the latest change if neither is given.
+
+        With `since=True`, all later changes are undone as well.
+        """
+        body = {"serial": serial, "number": number, "since": since}
+        return await self._call_signing(zones.UNDO, zone, body=body)
 
     async def dnssec(self, zone: str) -> dict[str, Any]:
-        return await self._signing(zones.DNSSEC, zone)
+        """Return the zone's DNSSEC status, including its keys and any rollover in progress."""
+        return await self._call_signing(zones.DNSSEC, zone)
 
     async def secure(self, zone: str, policy: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """Sign a zone. Returns when all of it is signed. `policy` is the kind of keys and their lifetimes."""
-        return await self._signing(zones.SECURE, zone, body={"policy": policy or {}})
+        """Enable DNSSEC and return once the whole zone is signed. `policy` sets key types and lifetimes."""
+        return await self._call_signing(zones.SECURE, zone, body={"policy": policy or {}})
 
     async def roll_over(self, zone: str, role: str = "csk") -> dict[str, Any]:
-        """Begin to exchange the keys of a role (`ksk`, `zsk`), or all."""
-        return await self._signing(zones.SECURE, zone, body={"step": "rollover", "role": role})
+        """Start a key rollover. `role` is `ksk`, `zsk`, or `csk` for all keys."""
+        return await self._call_signing(zones.SECURE, zone, body={"step": "rollover", "role": role})
 
     async def check_parent(self, zone: str) -> dict[str, Any]:
-        """Ask the parent zone now."""
+        """Query the parent zone now instead of at the next scheduled check, and return the DNSSEC status."""
         # Every version knows this step by its old name.
-        return await self._signing(zones.SECURE, zone, body={"step": "look"})
+        return await self._call_signing(zones.SECURE, zone, body={"step": "look"})
 
     async def ds_seen(self, zone: str) -> dict[str, Any]:
-        """Sign with the new key: the parent zone has its DS."""
-        return await self._signing(zones.SECURE, zone, body={"step": "ds-seen"})
+        """Confirm that the parent zone has the new key's DS record, so that the rollover can continue."""
+        return await self._call_signing(zones.SECURE, zone, body={"step": "ds-seen"})
 
     async def key_seen(self, zone: str) -> dict[str, Any]:
-        """Go on with a new key: the other providers of the zone publish it."""
-        return await self._signing(zones.SECURE, zone, body={"step": "key-seen"})
+        """Confirm that the zone's other providers publish the new key, so that the rollover can continue."""
+        return await self._call_signing(zones.SECURE, zone, body={"step": "key-seen"})
 
     async def unsecure(self, zone: str, *, force: bool = False) -> dict[str, Any]:
-        """Stop signing a zone: with `force` at once, else when no validator expects signatures any more."""
-        return await self._signing(zones.UNSECURE, zone, force=force)
+        """Disable DNSSEC once validators no longer expect signatures, or immediately with `force`."""
+        return await self._call_signing(zones.UNSECURE, zone, force=force)
 
     async def signing_keys(self, zone: str, *, private: bool = False) -> list[dict[str, Any]]:
-        answer = await self._call(zones.SIGNING_KEYS, zone, private=private)
-        return list(answer["keys"])
+        """Return the zone's DNSSEC keys. With `private`, they include the private keys."""
+        response = await self._call(zones.SIGNING_KEYS, zone, private=private)
+        return list(response["keys"])
 
     async def import_signing_keys(self, zone: str, keys: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-        """Have keys of another server sign a zone, once it is signed."""
-        answer = await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
-        return list(answer["keys"])
+        """Import DNSSEC keys from another server. They are used once the zone is signed."""
+        response = await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
+        return list(response["keys"])
 
     # The old names.
     of = find_zone
@@ -263,18 +292,19 @@ class NodeZones:
     unfollow = promote
     look = check_parent
 
-    async def _signing(self, operation: Operation, zone: str, **options: Any) -> dict[str, Any]:
+    async def _call_signing(self, operation: Operation, zone: str, **options: Any) -> dict[str, Any]:
+        """Send a request that may have to sign the whole zone, and therefore needs a longer timeout."""
         return await self._call(operation, zone, timeout_ms=DNSSEC_SIGN_MS + CLIENT_REQUEST_MS, **options)
 
     async def _pages(
-        self, operation: Operation, what: str, *zone: str, after: str = "", **query: object
+        self, operation: Operation, field: str, *zone: str, after: str = "", **query: object
     ) -> AsyncIterator[list[dict[str, Any]]]:
         while True:
             page = await self._call(operation, *zone, after=after or None, **query)
-            yield page[what]
-            if not (page["more"] and page[what]):
+            yield page[field]
+            if not (page["more"] and page[field]):
                 return
-            after = page[what][-1]["name"]
+            after = page[field][-1]["name"]
 
 
 def _with_old_field_name(change: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -285,30 +315,34 @@ def _with_old_field_name(change: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 class DryZones(NodeZones):
-    """Changes nothing, and returns what the real calls would. `found` receives the node's whole answer to the
-    last change, with the difference. Raises `ClientError` `no_dry_run` if the node is too old."""
+    """A `NodeZones` that performs dry runs: it returns what the real calls would, but changes nothing.
+
+    The node's full response to the last change, including the diff, is stored in the dict `found`. Raises
+    `ClientError` with code `no_dry_run` if the node is too old to support dry runs.
+    """
 
     def __init__(self, client: NodeCalls, found: dict[str, Any]) -> None:
         super().__init__(client)
         self.found = found
 
-    async def _dry(self, real: Operation) -> Operation:
-        # Asked first: an older node's refusal doesn't say why, and may cut off a file that is being sent.
-        dry = zones.DRY_RUNS[real]
+    async def _dry_run_operation(self, real: Operation) -> Operation:
+        # Check for support first. An older node rejects the request without a useful reason, and may close
+        # the connection in the middle of an upload.
+        dry_run = zones.DRY_RUNS[real]
         with suppress(ClientNotFound):
-            if dry.path.encode() in (await self._client.call("GET", "/openapi.json")).body:
-                return dry
+            if dry_run.path.encode() in (await self._client.call("GET", "/openapi.json")).body:
+                return dry_run
         raise ClientError(0, "no_dry_run", f"the version at {self._client.base} has no dry runs")
 
     async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
         if operation.method == "GET":
             return await super()._call(operation, *zone, **options)
         options["timeout_ms"] = ZONE_CHECK_MS + CLIENT_REQUEST_MS
-        self.found |= await super()._call(await self._dry(operation), *zone, **options)
+        self.found |= await super()._call(await self._dry_run_operation(operation), *zone, **options)
         return dict(self.found["answer"])
 
-    async def _import(self, operation: Operation, *others: Any) -> dict[str, Any]:
-        self.found |= await super()._import(await self._dry(operation), *others)
+    async def _import(self, operation: Operation, *arguments: Any) -> dict[str, Any]:
+        self.found |= await super()._import(await self._dry_run_operation(operation), *arguments)
         return dict(self.found["answer"])
 
     async def check(self, *_: Any, **__: Any) -> dict[str, Any]:

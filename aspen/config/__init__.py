@@ -1,4 +1,7 @@
-"""A node's settings: their types, their sources, and their checks."""
+"""Node configuration: the settings, how they are loaded, and how they are validated.
+
+Start with `ClusterBootstrapConfig`, which `aspen.node.bootstrap_node` takes.
+"""
 
 from aspen.config.cluster import DEFAULT_DNS_PORT as DEFAULT_DNS_PORT
 from aspen.config.cluster import DEFAULT_QUIC_PORT as DEFAULT_QUIC_PORT

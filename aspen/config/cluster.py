@@ -1,10 +1,13 @@
-"""The settings of a node, their defaults, and the checks whether they can work together.
+"""The top-level settings of a node, and the validation of a whole configuration.
 
-A `ClusterBootstrapConfig` is a value. Programs that contain a node build it in Python, and `aspen node run`
-builds it from the environment, a TOML file and flags (`sources.py`). Its constructor derives settings from
-others: timings from the profile, ports from `[dns_server]`. `validate` raises `ConfigError` naming all
-settings that can't work or aren't safe, and returns warnings for probable mistakes, settings without effect
-included.
+Programs that embed a node construct a `ClusterBootstrapConfig` in Python. `aspen node run` builds it from the
+environment, a TOML file and flags (see `sources.py`). The constructor fills in settings that depend on
+others, such as the Raft timings of the chosen profile.
+
+Validation is a separate step. `validate` raises one `ConfigError` that lists every invalid or unsafe setting.
+For likely mistakes, including settings that have no effect, it returns warnings.
+
+The docstring under each field is that setting's entry in docs/reference/configuration.md.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import importlib.util
 import os
 import re
 import shutil
+import stat
 from collections.abc import Callable, Collection, Iterator
 from functools import cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
@@ -33,9 +37,9 @@ from aspen.config.values import (
     LogLevel,
     ManualPeer,
     Profile,
-    by_setting,
     is_address,
     is_loopback,
+    limit_per_setting,
     parse_address,
     parse_peer,
     parse_place,
@@ -57,116 +61,116 @@ DEFAULT_DNS_PORT: Final = 5300
 DEFAULT_HTTP_ADDR: Final = "127.0.0.1:8080"
 DEFAULT_QUIC_PORT: Final = 7300
 NOT_GIVEN: Final = ""
-"""The constructor replaces this host by one that follows from other settings."""
+"""The default of the host settings. The constructor replaces it with the actual default address."""
 FROM_PROFILE: Final = -1
-"""The constructor replaces this timing by that of the profile."""
-
+"""The default of the Raft timings. The constructor replaces it with the value from the profile."""
 
 TIMINGS: Final = ("heartbeat_interval_ms", "election_timeout_min_ms", "election_timeout_max_ms")
-_TIMINGS: Final = {Profile.DEFAULT: (500, 1_500, 3_000), Profile.LAN: (50, 150, 300)}
+_PROFILE_TIMINGS: Final = {Profile.DEFAULT: (500, 1_500, 3_000), Profile.LAN: (50, 150, 300)}
 
 
 class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
-    """The settings with which `bootstrap_node` starts a node."""
+    """The configuration of a node, as passed to `bootstrap_node`."""
 
     node_id: NodeId = 0
-    """Id of this node, from 1. No other node of the cluster may have it. With `auto_cluster`, a new node
-    whose id is taken joins under a free one."""
+    """ID of this node: a positive integer that is unique within the cluster. With `auto_cluster`, a new node
+    whose ID is already in use is assigned a free one."""
     node_name: str = ""
-    """Name of this node in statuses and logs, and for commands that take a member. By default the host's
-    name."""
+    """Name of this node. It appears in status output and logs, and commands accept it in place of the node
+    ID. Defaults to the host name."""
     data_dir: Path | str | None = None
-    """Directory for the node's data. By default `aspen-node-<node_id>` in the working directory, or
-    `aspen-node` if the node receives its id when it joins."""
+    """Directory for the node's data. Defaults to `aspen-node-<node_id>` in the working directory, or to
+    `aspen-node` if the node is assigned its ID when it joins."""
     host: str = NOT_GIVEN
-    """Address that DNS and QUIC bind. By default DNS binds 127.0.0.1, and QUIC all addresses: there, other
-    nodes must prove that they know the cluster secret."""
+    """Address to listen on for DNS and QUIC. By default, DNS listens on 127.0.0.1, and QUIC listens on all
+    addresses, where peers must authenticate with the cluster secret."""
     cluster_secret: str = ""
-    """The cluster secret. It must be the same on every node; there is no default."""
+    """The shared secret with which nodes authenticate each other. It must be the same on every node and has
+    no default."""
     cluster_secret_file: str | None = None
-    """File with the cluster secret in its first line. Each further line is a secret that is accepted too.
-    SIGHUP makes the node read the file again."""
+    """File whose first line is the cluster secret. Any further lines are additional secrets to accept. The
+    node rereads the file on SIGHUP."""
     cluster_secret_accepted: list[str] = []
-    """Secrets that are accepted from other nodes besides `cluster_secret`, while you change it."""
+    """Additional secrets to accept from other nodes while you rotate `cluster_secret`."""
     dns_port: sections.Port = DEFAULT_DNS_PORT
-    """UDP and TCP port of DNS; 0 means any free port. The registered port is 53."""
+    """UDP and TCP port for DNS. 0 selects any free port. The standard port is 53."""
     http_addr: str = DEFAULT_HTTP_ADDR
-    """Address of the HTTP listener. It serves the pkarr relay, and also the admin routes if it is a loopback
-    address or `admin_token` is set."""
+    """Address of the HTTP listener, which serves the pkarr relay. It also serves the admin routes if this is
+    a loopback address or `admin_token` is set."""
     admin_addr: str | None = None
-    """Address of a separate listener for the admin routes (keys, zones, cluster)."""
+    """Address of a separate listener for the admin routes (key-value store, zones and cluster)."""
     admin_token: str | None = None
-    """Bearer token of the admin routes. They are served on an address that isn't loopback only if it is
-    set."""
+    """Bearer token for the admin routes. Without it, they are served only on loopback addresses."""
     admin_token_file: str | None = None
-    """File with the admin token in its first line. Each further line is a token that is accepted too. SIGHUP
-    makes the node read the file again."""
+    """File whose first line is the admin token. Any further lines are additional tokens to accept. The node
+    rereads the file on SIGHUP."""
     admin_token_accepted: list[str] = []
-    """Tokens that are accepted besides `admin_token`, while you change it."""
+    """Additional tokens to accept while you rotate `admin_token`."""
     trusted_proxies: list[str] = []
-    """Networks (CIDR) of proxies whose `Forwarded` and `X-Forwarded-For` headers the node trusts. With one on
-    this machine, set `admin_addr`, too."""
+    """Networks (CIDR) of reverse proxies whose `Forwarded` and `X-Forwarded-For` headers are trusted. If a
+    proxy runs on the same machine, also set `admin_addr`."""
     http_idle_secs: Annotated[int, msgspec.Meta(ge=1, le=86_400)] = limits.HTTP_KEEPALIVE_MS // 1_000
-    """Close HTTP connections without a request for so long. If a load balancer before the node keeps them for
-    longer, clients sporadically receive 502 from it."""
+    """Close HTTP connections that have been idle for this long. A load balancer in front of the node must use
+    a shorter idle timeout, or clients will occasionally get 502 errors from it."""
     http_max_connections: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """How many connections the public HTTP and HTTPS listeners keep open together. Beyond it, the longest
-    idle one is closed. 0 means two thirds of the file limit, or fewer if memory is scarce."""
+    """Maximum number of open connections, for the public HTTP and HTTPS listeners combined. At the limit, the
+    connection that has been idle longest is closed. 0 means two thirds of the open file limit, or less if
+    memory is low."""
     quic_host: str = NOT_GIVEN
-    """Address that QUIC binds, if it isn't that of `host`."""
+    """Address to listen on for QUIC, if different from `host`."""
     quic_port: sections.Port = DEFAULT_QUIC_PORT
-    """UDP port for connections between nodes; 0 means any free port."""
+    """UDP port for connections between nodes. 0 selects any free port."""
     raft_tcp: bool = True
-    """Replicate over TCP where that is possible, which takes less processor time than QUIC. The node accepts
-    members' TCP connections at the port with the number of `quic_port`, if it is free."""
+    """Replicate over TCP where possible, which uses less CPU time than QUIC. The node listens for TCP
+    connections from members on the same port number as `quic_port`, if that port is free."""
     ractor_port: sections.Port | None = None
-    """Accepted for old configurations, without effect. The port between nodes is `quic_port`."""
+    """Ignored, and only accepted for compatibility. Nodes communicate on `quic_port`."""
     peers: list[str] = []
-    """Other members: `2@<endpoint id>` or `2@<endpoint id>@host:port`."""
+    """The other members, each as `<node id>@<endpoint id>` or `<node id>@<endpoint id>@host:port`."""
     ticket: str | None = None
-    """Ticket from `aspen cluster ticket`. The node joins that cluster, unless it is a member already."""
+    """A ticket from `aspen cluster ticket`. The node joins that cluster unless it is already a member."""
     learner: bool = False
-    """Join without a vote, as a read replica."""
+    """Join as a learner: a non-voting read replica."""
     auto_cluster: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_MEMBERS)] = 0
-    """Found a cluster of this many nodes, as soon as they have found each other. All of them need the same
-    value."""
+    """Bootstrap a cluster automatically once this many nodes have discovered each other. Set the same value
+    on all of them."""
     replace_after_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.REPLACE_AFTER_MAX_S)] = 0
-    """With `auto_cluster`: a voter that has been silent or unable to write to disk for so long (at least
-    30) is replaced by a spare, a node that waits for a vote. A spare in that state is removed. 0 leaves this
-    to you."""
+    """Replace a voter that has been unreachable or unable to write to disk for this long (at least 30) with a
+    spare, which is a learner waiting to be promoted. A spare that fails in the same way is removed. Requires
+    `auto_cluster`. 0 disables automatic replacement."""
     init: bool = False
-    """Found a cluster of this node and its `peers`, unless the node is a member already. Without `peers` and
-    `node_id` the node id is 1."""
+    """Bootstrap a cluster of this node and its `peers`, unless the node is already a member. If neither
+    `peers` nor `node_id` is set, the node ID is 1."""
     heartbeat_interval_ms: Milliseconds = FROM_PROFILE
-    """Time between the leader's heartbeats. 500 by default, 50 in the `lan` profile."""
+    """Interval between the leader's heartbeats. Defaults to 500, or 50 in the `lan` profile."""
     election_timeout_min_ms: Milliseconds = FROM_PROFILE
-    """Shortest time without a heartbeat after which a node starts an election. 1500 by default, 150 in the
-    `lan` profile."""
+    """Lower limit of the election timeout: how long a node waits without a heartbeat before it starts an
+    election. Defaults to 1500, or 150 in the `lan` profile."""
     election_timeout_max_ms: Milliseconds = FROM_PROFILE
-    """Longest time without a heartbeat after which a node starts an election. 3000 by default, 300 in the
-    `lan` profile."""
+    """Upper limit of the election timeout. Defaults to 3000, or 300 in the `lan` profile."""
     log_keep_entries: Annotated[int, msgspec.Meta(ge=1)] = limits.RAFT_LOG_KEEP_ENTRIES
-    """Number of applied log entries to keep. A member that needs older ones receives a snapshot."""
+    """Number of applied Raft log entries to keep. A member that needs older entries receives a snapshot."""
     log_keep_mib: Annotated[int, msgspec.Meta(ge=1)] = limits.RAFT_LOG_KEEP_BYTES // 1_048_576
-    """Keep fewer entries if they take more disk space than this."""
+    """Maximum disk space for the entries kept by `log_keep_entries`."""
     lock_store: bool = False
-    """Lock the store in memory, so that the kernel never evicts it from the page cache. The limit of locked
-    memory (`LimitMEMLOCK=`, `ulimit -l`) must exceed the store's size."""
+    """Lock the store in memory, so that the kernel never evicts it from the page cache. The locked memory
+    limit (`LimitMEMLOCK=`, `ulimit -l`) must be larger than the store."""
     profile: Profile = Profile.DEFAULT
-    """A set of timings: `default`, or `lan` for a fast network."""
+    """Preset for the Raft timings: `default`, or `lan` for low-latency networks."""
     control_backend: ControlBackend = ControlBackend.RAFT
-    """`raft`, or `deterministic` for a cluster in memory, for tests."""
+    """`raft`, or `deterministic` for an in-memory cluster in tests."""
     log_format: LogFormat = LogFormat.AUTO
-    """`auto` writes text on a terminal, and JSON lines otherwise."""
+    """Log format. `auto` writes text to a terminal and JSON lines otherwise."""
     log_level: LogLevel = LogLevel.INFO
-    """Messages below this level are not logged."""
+    """Minimum level of the messages to log."""
     hash_check_interval_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.HASH_CHECK_INTERVAL_MAX_S)] = (
         limits.HASH_CHECK_INTERVAL_S
     )
-    """While this node leads, it compares the state hashes of all members this often; 0 turns the check off.
-    With much data it waits longer, so that hashing takes at most 2 % of the time."""
+    """Interval at which the leader compares the state hashes of all members. 0 disables the check. With a
+    large store, the interval is extended so that hashing takes at most 2 % of the time."""
     slow_operation_ms: Annotated[int, msgspec.Meta(ge=0)] = limits.SLOW_OPERATION_MS
-    """Log requests, commits and DNS answers over connections that take longer than this; 0 logs none."""
+    """Log requests, commits and connection-based DNS queries that take longer than this. 0 disables the slow
+    operation log."""
     iroh: sections.IrohConfig = msgspec.field(default_factory=sections.IrohConfig)
     dns_server: sections.DnsServerConfig = msgspec.field(default_factory=sections.DnsServerConfig)
     pkarr: sections.PkarrConfig = msgspec.field(default_factory=sections.PkarrConfig)
@@ -179,17 +183,18 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     def __post_init__(self) -> None:
         for old, new in RENAMED_SETTINGS.items():
             setattr(self, new, _merge_renamed(old, getattr(self, old), getattr(self, new)))
-        self.profile = Profile(self.profile)  # in Python, plain strings will do
+        self.profile = Profile(self.profile)  # callers may pass plain strings for the enums
         self.control_backend = ControlBackend(self.control_backend)
-        self.log_format, self.log_level = LogFormat(self.log_format), LogLevel(self.log_level)
+        self.log_format = LogFormat(self.log_format)
+        self.log_level = LogLevel(self.log_level)
         self.quic_host = self.quic_host or self.host or ALL_ADDRESSES
         self.host = self.host or DEFAULT_HOST
-        for name, from_profile in zip(TIMINGS, _TIMINGS[self.profile], strict=True):
+        for name, from_profile in zip(TIMINGS, _PROFILE_TIMINGS[self.profile], strict=True):
             if getattr(self, name) == FROM_PROFILE:
                 setattr(self, name, from_profile)
         dns = self.dns_server
-        self.dns_port = _one("dns_port", self.dns_port, DEFAULT_DNS_PORT, dns.dns_port, dns.port)
-        self.http_addr = _one("http_addr", self.http_addr, DEFAULT_HTTP_ADDR, dns.http_addr)
+        self.dns_port = _merge_aliases("dns_port", self.dns_port, DEFAULT_DNS_PORT, dns.dns_port, dns.port)
+        self.http_addr = _merge_aliases("http_addr", self.http_addr, DEFAULT_HTTP_ADDR, dns.http_addr)
         if self.ticket is None:
             self.ticket = self.iroh.gossip_ticket
 
@@ -198,15 +203,17 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
             msgspec.Struct.__setattr__(self, spelling, value)
 
     def __repr__(self) -> str:
-        shown = (
-            f"{path}={'…' if path in SECRET_SETTINGS and value else repr(value)}"
-            for path, value, default in settings(self)
-            if value != default and path not in RENAMED_SETTINGS
-        )
-        return f"ClusterBootstrapConfig({', '.join(shown)})"
+        arguments = []
+        for path, value, default in settings(self):
+            if value == default or path in RENAMED_SETTINGS:
+                continue
+            text = "…" if path in SECRET_SETTINGS and value else repr(value)
+            arguments.append(f"{path}={text}")
+        return f"ClusterBootstrapConfig({', '.join(arguments)})"
 
     @property
     def data_path(self) -> Path:
+        """The effective data directory."""
         default = f"aspen-node-{self.node_id}" if self.node_id else "aspen-node"
         return Path(self.data_dir if self.data_dir is not None else default)
 
@@ -216,16 +223,16 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
 
     @property
     def all_cluster_secrets(self) -> tuple[str, ...]:
-        """The cluster secret, then those that are accepted too."""
+        """The current cluster secret, followed by the additionally accepted secrets."""
         return tuple(dict.fromkeys([self.cluster_secret, *self.cluster_secret_accepted]))
 
     all_cookies = all_cluster_secrets  # the old name
 
     @property
     def admin_tokens(self) -> tuple[str, ...]:
-        """All tokens of the admin routes; empty if they need none."""
-        given = [self.admin_token] if self.admin_token else []
-        return tuple(dict.fromkeys([*given, *self.admin_token_accepted]))
+        """All tokens that the admin routes accept. Empty if no token is required."""
+        current = [self.admin_token] if self.admin_token else []
+        return tuple(dict.fromkeys([*current, *self.admin_token_accepted]))
 
     @property
     def http_listen(self) -> tuple[str, int]:
@@ -239,8 +246,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     @property
     def publishes_to_dht(self) -> bool:
         """Whether accepted packets are published to the DHT."""
-        given = self.dns_server.enable_dht_publish
-        return given if given is not None else self.iroh.enable_pkarr and self.iroh.enable_pkarr_dht
+        if self.dns_server.enable_dht_publish is not None:
+            return self.dns_server.enable_dht_publish
+        return self.iroh.enable_pkarr and self.iroh.enable_pkarr_dht
 
     @property
     def dns_host(self) -> str:
@@ -253,28 +261,28 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
 
     @property
     def encrypted_dns_host(self) -> str:
-        """The address DoT and DoQ bind."""
+        """The address on which DoT and DoQ listen."""
         https = self.dns_server.https_config
         return https.host if https is not None and https.host is not None else self.dns_host
 
     @property
     def manual_peers(self) -> tuple[ManualPeer, ...]:
-        """`peers`, parsed. An entry for this node itself is left out, so that all nodes can have the same
-        list."""
-        read = (parse_peer(text) for text in self.peers)
-        return tuple(peer for peer in read if peer.node_id != self.node_id)
+        """The parsed `peers`. This node's own entry is skipped, so all nodes can share one list."""
+        peers = (parse_peer(text) for text in self.peers)
+        return tuple(peer for peer in peers if peer.node_id != self.node_id)
 
     @property
     def bootstrap_places(self) -> tuple[tuple[str, int], ...]:
-        """`iroh.bootstrap_nodes`, parsed. Raises `ConfigError`."""
+        """The host and port of each entry in `iroh.bootstrap_nodes`. Raises `ConfigError` if invalid."""
         port = self.quic_port or DEFAULT_QUIC_PORT
         return tuple(parse_place("iroh.bootstrap_nodes", text, port) for text in self.iroh.bootstrap_nodes)
 
     def validate(self) -> list[str]:
-        """Raise `ConfigError` with all unusable settings. Returns the warnings."""
+        """Check the configuration and return warnings. Raises `ConfigError` listing all invalid settings."""
         return check(self)
 
     def replace(self, **changes: Any) -> Self:
+        """Return a copy of the configuration with the given top-level settings changed."""
         for old, new in RENAMED_SETTINGS.items():
             if old in changes and new in changes:
                 changes[new] = _merge_renamed(old, changes[old], changes[new])
@@ -287,7 +295,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
 
 @cache
 def setting_types() -> dict[str, Any]:
-    """Dotted name → type of every setting."""
+    """Return the type of every setting, keyed by its dotted name."""
     return types_of(ClusterBootstrapConfig)
 
 
@@ -308,30 +316,43 @@ def _merge_renamed(old: str, old_value: Any, new_value: Any) -> Any:
     return old_value
 
 
-def _one(setting: str, value: Any, default: Any, *other_spellings: Any) -> Any:
-    """The value of a setting with several names. Raises `ConfigError` if they have different values."""
-    given = [v for v in ((value if value != default else None), *other_spellings) if v is not None]
-    if any(v != given[0] for v in given):
+def _merge_aliases(setting: str, value: Any, default: Any, *alias_values: Any) -> Any:
+    """Return the value of a top-level setting that also has aliases in `[dns_server]`.
+
+    Raises `ConfigError` if the setting and its aliases have different values.
+    """
+    values = [] if value in (default, None) else [value]
+    values += [alias_value for alias_value in alias_values if alias_value is not None]
+    if any(other != values[0] for other in values):
         raise ConfigError(
-            f"{setting} is given as {' and as '.join(map(shown, given))} "
-            f"(at the top level and in [dns_server]): they are the same setting"
+            f"{setting} is set to both {' and '.join(map(shown, values))} "
+            f"(at the top level and in [dns_server]), but they are the same setting"
         )
-    return given[0] if given else default
+    return values[0] if values else default
 
 
-# --- checks ---------------------------------------------------------------------------------
+# --- validation -----------------------------------------------------------------------------
+#
+# Most messages start with the name of the setting, which `limit_per_setting` uses to group them.
 
-TOKEN_SHORT_CHARS: Final = 16
+_MIN_TOKEN_CHARS: Final = 16
+_MAX_NAME_CHARS: Final = 253
+_MAX_LABEL_CHARS: Final = 63
 _LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1"))
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]+={0,2}")
 
 
 def check(config: ClusterBootstrapConfig, given: frozenset[str] = frozenset()) -> list[str]:
-    """Raise `ConfigError` with all unusable settings. Returns the warnings."""
-    problems = list(_type_errors(config)) or list(_value_errors(config))  # which relies on the types
+    """Check a configuration and return warnings. Raises `ConfigError` listing all invalid settings.
+
+    `given` contains the names of the settings that the user set explicitly.
+    """
+    problems = list(_type_errors(config))
+    if not problems:  # the value checks assume correct types
+        problems = list(_value_errors(config))
     if problems:
-        raise ConfigError(*by_setting(problems))
-    return [*_warnings(config), *_without_effect(config, given)]
+        raise ConfigError(*limit_per_setting(problems))
+    return [*_warnings(config), *_ignored_setting_warnings(config, given)]
 
 
 def _type_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -347,27 +368,30 @@ def _type_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 
 def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    founds_alone = config.init and not config.peers
-    if config.node_id == 0 and not (config.ticket or config.auto_cluster or founds_alone):
+    bootstraps_alone = config.init and not config.peers
+    if config.node_id == 0 and not (config.ticket or config.auto_cluster or bootstraps_alone):
         yield (
-            "node_id must not be 0: give every node of a cluster an id of its own, from 1, "
-            "or a ticket or auto_cluster, with which a node is given one"
+            "node_id must not be 0: give each node a unique positive ID, "
+            "or set ticket or auto_cluster to have one assigned"
         )
-    name, most = config.node_name, limits.NODE_NAME_CHARS
-    if " " in name or not name.isprintable() or len(name) > most:
-        yield f"node_name: {shown(name)} is not a word of up to {most} characters"
+    name = config.node_name
+    if " " in name or not name.isprintable() or len(name) > limits.NODE_NAME_CHARS:
+        yield f"node_name: {shown(name)} is not a single word of at most {limits.NODE_NAME_CHARS} characters"
     yield from _secret_errors(config)
     if config.auto_cluster and config.init:
-        yield "init and auto_cluster can't be combined: each of them founds a cluster"
+        yield "init and auto_cluster can't be combined: both bootstrap a cluster"
     if config.auto_cluster and config.learner:
-        yield "learner and auto_cluster can't be combined: a learner can't found a cluster, it needs a ticket"
+        yield "learner and auto_cluster can't be combined: a learner must join with a ticket"
     if config.replace_after_secs:
         if not config.auto_cluster:
-            yield "replace_after_secs needs auto_cluster: with it, new nodes wait for a vote"
-        if config.replace_after_secs < (least := limits.REPLACE_AFTER_MIN_S):
-            yield f"replace_after_secs must be 0 or at least {least}: a node that starts again needs time"
+            yield "replace_after_secs requires auto_cluster, which makes new nodes wait as spares"
+        if config.replace_after_secs < limits.REPLACE_AFTER_MIN_S:
+            yield (
+                f"replace_after_secs must be 0 or at least {limits.REPLACE_AFTER_MIN_S}, "
+                "to give a node time to restart"
+            )
     if config.ticket and config.init:
-        yield "init and ticket can't be combined: init founds a cluster, a ticket joins one"
+        yield "init and ticket can't be combined: init bootstraps a new cluster, ticket joins an existing one"
     for name in TIMINGS:
         if getattr(config, name) == 0:
             yield f"{name} must be greater than 0"
@@ -396,55 +420,61 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
             try:
                 ip_network(network, strict=False)
             except ValueError:
-                given = shown(network)
-                yield f"dns_server.{setting}: {given} is not an address or a network such as 192.0.2.0/24"
+                yield (
+                    f"dns_server.{setting}: {shown(network)} is not an address or a network such as "
+                    "192.0.2.0/24"
+                )
     for setting, text in (("nsid", dns.nsid), ("identity", dns.identity), ("version", dns.version)):
         if text is not None and len(text.encode()) > limits.DNS_STRING_BYTES:
-            yield f"dns_server.{setting}: longer than {limits.DNS_STRING_BYTES} bytes, the limit of DNS"
+            yield f"dns_server.{setting}: longer than the DNS limit of {limits.DNS_STRING_BYTES} bytes"
     if config.dns_server.https_config is not None:
         yield from _https_errors(config.dns_server.https_config)
     yield from _pkarr_errors(config)
-    yield from _outside_errors(config)
+    yield from _discovery_errors(config)
     yield from _relay_errors(config)
 
 
-def _refusal(where: str, read: Callable[..., object], *arguments: object) -> Iterator[str]:
-    """Why `read` refuses its arguments, if it does."""
+def _parse_error(prefix: str, parse: Callable[..., object], *arguments: object) -> Iterator[str]:
+    """Call `parse` with the arguments, and yield its error message if it rejects them."""
     try:
-        read(*arguments)
+        parse(*arguments)
     except (ConfigError, IdentityError, ValueError) as error:
-        yield f"{where}{error}"
+        yield f"{prefix}{error}"
 
 
 def _relay_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
-    given = [("relay_url", iroh.relay_url)] + [("relay_urls", url) for url in iroh.relay_urls]
-    for setting, url in [*given, ("relay_server_url", iroh.relay_server_url)]:
+    urls = [("relay_url", iroh.relay_url)]
+    urls += [("relay_urls", url) for url in iroh.relay_urls]
+    urls.append(("relay_server_url", iroh.relay_server_url))
+    for setting, url in urls:
         if url is not None and not _is_http_url(url, ("http", "https", "ws", "wss")):
-            yield f"iroh.{setting}: {shown(url)} is not the URL of a relay, like https://relay.example.com"
+            yield f"iroh.{setting}: {shown(url)} is not a relay URL such as https://relay.example.com"
     relays = set(iroh.relays)
     if iroh.relay_mode is sections.RelayMode.CUSTOM and not relays:
         yield 'iroh.relay_mode is "custom" but iroh.relay_urls is empty'
     if len(relays) > limits.RELAY_URLS:
-        yield f"iroh.relay_urls: a node uses {limits.RELAY_URLS} relays at most, not {len(relays)}"
+        yield f"iroh.relay_urls: at most {limits.RELAY_URLS} relays are allowed, but got {len(relays)}"
     if iroh.relay_server_url is not None and not iroh.relay_server:
-        yield "iroh.relay_server_url is given but iroh.relay_server is off"
+        yield "iroh.relay_server_url is set but iroh.relay_server is off"
 
 
 def _secret_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    if config.cluster_secret or not config.ticket:  # who shows a signed ticket is told the cluster_secret
-        yield from _refusal("cluster_secret: ", ClusterSecret, config.cluster_secret)
+    if (
+        config.cluster_secret or not config.ticket
+    ):  # a node that joins with a signed ticket is sent the secret
+        yield from _parse_error("cluster_secret: ", ClusterSecret, config.cluster_secret)
     for setting in ("cluster_secret_accepted", "admin_token_accepted"):
         if len(getattr(config, setting)) > limits.SECRETS_ACCEPTED:
-            yield f"{setting}: more than {limits.SECRETS_ACCEPTED}: remove those that are no longer used"
-    for number, cluster_secret in enumerate(config.cluster_secret_accepted, 1):
-        yield from _refusal(f"cluster_secret_accepted, number {number}: ", ClusterSecret, cluster_secret)
+            yield f"{setting}: more than {limits.SECRETS_ACCEPTED} entries; remove unused ones"
+    for number, secret in enumerate(config.cluster_secret_accepted, 1):
+        yield from _parse_error(f"cluster_secret_accepted, entry {number}: ", ClusterSecret, secret)
     if config.admin_token is not None and not config.admin_token.strip():
         yield "admin_token is empty"
     if config.admin_token_accepted and not config.admin_token:
-        yield "admin_token_accepted needs an admin_token"
+        yield "admin_token_accepted requires admin_token"
     if any(not token.strip() for token in config.admin_token_accepted):
-        yield "admin_token_accepted: one of them is empty"
+        yield "admin_token_accepted contains an empty token"
 
 
 def _address_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -464,10 +494,10 @@ def _address_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
             yield str(error)
         else:
             if seen.setdefault(peer.node_id, peer.endpoint_id) != peer.endpoint_id:
-                yield f"peers: node {peer.node_id} is given with two endpoint ids"
+                yield f"peers: node {peer.node_id} is listed with two different endpoint IDs"
 
 
-def _outside_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
+def _discovery_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
     for url in iroh.pkarr_relays:
         if not _is_http_url(url):
@@ -475,22 +505,23 @@ def _outside_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     if iroh.enable_pkarr and iroh.pkarr_republish_delay_secs == 0:
         yield "iroh.pkarr_republish_delay_secs must be greater than 0"
     if len(iroh.bootstrap_nodes) > limits.BOOTSTRAP_NODES:
-        yield f"iroh.bootstrap_nodes: at most {limits.BOOTSTRAP_NODES} hosts, not {len(iroh.bootstrap_nodes)}"
+        count = len(iroh.bootstrap_nodes)
+        yield f"iroh.bootstrap_nodes: at most {limits.BOOTSTRAP_NODES} hosts are allowed, but got {count}"
     origin = iroh.dns_discovery_origin
     if origin is not None and not _is_domain_name(origin.rstrip(".") or "."):
         yield f"iroh.dns_discovery_origin: {shown(origin)} is not a domain name"
     if iroh.dns_discovery_url is not None:
-        yield from _refusal("", sections.DnsUrl.parse, iroh.dns_discovery_url)
-    yield from _refusal("", lambda: config.bootstrap_places)
+        yield from _parse_error("", sections.DnsUrl.parse, iroh.dns_discovery_url)
+    yield from _parse_error("", lambda: config.bootstrap_places)
     for setting in ("dht_bootstrap_nodes", "resolvers"):
         for text in getattr(config.dns_server, setting):
-            yield from _refusal("", parse_address, f"dns_server.{setting}", text)
+            yield from _parse_error("", parse_address, f"dns_server.{setting}", text)
 
 
 def _is_http_url(text: str, schemes: Collection[str] = ("http", "https")) -> bool:
     try:
         parts = urlsplit(text)
-        _ = parts.port
+        _ = parts.port  # raises if the port is invalid
     except ValueError:
         return False
     return parts.scheme in schemes and bool(parts.hostname) and not (parts.query or parts.fragment)
@@ -500,9 +531,9 @@ def _https_errors(https: sections.HttpsConfig) -> Iterator[str]:
     section = "dns_server.https_config"
     files = (https.cert_file, https.key_file)
     if https.mode is sections.CertMode.MANUAL and None in files:
-        yield f"{section}: cert_mode manual needs cert_file and key_file"
+        yield f"{section}: cert_mode manual requires cert_file and key_file"
     if https.mode is not sections.CertMode.MANUAL and files != (None, None):
-        yield f"{section}: cert_file and key_file are for cert_mode manual, not {https.mode}"
+        yield f"{section}: cert_file and key_file only apply to cert_mode manual, not {https.mode}"
     if https.enable_dot and https.dot_port == https.port != 0:
         yield f"{section}: port and dot_port are both {https.port}: HTTPS and DoT need different ports"
     for domain in https.domains:
@@ -514,15 +545,15 @@ def _https_errors(https: sections.HttpsConfig) -> Iterator[str]:
 
 def _acme_errors(https: sections.HttpsConfig, section: str) -> Iterator[str]:
     if not https.domains:
-        yield f"{section}: cert_mode lets_encrypt needs domains"
+        yield f"{section}: cert_mode lets_encrypt requires domains"
     if https.acme_challenge != "dns-01" and any("*" in domain for domain in https.domains):
-        yield f"{section}: only acme_challenge dns-01 proves a wildcard"
+        yield f"{section}: wildcard domains require acme_challenge dns-01"
     if importlib.util.find_spec("acme") is None:
-        yield f"{section}: cert_mode lets_encrypt needs the Python package acme: pip install acme"
+        yield f"{section}: cert_mode lets_encrypt requires the Python package acme: pip install acme"
     if not https.directory_url.startswith("https://"):
         yield f"{section}.acme_directory must be an https:// URL"
     if (https.acme_eab_kid is None) != (https.acme_eab_hmac_key is None):
-        yield f"{section}: acme_eab_kid and acme_eab_hmac_key must be given together"
+        yield f"{section}: acme_eab_kid and acme_eab_hmac_key must be set together"
     if https.acme_eab_hmac_key is not None and not _BASE64URL.fullmatch(https.acme_eab_hmac_key):
         yield f"{section}.acme_eab_hmac_key is not base64url"
 
@@ -530,27 +561,42 @@ def _acme_errors(https: sections.HttpsConfig, section: str) -> Iterator[str]:
 def _pkarr_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     for name in ("denied_keys", "allowed_keys"):
         for text in getattr(config.pkarr, name):
-            yield from _refusal(f"pkarr.{name}: {shown(text)}: ", decode_key, text)
+            yield from _parse_error(f"pkarr.{name}: {shown(text)}: ", decode_key, text)
     for text in config.trusted_proxies:
-        yield from _refusal("trusted_proxies: ", ip_network, text)
+        yield from _parse_error("trusted_proxies: ", ip_network, text)
 
 
 def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
+    yield from _discovery_warnings(config)
+    yield from _timing_warnings(config)
+    yield from _admin_warnings(config)
+    yield from _secret_warnings(config)
+    yield from _public_service_warnings(config)
+    used_percent = _disk_used_percent(config.data_path)
+    if used_percent > limits.DISK_WARN_PERCENT:
+        yield f"data_dir: its disk is {used_percent:.0f} % full"
+
+
+def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
     if iroh.dns_discovery_url is not None and not iroh.enable_dns_discovery:
         yield "iroh.dns_discovery_url has no effect: iroh.enable_dns_discovery is off"
     if iroh.enable_pkarr and not (iroh.enable_pkarr_relay or iroh.enable_pkarr_dht):
         yield "iroh.enable_pkarr_relay and enable_pkarr_dht are both off: enable_pkarr has no effect"
     if iroh.enable_pkarr and not iroh.include_pkarr_direct_addresses and not iroh.relays:
-        yield "iroh.include_pkarr_direct_addresses is off and iroh has no relay: there is nothing to publish"
+        yield "iroh.include_pkarr_direct_addresses is off and no relay is set: there is nothing to publish"
     if iroh.relay_mode is sections.RelayMode.DISABLED and iroh.relays:
-        yield 'iroh.relay_mode is "disabled": the relays named are not used'
+        yield 'iroh.relay_mode is "disabled": the configured relays are not used'
     if iroh.relay_server and iroh.relay_server_url is None and is_loopback(config.http_listen[0]):
         yield (
             f"iroh.relay_server is on, but http_addr {config.http_addr} is loopback and "
-            "iroh.relay_server_url isn't given: no other node is told of it"
+            "iroh.relay_server_url is not set: the relay is not announced to other nodes"
         )
-    minimum, maximum = config.election_timeout_min_ms, config.election_timeout_max_ms
+
+
+def _timing_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
+    minimum = config.election_timeout_min_ms
+    maximum = config.election_timeout_max_ms
     if config.heartbeat_interval_ms >= minimum:
         yield (
             f"heartbeat_interval_ms ({config.heartbeat_interval_ms}) is not below election_timeout_min_ms "
@@ -560,15 +606,18 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield f"election_timeout_min_ms ({minimum}) is below 1000 outside the lan profile"
     if maximum > 10_000:
         yield (
-            f"election_timeout_max_ms ({maximum}) is above 10000: after a failure of the leader, writes stop "
-            "for a long time"
+            f"election_timeout_max_ms ({maximum}) is above 10000: writes will be unavailable for a long time "
+            "if the leader fails"
         )
+
+
+def _admin_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     for name in ("http_addr", "admin_addr"):
         text = getattr(config, name)
         if text is not None and parse_address(name, text)[1] in (80, 443):
             yield (
-                f"{name} uses a well-known port ({text}): binding it needs privileges, and another program "
-                "may use it"
+                f"{name} uses a well-known port ({text}): binding it requires privileges, and another "
+                "program may already be using it"
             )
     if config.admin_addr is None and not config.admin_token:
         if not is_loopback(config.http_listen[0]):
@@ -576,79 +625,100 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
                 f"http_addr {config.http_addr} is not a loopback address and neither admin_addr nor "
                 "admin_token is set: the kv and cluster routes are not served"
             )
-        elif any(ip_network(proxy).overlaps(own) for proxy in config.trusted_proxies for own in _LOOPBACK):
+        elif any(_includes_loopback(proxy) for proxy in config.trusted_proxies):
             yield (
-                'a proxy on this machine shares its port with admin routes: set admin_addr = "127.0.0.1:8081"'
+                "a proxy on this machine forwards to the port that also serves the admin routes: "
+                'set admin_addr = "127.0.0.1:8081"'
             )
-    if config.admin_token and len(config.admin_token) < TOKEN_SHORT_CHARS:
-        yield f"admin_token is shorter than {TOKEN_SHORT_CHARS} characters"
-    if any(len(token) < TOKEN_SHORT_CHARS for token in config.admin_token_accepted):
-        yield f"admin_token_accepted is shorter than {TOKEN_SHORT_CHARS} characters"
+
+
+def _includes_loopback(network: str) -> bool:
+    return any(ip_network(network).overlaps(loopback) for loopback in _LOOPBACK)
+
+
+def _secret_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
+    if config.admin_token and len(config.admin_token) < _MIN_TOKEN_CHARS:
+        yield f"admin_token is shorter than {_MIN_TOKEN_CHARS} characters"
+    if any(len(token) < _MIN_TOKEN_CHARS for token in config.admin_token_accepted):
+        yield f"admin_token_accepted is shorter than {_MIN_TOKEN_CHARS} characters"
     for setting in ("cluster_secret_file", "admin_token_file"):
         file = getattr(config, setting)
-        if file is not None and (command := against_readers(Path(file), config.data_path)):
-            yield f"{setting}: others on this machine may read {file}: {command}"
-        if file is not None and (getattr(config, setting.removesuffix("_file")) or "").startswith("\ufeff"):
+        if file is None:
+            continue
+        command = against_readers(Path(file), config.data_path)
+        if command:
+            yield f"{setting}: other users on this machine can read {file}: {command}"
+        secret = getattr(config, setting.removesuffix("_file")) or ""
+        if secret.startswith("\ufeff"):
             yield f"{setting}: {file} begins with a byte-order mark, which becomes part of the secret"
+
+
+def _public_service_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     https = config.dns_server.https_config
-    public = [("dns_port", config.dns_port, 53, config.dns_host)]
+    listeners = [("dns_port", config.dns_port, 53, config.dns_host)]
     if https is not None:
-        public.append(("dns_server.https_config.port", https.port, 443, config.https_host))
-    for name, port, registered, host in public:
-        if port == registered and is_loopback(host):
-            yield f"{name} is {port}, but only this machine can reach {host}: set the host beside it"
-    real = https is None or https.letsencrypt_prod or https.acme_directory is not None
-    if https is not None and https.mode is sections.CertMode.LETS_ENCRYPT and not real:
+        listeners.append(("dns_server.https_config.port", https.port, 443, config.https_host))
+    for name, port, standard_port, host in listeners:
+        if port == standard_port and is_loopback(host):
+            yield f"{name} is {port}, but only this machine can reach {host}: set host as well"
+    if https is None or https.mode is not sections.CertMode.LETS_ENCRYPT:
+        return
+    if not https.letsencrypt_prod and https.acme_directory is None:
         yield (
-            "dns_server.https_config: the certificates of Let's Encrypt's staging authority are for tests: "
-            "set letsencrypt_prod for real ones"
+            "dns_server.https_config: certificates from the Let's Encrypt staging CA are only for testing: "
+            "set letsencrypt_prod to get trusted ones"
         )
-    used = _disk_used_percent(config.data_path)
-    if used > limits.DISK_WARN_PERCENT:
-        yield f"data_dir: its disk is {used:.0f} % full"
 
 
-# Accepted from files of the earlier documents, though nothing acts on them → what to write instead.
-_WITHOUT_EFFECT: Final = {
+# Settings that are accepted for compatibility but ignored, each with a hint for the warning.
+_IGNORED_SETTINGS: Final = {
     "ractor_port": "nodes use quic_port for connections between them",
     "dns_server.data_dir": "records are stored in the top-level data_dir",
 }
 
 
-def _without_effect(config: ClusterBootstrapConfig, given: frozenset[str]) -> Iterator[str]:
-    """Settings in `given` cause warnings at their default, too."""
+def _ignored_setting_warnings(config: ClusterBootstrapConfig, given: frozenset[str]) -> Iterator[str]:
+    """Warn about each ignored setting that differs from its default or was set explicitly."""
     for path, value, default in settings(config):
-        if path in _WITHOUT_EFFECT and value is not None and (value != default or path in given):
-            yield f"{path} has no effect: {_WITHOUT_EFFECT[path]}"
+        if path in _IGNORED_SETTINGS and value is not None and (value != default or path in given):
+            yield f"{path} has no effect: {_IGNORED_SETTINGS[path]}"
 
 
 def _is_domain_name(text: str) -> bool:
     labels = text.split(".") if text != "." else []
-    return len(text) <= 253 and all(
-        0 < len(label) <= 63 and label.isascii() and label.isprintable() and " " not in label
-        for label in labels
-    )
+    return len(text) <= _MAX_NAME_CHARS and all(_is_label(label) for label in labels)
+
+
+def _is_label(label: str) -> bool:
+    return 0 < len(label) <= _MAX_LABEL_CHARS and label.isascii() and label.isprintable() and " " not in label
 
 
 def against_readers(file: Path, data_dir: Path) -> str | None:
-    """If others than the node's user can read a secret file: the command that leaves access to it only.
+    """Return a shell command that restricts a secret file to the node's user, or None if that isn't needed.
 
-    A file of another user, usually root, may give access to the node's group.
+    If the file belongs to another user (usually root), it may be accessible to the node's group.
     """
     if not file.exists():
         return None
-    found, user, groups = file.stat(), os.geteuid(), [os.getegid(), *os.getgroups()]
-    if user == 0 and data_dir.exists():  # root checks the files of a node that runs as the directory's owner
-        user, groups = data_dir.stat().st_uid, [data_dir.stat().st_gid]
-    by_group = user == 0 or (found.st_uid != user and found.st_gid in groups)
-    if not found.st_mode & (0o007 if by_group else 0o077):
+    status = file.stat()
+    user = os.geteuid()
+    groups = [os.getegid(), *os.getgroups()]
+    if user == 0 and data_dir.exists():
+        # When root runs the check, assume that the node runs as the owner of its data directory.
+        user = data_dir.stat().st_uid
+        groups = [data_dir.stat().st_gid]
+    allows_group = user == 0 or (status.st_uid != user and status.st_gid in groups)
+    unsafe_bits = stat.S_IRWXO if allows_group else stat.S_IRWXG | stat.S_IRWXO
+    if not status.st_mode & unsafe_bits:
         return None
-    if user == 0:  # or one that isn't known before the first start
+    if user == 0:  # the node runs as root, or has never run, so its user is unknown
         return f"chown USER {file} && chmod 600 {file}, where USER runs the node"
-    return f"chmod 600 {file}" if found.st_uid == user else f"chgrp {groups[0]} {file} && chmod 640 {file}"
+    if status.st_uid == user:
+        return f"chmod 600 {file}"
+    return f"chgrp {groups[0]} {file} && chmod 640 {file}"
 
 
 def _disk_used_percent(path: Path) -> float:
-    existing = next(p for p in (path.absolute(), *path.absolute().parents) if p.exists())
+    existing = next(parent for parent in (path.absolute(), *path.absolute().parents) if parent.exists())
     usage = shutil.disk_usage(existing)
     return 100 * usage.used / usage.total

@@ -1,8 +1,8 @@
-"""`<data_dir>/joined.toml`: settings that a node received when it joined or founded its cluster.
+"""Reads and writes `<data_dir>/joined.toml`, the settings that a node received when it joined its cluster.
 
-The file has the node id, the cluster secret and the other members. It is written once, before the node first
-starts as a member, and read at each start. Values of the configuration replace those of the file, so a new
-cluster secret is set there. Only the owner can read the file (mode 0600).
+The file contains the node ID, the cluster secret and the other members. It is written once, before the node
+first starts as a member (also after a bootstrap), and read at every start. Only its owner can read it (mode
+0600). The configuration takes precedence over the file, so a new cluster secret is set in the configuration.
 """
 
 from __future__ import annotations
@@ -21,32 +21,35 @@ from aspen.errors import ConfigError
 
 JOINED_FILE: Final = "joined.toml"
 _CLUSTER_ID: Final = re.compile("[0-9a-f]{32}")
-LEARNT: Final = ("node_id", "cluster_secret", "peers", "learner", "init")
-"""The settings that the file can contain."""
+JOINED_SETTINGS: Final = ("node_id", "cluster_secret", "peers", "learner", "init")
+"""The settings that the file can provide."""
 _HEADER: Final = (
     "# Written by Aspen when this node joined its cluster. It contains the cluster secret: keep it private.\n"
-    "# Values of the configuration replace these. Without this file the node would have to join again.\n"
+    "# The node's configuration overrides these values. Without this file, the node has to join again.\n"
 )
 
 
 class Joined(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The contents of `joined.toml`. The field names are the file's keys, so they must not change."""
+
     cluster_id: str = ""
-    """Hexadecimal; empty until the cluster is founded."""
+    """The cluster ID in hexadecimal, or empty if the cluster has not been bootstrapped yet."""
     node_id: int
     cookie: str = ""
+    """The cluster secret."""
     peers: tuple[str, ...] = ()
     learner: bool = False
-    """Whether the node joined without a vote."""
+    """Whether the node joined as a learner."""
     init: bool = False
-    """Whether this node founds the cluster."""
+    """Whether this node bootstraps the cluster."""
 
     def __post_init__(self) -> None:
         if self.cluster_id and not _CLUSTER_ID.fullmatch(self.cluster_id):
-            raise ValueError(f"cluster_id is {shown(self.cluster_id)}, and not 32 hexadecimal digits")
+            raise ValueError(f"cluster_id must be 32 hexadecimal digits, not {shown(self.cluster_id)}")
 
 
 def read_joined(data_dir: Path) -> Joined | None:
-    """The content; None if the node never joined. Raises `ConfigError` that names the file."""
+    """Read the file, or return None if it doesn't exist. Raises `ConfigError` if it is invalid."""
     file = data_dir / JOINED_FILE
     try:
         return msgspec.convert(read_toml(file), Joined)
@@ -55,44 +58,51 @@ def read_joined(data_dir: Path) -> Joined | None:
     except OSError as error:
         raise ConfigError(f"can't read {shortened(str(file))}: {reason(error)}") from None
     except (TomlError, msgspec.ValidationError) as error:
-        raise ConfigError(f"{file}: not what Aspen wrote there: {error}") from None
+        raise ConfigError(f"{file}: the file is damaged or was edited: {error}") from None
 
 
 def write_joined(data_dir: Path, joined: Joined) -> None:
-    """The file is on disk when this returns. Raises `OSError`."""
+    """Write the file atomically and durably. Raises `OSError` on failure."""
     values = msgspec.structs.asdict(joined)
     text = "".join(f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in values.items())
-    text = text.replace("\x7f", "\\u007f")  # the one difference between JSON's strings and TOML's
+    text = text.replace("\x7f", "\\u007f")  # unlike JSON, TOML requires DEL to be escaped
     replace_file(data_dir / JOINED_FILE, (_HEADER + text).encode())
 
 
 def with_joined(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
-    """The configuration, with missing values from the file. Raises `ConfigError`."""
+    """Return the configuration completed from `joined.toml`. Raises `ConfigError` if they conflict."""
     joined = read_joined(config.data_path)
     if joined is None:
         return config
     file = config.data_path / JOINED_FILE
-    # With `auto_cluster`, a node whose id was taken has joined under another one.
+    # With `auto_cluster`, a node whose ID was already in use has been assigned a different one.
     if config.node_id not in (0, joined.node_id) and not config.auto_cluster:
         raise ConfigError(f"node_id is {config.node_id}, but this node joined as {joined.node_id} ({file})")
-    given = [text for text in config.peers if _agrees(text, joined, founding=config.auto_cluster > 0)]
-    known = {parse_peer(text).node_id for text in given}
+    is_bootstrapping = config.auto_cluster > 0
+    configured_peers = [text for text in config.peers if _is_usable_peer(text, joined, is_bootstrapping)]
+    configured_ids = {parse_peer(text).node_id for text in configured_peers}
+    other_peers = [text for text in joined.peers if parse_peer(text).node_id not in configured_ids]
     return config.replace(
         node_id=joined.node_id,
         cluster_secret=config.cluster_secret or joined.cookie,
         data_dir=config.data_path,
-        peers=[*given, *(text for text in joined.peers if parse_peer(text).node_id not in known)],
+        peers=[*configured_peers, *other_peers],
         learner=config.learner or joined.learner,
-        # A node that has joined founds nothing, whatever its settings say.
-        init=joined.init and not (config.ticket or config.auto_cluster),  # which can't be combined
+        # The configured `init` is ignored, because a node that has joined must not bootstrap a new cluster.
+        # Validation rejects `init` together with `ticket` or `auto_cluster`.
+        init=joined.init and not (config.ticket or config.auto_cluster),
     )
 
 
-def _agrees(text: str, joined: Joined, *, founding: bool) -> bool:
-    """Whether an entry of `peers` counts. Nodes that found a cluster use `peers` only to find each other:
-    node ids are what they agreed on, and nodes that took no part are no founders."""
+def _is_usable_peer(text: str, joined: Joined, is_bootstrapping: bool) -> bool:
+    """Return False for an entry of `peers` that contradicts the outcome of an automatic bootstrap.
+
+    Bootstrapping nodes use `peers` only to find each other. Afterwards, the node IDs that they agreed on
+    apply, and a listed node that did not take part is not an initial member.
+    """
     peer = parse_peer(text)
     agreed = {other.node_id: other.endpoint_id for other in map(parse_peer, joined.peers)}
-    if joined.init or (founding and (peer.node_id in agreed or peer.endpoint_id in agreed.values())):
+    overlaps_agreement = peer.node_id in agreed or peer.endpoint_id in agreed.values()
+    if joined.init or (is_bootstrapping and overlaps_agreement):
         return agreed.get(peer.node_id) == peer.endpoint_id
     return True

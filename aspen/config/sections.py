@@ -1,4 +1,7 @@
-"""A node's settings in their sections: `[dns_server]` (with the certificates), `[iroh]` and `[pkarr]`."""
+"""The `[dns_server]`, `[dns_server.https_config]`, `[iroh]` and `[pkarr]` sections of a node's settings.
+
+The docstring under each field is that setting's entry in docs/reference/configuration.md.
+"""
 
 from __future__ import annotations
 
@@ -27,20 +30,20 @@ DEFAULT_HTTPS_PORT: Final = 8443
 DEFAULT_DOT_PORT: Final = 8853
 DEFAULT_ORIGIN: Final = "aspen.test"
 _FORMER_ORIGIN: Final = "aspen.local"
-"""The default of earlier versions. It is still answered, but names under `.local` belong to multicast DNS."""
+"""The default origin of earlier versions. It is still served, although `.local` is reserved for mDNS."""
 _LETS_ENCRYPT: Final = "https://acme-v02.api.letsencrypt.org/directory"
 _LETS_ENCRYPT_STAGING: Final = "https://acme-staging-v02.api.letsencrypt.org/directory"
 
 
 class CertMode(StrEnum):
-    """Where the certificate of HTTPS, DoT and DoQ comes from."""
+    """The source of the certificate for HTTPS, DoT and DoQ."""
 
     MANUAL = "manual"
-    """Files."""
+    """The certificate and its key are read from files."""
     SELF_SIGNED = "self_signed"
-    """Created by the node itself."""
+    """The node generates a self-signed certificate."""
     LETS_ENCRYPT = "lets_encrypt"
-    """An authority that speaks ACME (RFC 8555)."""
+    """The certificate is obtained from Let's Encrypt or another ACME CA (RFC 8555)."""
 
     @classmethod
     def _missing_(cls, value: object) -> CertMode | None:
@@ -55,49 +58,50 @@ class CertMode(StrEnum):
 
 
 class HttpsConfig(msgspec.Struct, kw_only=True):
-    """The listeners with a certificate: HTTPS (pkarr relay, DoH), DNS over TLS, DNS over QUIC."""
+    """Settings of the TLS listeners: HTTPS (pkarr relay and DoH), DNS over TLS and DNS over QUIC."""
 
     port: Port = DEFAULT_HTTPS_PORT
-    """TCP port of HTTPS."""
+    """TCP port for HTTPS."""
     host: str | None = None
-    """Address to bind. By default HTTPS binds the address of `http_addr`, and DoT and DoQ that of DNS."""
+    """Address to listen on. By default, HTTPS uses the host of `http_addr`, and DoT and DoQ use the same
+    address as plain DNS."""
     domains: list[str] = []
-    """Names and IP addresses in the certificate."""
+    """Domain names and IP addresses to include in the certificate."""
     cert_mode: CertMode | None = None
-    """`manual` (files), `self_signed` or `lets_encrypt`. By default `manual` if there is a `cert_file`, else
-    `self_signed`."""
+    """How to obtain the certificate: `manual` (from files), `self_signed` or `lets_encrypt`. Defaults to
+    `manual` if `cert_file` is set, and to `self_signed` otherwise."""
     cert_file: str | None = None
-    """PEM file with the certificate, followed by the intermediate certificates. The node reads it again when
-    it changes."""
+    """PEM file containing the certificate, followed by any intermediate certificates. The node reloads the
+    file when it changes."""
     key_file: str | None = None
-    """PEM file with the private key."""
+    """PEM file containing the private key."""
     letsencrypt_contact: str | None = None
-    """E-mail address for the authority."""
+    """Contact email address for the ACME account."""
     letsencrypt_prod: bool = False
-    """If this is false, certificates come from Let's Encrypt's staging authority, which browsers don't
-    trust."""
+    """Use the production CA of Let's Encrypt. If false, certificates come from its staging CA, which browsers
+    don't trust."""
     acme_directory: str | None = None
-    """URL of another ACME authority's directory (RFC 8555 §7.1.1)."""
+    """Directory URL of an ACME CA to use instead of Let's Encrypt (RFC 8555 §7.1.1)."""
     acme_ca_file: str | None = None
-    """PEM file with the CA certificates for connections to that authority, if it isn't publicly trusted."""
+    """PEM file with the CA certificates used to verify the ACME server, if it isn't publicly trusted."""
     acme_challenge: Literal["http-01", "tls-alpn-01", "dns-01"] = "http-01"
-    """How the authority checks that you control the names: it connects to port 80 (`http-01`) or to port 443
-    (`tls-alpn-01`, RFC 8737), or looks up a record (`dns-01`), which the cluster writes into its own zones.
-    Only `dns-01` proves wildcards."""
+    """How the CA validates the domains. It connects to port 80 for `http-01` and to port 443 for
+    `tls-alpn-01` (RFC 8737). For `dns-01`, it looks up a record that the cluster adds to its own zones.
+    Wildcard certificates require `dns-01`."""
     acme_profile: str | None = None
     """Certificate profile to request, such as `shortlived`. By default the authority chooses."""
     acme_eab_kid: str | None = None
-    """Key id of your account, if the authority requires external account binding (RFC 8555 §7.3.4)."""
+    """Key ID for external account binding, if the CA requires it (RFC 8555 §7.3.4)."""
     acme_eab_hmac_key: str | None = None
-    """HMAC key for `acme_eab_kid`, in base64url as the authority shows it."""
+    """HMAC key for `acme_eab_kid`, in the base64url form that the CA provides."""
     enable_dot: bool = True
     """Serve DNS over TLS."""
     dot_port: Port = DEFAULT_DOT_PORT
-    """TCP port of DNS over TLS. The registered port is 853."""
+    """TCP port for DNS over TLS. The standard port is 853."""
     enable_doq: bool = True
     """Serve DNS over QUIC."""
     doq_port: Port = DEFAULT_DOT_PORT
-    """UDP port of DNS over QUIC. The registered port is 853."""
+    """UDP port for DNS over QUIC. The standard port is 853."""
 
     def __post_init__(self) -> None:
         if self.cert_mode is not None:
@@ -105,6 +109,7 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
 
     @property
     def mode(self) -> CertMode:
+        """The effective certificate mode: `cert_mode`, or its default if it is not set."""
         if self.cert_mode is not None:
             return self.cert_mode
         return CertMode.MANUAL if self.cert_file is not None else CertMode.SELF_SIGNED
@@ -117,95 +122,102 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
 
     @property
     def acme_binding(self) -> tuple[str, str] | None:
-        """`acme_eab_kid` and `acme_eab_hmac_key`, if they are given."""
+        """The key ID and HMAC key for external account binding, or None unless both are set."""
         if self.acme_eab_kid is None or self.acme_eab_hmac_key is None:
             return None
         return self.acme_eab_kid, self.acme_eab_hmac_key
 
 
 class DnsServerConfig(msgspec.Struct, kw_only=True):
-    """The DNS server and the pkarr relay."""
+    """Settings of the DNS server and the pkarr relay."""
 
     enable: bool = True
-    """If this is false, the node doesn't answer DNS. It still serves the pkarr relay."""
+    """Answer DNS queries. The pkarr relay is served even if this is false."""
     dns_port: Port | None = None
-    """The same setting as the top-level `dns_port`."""
+    """Alias of the top-level `dns_port`."""
     port: Port | None = None
-    """Another name of `dns_port`."""
+    """Alias of the top-level `dns_port`."""
     host: str | None = None
-    """Address that DNS binds. By default the top-level `host`."""
+    """Address to listen on for DNS. Defaults to the top-level `host`."""
     http_addr: str | None = None
-    """The same setting as the top-level `http_addr`."""
+    """Alias of the top-level `http_addr`."""
     https_config: HttpsConfig | None = None
-    """HTTPS, DNS over TLS and DNS over QUIC; none of them if the section is absent."""
+    """Settings for HTTPS, DNS over TLS and DNS over QUIC. All three are off if this section is absent."""
     origin: str | None = None
-    """A further entry of `origins`."""
+    """A single pkarr origin, which is added to `origins`."""
     origins: list[str] = []
-    """Domains under which the names of keys are answered: `<name>.<key>.<origin>`. `.` is allowed."""
+    """pkarr origins: the domains under which published records are served, as `<name>.<key>.<origin>`. The
+    root (`.`) is allowed."""
     data_dir: str | None = None
-    """Accepted for old configurations, without effect. Records are stored in the top-level `data_dir`."""
+    """Ignored, and only accepted for compatibility. Records are stored in the top-level `data_dir`."""
     enable_dht_fallback: bool = False
-    """Look up keys that the cluster doesn't have in the BitTorrent DHT, for DNS and HTTP."""
+    """When a DNS or HTTP client requests a key that the cluster doesn't have, look it up in the BitTorrent
+    DHT."""
     enable_dht_publish: bool | None = None
-    """Publish accepted packets to the BitTorrent DHT. By default this is on if `iroh.enable_pkarr` and
-    `iroh.enable_pkarr_dht` are on."""
+    """Publish accepted packets to the BitTorrent DHT. Defaults to true if both `iroh.enable_pkarr` and
+    `iroh.enable_pkarr_dht` are true."""
     dht_publish_per_sec: Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)] = DHT_PUBLISH_PER_S
-    """Packets per second that this node publishes to the DHT. The leader's hourly round gets at least half of
-    them, so each one keeps 3,600 to 7,200 keys alive there."""
+    """Maximum number of packets per second that this node publishes to the DHT. The leader's hourly
+    republishing gets at least half of this rate, so each packet per second keeps 3,600 to 7,200 keys alive in
+    the DHT."""
     dht_bootstrap_nodes: list[str] = []
-    """DHT nodes to ask first, `host:port`. By default well-known ones."""
+    """DHT bootstrap nodes, as `host:port`. Defaults to well-known public nodes."""
     dht_port: Port = 0
-    """UDP port for requests to the DHT; 0 means any free port."""
+    """UDP port for DHT traffic. 0 selects any free port."""
     store_dht_results: bool = False
-    """Store packets that were found in the DHT, as if they had been published here."""
+    """Store packets found in the DHT as if they had been published to this cluster."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0
-    """Number of UDP worker processes. With 0 the node starts no child process at all: its own process answers
-    UDP, and also verifies the signatures of pkarr packets, for which a busy node otherwise starts a separate
-    process. In your own Python program the default is 0."""
+    """Number of UDP worker processes. With 0, the node starts no child processes: the main process answers
+    UDP queries and also verifies pkarr signatures, which a busy node otherwise offloads to a separate
+    process. The default is 0 for a node embedded in a Python program."""
     cookies: Literal["off", "on", "required"] = "on"
     """DNS cookies (RFC 7873). With `required`, a UDP client that sends a cookie must include a valid server
     cookie."""
     rrl_rate: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
-    """Response rate limiting: equal answers per second to one network (/24 or /56); 0 means no limit."""
+    """Response rate limiting (RRL): the maximum number of identical responses per second to one network (/24
+    or /56). 0 disables RRL."""
     rrl_slip: Annotated[int, msgspec.Meta(ge=0, le=100)] = 2
-    """One of this many limited answers is sent truncated, the others are dropped; 0 drops all."""
+    """Send every Nth rate-limited response truncated instead of dropping it. 0 drops all of them."""
     rrl_exempt: list[str] = msgspec.field(default_factory=lambda: ["127.0.0.0/8", "::1"])
-    """Networks that are never limited."""
+    """Networks that are exempt from response rate limiting."""
     nsid: str | None = None
-    """Name of the node for clients that ask for it by EDNS (RFC 5001). By default `node-<id>`; "" sends
-    none."""
+    """Name server identifier (NSID, RFC 5001), sent to clients that request it. Defaults to `node-<id>`. An
+    empty string disables it."""
     identity: str | None = None
-    """TXT record of id.server and hostname.bind in class CHAOS. By default `node-<id>`; "" refuses the
-    query."""
+    """Answer to CHAOS TXT queries for id.server and hostname.bind. Defaults to `node-<id>`. With an empty
+    string, these queries are refused."""
     version: str = "Aspen"
-    """TXT record of version.bind and version.server in class CHAOS; "" refuses the query."""
+    """Answer to CHAOS TXT queries for version.bind and version.server. With an empty string, these queries
+    are refused."""
     minimal_responses: bool = False
-    """Leave out additional records that the client doesn't need."""
+    """Omit optional records from the additional section."""
     query_log: str | None = None
-    """File for queries as lines of JSON, relative to `data_dir`; by default none. It contains the addresses
-    of clients."""
+    """Path of the query log (JSON lines), relative to `data_dir`. Off by default. The log contains client IP
+    addresses."""
     query_log_every: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
-    """Take one of this many queries into `query_log` and the metrics of zones; 0 takes none."""
+    """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables sampling."""
     resolvers: list[str] = []
-    """DNS servers (`host:port`) that find other name servers: those of parent zones, which are asked for the
-    DS records of signed zones, and those that must have the record for `acme_challenge = "dns-01"`. By
-    default those of `/etc/resolv.conf`."""
+    """Recursive resolvers, as `host:port`. The node uses them to find the name servers of parent zones (to
+    check DS records) and the name servers that must serve an ACME `dns-01` challenge. Defaults to the
+    resolvers in `/etc/resolv.conf`."""
     query_acl: list[str] = []
-    """Networks whose queries are answered; if it is empty, all are. A zone can have a narrower list."""
+    """Networks that may query this node. An empty list allows all. A zone can restrict access further."""
     kv_prefix: str | None = None
-    """Serve keys by DNS: the TXT record of `b.a.kv.<origin>` is the value of the key `<kv_prefix>a/b`. By
-    default this is off."""
+    """Expose keys with this prefix over DNS: the TXT record of `b.a.kv.<origin>` is the value of the key
+    `<kv_prefix>a/b`. Off by default."""
     max_stale_ms: Annotated[int, msgspec.Meta(ge=0)] = DNS_MAX_STALE_MS
-    """After this time without contact with the cluster, answers are marked as stale; 0 means never."""
+    """Answers count as stale once the node has had no contact with the cluster for this long. With 0, they
+    never do."""
     stale_answers: Literal["mark", "refuse"] = "mark"
-    """`mark` adds EDE 3 (RFC 8914) to stale answers; `refuse` answers SERVFAIL with EDE 22 instead."""
+    """How to handle stale answers: `mark` adds extended DNS error 3 (RFC 8914), and `refuse` responds with
+    SERVFAIL and extended DNS error 22."""
 
     @property
     def all_origins(self) -> tuple[str, ...]:
-        """All origins, lower-case and without the final dot (except `.`). If none is set, the defaults."""
-        given = ([self.origin] if self.origin is not None else []) + self.origins
-        cleaned = [name.lower().rstrip(".") or "." for name in given]
-        return tuple(dict.fromkeys(cleaned)) or (DEFAULT_ORIGIN, _FORMER_ORIGIN)
+        """The configured or default pkarr origins, in lower case and without the trailing dot."""
+        names = self.origins if self.origin is None else [self.origin, *self.origins]
+        normalized = [name.lower().rstrip(".") or "." for name in names]
+        return tuple(dict.fromkeys(normalized)) or (DEFAULT_ORIGIN, _FORMER_ORIGIN)
 
 
 DEFAULT_DNS_DISCOVERY_URL: Final = "https://dns.iroh.link"
@@ -214,7 +226,7 @@ _DOH_PATH: Final = "/dns-query"
 
 
 class DnsUrl(NamedTuple):
-    """A DNS server. With a `doh_url` it is asked by HTTPS, else by UDP and TCP."""
+    """The address of a DNS server. It is queried over HTTPS if `doh_url` is set, else over UDP and TCP."""
 
     host: str
     port: int
@@ -222,83 +234,88 @@ class DnsUrl(NamedTuple):
 
     @classmethod
     def parse(cls, text_untrusted: str) -> Self:
-        """Parse `dns://host[:port]` (port 53) or `https://host[:port][/path]` (path `/dns-query`).
+        """Parse `dns://host[:port]` or `https://host[:port][/path]`.
 
-        Raises `ConfigError`.
+        The default port for `dns://` is 53, and the default path is `/dns-query`. Raises `ConfigError` if the
+        URL is invalid.
         """
         text = text_untrusted.strip()
         try:
             parts = urlsplit(text)
-            host, port = parts.hostname, parts.port
+            host = parts.hostname
+            port = parts.port
         except ValueError:
             host = port = None
         if host and not (parts.query or parts.fragment or parts.username):
-            bare = parts.path in ("", "/")
-            if parts.scheme == "dns" and bare:
+            has_path = parts.path not in ("", "/")
+            if parts.scheme == "dns" and not has_path:
                 return cls(host, port or _DNS_PORT, None)
             if parts.scheme in ("https", "http"):
-                return cls(host, port or 0, text.rstrip("/") + _DOH_PATH if bare else text)
+                doh_url = text if has_path else text.rstrip("/") + _DOH_PATH
+                return cls(host, port or 0, doh_url)
         raise ConfigError(
             f"iroh.dns_discovery_url: {shown(text_untrusted)} is not dns://host:port or https://host/dns-query"
         )
 
 
 class RelayMode(StrEnum):
+    """Selects the NAT relays that a node may use. See `IrohConfig.relay_mode`."""
+
     DEFAULT = "default"
     CUSTOM = "custom"
     DISABLED = "disabled"
 
 
 class IrohConfig(msgspec.Struct, kw_only=True):
-    """Settings for finding other nodes. Their names come from iroh."""
+    """Settings for peer discovery and NAT traversal. The names follow iroh's."""
 
     secret_key: str | None = None
-    """The node's identity key, 64 hexadecimal digits. By default the node uses `<data_dir>/identity.key`."""
+    """The node's identity key, as 64 hexadecimal digits. Defaults to the key in `<data_dir>/identity.key`."""
     relay_url: str | None = None
-    """Relay for nodes that can't reach each other directly. It is tried before `relay_urls`."""
+    """NAT relay to use when nodes can't reach each other directly. It is tried before `relay_urls`."""
     relay_urls: list[str] = []
-    """Relays for nodes that can't reach each other directly. All nodes should have the same list."""
+    """NAT relays to use when nodes can't reach each other directly. All nodes should have the same list."""
     relay_mode: RelayMode = RelayMode.DEFAULT
-    """`default` also uses relays that other nodes announce, `custom` only the configured ones, `disabled`
-    none."""
+    """Which NAT relays to use: `default` uses the configured relays and any that other nodes announce,
+    `custom` uses only the configured relays, and `disabled` uses none."""
     relay_server: bool = False
-    """Serve as a relay for the cluster's nodes, at `/relay` of the public HTTP listeners."""
+    """Act as a NAT relay for the cluster's nodes, at `/relay` on the public HTTP listeners."""
     relay_server_url: str | None = None
-    """URL of this relay for other nodes. By default it follows from `http_addr`, unless that is a loopback
-    address."""
+    """URL at which other nodes can reach this NAT relay. By default, it is derived from `http_addr`, unless
+    that is a loopback address."""
     enable_gossip: bool = True
-    """Exchange the addresses of nodes by gossip."""
+    """Exchange node addresses by gossip."""
     gossip_ticket: str | None = None
-    """The same setting as the top-level `ticket`."""
+    """Alias of the top-level `ticket`."""
     enable_mdns: bool = True
-    """Announce this node and find others on the local network by multicast DNS."""
+    """Use multicast DNS to announce this node and discover other nodes on the local network."""
     enable_dns_discovery: bool = False
-    """Ask a DNS server for the addresses of the cluster's nodes."""
+    """Look up the addresses of the cluster's nodes in DNS."""
     dns_discovery_url: str | None = None
-    """That server: `dns://host:port`, or `https://host[/path]` for DNS over HTTPS. By default
+    """DNS server for discovery: `dns://host:port`, or `https://host[/path]` for DNS over HTTPS. Defaults to
     `https://dns.iroh.link`."""
     dns_discovery_origin: str | None = None
-    """Domain of the records there: `_aspen._udp.<origin>`, `_iroh.<endpoint id>.<origin>`. By default this
-    node's own origins and the server's name are tried."""
+    """Domain that contains the discovery records `_aspen._udp.<origin>` and `_iroh.<endpoint id>.<origin>`.
+    By default, the node tries its own pkarr origins and the host name of the discovery server."""
     enable_pkarr: bool = False
-    """Publish this node's address by pkarr, and look up those of other nodes."""
+    """Use pkarr to publish this node's address and to look up the addresses of other nodes."""
     enable_pkarr_dht: bool = True
-    """With `enable_pkarr`: use the BitTorrent DHT."""
+    """Use the BitTorrent DHT for pkarr discovery. Only applies with `enable_pkarr`."""
     enable_pkarr_relay: bool = True
-    """With `enable_pkarr`: use pkarr relays."""
+    """Use pkarr relays for pkarr discovery. Only applies with `enable_pkarr`."""
     include_pkarr_direct_addresses: bool = True
-    """Publish the addresses of this machine, not only its relay."""
+    """Publish this machine's IP addresses in addition to its NAT relay."""
     pkarr_republish_delay_secs: Annotated[int, msgspec.Meta(ge=0)] = 600
-    """Time between two publications of the address."""
+    """Interval at which the node republishes its address."""
     pkarr_relay_url: str | None = None
-    """Relay at which the node publishes its address. By default `https://dns.iroh.link/pkarr`."""
+    """pkarr relay to which the node publishes its address. Defaults to `https://dns.iroh.link/pkarr`."""
     pkarr_relay_urls: list[str] = []
-    """Further relays. The node publishes at all of them."""
+    """Additional pkarr relays. The node publishes to all of them."""
     enable_raft_auth: bool = True
-    """Nodes always authenticate each other. If this is false, the node prints a warning and ignores it."""
+    """Nodes always authenticate each other. Setting this to false has no effect other than a warning."""
     bootstrap_nodes: list[str] = []
-    """Hosts of nodes of the cluster, `host` or `host:port` (default port 7300). Their endpoint ids need not
-    be known."""
+    """Nodes of the cluster to contact, as `host` or `host:port` (default port 7300). Unlike with `peers`, you
+    don't need to know their endpoint IDs."""
 
     @property
     def relays(self) -> list[str]:
@@ -310,8 +327,7 @@ class IrohConfig(msgspec.Struct, kw_only=True):
 
     @property
     def dns_discovery(self) -> DnsUrl | None:
-        """The DNS server for the addresses of the cluster's nodes, if one is configured. Raises
-        `ConfigError`."""
+        """The DNS server for discovery, or None if DNS discovery is off. Raises `ConfigError` if invalid."""
         if not self.enable_dns_discovery:
             return None
         return DnsUrl.parse(self.dns_discovery_url or DEFAULT_DNS_DISCOVERY_URL)
@@ -321,40 +337,40 @@ class IrohConfig(msgspec.Struct, kw_only=True):
 
 
 class PkarrConfig(msgspec.Struct, kw_only=True):
-    """The pkarr relay. All members should have the same values, because any of them may become leader."""
+    """Settings of the pkarr relay. Use the same values on all members, because any of them can be leader."""
 
     retention_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
-    """A packet is deleted this long after it was last published."""
+    """How long a packet is kept after it was last published."""
     strict_ttl: bool = False
-    """Serve each record only for its own TTL after its packet was last published."""
+    """Stop serving a record once its TTL has elapsed since its packet was last published."""
     tombstone_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
-    """After a packet was unpublished or deleted, older packets of its key are refused for this time."""
+    """How long older packets for a key are rejected after its packet was unpublished or deleted."""
     future_secs: Annotated[int, msgspec.Meta(ge=0)] = PKARR_FUTURE_MS // 1_000
     """How far a packet's timestamp may be ahead of this node's clock."""
     max_packets: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_PACKETS
-    """Beyond this many packets, those of the networks that add the most keys are evicted; 0 means no
-    limit."""
+    """Maximum number of stored packets. Above it, packets are evicted, starting with the networks that add
+    the most keys. 0 means no limit."""
     max_mib: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_MIB
-    """The same for the disk space that the packets take; 0 means no limit."""
+    """Maximum disk space for packets, with the same eviction policy as `max_packets`. 0 means no limit."""
     denied_keys: list[str] = []
-    """Keys (z-base-32) whose packets are refused."""
+    """Public keys (z-base-32) whose packets are rejected."""
     allowed_keys: list[str] = []
-    """If this isn't empty, only packets of these keys are accepted."""
+    """If not empty, only packets signed by these public keys are accepted."""
     puts_per_address: Annotated[float, msgspec.Meta(ge=0)] = 2.0
-    """Packets per second that one address (or one /64 of IPv6) may publish; 0 means no limit."""
+    """Packets per second that one IP address (or one IPv6 /64) may publish. 0 means no limit."""
     puts_per_address_burst: Annotated[int, msgspec.Meta(ge=1)] = 20
-    """Packets that one address may publish at once."""
+    """Burst size for `puts_per_address`."""
     puts_per_key: Annotated[float, msgspec.Meta(ge=0)] = 1.0
-    """Packets per second that may be published under one key; 0 means no limit."""
+    """Packets per second that may be published for one public key. 0 means no limit."""
     puts_per_key_burst: Annotated[int, msgspec.Meta(ge=1)] = 10
-    """Packets that may be published under one key at once."""
+    """Burst size for `puts_per_key`."""
     puts_in_all: Annotated[float, msgspec.Meta(ge=0)] = 2_000.0
-    """Packets per second that this node accepts from all clients together."""
+    """Packets per second that this node accepts from all clients combined."""
     puts_in_all_burst: Annotated[int, msgspec.Meta(ge=1)] = 4_000
-    """Packets that it accepts at once."""
+    """Burst size for `puts_in_all`."""
     gets_per_address: Annotated[float, msgspec.Meta(ge=0)] = 100.0
-    """Packets per second that one address may request; 0 means no limit."""
+    """Packets per second that one IP address may request. 0 means no limit."""
     gets_per_address_burst: Annotated[int, msgspec.Meta(ge=1)] = 500
-    """Packets that one address may request at once."""
+    """Burst size for `gets_per_address`."""
     limit_loopback: bool = False
-    """Apply these limits to clients on this machine too."""
+    """Apply the rate limits to loopback clients too."""

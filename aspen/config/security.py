@@ -1,6 +1,7 @@
-"""How a configuration protects a node: settings that can't be turned off, and a report about the others.
+"""Enforces the security settings that can't be turned off, and summarizes the others.
 
-A node logs the report when it starts. It names the sources of secrets, never the secrets.
+A node logs the summary at startup, and `aspen config check` prints it. It says where each secret comes from,
+but never includes the secret itself.
 """
 
 from __future__ import annotations
@@ -12,23 +13,23 @@ from aspen.config.values import is_loopback, shortened
 from aspen.limits import CONFIG_TEXT_CHARS
 
 Origin = Callable[[str], str]
-"""Returns the source of a setting's value."""
+"""A function that takes the name of a setting and describes where its value comes from."""
 
 
 def apply_security_defaults(config: ClusterBootstrapConfig) -> dict[str, str]:
-    """Correct settings that would make the node unsafe. Returns them with the reasons."""
+    """Override settings that would make the node unsafe. Return a warning for each, keyed by its name."""
     if config.iroh.enable_raft_auth:
         return {}
     config.iroh.enable_raft_auth = True
     if config.iroh.enable_pkarr:
-        why = "nodes that are found in a public directory (iroh.enable_pkarr) must be authenticated"
+        reason = "nodes discovered through a public directory (iroh.enable_pkarr) must be authenticated"
     else:
-        why = "nodes always authenticate each other"
-    return {"iroh.enable_raft_auth": f"iroh.enable_raft_auth = false is overruled: {why}"}
+        reason = "nodes always authenticate each other"
+    return {"iroh.enable_raft_auth": f"iroh.enable_raft_auth = false is overruled: {reason}"}
 
 
 def security_report(config: ClusterBootstrapConfig, origin: Origin) -> dict[str, str]:
-    """Topic → description, for people."""
+    """Return a human-readable description of each aspect of the node's security, keyed by topic."""
     return {
         "peers": _peers(config),
         "trust": _trust(config, origin),
@@ -43,9 +44,9 @@ def security_report(config: ClusterBootstrapConfig, origin: Origin) -> dict[str,
 
 
 def _peers(config: ClusterBootstrapConfig) -> str:
-    forced = " (required by iroh.enable_pkarr)" if config.iroh.enable_pkarr else ""
-    where = f"{config.quic_host}:{config.quic_port}"
-    return f"at {where}, authenticated by identity key and cluster secret, encrypted by QUIC{forced}"
+    requirement = " (required by iroh.enable_pkarr)" if config.iroh.enable_pkarr else ""
+    address = f"{config.quic_host}:{config.quic_port}"
+    return f"at {address}, authenticated by identity key and cluster secret, encrypted by QUIC{requirement}"
 
 
 def _trust(config: ClusterBootstrapConfig, origin: Origin) -> str:
@@ -59,71 +60,79 @@ def _trust(config: ClusterBootstrapConfig, origin: Origin) -> str:
         source = f"given by {flag}, which every process on this machine can see"
     else:
         source = f"from {origin('cluster_secret')}"
-    also = len(config.all_cluster_secrets) - 1
-    return f"cluster secret {source}" + (f"; {also} more accepted from other nodes" if also else "")
+    accepted_count = len(config.all_cluster_secrets) - 1
+    if accepted_count:
+        return f"cluster secret {source}; {accepted_count} more accepted from other nodes"
+    return f"cluster secret {source}"
 
 
 def _identity(config: ClusterBootstrapConfig, origin: Origin) -> str:
     if config.iroh.secret_key is not None:
         return f"iroh.secret_key from {origin('iroh.secret_key')}"
     file = config.data_path / "identity.key"
-    return f"{file}, {'readable' if file.exists() else 'which will be created, readable'} only by its owner"
+    if file.exists():
+        return f"{file}, readable only by its owner"
+    return f"{file}, which will be created, readable only by its owner"
 
 
 def _admin(config: ClusterBootstrapConfig) -> str:
-    """Who can use the admin routes: keys, zones, cluster, peers, metrics."""
+    """Describe who can use the admin routes (key-value store, zones, cluster, peers and metrics)."""
     host, port = config.admin_listen or config.http_listen
     if not is_loopback(host) and not config.admin_tokens:
         return "not served: http_addr is open to the network, and there is no admin_token"
-    where = f"this machine at {host}:{port}" if is_loopback(host) else f"all clients of {host}:{port}"
+    clients = f"this machine at {host}:{port}" if is_loopback(host) else f"all clients of {host}:{port}"
     count = len(config.admin_tokens)
     if not count:
-        return f"{where}, without a token: root, the node's user, members of sudo and wheel"
+        return f"{clients}, without a token: root, the node's user, members of sudo and wheel"
     token = "the token" if count == 1 else f"one of {count} tokens"
-    clear = "" if is_loopback(host) else "; over plain HTTP others can read the token"
+    caveat = "" if is_loopback(host) else "; over plain HTTP others can read the token"
     https = config.dns_server.https_config
     if https is not None and config.admin_listen is None:
-        where += f" or {config.https_host}:{https.port} (HTTPS)"
-    return f"{where}, with {token}{clear}"
+        clients += f" or {config.https_host}:{https.port} (HTTPS)"
+    return f"{clients}, with {token}{caveat}"
 
 
 def _publishing(config: ClusterBootstrapConfig) -> str:
     host, port = config.http_listen
-    who = "this machine" if is_loopback(host) else "everybody"
-    keys = config.pkarr
-    which = f"{len(keys.allowed_keys)} keys" if keys.allowed_keys else "any key"
-    limit = f"{keys.puts_per_address:g}/s for an address" if keys.puts_per_address else "without a limit"
-    return f"signed packets from {who} at {host}:{port}, under {which}, {limit}"
+    clients = "this machine" if is_loopback(host) else "everybody"
+    pkarr = config.pkarr
+    keys = f"{len(pkarr.allowed_keys)} keys" if pkarr.allowed_keys else "any key"
+    limit = f"{pkarr.puts_per_address:g}/s per address" if pkarr.puts_per_address else "no rate limit"
+    return f"accepts signed packets from {clients} at {host}:{port}, for {keys}, {limit}"
 
 
 def _dns(config: ClusterBootstrapConfig) -> str:
     dns = config.dns_server
     if not dns.enable:
         return "off"
-    who = "this machine" if is_loopback(config.dns_host) else "everybody"
+    clients = "this machine" if is_loopback(config.dns_host) else "everybody"
     if dns.query_acl:
-        who = shortened(", ".join(dns.query_acl), CONFIG_TEXT_CHARS)
+        clients = shortened(", ".join(dns.query_acl), CONFIG_TEXT_CHARS)
     limits = f"cookies {dns.cookies}, rate limit " + (f"{dns.rrl_rate}/s" if dns.rrl_rate else "off")
-    return f"answers {who} at {config.dns_host}:{config.dns_port}; {limits}"
+    return f"answers {clients} at {config.dns_host}:{config.dns_port}; {limits}"
 
 
 def _announced(config: ClusterBootstrapConfig) -> str:
-    """Who receives this node's addresses."""
+    """Describe where this node announces its addresses."""
     iroh = config.iroh
-    told = ["the cluster (gossip)"] if iroh.enable_gossip else []
+    channels = ["the cluster (gossip)"] if iroh.enable_gossip else []
     if iroh.enable_mdns:
-        told.append("the local network (multicast DNS)")
+        channels.append("the local network (multicast DNS)")
     if iroh.enable_pkarr:
         if iroh.enable_pkarr_relay:
-            told.append(", ".join(iroh.pkarr_relays) or "the public pkarr relay")
+            channels.append(", ".join(iroh.pkarr_relays) or "the public pkarr relay")
         if iroh.enable_pkarr_dht:
-            told.append("the BitTorrent DHT")
-    return f"this node's address to {', '.join(told)}" if told else "nowhere"
+            channels.append("the BitTorrent DHT")
+    return f"this node's address to {', '.join(channels)}" if channels else "nowhere"
 
 
 def _encrypted(config: ClusterBootstrapConfig) -> str:
     https = config.dns_server.https_config
     if https is None:
         return "HTTP and DNS are not encrypted (no https_config)"
-    kinds = ["HTTPS", *(["DoT"] if https.enable_dot else []), *(["DoQ"] if https.enable_doq else [])]
-    return f"{', '.join(kinds)}; certificate {https.mode}"
+    protocols = ["HTTPS"]
+    if https.enable_dot:
+        protocols.append("DoT")
+    if https.enable_doq:
+        protocols.append("DoQ")
+    return f"{', '.join(protocols)}; certificate {https.mode}"

@@ -1,11 +1,15 @@
-"""Reads settings from their sources: defaults < values from joining < environment < TOML < flags.
+"""Loads a node's configuration from its sources.
 
-Each source becomes a flat table, dotted setting name → (value, source), and is checked separately: an
-unknown name or a value of the wrong type is a `ConfigError` that names the source. A later source replaces a
-setting under all of its names (`dns_port`, `dns_server.dns_port` and `dns_server.port` are the same).
+In increasing order of precedence, the sources are: defaults, `joined.toml`, the environment, the TOML file
+and command-line flags.
 
-Environment: `ASPEN_NODE_ID`, `ASPEN_IROH_ENABLE_MDNS`, `ASPEN_DNS_SERVER_ORIGINS` (lists are
-separated by commas).
+Each source is read into a *layer*, a flat mapping from dotted setting names to values. Layers are checked
+separately, so an unknown name or a errors type raises a `ConfigError` that names the source. A setting in a
+later layer overrides all of its aliases in earlier layers (for example, `dns_port`, `dns_server.dns_port` and
+`dns_server.port`).
+
+Environment variables are named after the dotted path, as in `ASPEN_NODE_ID`, `ASPEN_IROH_ENABLE_MDNS` and
+`ASPEN_DNS_SERVER_ORIGINS`. List values are separated by commas.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ import msgspec
 
 from aspen.base.files import read_bounded, reason
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
-from aspen.config.joined import JOINED_FILE, LEARNT, with_joined
+from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
 from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type
 from aspen.errors import ConfigError
@@ -27,21 +31,22 @@ from aspen.limits import CONFIG_LIKE_NAMED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHAR
 
 PREFIX: Final = "ASPEN_"
 CONFIG_VARIABLE: Final = "ASPEN_CONFIG"
-# Variables with the same prefix that are no settings of a node: those of the client and of tests.
+# Variables that share the prefix but configure the client, the build or the tests rather than a node.
 _OTHER_VARIABLES: Final = frozenset({"ASPEN_ADDR", "ASPEN_TRACEBACK", CONFIG_VARIABLE})
 _OTHER_PREFIXES: Final = ("ASPEN_BENCH_", "ASPEN_BUILD_", "ASPEN_DEV_", "ASPEN_TEST_")
 
-# Names of the same setting, the usual one first. If a later source has one of them, it replaces all.
-_NAMES: Final = (
+# Each group lists the names of one setting, with the preferred name first.
+_ALIASES: Final = (
     ("dns_port", "dns_server.dns_port", "dns_server.port"),
     ("http_addr", "dns_server.http_addr"),
     ("dns_server.origins", "dns_server.origin"),
     ("ticket", "iroh.gossip_ticket"),
 )
-_SPELLINGS: Final = tuple(map(frozenset, _NAMES))
-OTHER_SPELLINGS: Final = frozenset(other for _usual, *others in _NAMES for other in others)
+_SPELLINGS: Final = tuple(map(frozenset, _ALIASES))
+OTHER_SPELLINGS: Final = frozenset(alias for _preferred, *aliases in _ALIASES for alias in aliases)
 
-# Two settings for each secret. A source can have only one of them, and it replaces the other.
+# Maps each secret to the settings for its file and for its additionally accepted values. A source may set
+# either the secret or its file. Doing so overrides all three settings from earlier sources.
 _SECRET_FILES: Final = {
     "cluster_secret": ("cluster_secret_file", "cluster_secret_accepted"),
     "admin_token": ("admin_token_file", "admin_token_accepted"),
@@ -62,12 +67,12 @@ ELSEWHERE: Final = {
     "pkarr_put_rate_limit": "write [pkarr] with puts_per_address, puts_per_key and puts_in_all",
     "zone_store": "write [pkarr] with retention_secs, max_packets and max_mib",
 }
-"""Names in the configurations of related programs → what to write instead."""
+"""Maps setting names from related programs to a hint about Aspen's equivalent."""
 
 NODE_DEFAULTS: Final = {"dns_server.workers": 1}
-"""Defaults of `aspen node run` that differ from those of a node in another program."""
+"""The defaults of `aspen node run`, where they differ from those of an embedded node."""
 
-# Options of `aspen node run` whose names differ from those of their settings.
+# Maps a setting to its option in `aspen node run`, where the two names differ.
 _OPTIONS: Final = {
     "dns_server.origins": "origin",
     "iroh.enable_gossip": "disable_gossip",
@@ -75,15 +80,15 @@ _OPTIONS: Final = {
 }
 
 Layer = dict[str, tuple[Any, str]]
-"""Dotted setting name → value, and the source it came from."""
+"""Maps a dotted setting name to its value and a description of its source."""
 
 Problems = list[tuple[str, str]]
-"""Problems, each with the setting that is ignored because of it (empty: none)."""
+"""Pairs of a setting that had to be ignored (or "" if there is none) and the error message."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """A configuration, and the source of each given setting."""
+    """A configuration, together with the source of each setting that was set explicitly."""
 
     config: ClusterBootstrapConfig
     sources: dict[str, str]
@@ -91,7 +96,7 @@ class LoadedConfig:
     """The old names of settings that any source used. `sources` has only their current names."""
 
     def origin(self, path: str) -> str:
-        """The source of a setting's value, or what the value follows from."""
+        """Describe where a setting's value comes from, for example "flag --host" or "default"."""
         path = RENAMED_SETTINGS.get(path, path)
         if path in self.sources:
             return self.sources[path]
@@ -107,8 +112,8 @@ class LoadedConfig:
         return "default"
 
     def validate(self) -> list[str]:
-        """As `ClusterBootstrapConfig.validate`. Settings that were given also cause warnings at their
-        default."""
+        """Like `ClusterBootstrapConfig.validate`, but also warn about ignored settings that were explicitly
+        set to their default."""
         return check(self.config, frozenset(self.sources))
 
 
@@ -120,51 +125,52 @@ def load_config(
     defaults: Mapping[str, Any] | None = None,
     problems: Problems | None = None,
 ) -> LoadedConfig:
-    """Build a configuration from its sources. Raises `ConfigError`; does not validate.
+    """Build a configuration from its sources, without validating the result.
 
-    `flags` and `defaults` map dotted setting names to values; a flag that is None was not given. With a list
-    for `problems`, problems are added there and their settings ignored; only errors that leave nothing to
-    read are raised.
+    `flags` and `defaults` map dotted setting names to values. Flags whose value is None are skipped.
+
+    Raises `ConfigError` if a source has errors. If `problems` is a list, errors in individual settings are
+    appended to it instead, and those settings are ignored. An unreadable file raises in either case.
     """
-    wrong: Problems = [] if problems is None else problems
+    errors: Problems = [] if problems is None else problems
     if config_file is None and environment.get(CONFIG_VARIABLE):
         config_file = Path(environment[CONFIG_VARIABLE])
     merged: Layer = {}
     old_names: set[str] = set()
     for layer in (
         {name: (value, "default") for name, value in (defaults or {}).items()},
-        _read_environment(environment, wrong),
-        _read_toml(config_file, wrong) if config_file is not None else {},
-        _read_flags(flags, wrong),
+        _read_environment(environment, errors),
+        _read_toml(config_file, errors) if config_file is not None else {},
+        _read_flags(flags, errors),
     ):
         old_names |= RENAMED_SETTINGS.keys() & layer.keys()
-        _rename_old_settings(layer, wrong)
+        _rename_old_settings(layer, errors)
         for secret, (file, accepted) in _SECRET_FILES.items():
             if secret in layer and file in layer:
-                wrong.append((secret, f"{layer[file][1]}: give {secret} or {file}, not both"))
+                errors.append((secret, f"{layer[file][1]}: give {secret} or {file}, not both"))
                 del layer[secret]
             if secret in layer or file in layer:
                 for other in {secret, file, accepted} - layer.keys():
                     merged.pop(other, None)
         for spellings in _SPELLINGS:
             if spellings & layer.keys():
-                wrong += _disagreements(layer, spellings)
+                errors += _alias_conflicts(layer, spellings)
                 for other in spellings - layer.keys():
                     merged.pop(other, None)
         merged |= layer
-    if wrong and problems is None:
-        raise ConfigError(*(text for _setting, text in wrong))
+    if errors and problems is None:
+        raise ConfigError(*(text for _setting, text in errors))
     values = {name: value for name, (value, _source) in merged.items()}
     sources = {name: source for name, (_value, source) in merged.items() if source != "default"}
     config = with_secret_files(_build(values))
     joined = with_joined(config)
-    for name in LEARNT:
+    for name in JOINED_SETTINGS:
         if getattr(joined, name) != getattr(config, name):
             sources[name] = str(joined.data_path / JOINED_FILE)
     return LoadedConfig(joined, sources, frozenset(old_names))
 
 
-def _rename_old_settings(layer: Layer, wrong: Problems) -> None:
+def _rename_old_settings(layer: Layer, errors: Problems) -> None:
     """Move values from old setting names to the current ones, and report names that disagree.
 
     An empty value doesn't conflict with the other name, because the packaged environment file has an empty
@@ -177,12 +183,14 @@ def _rename_old_settings(layer: Layer, wrong: Problems) -> None:
         if new not in layer or not layer[new][0]:
             layer[new] = (old_value, source)
         elif old_value and old_value != layer[new][0]:
-            wrong.append((new, f"{source}: {old} is the old name of {new}, but they have different values"))
+            errors.append((new, f"{source}: {old} is the old name of {new}, but they have different values"))
 
 
 def with_secret_files(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
-    """The configuration with the present secrets from `cluster_secret_file` and `admin_token_file`. Raises
-    `ConfigError`."""
+    """Return the configuration with its secrets read from `cluster_secret_file` and `admin_token_file`.
+
+    Raises `ConfigError` if a file can't be read.
+    """
     changes: dict[str, Any] = {}
     for secret, (file_setting, accepted) in _SECRET_FILES.items():
         file = getattr(config, file_setting)
@@ -193,7 +201,10 @@ def with_secret_files(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
 
 
 def read_secrets(setting: str, file: Path) -> list[str]:
-    """A file's lines: the present secret, then those that are accepted too. Raises `ConfigError`."""
+    """Return the non-empty lines of a secret file: the current secret, then any others to accept.
+
+    Raises `ConfigError`, prefixed with `setting`, if the file is unreadable or empty.
+    """
     try:
         text = read_bounded(file, SECRET_FILE_BYTES).decode()
     except OSError as error:
@@ -206,11 +217,10 @@ def read_secrets(setting: str, file: Path) -> list[str]:
     return secrets
 
 
-def _disagreements(layer: Layer, spellings: frozenset[str]) -> Iterator[tuple[str, str]]:
-    """Problems with several names of one setting in the same source: they need equal values, else one is
-    ignored."""
+def _alias_conflicts(layer: Layer, spellings: frozenset[str]) -> Iterator[tuple[str, str]]:
+    """Report aliases that have different values in one layer, and remove all but the first of them."""
     if "dns_server.origins" in spellings:
-        return  # these two add up
+        return  # `origin` is added to `origins`, so they can't conflict
     first, *others = sorted(spellings & layer.keys())
     for other in others:
         if layer[first][0] != layer[other][0]:
@@ -220,112 +230,119 @@ def _disagreements(layer: Layer, spellings: frozenset[str]) -> Iterator[tuple[st
 
 
 def variable_of(path: str) -> str:
+    """Return the name of the environment variable for a dotted setting name."""
     return PREFIX + path.replace(".", "_").upper()
 
 
-def _read_environment(environment: Mapping[str, str], wrong: Problems) -> Layer:
-    """The settings among the environment's `ASPEN_*` variables."""
+def _read_environment(environment: Mapping[str, str], errors: Problems) -> Layer:
+    """Read the settings from the `ASPEN_*` environment variables."""
     names = {variable_of(path): path for path in setting_types()}
     layer: Layer = {}
-    unknown = _Unknown(wrong)
+    unknown = _UnknownNames(errors)
     for variable, text in sorted(environment.items()):
         is_other = variable in _OTHER_VARIABLES or variable.startswith(_OTHER_PREFIXES)
         if is_other or not variable.startswith(PREFIX):
             continue
         source = f"environment variable {variable}"
         if variable in names:
-            _take(layer, names[variable], text, source, wrong, is_text=True)
+            _add_setting(layer, names[variable], text, source, errors, is_text=True)
         else:
             unknown.add(f"environment variable {shortened(variable)}: no such setting", variable, names)
-    unknown.end("the environment")
+    unknown.finish("the environment")
     return layer
 
 
-def _read_toml(file: Path, wrong: Problems) -> Layer:
-    """The settings in a TOML file. Raises `ConfigError` if it is none."""
+def _read_toml(file: Path, errors: Problems) -> Layer:
+    """Read the settings from a TOML file. Raises `ConfigError` if it is unreadable or not valid TOML."""
     name = shortened(str(file))
     try:
         document = read_toml(file)
     except OSError as error:
         raise ConfigError(f"can't read the configuration file {name}: {reason(error)}") from None
     except TomlError as error:
-        raise ConfigError(f"{name}: not TOML: {error}") from None
+        raise ConfigError(f"{name}: invalid TOML: {error}") from None
     layer: Layer = {}
-    unknown = _Unknown(wrong)
-    _flatten(document, "", str(file), layer, wrong, unknown)
-    unknown.end(str(file))
+    unknown = _UnknownNames(errors)
+    _flatten(document, "", str(file), layer, errors, unknown)
+    unknown.finish(str(file))
     return layer
 
 
 def _flatten(
-    table: dict[str, Any], prefix: str, source: str, layer: Layer, wrong: Problems, unknown: _Unknown
+    table: dict[str, Any], prefix: str, source: str, layer: Layer, errors: Problems, unknown: _UnknownNames
 ) -> None:
+    """Add the settings of a TOML table and its subtables to `layer`."""
     types = setting_types()
     sections = {path.rpartition(".")[0] for path in types} - {""}
     for key, value in table.items():
         path = prefix + key
         if path in types:
-            _take(layer, path, value, source, wrong)
+            _add_setting(layer, path, value, source, errors)
         elif path not in sections:
             unknown.add(f"{source}: no such setting: {shortened(path)}", path, types)
         elif isinstance(value, dict):
-            _flatten(value, path + ".", source, layer, wrong, unknown)
+            _flatten(value, path + ".", source, layer, errors, unknown)
         else:
-            wrong.append(("", f"{source}: {path} is a section, not a value"))
+            errors.append(("", f"{source}: {path} is a section, not a value"))
 
 
-class _Unknown:
-    """Unknown names in one source. The first ones are reported, each with a similar setting, which takes a
-    while to find. The others are only counted."""
+class _UnknownNames:
+    """Reports the unknown setting names in one source.
 
-    def __init__(self, wrong: Problems) -> None:
-        self._wrong = wrong
+    The first few get a suggestion for a similar name. Finding one is slow, so the rest are only counted.
+    """
+
+    def __init__(self, errors: Problems) -> None:
+        self._errors = errors
         self._count = 0
 
     def add(self, problem: str, name: str, known: Mapping[str, Any]) -> None:
         self._count += 1
         if self._count <= CONFIG_LIKE_NAMED:
             hint = f"; {ELSEWHERE[name]}" if name in ELSEWHERE else _suggestion(name, known)
-            self._wrong.append(("", problem + hint))
+            self._errors.append(("", problem + hint))
 
-    def end(self, source: str) -> None:
+    def finish(self, source: str) -> None:
         more = self._count - CONFIG_LIKE_NAMED
         if more > 0:
-            self._wrong.append(("", f"{source}: {more} more unknown settings"))
+            self._errors.append(("", f"{source}: {more} more unknown settings"))
 
 
 def option_settings() -> dict[str, str]:
-    """Option of `aspen node run` → setting. If several settings have the name, the top-level one counts."""
+    """Map each option name of `aspen node run` to its setting. A top-level setting wins over a namesake."""
     names = {path.rpartition(".")[2]: path for path in reversed(setting_types())}
     return names | {option: path for path, option in _OPTIONS.items()}
 
 
-def _read_flags(flags: Mapping[str, Any], wrong: Problems) -> Layer:
+def _read_flags(flags: Mapping[str, Any], errors: Problems) -> Layer:
     layer: Layer = {}
     for path, value in flags.items():
         if value is None:
             continue
         option = _OPTIONS.get(path) or path.rpartition(".")[2]
         source = "flag --" + option.replace("_", "-")
-        _take(layer, path, value, source, wrong, is_text=isinstance(value, str))
+        _add_setting(layer, path, value, source, errors, is_text=isinstance(value, str))
     return layer
 
 
-def _take(
-    layer: Layer, path: str, value: Any, source: str, wrong: Problems, *, is_text: bool = False
+def _add_setting(
+    layer: Layer, path: str, value: Any, source: str, errors: Problems, *, is_text: bool = False
 ) -> None:
-    """Add a value to a layer, if it has the setting's type. `is_text`: convert it from text."""
-    kind = setting_types()[path]
-    if is_text and kind == list[str]:
+    """Add a value to a layer, or record an error if it has the wrong type.
+
+    If `is_text` is true, the value is a string from a flag or a variable and is converted to the right type.
+    """
+    setting_type = setting_types()[path]
+    if is_text and setting_type == list[str]:
         value = [part.strip() for part in value.split(",") if part.strip()]
-    texts = value if isinstance(value, list) else [value]
-    if any(isinstance(text, str) and len(text) > CONFIG_TEXT_CHARS for text in texts):
-        wrong.append((path, f"{source}: {path}: a text is longer than {CONFIG_TEXT_CHARS} characters"))
+    items = value if isinstance(value, list) else [value]
+    if any(isinstance(item, str) and len(item) > CONFIG_TEXT_CHARS for item in items):
+        errors.append((path, f"{source}: {path}: a string is longer than {CONFIG_TEXT_CHARS} characters"))
         return
     try:
-        layer[path] = (msgspec.convert(value, kind, strict=not is_text), source)
+        layer[path] = (msgspec.convert(value, setting_type, strict=not is_text), source)
     except msgspec.ValidationError:
-        wrong.append((path, f"{source}: {wrong_type(path, value, kind)}"))
+        errors.append((path, f"{source}: {wrong_type(path, value, setting_type)}"))
 
 
 def _build(values: dict[str, Any]) -> ClusterBootstrapConfig:
@@ -345,7 +362,7 @@ def _build(values: dict[str, Any]) -> ClusterBootstrapConfig:
 
 
 def _suggestion(name: str, known: Mapping[str, Any]) -> str:
-    import difflib  # on the way to an error only
+    import difflib  # only needed for errors, so don't slow down a normal start
 
     if len(name) > CONFIG_SHOWN_CHARS:
         return ""

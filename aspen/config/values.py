@@ -1,4 +1,4 @@
-"""Values of settings: addresses, types, TOML files; and how problems with them are shown."""
+"""Types and parsers for the values of settings, and helpers that format configuration errors."""
 
 from __future__ import annotations
 
@@ -24,26 +24,28 @@ _SETTING_END: Final = re.compile("[:, ]")
 
 
 def shown(value: object) -> str:
-    """The value as in Python source, shortened."""
+    """Return the `repr` of a value, shortened for an error message."""
     return shortened(repr(value))
 
 
 def shortened(text: str, limit: int = limits.CONFIG_SHOWN_CHARS) -> str:
-    """The text; if it is long, its beginning and end."""
+    """Return the text, with its middle replaced by an ellipsis if it is longer than `limit`."""
     if len(text) <= limit:
         return text
     half = limit // 2
     return f"{text[:half]}…{text[-half:]}"
 
 
-def by_setting(problems: Iterable[str]) -> Iterator[str]:
-    """The problems, each of which begins with its setting. Of many that concern the same one, only the first
-    ones and the number of the others."""
+def limit_per_setting(problems: Iterable[str]) -> Iterator[str]:
+    """Yield the first few problems of each setting, followed by a count of the omitted ones.
+
+    Each problem must start with the name of its setting.
+    """
     for setting, group in groupby(problems, lambda problem: _SETTING_END.split(problem, maxsplit=1)[0]):
-        of_setting = list(group)
-        yield from of_setting[: limits.CONFIG_LIKE_NAMED]
-        if len(of_setting) > limits.CONFIG_LIKE_NAMED:
-            yield f"{setting}: {len(of_setting) - limits.CONFIG_LIKE_NAMED} more problems like these"
+        messages = list(group)
+        yield from messages[: limits.CONFIG_LIKE_NAMED]
+        if len(messages) > limits.CONFIG_LIKE_NAMED:
+            yield f"{setting}: {len(messages) - limits.CONFIG_LIKE_NAMED} more problems like these"
 
 
 RENAMED_SETTINGS: Final = {
@@ -77,7 +79,7 @@ class ControlBackend(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> ControlBackend | None:
-        # "raftactor" was the name before Aspen was one process without actors.
+        # "raftactor" is the name of the Raft backend in old configurations.
         names = {"raft": cls.RAFT, "raftactor": cls.RAFT, "deterministic": cls.DETERMINISTIC}
         return names.get(str(value).lower().replace("_", "").replace("-", ""))
 
@@ -101,20 +103,27 @@ class LogLevel(StrEnum):
 
 
 def types_of(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
-    """Dotted name → type of every setting."""
+    """Return the type of every setting in a struct and its nested sections, keyed by dotted name."""
     types: dict[str, Any] = {}
     for name, hint in get_type_hints(struct, include_extras=True).items():
-        members = get_args(hint) if get_origin(hint) is not Annotated else ()
-        nested = [t for t in (hint, *members) if isinstance(t, type) and issubclass(t, msgspec.Struct)]
-        if nested:
-            types |= types_of(nested[0], f"{prefix}{name}.")
+        path = prefix + name
+        union_members = get_args(hint) if get_origin(hint) is not Annotated else ()
+        sections = [candidate for candidate in (hint, *union_members) if _is_struct(candidate)]
+        if sections:
+            types |= types_of(sections[0], f"{path}.")
+        elif path == "data_dir":
+            types[path] = str | None  # a `Path` can only come from Python
         else:
-            types[prefix + name] = str | None if prefix + name == "data_dir" else hint
+            types[path] = hint
     return types
 
 
+def _is_struct(hint: Any) -> bool:
+    return isinstance(hint, type) and issubclass(hint, msgspec.Struct)
+
+
 def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """(dotted name, value, default) of every setting. A section that is None has none."""
+    """Yield the dotted name, value and default of every setting. An absent section is yielded as None."""
     for field in msgspec.structs.fields(struct):
         value = getattr(struct, field.name)
         if isinstance(value, msgspec.Struct):
@@ -125,33 +134,38 @@ def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, An
 
 
 def wrong_type(path: str, value: object, hint: Any) -> str:
-    """The problem with a value that doesn't have its setting's type. A secret isn't shown."""
-    return f"{path}: {'' if path in SECRET_SETTINGS else f'{shown(value)} is '}not {expected(hint)}"
+    """Return the error message for a value of the wrong type. The message never includes a secret."""
+    if path in SECRET_SETTINGS:
+        return f"{path}: not {expected(hint)}"
+    return f"{path}: {shown(value)} is not {expected(hint)}"
 
 
 def expected(hint: Any) -> str:
-    """A description of the values of this type."""
+    """Describe the values that a type allows, for error messages and the manual."""
     if get_origin(hint) is Annotated:
-        kind, meta = get_args(hint)[0], get_args(hint)[1]
-        low, high = getattr(meta, "ge", None), getattr(meta, "le", None)
-        if low is None:
-            return expected(kind)
-        upto = f"from {low} on" if high is None else f"from {low} to {high}"
-        return f"a {'whole ' if kind is int else ''}number {upto}"
+        base_type, constraints = get_args(hint)[:2]
+        minimum = getattr(constraints, "ge", None)
+        maximum = getattr(constraints, "le", None)
+        if minimum is None:
+            return expected(base_type)
+        noun = "an integer" if base_type is int else "a number"
+        if maximum is None:
+            return f"{noun} of at least {minimum}"
+        return f"{noun} from {minimum} to {maximum}"
     if get_origin(hint) in (Union, UnionType):
         return " or ".join(expected(member) for member in get_args(hint) if member is not type(None))
     if get_origin(hint) is Literal:
         return f"one of {', '.join(map(str, get_args(hint)))}"
     if get_origin(hint) is list:
-        return "a list of texts"
+        return "a list of strings"
     if isinstance(hint, type) and issubclass(hint, StrEnum):
         return f"one of {', '.join(hint)}"
-    return {bool: "true or false", str: "a text"}[hint]
+    return {bool: "true or false", str: "a string"}[hint]
 
 
 @dataclass(frozen=True, slots=True)
 class ManualPeer:
-    """An entry of `peers`: a member whose address is configured."""
+    """A parsed entry of the `peers` setting."""
 
     node_id: int
     endpoint_id: EndpointId
@@ -159,34 +173,36 @@ class ManualPeer:
 
 
 def parse_address(setting: str, text_untrusted: str) -> tuple[str, int]:
-    """Parse `host:port` (`[::1]:8080` for IPv6). Raises `ConfigError`."""
+    """Parse `host:port`, or `[::1]:8080` for IPv6. Raises `ConfigError`, naming `setting`, if invalid."""
     host, colon, port = text_untrusted.strip().rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        host = ""  # a bare IPv6 address: which colon begins the port can't be told
+        host = ""  # an IPv6 address without brackets is ambiguous: its last group could be the port
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65_535:
         raise ConfigError(f"{setting}: {shown(text_untrusted)} is not host:port (or [v6]:port)")
     return host, int(port)
 
 
 def parse_place(setting: str, text_untrusted: str, default_port: int) -> tuple[str, int]:
-    """Parse `host` or `host:port`. Raises `ConfigError`."""
+    """Parse `host` or `host:port`. Raises `ConfigError`, naming `setting`, if invalid."""
     text = text_untrusted.strip()
     has_port = text.rpartition("]")[2].count(":") == 1
     if not has_port:
-        text = f"[{text}]:{default_port}" if text.count(":") and text[:1] != "[" else f"{text}:{default_port}"
+        is_bare_ipv6 = ":" in text and not text.startswith("[")
+        text = f"[{text}]:{default_port}" if is_bare_ipv6 else f"{text}:{default_port}"
     try:
         host, port = parse_address(setting, text)
     except ConfigError:
-        host, port = "", 0
+        host = ""
+        port = 0
     if not port or not host.isascii() or not host.isprintable() or set(host) & set(" /@"):
-        raise ConfigError(f"{setting}: {shown(text_untrusted)} is not a host, or host:port")
+        raise ConfigError(f"{setting}: {shown(text_untrusted)} is not a host or host:port")
     return host, port
 
 
 def is_address(text: str) -> bool:
-    """Whether a host is an IPv4 or IPv6 address, and not a name."""
+    """Return True if the text is an IPv4 or IPv6 address rather than a host name."""
     try:
         ip_address(text)
     except ValueError:
@@ -195,7 +211,7 @@ def is_address(text: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether `host` is a loopback address. Of names, only `localhost` counts as one."""
+    """Return True if `host` is a loopback address or the name `localhost`."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -203,44 +219,48 @@ def is_loopback(host: str) -> bool:
 
 
 def parse_peer(text_untrusted: str, setting: str = "peers") -> ManualPeer:
-    """Parse `2@<endpoint id>` or `2@<endpoint id>@host:port`. Raises `ConfigError`."""
+    """Parse `<node id>@<endpoint id>[@host:port]`. Raises `ConfigError` if invalid."""
     parts = text_untrusted.strip().split("@")
     if len(parts) not in (2, 3) or not parts[0].isascii() or not parts[0].isdigit():
         raise ConfigError(f"{setting}: {shown(text_untrusted)} is not <node id>@<endpoint id>[@host:port]")
     node_id = int(parts[0])
     if not 0 < node_id <= limits.RAFT_NODE_ID:
-        raise ConfigError(f"{setting}: {shown(text_untrusted)}: a node id is from 1 to {limits.RAFT_NODE_ID}")
+        raise ConfigError(
+            f"{setting}: {shown(text_untrusted)}: the node ID must be from 1 to {limits.RAFT_NODE_ID}"
+        )
     try:
         endpoint_id = parse_endpoint_id(parts[1])
     except IdentityError as error:
         raise ConfigError(f"{setting}: {shown(text_untrusted)}: {error}") from None
-    return ManualPeer(node_id, endpoint_id, parse_address(setting, parts[2]) if len(parts) == 3 else None)
+    address = parse_address(setting, parts[2]) if len(parts) == 3 else None
+    return ManualPeer(node_id, endpoint_id, address)
 
 
-# A part is looked for only where a word or a string begins, so that a long one is read once.
-_PART: Final = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
-_MANY_PARTS: Final = re.compile(rf"(?<![\w-])(?:{_PART}){{{limits.CONFIG_KEY_PARTS}}}", re.ASCII)
+# Matches a dotted TOML key with too many parts. The lookbehind and the possessive quantifiers prevent
+# backtracking, so a long word is scanned only once.
+_KEY_PART: Final = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
+_OVERLONG_KEY: Final = re.compile(rf"(?<![\w-])(?:{_KEY_PART}){{{limits.CONFIG_KEY_PARTS}}}", re.ASCII)
 
 
 class TomlError(ValueError):
-    """Not TOML, or beyond the limits."""
+    """A file is not valid TOML, or exceeds a limit."""
 
 
 def read_toml(file: Path) -> dict[str, Any]:
-    """The content of the file. Raises `OSError` and `TomlError`."""
+    """Read and parse a TOML file. Raises `OSError` or `TomlError`."""
     data = read_bounded(file, limits.CONFIG_FILE_BYTES)
     try:
         text = decode_text(data)
     except UnicodeDecodeError:
-        raise TomlError("it is not UTF-8 text") from None
+        raise TomlError("the file is not UTF-8 text") from None
     if "\0" in text:
-        raise TomlError("it holds NUL characters, as UTF-16 does: save it as UTF-8")
-    if many := _MANY_PARTS.search(text):
-        line = text.count("\n", 0, many.start()) + 1
-        raise TomlError(f"more than {limits.CONFIG_KEY_PARTS} words are joined by dots (at line {line})")
+        raise TomlError("the file contains NUL characters and may be UTF-16: save it as UTF-8")
+    if match := _OVERLONG_KEY.search(text):
+        line = text.count("\n", 0, match.start()) + 1
+        raise TomlError(f"a dotted key has more than {limits.CONFIG_KEY_PARTS} parts (at line {line})")
     try:
         return tomllib.loads(text)
     except RecursionError:
-        raise TomlError("it is nested too deeply") from None
+        raise TomlError("the file is nested too deeply") from None
     except ValueError as error:
         raise TomlError(shortened(str(error))) from None

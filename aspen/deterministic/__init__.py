@@ -1,8 +1,8 @@
-"""A cluster in one process with simulated time, for tests of programs that use Aspen.
+"""An in-process cluster with simulated time, for testing programs that use Aspen.
 
-Raft, the state machine and membership changes are those of real nodes. Messages are function calls with a
-delay, disks are lists, and time passes only while a call waits. The seed determines every timeout and delay,
-so a test that failed once fails again.
+It runs the same Raft, state machine and membership code as real nodes. Messages are delayed function calls,
+disks are lists, and time advances only while a call is waiting. The seed determines every timeout and delay,
+so a failing test fails in the same way on every run.
 
 ::
 
@@ -11,7 +11,7 @@ so a test that failed once fails again.
     await control.init(InitRequest([ClusterNode(m.node_id, m.address, m.identity.z32) for m in cluster]))
     await kv.write(WriteCommand.Set("k", "v"))
     cluster.crash(cluster.leader.node_id)
-    cluster.run_for(1_000)                          # an election, and no real time
+    cluster.run_for(1_000)  # long enough for an election; takes no real time
     await kv.write(WriteCommand.Set("k", "w"))
 """
 

@@ -1,8 +1,8 @@
-"""A deterministic cluster: its members, the network between them, crashes, partitions and simulated time.
+"""Implements the deterministic cluster: its members, their network, fault injection and simulated time.
 
-A member is the driver that real nodes have, over a log and a state in memory. Writing takes no time, but
-happens after what this member is doing now. What is written survives `crash` and `start`; what is not yet
-written is lost.
+Each member runs the Raft driver of a real node on top of an in-memory log and state. A disk write takes no
+simulated time, but it runs as a separate event after the current one. Completed writes survive `crash` and
+`start`, and pending writes are lost.
 """
 
 from __future__ import annotations
@@ -41,28 +41,30 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.proposing import PlainChanges
 
 START_MS: Final = 1_700_000_000_000
-"""The time of day at which a simulation begins."""
+"""The wall-clock time, in Unix milliseconds, at which a simulation starts."""
 
 
 @dataclass(eq=False, slots=True)
 class TimedCall:
-    """A call at some time, unless it is cancelled."""
+    """A scheduled callback that can be cancelled, like `asyncio.TimerHandle`."""
 
-    act: Callable[..., None] | None
+    callback: Callable[..., None] | None
     arguments: tuple[Any, ...]
 
     def cancel(self) -> None:
-        self.act = None
+        self.callback = None
 
 
 class SimulatedTime:
+    """A simulated clock with an event queue. Time jumps straight to the next scheduled event."""
+
     def __init__(self) -> None:
         self._now_us = 0
-        self._numbers = count()
+        self._sequence = count()  # keeps events that are due at the same time in order
         self._events: list[tuple[int, int, TimedCall]] = []
 
     def time(self) -> float:
-        """Seconds since the simulation began."""
+        """Return the number of seconds since the simulation started."""
         return self._now_us / 1_000_000
 
     def now_ms(self) -> int:
@@ -74,22 +76,22 @@ class SimulatedTime:
     def call_later(self, delay: float, callback: Callable[..., None], *arguments: Any) -> TimedCall:
         event = TimedCall(callback, arguments)
         due_us = self._now_us + max(0, round(delay * 1_000_000))
-        heapq.heappush(self._events, (due_us, next(self._numbers), event))
+        heapq.heappush(self._events, (due_us, next(self._sequence), event))
         return event
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.get_running_loop().create_future()
 
     def run_until(self, condition: Callable[[], bool], deadline_ms: int | None = None) -> bool:
-        """Let time pass until `condition` holds, or until `deadline_ms`. Whether it holds."""
+        """Run events until `condition` is true or `deadline_ms` is reached. Return whether it is true."""
         while not condition():
             if not self._events or (deadline_ms is not None and self._events[0][0] > deadline_ms * 1_000):
                 if deadline_ms is not None:
                     self._now_us = max(self._now_us, deadline_ms * 1_000)
                 return False
             self._now_us, _, event = heapq.heappop(self._events)
-            if event.act is not None:
-                event.act(*event.arguments)
+            if event.callback is not None:
+                event.callback(*event.arguments)
         return True
 
     def run_for(self, duration_ms: int) -> None:
@@ -103,8 +105,10 @@ ELECTION_TICKS_MAX: Final = 30
 
 
 class Disk:
-    """What a member has stored: log, hard state, applied index and the membership there. Implements
-    `aspen.raft.core.log.LogStorage`. The log is never cut, so no member needs a snapshot."""
+    """A member's durable state: its log, hard state, applied index and the membership at that index.
+
+    Implements `aspen.raft.core.log.LogStorage`. The log is never compacted, so no member needs a snapshot.
+    """
 
     def __init__(self) -> None:
         self.hard_state = HardState()
@@ -133,15 +137,15 @@ class Disk:
         raise LogUnavailable(0)
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append, replacing the entries at these indexes and after."""
+        """Append entries, discarding any existing entries from the first new index onwards."""
         if entries:
             self._log[entries[0].index - 1 :] = entries
 
 
 class DeterministicMember(ClusterMember):
-    """A handle like `Node`: `control`, `proposer`, `kv` and `packets` are what programs use.
+    """A simulated node. Like a `Node`, it can be passed to `KvClient`, `RaftControlClient` and `ZoneClient`.
 
-    For its driver it is the `aspen.raft.core.ports.Shell`.
+    It also implements `aspen.raft.core.ports.Shell` for its Raft driver.
     """
 
     log = NO_LOG
@@ -156,8 +160,9 @@ class DeterministicMember(ClusterMember):
     ) -> None:
         super().__init__(node_id, identity.endpoint_id)
         self.identity = identity
-        self.host, self.port = f"node-{node_id}", 7_300
-        """The address in the membership. Nothing listens there."""
+        # This address only appears in the membership. Nothing listens on it.
+        self.host = f"node-{node_id}"
+        self.port = 7_300
         self.time = time
         self.is_up = False
         self._rng = rng
@@ -165,25 +170,25 @@ class DeterministicMember(ClusterMember):
         self._incarnation = 0
         self._disk = Disk()
         self._jobs: list[WriteJob] = []
-        """Not written yet."""
-        self._awake = False
-        """Whether `_run` is called soon."""
+        """The writes that are still pending."""
+        self._is_run_scheduled = False
         self.replica = MemoryStore()
         self._machine = Machine(self.replica)
         self.kv = LmdbKv(self.replica)
         self.leases = LmdbLeases(self.replica)
         self.clock_ahead_ms = 0
-        """How far the member's wall clock is ahead. Set it to make the clock step."""
+        """The offset of this member's wall clock. Change it to simulate a clock jump."""
         self._lease_clock = LeaseClock(self.leases)
         self._leading: tuple[int, int] | None = None
-        """(term, since when), while it leads."""
+        """The term and start time (ms) of this member's leadership, or None if it is not the leader."""
         self._leases_due_ms = 0
         self.packets = LmdbPackets(self.replica)
         self.zones = LmdbZones(self.replica)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
         self.zone_changes = PlainChanges(self.proposer, self.zones)
-        self.now_s = self.boot_s = time.time
+        self.now_s = time.time
+        self.boot_s = time.time
         self.refuses = self._machine.refuses
         self.start()
 
@@ -199,11 +204,11 @@ class DeterministicMember(ClusterMember):
     def applied_index(self) -> int:
         return self.driver.applied_index
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start with what is on disk."""
-        invariant(not self.is_up, "the member is up already")
+        """Start the member from its durable state."""
+        invariant(not self.is_up, "the member is already running")
         disk = self._disk
         config = member_config(
             node_id=self.node_id,
@@ -216,7 +221,7 @@ class DeterministicMember(ClusterMember):
         )
         self._incarnation += 1
         self._jobs = []
-        self._awake = False
+        self._is_run_scheduled = False
         self.driver = Driver(
             RawNode(config),
             self,
@@ -226,54 +231,56 @@ class DeterministicMember(ClusterMember):
             incarnation=self.node_id.to_bytes(4, "big") + self._incarnation.to_bytes(4, "big"),
         )
         self.is_up = True
-        self._at(self.now_s() + self._rng.random() * TICK_MS / 1_000, self._tick)
+        self._schedule(self.now_s() + self._rng.random() * TICK_MS / 1_000, self._tick)
 
     def crash(self) -> None:
-        """Stop at once. Requests that wait here end; what is on disk stays."""
+        """Stop immediately. Pending requests fail, and the durable state is kept."""
         self.is_up = False
         self.driver.stopped = True
         self.driver.fail_requests()
 
-    def _at(self, due_s: float, act: Callable[[float], None]) -> None:
-        """Call `act` then, unless the member has crashed."""
-        self.time.call_later(due_s - self.now_s(), self._act, self._incarnation, act, due_s)
+    def _schedule(self, due_s: float, callback: Callable[[float], None]) -> None:
+        """Schedule `callback` for the time `due_s`. It is skipped if the member crashes before then."""
+        self.time.call_later(due_s - self.now_s(), self._run_if_alive, self._incarnation, callback, due_s)
 
-    def _act(self, incarnation: int, act: Callable[[float], None], due_s: float) -> None:
+    def _run_if_alive(self, incarnation: int, callback: Callable[[float], None], due_s: float) -> None:
         if self.is_up and incarnation == self._incarnation:
-            act(due_s)
+            callback(due_s)
 
     def _tick(self, due_s: float) -> None:
-        self._at(self.driver.tick(due_s), self._tick)
+        self._schedule(self.driver.tick(due_s), self._tick)
         self._expire_leases()
 
     def _expire_leases(self) -> None:
-        """Expire leases while this member leads, as `LeaseExpiry` does on a real node."""
+        """Expire leases while this member is the leader, as `LeaseExpiry` does on a real node."""
         now_ms = self.time.now_ms()
         if self.role is not Role.LEADER or self.removed:
             self._leading = None
             return
         if self._leading is None or self._leading[0] != self.term:
-            self._leading, self._leases_due_ms = (self.term, now_ms), now_ms
+            self._leading = (self.term, now_ms)
+            self._leases_due_ms = now_ms
         if now_ms >= self._leases_due_ms:
             self._leases_due_ms = now_ms + LEASE_CHECK_MS
             command, _ = self._lease_clock.due(now_ms - self._leading[1])
             if command is not None:
                 outcome = self.time.create_future()
-                outcome.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+                # Retrieve any exception, so that asyncio doesn't log it as unhandled.
+                outcome.add_done_callback(lambda future: future.cancelled() or future.exception())
                 self.driver.propose(encode_command(command), outcome)
 
-    # --- the driver's shell -------------------------------------------------------------------
+    # --- the `Shell` protocol -----------------------------------------------------------------
 
     def wall_ms(self) -> int:
         return self.time.wall_ms() + self.clock_ahead_ms
 
     def wake(self) -> None:
-        if not self._awake:
-            self._awake = True
-            self._at(self.now_s(), self._run)
+        if not self._is_run_scheduled:
+            self._is_run_scheduled = True
+            self._schedule(self.now_s(), self._run)
 
     def _run(self, _: float) -> None:
-        self._awake = False
+        self._is_run_scheduled = False
         self.driver.run()
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -281,11 +288,12 @@ class DeterministicMember(ClusterMember):
 
     def store(self, job: WriteJob) -> None:
         if not self._jobs:
-            self._at(self.now_s(), self._write)
+            self._schedule(self.now_s(), self._write)
         self._jobs.append(job)
 
     def _write(self, _: float) -> None:
-        jobs, self._jobs = self._jobs, []
+        jobs = self._jobs
+        self._jobs = []
         for job in jobs:
             if isinstance(job, AppendJob):
                 self._disk.append(job.entries)
@@ -310,10 +318,10 @@ class DeterministicMember(ClusterMember):
             self._disk.roster = job.rosters[-1][1]
 
     def fetch(self, message: Message) -> None:
-        raise InvariantViolation("a log that is never cut needs no snapshot")
+        raise InvariantViolation("a log that is never compacted needs no snapshot")
 
     def progressed(self) -> None:
-        """Does nothing: those who wait look again as time passes."""
+        """Do nothing. Waiters poll their condition as simulated time advances."""
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -327,8 +335,10 @@ class DeterministicMember(ClusterMember):
         self.time.run_for(duration_ms)
 
     async def kv_beyond(self, revision: int) -> None:
-        """Let time pass until this member has applied a change of a key after `revision`. Other tasks run
-        meanwhile: one of them has to write."""
+        """Advance time until this member has applied a key-value change later than `revision`.
+
+        This yields to the event loop between ticks, so that another task can make that change.
+        """
         while self.kv.revision() <= revision:
             if not self.is_up:
                 raise NoLeader("this node is down")
@@ -337,7 +347,7 @@ class DeterministicMember(ClusterMember):
 
 
 class DeterministicProposer:
-    """`aspen.state.ports.Proposer` over one member."""
+    """Implements `aspen.state.ports.Proposer` for a simulated member."""
 
     def __init__(self, member: DeterministicMember) -> None:
         self._member = member
@@ -361,19 +371,22 @@ class DeterministicProposer:
 
 
 _DELAY_MS: Final = (0.5, 3.0)
-"""Between which a message arrives. Messages from one member to another keep their order."""
+"""The range of message delays. Messages between the same two members are delivered in order."""
 
 
 class DeterministicCluster:
-    """See the package's docstring. Only one asyncio task at a time may wait in it."""
+    """A simulated cluster, indexed by node ID. See `aspen.deterministic` for an example.
+
+    Only one asyncio task at a time may wait for the cluster.
+    """
 
     def __init__(self, node_ids: Iterable[int] = (1,), *, seed: int = 0) -> None:
-        """The members belong to no cluster yet: call `control.found` or `RaftControlClient.init` next."""
+        """Create the nodes. Call `RaftControlClient.init` next to bootstrap a cluster from them."""
         self.time = SimulatedTime()
         self._seed = seed
         self._rng = random.Random(seed)  # noqa: S311  determinism, not secrecy
         self._members: dict[int, DeterministicMember] = {}
-        self._cut: set[tuple[int, int]] = set()
+        self._blocked_links: set[tuple[int, int]] = set()
         self._arrives_at: dict[tuple[int, int], float] = {}
         for node_id in node_ids:
             self.add(node_id)
@@ -386,19 +399,20 @@ class DeterministicCluster:
 
     @property
     def leader(self) -> DeterministicMember | None:
-        """The leader of the latest term that has one; None if no member leads."""
+        """The running leader with the highest term, or None if there is no leader."""
         leaders = [member for member in self if member.is_up and member.role is Role.LEADER]
         return max(leaders, key=lambda member: member.term, default=None)
 
     def founders(self, *node_ids: int) -> list[Founder]:
-        """These members, or all, as arguments for `control.found`."""
+        """Return the given members (by default, all) in the form that bootstrapping a cluster requires."""
         members = [self[node_id] for node_id in node_ids or sorted(self._members)]
-        return [(m.node_id, m.endpoint_id, ((m.host, m.port),)) for m in members]
+        return [(member.node_id, member.endpoint_id, ((member.host, member.port),)) for member in members]
 
     def add(self, node_id: int) -> DeterministicMember:
-        """Add a node that belongs to no cluster. It replaces one with the same id, and has another key."""
+        """Create a node with a new identity key, outside the cluster. It replaces any node with the same
+        ID."""
         if node_id <= 0 or (node_id not in self._members and len(self._members) >= 2 * RAFT_MEMBERS):
-            raise ControlPlaneError.InvalidRequest(f"no room for a node {node_id}")
+            raise ControlPlaneError.InvalidRequest(f"can't add node {node_id}: invalid ID, or too many nodes")
         old = self._members.get(node_id)
         if old is not None and old.is_up:
             old.crash()
@@ -411,22 +425,25 @@ class DeterministicCluster:
     # --- time and faults ----------------------------------------------------------------------
 
     def run_for(self, duration_ms: int) -> None:
+        """Advance simulated time, running all events that become due."""
         self.time.run_for(duration_ms)
 
     def crash(self, node_id: int) -> None:
+        """Stop a member immediately, losing its pending writes."""
         self[node_id].crash()
 
     def restart(self, node_id: int) -> None:
-        """Start a member again, with the data that it had on disk."""
+        """Restart a crashed member from its durable state."""
         self[node_id].start()
 
     def partition(self, *groups: Iterable[int]) -> None:
-        """Only members of the same group receive each other's messages."""
+        """Partition the network so that members can only communicate within their own group."""
         together = {(a, b) for group in map(frozenset, groups) for a in group for b in group}
-        self._cut = {(a, b) for a in self._members for b in self._members if (a, b) not in together}
+        self._blocked_links = {(a, b) for a in self._members for b in self._members if (a, b) not in together}
 
     def heal(self) -> None:
-        self._cut = set()
+        """Remove all network partitions."""
+        self._blocked_links = set()
 
     # --- the network --------------------------------------------------------------------------
 
@@ -440,15 +457,15 @@ class DeterministicCluster:
 
     def _deliver(self, sender: DeterministicMember, message: Message) -> None:
         receiver = self._members.get(message.to)
-        if receiver is None or not receiver.is_up or (sender.node_id, message.to) in self._cut:
+        if receiver is None or not receiver.is_up or (sender.node_id, message.to) in self._blocked_links:
             return
         if self._members.get(sender.node_id) is not sender:
-            return  # replaced since
+            return  # the sender has been replaced since it sent the message
         roster = receiver.roster
-        bound = roster.member(sender.node_id)
-        if bound is not None and bound.endpoint_id != sender.endpoint_id:
-            return  # its node id is bound to another key
+        registered = roster.member(sender.node_id)
+        if registered is not None and registered.endpoint_id != sender.endpoint_id:
+            return  # the sender's node ID belongs to a different key
         if roster.has_removed(sender.endpoint_id) and receiver.leader_id:
-            sender.driver.removal.reported()  # the receiver refuses its messages
+            sender.driver.removal.reported()  # as if the receiver had rejected the removed node's connection
         else:
             receiver.driver.receive(message)

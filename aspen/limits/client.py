@@ -1,18 +1,45 @@
-"""The HTTP client and the command line."""
+"""Timeouts and size limits of the HTTP client and the command line."""
 
 from typing import Final
 
+# --- the HTTP client ------------------------------------------------------------------------------
+
+# These are the default timeouts for establishing a connection and for a whole request.
 CLIENT_CONNECT_MS: Final = 3_000
 CLIENT_REQUEST_MS: Final = 10_000
-CLIENT_SILENCE_MS: Final = 30_000  # without data; then a stream counts as broken
-CLIENT_WATCH_SILENCE_MS: Final = 20_000  # … and a watch, if other nodes are known
-CLIENT_RETRY_MIN_MS: Final = 20  # before the next node is asked; doubles
+
+# A stream is considered broken after this long without data.
+CLIENT_SILENCE_MS: Final = 30_000
+
+# A watch gives up sooner if it can fail over to another node.
+CLIENT_WATCH_SILENCE_MS: Final = 20_000
+
+# The backoff between retries starts at the minimum and doubles up to the maximum.
+CLIENT_RETRY_MIN_MS: Final = 20
 CLIENT_RETRY_MAX_MS: Final = 1_000
-CLIENT_IMPORT_BYTES: Final = 65_536  # part of a master file, sent at a time
-CLIENT_PROGRESS_MS: Final = 200  # between two displays of the progress
+
+# Zone files are uploaded in chunks of this size.
+CLIENT_IMPORT_BYTES: Final = 65_536
+
+# The client rejects a response body, or a line of a stream, that is larger than this.
 CLIENT_RESPONSE_BYTES: Final = 64 * 1_048_576
-TABLE_SLICE_ROWS: Final = 1_000  # written at a time by the command line
-DEV_PORTS_MS: Final = 5_000  # for the ports of an earlier run to become free
-DEV_READY_MS: Final = 30_000  # for all nodes to become ready
-DEV_LINE_BYTES: Final = 1_048_576  # a longer line of a node's log is cut
-DOCTOR_ASK_MS: Final = 5_000  # for one external service to answer
+
+# --- the command line -----------------------------------------------------------------------------
+
+# Progress displays are updated at this interval.
+CLIENT_PROGRESS_MS: Final = 200
+
+# Long tables are printed in batches of this many rows.
+TABLE_SLICE_ROWS: Final = 1_000
+
+# `aspen dev` waits this long for the ports of a previous run to become free.
+DEV_PORTS_MS: Final = 5_000
+
+# `aspen dev` waits this long for all nodes to become ready.
+DEV_READY_MS: Final = 30_000
+
+# `aspen dev` truncates log lines of its nodes that are longer than this.
+DEV_LINE_BYTES: Final = 1_048_576
+
+# `aspen doctor` waits this long for each external service to respond.
+DOCTOR_ASK_MS: Final = 5_000

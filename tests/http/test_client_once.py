@@ -16,7 +16,7 @@ import pytest
 
 from aspen import errors
 from aspen.client import Client, Lock, NodeClient, NodeZones, Session, parse_addr
-from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, refusal
+from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, response_error
 from aspen.client.plain import PlainNode, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.limits import CLIENT_CONNECT_MS
@@ -186,7 +186,9 @@ def test_addresses_of_nodes(read):
 
 @pytest.mark.parametrize("kind", errors.ProposalError.__subclasses__())
 def test_a_write_that_was_not_proposed_has_a_known_outcome(kind):
-    error = refusal(kind.status, msgspec.json.encode({"error": kind.code, "reason": "…"}), writes=True)
+    error = response_error(
+        kind.status, msgspec.json.encode({"error": kind.code, "reason": "…"}), is_write=True
+    )
     assert isinstance(error, ClientOutcomeUnknown if kind is errors.OutcomeUnknown else ClientUnavailable)
 
 

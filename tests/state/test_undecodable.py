@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from aspen import errors
-from aspen.client.calls import HttpAnswer, read_event, refusal
+from aspen.client.calls import HttpAnswer, read_event, response_error
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.discovery.core import bootstrap, join
 from aspen.discovery.core.gossip import Sealed, decode_message
@@ -73,7 +73,7 @@ def test_text_that_is_not_utf8_is_the_sender_s_fault(kind, decode, data):
 
 
 def test_a_refusal_that_is_not_utf8_is_one_all_the_same():
-    assert refusal(500, b'{"error": "\xff", "reason": ""}', writes=False).code == "http_500"
+    assert response_error(500, b'{"error": "\xff", "reason": ""}', is_write=False).code == "http_500"
 
 
 async def test_files_of_a_node_that_are_not_utf8(tmp_path):
