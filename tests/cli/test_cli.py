@@ -210,7 +210,7 @@ MISTYPED = {
     f"zone key remove {NO_TEXT}": "UTF-8",
     f"record get {NO_TEXT}": "UTF-8",
     f"record set www TXT {NO_TEXT} --zone a.test": "UTF-8",
-    f"kv get k --addr {'a' * 10_000}.test": "not the address of a node",
+    f"kv get k --addr {'a' * 10_000}.test": "invalid node address",
     "kv get k --token 'a\nb'": "the token",
     f"kv get k --token {NO_TEXT}": "the token",
     "kv put k v --once 'a\nb'": "Idempotency-Key",
@@ -276,7 +276,7 @@ def test_every_command_has_help():
 
 def test_aspen_node_has_every_flag_of_the_documents():
     flags = (
-        "--config --node-id --data-dir --host --cookie --dns-port --http-addr --admin-addr --admin-token "
+        "--config --node-id --data-dir --host --cluster-secret --dns-port --http-addr --admin-addr --admin-token "
         "--quic-port --peers --ticket --init --heartbeat-interval-ms --election-timeout-min-ms "
         "--election-timeout-max-ms --relay-url --enable-dns-discovery --dns-discovery-url --enable-pkarr "
         "--pkarr-relay-url --disable-mdns --disable-gossip --log-format"

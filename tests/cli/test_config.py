@@ -165,49 +165,49 @@ def test_cert_mode_has_many_spellings_or_follows_from_the_files():
 # --- mistakes ---------------------------------------------------------------------------------
 
 UNREADABLE = {
-    "auto_cluster = 17": "auto_cluster: 17 is not a whole number from 0 to 16",
-    "node_id = -1": "node_id: -1 is not a whole number from 0 to 9007199254740991",
-    'node_id = "1"': "node_id: '1' is not a whole number from 0 to 9007199254740991",
-    "node_id = 9223372036854775808": "node_id: 9223372036854775808 is not a whole number from 0 to 9007199254740991",
+    "auto_cluster = 17": "auto_cluster: 17 is not an integer from 0 to 16",
+    "node_id = -1": "node_id: -1 is not an integer from 0 to 9007199254740991",
+    'node_id = "1"': "node_id: '1' is not an integer from 0 to 9007199254740991",
+    "node_id = 9223372036854775808": "node_id: 9223372036854775808 is not an integer from 0 to 9007199254740991",
     "nod_id = 1": "no such setting: nod_id (did you mean node_id?)",
     "[iroh]\nenable_mds = true": "no such setting: iroh.enable_mds (did you mean iroh.enable_mdns?)",
     "iroh = 3": "iroh is a section, not a value",
     "[server]\nx = 1": "no such setting: server",
-    "node_id = ": "not TOML: Invalid value (at end of document)",
-    "cluster_secret = 7391445": "cluster_secret: not a text",
+    "node_id = ": "invalid TOML: Invalid value (at end of document)",
+    "cluster_secret = 7391445": "cluster_secret: not a string",
     'cluster_secret = "correct horse battery"\ncookie_file = "x"': "give cluster_secret or cluster_secret_file, not both",
-    "election_timeout_max_ms = 3600001": "election_timeout_max_ms: 3600001 is not a whole number from 0 to 3600000",
+    "election_timeout_max_ms = 3600001": "election_timeout_max_ms: 3600001 is not an integer from 0 to 3600000",
     'control_backend = "paxos"': "control_backend: 'paxos' is not one of raft, deterministic",
     'profile = "wan"': "profile: 'wan' is not one of default, lan",
     'log_level = "loud"': "log_level: 'loud' is not one of debug, info, warning, error",
     'log_format = "xml"': "log_format: 'xml' is not one of auto, console, json",
-    "dns_port = 65536": "dns_port: 65536 is not a whole number from 0 to 65535",
-    "quic_port = -1": "quic_port: -1 is not a whole number from 0 to 65535",
+    "dns_port = 65536": "dns_port: 65536 is not an integer from 0 to 65535",
+    "quic_port = -1": "quic_port: -1 is not an integer from 0 to 65535",
     "dns_port = 5300\n[dns_server]\nport = 5301": "dns_port and dns_server.port are the same setting, but have different values",
-    'peers = "2@KEY"': "peers: '2@KEY' is not a list of texts",
+    'peers = "2@KEY"': "peers: '2@KEY' is not a list of strings",
     '[iroh]\nrelay_mode = "sometimes"': "iroh.relay_mode: 'sometimes' is not one of default, custom, disabled",
-    "[dns_server]\nworkers = 65": "dns_server.workers: 65 is not a whole number from 0 to 64",
+    "[dns_server]\nworkers = 65": "dns_server.workers: 65 is not an integer from 0 to 64",
     '[dns_server]\ncookies = "maybe"': "dns_server.cookies: 'maybe' is not one of off, on, required",
     '[dns_server]\nstale_answers = "lie"': "dns_server.stale_answers: 'lie' is not one of mark, refuse",
     '[dns_server.https_config]\nacme_challenge = "dns-02"': "dns_server.https_config.acme_challenge: 'dns-02' is not one of http-01, tls-alpn-01, dns-01",
-    "[pkarr]\nretention_secs = 0": "pkarr.retention_secs: 0 is not a whole number from 1 on",
+    "[pkarr]\nretention_secs = 0": "pkarr.retention_secs: 0 is not an integer of at least 1",
 }
 INVALID = {
-    "node_id = 0": "node_id must not be 0: give every node of a cluster an id of its own, from 1, or a ticket or auto_cluster, with which a node is given one",
-    "init = true\nauto_cluster = 3": "init and auto_cluster can't be combined: each of them founds a cluster",
-    'init = true\nticket = "aspenx"': "init and ticket can't be combined: init founds a cluster, a ticket joins one",
-    "learner = true\nauto_cluster = 3": "learner and auto_cluster can't be combined: a learner can't found a cluster, it needs a ticket",
-    "replace_after_secs = 3600": "replace_after_secs needs auto_cluster: with it, new nodes wait for a vote",
-    "auto_cluster = 3\nreplace_after_secs = 29": "replace_after_secs must be 0 or at least 30: a node that starts again needs time",
+    "node_id = 0": "node_id must not be 0: give each node a unique positive ID, or set ticket or auto_cluster to have one assigned",
+    "init = true\nauto_cluster = 3": "init and auto_cluster can't be combined: both bootstrap a cluster",
+    'init = true\nticket = "aspenx"': "init and ticket can't be combined: init bootstraps a new cluster, ticket joins an existing one",
+    "learner = true\nauto_cluster = 3": "learner and auto_cluster can't be combined: a learner must join with a ticket",
+    "replace_after_secs = 3600": "replace_after_secs requires auto_cluster, which makes new nodes wait as spares",
+    "auto_cluster = 3\nreplace_after_secs = 29": "replace_after_secs must be 0 or at least 30, to give a node time to restart",
     'cluster_secret = ""': "cluster_secret: the cluster secret is empty: set ASPEN_CLUSTER_SECRET to the same text on every node",
     'cluster_secret = "   "': "cluster_secret: the cluster secret is empty: set ASPEN_CLUSTER_SECRET to the same text on every node",
     'cluster_secret = "production-cluster-secret"': "cluster_secret: the cluster secret is an example from the documentation: choose another one",
     'cluster_secret = "short"': "cluster_secret: the cluster secret is shorter than 8 characters",
     'cluster_secret_file = "/no/such/file"': "cluster_secret_file: can't read /no/such/file: No such file or directory",
-    'cluster_secret_accepted = ["short"]': "cluster_secret_accepted, number 1: the cluster secret is shorter than 8 characters",
-    'cluster_secret_accepted = ["aaaaaaaa1","aaaaaaaa2","aaaaaaaa3","aaaaaaaa4","aaaaaaaa5"]': "cluster_secret_accepted: more than 4: remove those that are no longer used",
+    'cluster_secret_accepted = ["short"]': "cluster_secret_accepted, entry 1: the cluster secret is shorter than 8 characters",
+    'cluster_secret_accepted = ["aaaaaaaa1","aaaaaaaa2","aaaaaaaa3","aaaaaaaa4","aaaaaaaa5"]': "cluster_secret_accepted: more than 4 entries; remove unused ones",
     'admin_token = " "': "admin_token is empty",
-    'admin_token_accepted = ["a-token-of-its-own"]': "admin_token_accepted needs an admin_token",
+    'admin_token_accepted = ["a-token-of-its-own"]': "admin_token_accepted requires admin_token",
     "heartbeat_interval_ms = 0": "heartbeat_interval_ms must be greater than 0",
     "election_timeout_min_ms = 0": "election_timeout_min_ms must be greater than 0",
     "election_timeout_max_ms = 0": "election_timeout_max_ms must be greater than 0; election_timeout_max_ms (0) must be greater than election_timeout_min_ms (1500)",
@@ -218,52 +218,52 @@ INVALID = {
     'http_addr = "::1:8080"': "http_addr: '::1:8080' is not host:port (or [v6]:port)",
     'admin_addr = "0.0.0.0:8081"': "admin_addr 0.0.0.0:8081 is not loopback: set admin_token, or bind 127.0.0.1",
     'peers = ["2"]': "peers: '2' is not <node id>@<endpoint id>[@host:port]",
-    'peers = ["0@KEY"]': "peers: '0@KEY': a node id is from 1 to 9007199254740991",
+    'peers = ["0@KEY"]': "peers: '0@KEY': the node ID must be from 1 to 9007199254740991",
     'peers = ["2@short"]': "peers: '2@short': a z-base-32 key has 52 characters, not 5",
     'peers = ["2@KEY@host"]': "peers: 'host' is not host:port (or [v6]:port)",
-    'peers = ["2@KEY", "2@KEY2"]': "peers: node 2 is given with two endpoint ids",
+    'peers = ["2@KEY", "2@KEY2"]': "peers: node 2 is listed with two different endpoint IDs",
     'trusted_proxies = ["10.0.0.1/8"]': "trusted_proxies: 10.0.0.1/8 has host bits set",
     '[iroh]\nsecret_key = "abcd"': "iroh.secret_key must be 64 hexadecimal digits",
     "[iroh]\nenable_pkarr = true\npkarr_republish_delay_secs = 0": "iroh.pkarr_republish_delay_secs must be greater than 0",
     '[iroh]\npkarr_relay_url = "ftp://x"': "iroh.pkarr_relay_url: 'ftp://x' is not an http or https URL",
     '[dns_server]\norigin = "a..b"': "dns_server.origins: 'a..b' is not a domain name",
-    'node_name = "db 1"': "node_name: 'db 1' is not a word of up to 64 characters",
+    'node_name = "db 1"': "node_name: 'db 1' is not a single word of at most 64 characters",
     '[dns_server]\nrrl_exempt = ["10.0.0"]': "dns_server.rrl_exempt: '10.0.0' is not an address or a network such as 192.0.2.0/24",
     '[dns_server]\nquery_acl = ["everybody"]': "dns_server.query_acl: 'everybody' is not an address or a network such as 192.0.2.0/24",
-    '[dns_server]\nnsid = "LONG"': "dns_server.nsid: longer than 255 bytes, the limit of DNS",
+    '[dns_server]\nnsid = "LONG"': "dns_server.nsid: longer than the DNS limit of 255 bytes",
     '[dns_server]\ndht_bootstrap_nodes = ["router"]': "dns_server.dht_bootstrap_nodes: 'router' is not host:port (or [v6]:port)",
-    '[dns_server.https_config]\ncert_mode = "manual"': "dns_server.https_config: cert_mode manual needs cert_file and key_file",
-    '[dns_server.https_config]\ncert_mode = "self_signed"\ncert_file = "a"': "dns_server.https_config: cert_file and key_file are for cert_mode manual, not self_signed",
+    '[dns_server.https_config]\ncert_mode = "manual"': "dns_server.https_config: cert_mode manual requires cert_file and key_file",
+    '[dns_server.https_config]\ncert_mode = "self_signed"\ncert_file = "a"': "dns_server.https_config: cert_file and key_file only apply to cert_mode manual, not self_signed",
     "[dns_server.https_config]\ndot_port = 8443": "dns_server.https_config: port and dot_port are both 8443: HTTPS and DoT need different ports",
     '[dns_server.https_config]\ndomains = ["a..b"]': "dns_server.https_config.domains: 'a..b' is not a domain name",
-    '[dns_server.https_config]\ncert_mode = "lets_encrypt"': "dns_server.https_config: cert_mode lets_encrypt needs domains",
+    '[dns_server.https_config]\ncert_mode = "lets_encrypt"': "dns_server.https_config: cert_mode lets_encrypt requires domains",
     '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]\nacme_directory = "http://x/"': "dns_server.https_config.acme_directory must be an https:// URL",
-    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example", "192.0.2.1"]\nacme_eab_kid = "k"': "dns_server.https_config: acme_eab_kid and acme_eab_hmac_key must be given together",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example", "192.0.2.1"]\nacme_eab_kid = "k"': "dns_server.https_config: acme_eab_kid and acme_eab_hmac_key must be set together",
     '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]\nacme_eab_kid = "k"\nacme_eab_hmac_key = "no/secret"': "dns_server.https_config.acme_eab_hmac_key is not base64url",
     '[pkarr]\ndenied_keys = ["short"]': "pkarr.denied_keys: 'short': a z-base-32 key has 52 characters, not 5",
 }
 WARNINGS = {
     "heartbeat_interval_ms = 1500": "heartbeat_interval_ms (1500) is not below election_timeout_min_ms (1500): followers will start elections although the leader is healthy",
     "election_timeout_min_ms = 999": "election_timeout_min_ms (999) is below 1000 outside the lan profile",
-    "election_timeout_max_ms = 10001": "election_timeout_max_ms (10001) is above 10000: after a failure of the leader, writes stop for a long time",
-    'http_addr = "127.0.0.1:80"': "http_addr uses a well-known port (127.0.0.1:80): binding it needs privileges, and another program may use it",
-    'admin_addr = "127.0.0.1:443"': "admin_addr uses a well-known port (127.0.0.1:443): binding it needs privileges, and another program may use it",
+    "election_timeout_max_ms = 10001": "election_timeout_max_ms (10001) is above 10000: writes will be unavailable for a long time if the leader fails",
+    'http_addr = "127.0.0.1:80"': "http_addr uses a well-known port (127.0.0.1:80): binding it requires privileges, and another program may already be using it",
+    'admin_addr = "127.0.0.1:443"': "admin_addr uses a well-known port (127.0.0.1:443): binding it requires privileges, and another program may already be using it",
     'http_addr = "0.0.0.0:8080"': "http_addr 0.0.0.0:8080 is not a loopback address and neither admin_addr nor admin_token is set: the kv and cluster routes are not served",
-    'trusted_proxies = ["192.0.2.1", "::/0"]': 'a proxy on this machine shares its port with admin routes: set admin_addr = "127.0.0.1:8081"',
+    'trusted_proxies = ["192.0.2.1", "::/0"]': 'a proxy on this machine forwards to the port that also serves the admin routes: set admin_addr = "127.0.0.1:8081"',
     'admin_token = "short"': "admin_token is shorter than 16 characters",
     'admin_token = "long enough for a token"\nadmin_token_accepted = ["short"]': "admin_token_accepted is shorter than 16 characters",
     "[iroh]\nenable_pkarr = true\nenable_pkarr_dht = false\nenable_pkarr_relay = false": "iroh.enable_pkarr_relay and enable_pkarr_dht are both off: enable_pkarr has no effect",
-    "[iroh]\nenable_pkarr = true\ninclude_pkarr_direct_addresses = false": "iroh.include_pkarr_direct_addresses is off and iroh has no relay: there is nothing to publish",
+    "[iroh]\nenable_pkarr = true\ninclude_pkarr_direct_addresses = false": "iroh.include_pkarr_direct_addresses is off and no relay is set: there is nothing to publish",
     "ractor_port = 0": "ractor_port has no effect: nodes use quic_port for connections between them",
     '[dns_server]\ndata_dir = "/var/lib/aspen/dns"': "dns_server.data_dir has no effect: records are stored in the top-level data_dir",
-    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]': "dns_server.https_config: the certificates of Let's Encrypt's staging authority are for tests: set letsencrypt_prod for real ones",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]': "dns_server.https_config: certificates from the Let's Encrypt staging CA are only for testing: set letsencrypt_prod to get trusted ones",
 }
 KEY_PARTS = "a." * limits.CONFIG_KEY_PARTS + "a"
 LONGEST = "x" * limits.CONFIG_TEXT_CHARS
 IN_FEW_WORDS = {
     '[iroh]\nrelay_mode = "custom"': "relay_urls",
-    HTTPS + 'cert_mode = "lets_encrypt"\ndomains = ["*.example.com"]': "proves a wildcard",
-    "node_id = 7\n".encode("utf-16-le"): "as UTF-16 does: save it as UTF-8",
+    HTTPS + 'cert_mode = "lets_encrypt"\ndomains = ["*.example.com"]': "wildcard domains require",
+    "node_id = 7\n".encode("utf-16-le"): "may be UTF-16: save it as UTF-8",
     # Files of other programs
     '[dependencies]\niroh-dns-server = { version = "0.x" }': "aspen.toml: no such setting: dependencies; this looks like a",
     "[features]\ndefault = []": "aspen.toml: no such setting: features; this looks like a Cargo.toml",
@@ -273,10 +273,10 @@ IN_FEW_WORDS = {
     "#" * (limits.CONFIG_FILE_BYTES + 1): f"it is longer than {limits.CONFIG_FILE_BYTES} bytes",
     "a = " + "[" * 5_000: "nested too deeply",
     "a = " + "{a=" * 5_000: "nested too deeply",
-    f"\n{KEY_PARTS} = 1": "words are joined by dots (at line 2)",
-    "[" + KEY_PARTS.replace("a", " 'b' ") + "]": "words are joined by dots (at line 1)",
-    "node_id = " + "9" * 5_000: "not TOML",
-    "node_id = [" + "'abc', " * 10_000 + "]": "is not a whole number",
+    f"\n{KEY_PARTS} = 1": "parts (at line 2)",
+    "[" + KEY_PARTS.replace("a", " 'b' ") + "]": "parts (at line 1)",
+    "node_id = " + "9" * 5_000: "invalid TOML",
+    "node_id = [" + "'abc', " * 10_000 + "]": "is not an integer",
     f"{'a' * 100_000} = 1": "no such setting: aaa",
     f'data_dir = "{LONGEST}x"': f"longer than {limits.CONFIG_TEXT_CHARS} characters",
     f'data_dir = "{LONGEST}"': "File name too long",
@@ -309,7 +309,7 @@ def test_the_cause_is_named_in_few_words(toml):
 def test_mistakes_in_variables_and_flags_are_told_with_their_names():
     modes = "default, custom, disabled"
     for name, text, says in (
-        ("ASPEN_NODE_ID", "one", ": node_id: 'one' is not a whole number from 0 to 9007199254740991"),
+        ("ASPEN_NODE_ID", "one", ": node_id: 'one' is not an integer from 0 to 9007199254740991"),
         ("ASPEN_NODEID", "1", ": no such setting (did you mean ASPEN_NODE_ID?)"),
         ("ASPEN_INIT", "perhaps", ": init: 'perhaps' is not true or false"),
         ("ASPEN_IROH_RELAY_MODE", "never", f": iroh.relay_mode: 'never' is not one of {modes}"),
@@ -317,7 +317,7 @@ def test_mistakes_in_variables_and_flags_are_told_with_their_names():
         assert str(refused("", {name: text})) == f"environment variable {name}{says}"
     assert str(refused(node_id=0)) == INVALID["node_id = 0"]
     too_high = refused(dns_port=70000)
-    assert str(too_high) == "flag --dns-port: dns_port: 70000 is not a whole number from 0 to 65535"
+    assert str(too_high) == "flag --dns-port: dns_port: 70000 is not an integer from 0 to 65535"
     assert str(refused(profile="wan")) == "flag --profile: profile: 'wan' is not one of default, lan"
     with pytest.raises(ConfigError, match=r"absent\.toml"):
         load_config(config_file=Path("absent.toml"), environment={}, flags={})
@@ -375,7 +375,7 @@ def test_files_have_bounds(tmp_path):
 def test_authentication_can_not_be_switched_off():
     for enable_pkarr, why in (
         (False, "nodes always authenticate each other"),
-        (True, "nodes that are found in a public directory (iroh.enable_pkarr) must be authenticated"),
+        (True, "nodes discovered through a public directory (iroh.enable_pkarr) must be authenticated"),
     ):
         config = made(iroh=IrohConfig(enable_raft_auth=False, enable_pkarr=enable_pkarr))
         text = f"iroh.enable_raft_auth = false is overruled: {why}"
@@ -435,7 +435,7 @@ def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
     assert loaded.config.admin_tokens == ("the token of now", "the token of old")
     assert (loaded.origin("cookie"), loaded.validate()) == (f"cluster_secret_file {file}", [])
     file.chmod(0o644)
-    assert "others on this machine may read" in str(loaded.validate())
+    assert "other users on this machine can read" in str(loaded.validate())
     file.write_bytes("the cookie of now".encode("utf-8-sig"))
     assert "cookie begins with a byte-order mark" in str(load(toml).validate())
     wrong = {b" \n": "is empty", b"\xff\xfe": "is not UTF-8", b"x" * 5_000: "is longer than"}

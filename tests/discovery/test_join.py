@@ -190,10 +190,12 @@ def test_what_was_learnt_stands_behind_what_is_configured(tmp_path):
         load(ASPEN_NODE_ID="5")
     for cluster_id in ("c0", "C0" * 16, "xx" * 16, "c0" * 17):
         file.write_text(f'node_id = 2\ncluster_id = "{cluster_id}"\n')
-        with pytest.raises(ConfigError, match=f"{JOINED_FILE}: not what Aspen wrote there: cluster_id is"):
+        with pytest.raises(
+            ConfigError, match=f"{JOINED_FILE}: the file is damaged or was edited: cluster_id must"
+        ):
             load()
     file.write_text("node_id = ?")
-    with pytest.raises(ConfigError, match=f"{file}: not what Aspen wrote there"):
+    with pytest.raises(ConfigError, match=f"{file}: the file is damaged or was edited"):
         load()
 
 

@@ -102,7 +102,7 @@ def test_a_member_whose_data_is_set_back_is_removed_told_so_and_comes_back_as_an
         (tmp_path / "copy").rename(gone.data_dir)
         gone.start()
         assert gone.process.wait(60) == Exit.NO_MEMBER
-        assert "data was set back" in gone.log()
+        assert "data was rolled back" in gone.log()
         assert "delete its data directory" in gone.log()
         assert "Traceback" not in gone.log()
 

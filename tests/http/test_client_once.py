@@ -71,7 +71,7 @@ def said(status: int, body: bytes, headers: str = "") -> bytes:
 
 
 def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addresses):
-    async def ask(stack: ExitStack) -> None:
+    async def request(stack: ExitStack) -> None:
         async with answering(said(200, b"{}")) as node:
             port = int(node.address.rpartition(":")[2])
             stack.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6, backlog=0))
@@ -99,7 +99,7 @@ async def test_half_an_answer_is_none_and_a_request_without_one_is_not_sent_agai
 async def test_what_takes_too_long_ends(way):
     async with answering(stays=True) as node:
         for action, error in ((put, ClientOutcomeUnknown), (get, ClientUnavailable)):
-            with pytest.raises(error, match="gave no answer: it took too long"):
+            with pytest.raises(error, match="no response from .*: timed out"):
                 await way(node.address, action, timeout_ms=200)
 
 
@@ -118,7 +118,7 @@ async def test_no_tls_with_who_is_not_trusted(way, nodes):
     with pytest.raises(ClientUnavailable) as caught:
         await way(address, put, token="a token of these tests")
     assert (caught.value.code, node.commands) == ("certificate", [])
-    assert str(caught.value) == f"no TLS with {address}: self-signed certificate"
+    assert str(caught.value) == f"TLS handshake with {address} failed: self-signed certificate"
 
 
 async def test_refusals_have_their_kinds(way):
@@ -180,7 +180,7 @@ def test_addresses_of_nodes(read):
     assert str(read("https://Node-1.example:8443/path")) == "https://node-1.example:8443"
     assert str(read("http://user@node:8080")) == "http://node:8080"
     for wrong in ("http://a:70000", f"http://{'a' * 64}:1", "http://a..b:1", "http://a b:1", "ftp://a", ""):
-        with pytest.raises(ConfigError, match="not the address of a node"):
+        with pytest.raises(ConfigError, match="invalid node address"):
             read(wrong)
 
 
@@ -197,13 +197,13 @@ async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(n
     async with answering(half, rest) as node, NodeClient(node.address, timeout_ms=200) as client:
         parts = NodeZones(client).export_parts("example.com")
         assert await anext(parts) == b"half"
-        with pytest.raises(ClientUnavailable, match="took too long"):
+        with pytest.raises(ClientUnavailable, match="timed out"):
             await client.ask("GET", "/")
         rest.set_result(b"4\r\nrest\r\n0\r\n\r\n")
         assert [part async for part in parts] == [b"rest"]
     nodes.limit(CLIENT_SILENCE_MS=100)
     async with answering(half, stays=True) as node, NodeClient(node.address) as client:
-        with pytest.raises(ClientUnavailable, match="took too long"):
+        with pytest.raises(ClientUnavailable, match="timed out"):
             _ = [part async for part in NodeZones(client).export_parts("example.com")]
 
 
@@ -215,7 +215,7 @@ class Importing(NodeCalls):
     def __init__(self, steps: int) -> None:
         self.steps, self.looks, self.done = steps, 0, asyncio.Event()
 
-    async def ask(self, method: str, *_: object, body=None, timeout_ms=1, **_more: object) -> HttpAnswer:
+    async def request(self, method: str, *_: object, body=None, timeout_ms=1, **_more: object) -> HttpAnswer:
         if method == "POST":
             assert timeout_ms == 0
             assert [piece async for piece in body] == [b"a zone"]

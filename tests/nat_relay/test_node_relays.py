@@ -32,9 +32,12 @@ async def test_given_relays_come_before_those_announced_which_have_one_order(tmp
 @pytest.mark.parametrize(
     ("iroh", "says"),
     [
-        ({"relay_url": "relay.example.com"}, "iroh.relay_url: 'relay.example.com' is not the URL of a relay"),
-        ({"relay_urls": ["https://a?b"]}, "iroh.relay_urls: 'https://a?b' is not the URL of a relay"),
-        ({"relay_urls": [f"https://{i}.example" for i in range(5)]}, "uses 4 relays at most, not 5"),
+        ({"relay_url": "relay.example.com"}, "iroh.relay_url: 'relay.example.com' is not a relay URL"),
+        ({"relay_urls": ["https://a?b"]}, "iroh.relay_urls: 'https://a?b' is not a relay URL"),
+        (
+            {"relay_urls": [f"https://{i}.example" for i in range(5)]},
+            "at most 4 relays are allowed, but got 5",
+        ),
         ({"relay_mode": "custom"}, "iroh.relay_urls is empty"),
         ({"relay_server_url": GIVEN}, "iroh.relay_server is off"),
     ],
@@ -47,5 +50,5 @@ def test_what_cannot_be_is_said_before_a_node_starts(iroh, says, tmp_path):
 
 def test_what_is_probably_a_mistake_is_warned_of(tmp_path):
     unused = config(tmp_path, {"relay_mode": "disabled", "relay_url": GIVEN})
-    assert "the relays named are not used" in str(unused.validate())
-    assert "no other node is told of it" in str(config(tmp_path, {"relay_server": True}).validate())
+    assert "the configured relays are not used" in str(unused.validate())
+    assert "the relay is not announced" in str(config(tmp_path, {"relay_server": True}).validate())
