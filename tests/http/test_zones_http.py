@@ -150,9 +150,9 @@ async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node, zone
         ("syntax", "an unquoted `;`", {**A, "data": ["192.0.2.1 ; mine"]}),
         ("syntax", "unknown record type", {**A, "type": "NOPE"}),
         ("syntax", "data", {**A, "data": []}),
-        ("rrset-ttl", "300 or 301", {**A, "ttl": 300}, {**A, "ttl": 301, "data": ["192.0.2.2"]}),
+        ("rrset-ttl", "300 and 301", {**A, "ttl": 300}, {**A, "ttl": 301, "data": ["192.0.2.2"]}),
         ("ns", "no NS", op("delete", "@", "NS")),
-        ("syntax", "name it", op("delete", "@", None, "x")),
+        ("syntax", "a type is required", op("delete", "@", None, "x")),
         ("rdata", "too short", op("add", "www", "TYPE1", "\\# 3 aabbcc")),
     ):
         refused = await node.change(op("add", "fine", "A", "192.0.2.9"), *changes)
