@@ -41,29 +41,57 @@ validation:
   anchors: warn
 
 nav:
-  - index.md
-  - tutorials/getting-started.md
-  - how-to/dashboard.md
-  - Run it:
-      - how-to/install.md
-      - how-to/backup.md
-      - how-to/membership.md
-      - reference/configuration.md
-      - explanation/security.md
-      - reference/metrics.md
-      - explanation/performance.md
-  - What it serves:
-      - how-to/zones.md
-      - reference/powerdns-api.md
-      - how-to/powerdns-clients.md
-      - how-to/dnssec.md
-      - reference/dns.md
-      - how-to/pkarr.md
-      - how-to/kv.md
-      - how-to/migrate.md
+  - Home: index.md
+  - Tutorials:
+      - Getting started: tutorials/getting-started.md
+      - Serve a public domain: tutorials/public-domain.md
+  - How-to guides:
+      - Run a cluster:
+          - Install: how-to/install.md
+          - Run in containers: how-to/containers.md
+          - Add and remove members: how-to/membership.md
+          - Configure peer discovery: how-to/discovery.md
+          - Deploy across regions: how-to/multi-region.md
+          - Back up and restore: how-to/backup.md
+          - Upgrade: how-to/upgrade.md
+          - Troubleshoot: how-to/troubleshoot.md
+          - Tune performance: how-to/tune.md
+          - Use the dashboard: how-to/dashboard.md
+          - Migrate from another server: how-to/migrate.md
+      - Secure a cluster:
+          - Control access: how-to/access-control.md
+          - Rotate secrets: how-to/rotate-secrets.md
+          - Run behind a reverse proxy: how-to/reverse-proxy.md
+          - Serve encrypted DNS: how-to/encrypted-dns.md
+      - Manage DNS zones:
+          - Create and edit zones: how-to/zones.md
+          - Review and undo changes: how-to/zone-history.md
+          - Sign zones with DNSSEC: how-to/dnssec.md
+          - Roll over DNSSEC keys: how-to/key-rollover.md
+          - Run as a hidden primary: how-to/hidden-primary.md
+          - Serve secondary zones: how-to/secondary-zones.md
+          - Accept dynamic updates: how-to/dynamic-updates.md
+          - Use PowerDNS clients: how-to/powerdns-clients.md
+      - Build applications:
+          - Publish pkarr records: how-to/pkarr.md
+          - Serve iroh endpoints: how-to/iroh.md
+          - Register services: how-to/services.md
+          - Use the key-value store: how-to/kv.md
   - Reference:
-      - reference/cli.md
-      - reference/http-api.md
-  - The code:
-      - explanation/architecture.md
-      - contributing.md
+      - Command line: reference/cli.md
+      - Configuration: reference/configuration.md
+      - HTTP API: reference/http-api.md
+      - Python API: reference/python-api.md
+      - PowerDNS API: reference/powerdns-api.md
+      - pkarr relay: reference/pkarr-relay.md
+      - DNS protocol support: reference/dns.md
+      - Zone files and record syntax: reference/zone-files.md
+      - Metrics: reference/metrics.md
+      - Data directory: reference/data-directory.md
+      - Glossary: reference/glossary.md
+  - Explanation:
+      - Consistency: explanation/consistency.md
+      - Security model: explanation/security.md
+      - Performance: explanation/performance.md
+      - Architecture: explanation/architecture.md
+  - Contributing: contributing.md

@@ -37,12 +37,12 @@ def test_every_setting_has_a_line_that_explains_it():
         assert names <= {"iroh", "dns_server", "pkarr", *pages.field_docs(struct)}
 
 
-def test_the_menu_and_the_readme_have_every_page():
+def test_menu_and_index_list_every_page():
     site = yaml.safe_load((ROOT / "mkdocs.yml").read_text("utf-8"))
-    readme = (ROOT / "README.md").read_text("utf-8")
+    index = DOCS[ROOT / "docs/index.md"]
     assert sorted(re.findall(r"[\w-]+\.md", str(site["nav"]))) == sorted(page.name for page in DOCS)
     assert site["theme"]["font"] is False  # else readers' browsers ask another host
-    assert [page.name for page in DOCS if f"({page.relative_to(ROOT)})" not in readme] == []
+    assert [page.name for page in DOCS if f"({page.relative_to(ROOT / 'docs')})" not in index] == ["index.md"]
 
 
 def test_links_lead_somewhere_and_do_not_leave_the_site():
