@@ -34,6 +34,8 @@ INTERFACES = {
     "aspen.errors": "(Client|ControlPlane|KeyValueStore|Zone)[A-Za-z]*Error",
 }
 IMPORT = re.compile(r"^ *from (aspen[\w.]*) import (\([^)]*\)|.*)", re.M)
+PYTHON_BLOCK = re.compile(r"```python\n(.*?)```", re.S)
+ATTRIBUTE = re.compile(r"\.(\w+)")
 EVENT_NAME = re.compile(r"[a-z0-9_]+")
 """Programs match these events. An event that is a sentence is for people, and its wording may change."""
 LOG_METHODS = {"debug", "info", "warning", "error", "exception", "critical"}
@@ -155,6 +157,8 @@ def imports() -> Found:
     """Yield what the manual and the examples of this or a released version import, if it can be imported."""
     recorded = read(FOLDER.glob("*.txt"))
     released = {name.removeprefix("import ") for name in recorded if name.startswith("import ")}
+    used = {name.rpartition(".")[2] for name in recorded if name.startswith("member ")}
+    used.update(ATTRIBUTE.findall(documented_code()))
     for path in released | set(documented_imports()):
         module, _, name = path.rpartition(".")
         try:
@@ -163,15 +167,44 @@ def imports() -> Found:
             continue
         has_own_lines = module in (*INTERFACES, "aspen.config")
         yield f"import {path}", () if has_own_lines else parameters(value)
+        if inspect.isclass(value) and module not in INTERFACES:
+            yield from used_members(path, value, used)
+
+
+def used_members(path: str, cls: type, used: set[str]) -> Found:
+    """Yield the public methods and attributes of `cls` whose names are in `used`."""
+    constructors = [vars(base).get("__init__") for base in own_classes(cls)]
+    instance_attributes = [
+        name for init in constructors if inspect.isfunction(init) for name in init.__code__.co_names
+    ]
+    for name in used & {*dir(cls), *instance_attributes}:
+        if not name.startswith("_") and not any(hasattr(base, name) for base in foreign_bases(cls)):
+            member = getattr(cls, name, None)
+            yield f"member {path}.{name}", parameters(member) if inspect.isroutine(member) else ()
+
+
+def own_classes(cls: type) -> list[type]:
+    return [base for base in cls.__mro__ if base.__module__.startswith("aspen.")]
+
+
+def foreign_bases(cls: type) -> list[type]:
+    return [base for base in cls.__mro__ if base not in own_classes(cls)]
+
+
+def documented_code() -> str:
+    """Return the examples, and the Python blocks of the manual."""
+    root = SOURCE.parent
+    code = [file.read_text("utf-8") for file in root.glob("examples/*.py")]
+    for page in [root / "README.md", *root.glob("docs/**/*.md")]:
+        code += PYTHON_BLOCK.findall(page.read_text("utf-8"))
+    return "\n".join(code)
 
 
 def documented_imports() -> Iterator[str]:
-    root = SOURCE.parent
-    for file in [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/*.py")]:
-        for module, names in IMPORT.findall(file.read_text("utf-8")):
-            without_comments = re.sub("#.*", "", names)
-            for name in re.findall(r"(\w+)(?: as \w+)?", without_comments):
-                yield f"{module}.{name}"
+    for module, names in IMPORT.findall(documented_code()):
+        without_comments = re.sub("#.*", "", names)
+        for name in re.findall(r"(\w+)(?: as \w+)?", without_comments):
+            yield f"{module}.{name}"
 
 
 def of_value(name: str, value: Any) -> Found:

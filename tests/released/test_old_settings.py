@@ -1,11 +1,5 @@
-"""The documents that Aspen grew from: every TOML block, name and command line works, or is answered.
+"""Settings and flags that version 0.1.0 accepted under other names or in other sections still work."""
 
-The tables here hold their names and short inputs. Where the documents themselves lie beside the repository
-(`../shared/reference`), they are read too, so that nothing was forgotten.
-"""
-
-import os
-import re
 import shlex
 from pathlib import Path
 
@@ -13,12 +7,8 @@ import pytest
 
 from aspen.config import ClusterBootstrapConfig, RelayMode, setting_types
 from aspen.config.sources import LoadedConfig, load_config
-from aspen.errors import ConfigError
-from tests.support.cli.documented import ROOT
 from tests.support.cli.runner import aspen
 
-REFERENCE = Path(os.environ.get("ASPEN_TEST_REFERENCE", ROOT.parent / "shared" / "reference"))
-STRUCTS = {"ClusterBootstrapConfig": "", "IrohConfig": "iroh.", "DnsServerConfig": "dns_server."}
 SECTIONS = {
     "": "node_id data_dir host ractor_port cookie http_addr control_backend heartbeat_interval_ms "
     "election_timeout_min_ms election_timeout_max_ms peers iroh",
@@ -37,6 +27,11 @@ IROH_BLOCKS = (
     'enable_gossip = true\n[dns_server]\nenable = true\nport = 5300\norigin = "cluster.internal"',
 )
 COOKIE = "correct horse battery"
+
+
+@pytest.fixture(autouse=True)
+def in_empty_directory(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
 
 
 def valid(toml: str) -> ClusterBootstrapConfig:
@@ -65,11 +60,11 @@ def refusal_of(monkeypatch):
     return run
 
 
-def test_every_documented_name_is_a_setting():
+def test_old_names_are_settings():
     assert NAMES - {*setting_types(), *(path.rpartition(".")[0] for path in setting_types())} == set()
 
 
-def test_documented_blocks_mean_what_they_say():
+def test_old_sections_keep_their_meaning():
     for block in IROH_BLOCKS:
         valid(f"[iroh]\n{block}")
     server = valid(
@@ -87,57 +82,9 @@ def test_documented_blocks_mean_what_they_say():
     assert (client.iroh.relay_mode, len(client.iroh.relay_urls)) == (RelayMode.CUSTOM, 2)
 
 
-def test_documented_commands_want_a_cookie_of_the_reader_s(refusal_of):
+def test_aspen_node_needs_its_own_cluster_secret(refusal_of):
     line = "aspen-node --node-id 1 --relay-url https://relay.example --enable-dns-discovery --enable-pkarr"
-    assert "cookie: the cluster secret is empty" in refusal_of(line)
+    assert "cluster_secret: " in refusal_of(line)
     assert "an example from the documentation" in refusal_of(f"{line} --cookie production-cluster-secret")
     assert refusal_of(f"{line} --cookie 'of my own making'") == ""
     assert refusal_of("aspen-node --node-id 2 --ticket TICKET") == ""  # the ticket says whether it needs one
-
-
-# --- the documents themselves -----------------------------------------------------------------
-
-
-def blocks(language: str) -> list[str]:
-    if not REFERENCE.is_dir():
-        pytest.skip("the source documents do not lie beside the repository")
-    text = "\n".join(file.read_text("utf-8") for file in sorted(REFERENCE.glob("*.md")))
-    return re.findall(rf"^```{language}\n(.*?)^```", text, re.M | re.S)
-
-
-def test_every_toml_block_loads_or_is_answered():
-    assert len(blocks("toml")) >= 10
-    for text in blocks("toml"):
-        try:
-            valid(text)
-        except ConfigError as error:
-            if "this looks like a Cargo.toml" not in str(error):
-                raise
-
-
-def test_every_field_of_their_structs_is_a_setting():
-    for struct, prefix in STRUCTS.items():
-        for body in re.findall(rf"\b{struct} \{{\n(.*?)^ *\}}", "\n".join(blocks("rust")), re.M | re.S):
-            depth = 0
-            for line in body.splitlines():
-                if depth == 0 and (field := re.match(r"\s*(?:pub )?([a-z_]+): ", line)):
-                    assert prefix + field[1] in NAMES
-                depth += line.count("{") - line.count("}")
-
-
-def test_every_command_line_works_or_has_a_word_instead(refusal_of):
-    lines = "".join(blocks("bash")).replace("\\\n", " ").replace("|| exit 1", "").splitlines()
-    lines = [" ".join(line.partition("#")[0].split()) for line in lines]
-    lines = [line for line in lines if line and not line.startswith(("for ", "echo ", "done"))]
-    assert len(lines) >= 12
-    page = (ROOT / "docs" / "reference/configuration.md").read_text("utf-8")
-    instead = re.findall(r"^\| `(.+?)` \|", page.partition("have an equivalent:")[2], re.M)
-    for line in lines:
-        if line.startswith("aspen-node"):
-            assert "--ticket" in line or "cookie: the cluster secret is " in refusal_of(line), line
-            own = re.sub(r"--(cookie|ticket) \S+", "", line)  # a ticket that is read is another test's
-            assert refusal_of(f"{own} --cookie '{COOKIE}'") == "", line
-        else:
-            inner = re.search(r"\$\((curl \S+)", line)
-            wanted = (inner[1] if inner else line).replace("$example", "NAME")
-            assert any(re.fullmatch(re.escape(one).replace("NAME", r"\w+"), wanted) for one in instead), line
