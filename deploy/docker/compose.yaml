@@ -22,7 +22,7 @@ x-node: &node
   ulimits:
     nofile: 65536
   environment:
-    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:-${ASPEN_COOKIE:?set ASPEN_CLUSTER_SECRET to the cluster secret}}
+    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:?set it to the cluster secret (formerly ASPEN_COOKIE)}
     # The first three nodes bootstrap the cluster. Any further nodes join it.
     ASPEN_AUTO_CLUSTER: "3"
     ASPEN_IROH_BOOTSTRAP_NODES: aspen-1:7300,aspen-2:7300,aspen-3:7300

@@ -159,7 +159,8 @@ def imports() -> Found:
     released = {name.removeprefix("import ") for name in recorded if name.startswith("import ")}
     used = {name.rpartition(".")[2] for name in recorded if name.startswith("member ")}
     used.update(ATTRIBUTE.findall(documented_code()))
-    for path in released | set(documented_imports()):
+    # Examples get their `Node` from `bootstrap_node`, without importing the class.
+    for path in {*released, *documented_imports(), "aspen.node.Node"}:
         module, _, name = path.rpartition(".")
         try:
             value = getattr(import_module(module), name)
