@@ -3,7 +3,7 @@
 #   docker compose up --build --wait
 #   docker compose exec aspen-1 aspen cluster status
 #   dig @127.0.0.1 -p 5301 version.bind CH TXT
-# Save the secret. Every compose command needs it, and it must stay the same when you recreate the containers.
+# Save the secret. It must stay the same when you recreate the containers.
 name: aspen
 
 x-node: &node
@@ -22,7 +22,8 @@ x-node: &node
   ulimits:
     nofile: 65536
   environment:
-    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:?set it to the cluster secret (formerly ASPEN_COOKIE)}
+    # ASPEN_COOKIE is the old name of this variable. A node doesn't start without a secret.
+    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:-${ASPEN_COOKIE:-}}
     # The first three nodes bootstrap the cluster. Any further nodes join it.
     ASPEN_AUTO_CLUSTER: "3"
     ASPEN_IROH_BOOTSTRAP_NODES: aspen-1:7300,aspen-2:7300,aspen-3:7300

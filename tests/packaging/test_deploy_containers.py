@@ -70,7 +70,11 @@ def test_every_variable_is_a_setting_and_they_make_a_node(variables):
     loaded = load_config(config_file=None, environment=environment, flags={}, defaults=NODE_DEFAULTS)
     loaded.validate()
     config = loaded.config
-    assert (config.cookie, config.auto_cluster, str(config.data_path)) == (SECRET, 3, "/var/lib/aspen")
+    assert (config.cluster_secret, config.auto_cluster, str(config.data_path)) == (
+        SECRET,
+        3,
+        "/var/lib/aspen",
+    )
     assert (config.http_listen, config.admin_listen) == (("0.0.0.0", 8080), ("127.0.0.1", 8081))
     assert config.iroh.bootstrap_nodes
 
