@@ -1,1 +1,4 @@
-"""The HTTP server: listeners, error shape, and the routes of the key-value store and admin."""
+"""The HTTP server, access control, the admin routes and DNS over HTTPS.
+
+The routes of zones, the key-value store and pkarr are in the packages of those features.
+"""

@@ -1,7 +1,8 @@
-"""Answers to an ACME authority's challenges (RFC 8555 §8.3), on any node of the cluster.
+"""Serves ACME HTTP-01 challenges (RFC 8555 §8.3) on every node of the cluster.
 
-The leader, who orders certificates, has put the answer into the replicated settings; the authority may
-come to another node before that has applied it, so one that doesn't know asks the leader how far it is.
+The leader orders certificates and stores each key authorization in the replicated settings. The CA may reach
+another node before that node has applied the write, so a node that doesn't find a token catches up with the
+leader and checks again.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _GET: Final = Operation(
     "Answer a certificate authority's challenge (RFC 8555 §8.3)",
     "The key authorization.",
     {OCTETS: BINARY},
-    {404: "No challenge has this token."},
+    {404: "Unknown challenge token."},
     in_path=(PathParameter("token", "The challenge's token."),),
     right=Right.PUBLIC,
     tag="certificates",
@@ -34,15 +35,15 @@ _GET: Final = Operation(
 
 def add_acme_challenge(router: Router, settings: LmdbSettings, proposer: Proposer) -> None:
     async def get(_call: Call, token_untrusted: str) -> web.StreamResponse:
-        answer = None
+        authorization = None
         if _TOKEN.fullmatch(token_untrusted):
-            answer = settings.get(CHALLENGE + token_untrusted)
-            if answer is None:
+            authorization = settings.get(CHALLENGE + token_untrusted)
+            if authorization is None:
                 await proposer.barrier(Consistency.CONSISTENT)
-                answer = settings.get(CHALLENGE + token_untrusted)
-        if answer is None:
-            return problem(404, "not_found", "no challenge has this token")
+                authorization = settings.get(CHALLENGE + token_untrusted)
+        if authorization is None:
+            return problem(404, "not_found", "unknown challenge token")
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store"}
-        return web.Response(body=answer, headers=headers)
+        return web.Response(body=authorization, headers=headers)
 
     router.add({_GET: get})

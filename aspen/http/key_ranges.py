@@ -1,4 +1,4 @@
-"""The key range that a request's query selects. Both the routes and the permission check need it."""
+"""Parses the key range in a request's query string, for both the key-value routes and the permission check."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from aspen.operations import NUMBER_MAX, kv
 from aspen.operations.kv import Cursor
 from aspen.state.kv.reader import KvRange, under
 
-RANGE: Final = frozenset(each.name for each in kv.RANGE)
+RANGE: Final = frozenset(parameter.name for parameter in kv.RANGE)
 
 
 def one_key(key: bytes) -> KvRange:
@@ -23,11 +23,14 @@ def one_key(key: bytes) -> KvRange:
 
 
 def range_of(query: Query) -> KvRange:
-    """The keys that a query names: one `key`, the rest of a scan, those under `prefix`, or from `start` on
-    and before `end`; with `after`, those that follow it."""
+    """Return the key range that a query selects.
+
+    That is a single `key`, the remainder of a scan (`cursor`), all keys under a `prefix`, or the half-open
+    interval from `start` to `end`. `after` skips keys up to and including its value, in scan order.
+    """
     if "key" in query:
         if RANGE & query.keys():
-            raise bad_query("a key or a range, not both")
+            raise bad_query("specify either a key or a range, not both")
         return one_key(query["key"])
     if (cursor := cursor_of(query)) is not None:
         return KvRange(cursor.start, cursor.end, cursor.descending)
@@ -36,8 +39,9 @@ def range_of(query: Query) -> KvRange:
     if "start" not in query and "end" not in query:
         return under(query.get("prefix", b""), after=after, descending=descending)
     if "prefix" in query:
-        raise bad_query("a prefix, or a start and an end, not both")
-    start, end = query.get("start", b""), query.get("end")
+        raise bad_query("specify either prefix or start and end, not both")
+    start = query.get("start", b"")
+    end = query.get("end")
     if after is not None and descending:
         end = after if end is None else min(end, after)
     elif after is not None:
@@ -50,17 +54,20 @@ def cursor_text(cursor: Cursor) -> str:
 
 
 def cursor_of(query: Query) -> Cursor | None:
-    """Raises `HttpError` 400 for a cursor that no scan returned, or with parameters that it contains."""
-    given = query.get("cursor")
-    if given is None:
+    """Decode the `cursor` parameter, if present.
+
+    Raises `HttpError` 400 if the cursor is invalid or is combined with parameters that it already encodes.
+    """
+    encoded = query.get("cursor")
+    if encoded is None:
         return None
-    beside = query.keys() - {"cursor", "limit", "consistency", "min_revision"}
-    if beside:
-        raise bad_query(f"a cursor continues its scan, without {', '.join(sorted(beside))}")
+    conflicting = query.keys() - {"cursor", "limit", "consistency", "min_revision"}
+    if conflicting:
+        raise bad_query(f"a cursor cannot be combined with {', '.join(sorted(conflicting))}")
     with suppress(ValueError, *UNDECODABLE):
-        packed = base64.urlsafe_b64decode(given + b"=" * (-len(given) % 4))
+        packed = base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4))
         cursor = msgspec.msgpack.decode(packed, type=Cursor)
         longest = max(len(cursor.start), len(cursor.end or b""))
         if 0 <= cursor.revision <= NUMBER_MAX and longest <= KV_KEY_BYTES + 1:
             return cursor
-    raise bad_query("not a cursor that a scan returned")
+    raise bad_query("not a valid cursor")

@@ -1,10 +1,11 @@
-"""Tokens with limited rights: what a token allows.
+"""The permissions of scoped tokens.
 
-A resource is `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`. A token that may write
-one may read it, too. Each operation declares what it needs (`aspen.operations.Right`).
+A token grants access to resources: `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`.
+Write access implies read access. Each operation declares the permission it requires as an
+`aspen.operations.Right`.
 
-A token with rules (`update_rules`) may write no zone as a whole, so `need` refuses it. Only `need_records`
-lets it change records.
+A token can be further restricted to certain records by update rules (see `update_rules`). Such a token has no
+write access to any zone as a whole, so `need` rejects it; its changes are checked by `need_records`.
 """
 
 from __future__ import annotations
@@ -33,31 +34,35 @@ _READING: Final = frozenset({"GET", "HEAD"})
 
 
 class Rights(msgspec.Struct, frozen=True):
-    """The resources that a token may read, and those that it may also write."""
+    """The resources that a token may read or write, as stored in the cluster's settings."""
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     edit: tuple[str, ...] = ()
-    """The zones in which it may change what `only` permits. They aren't in `write`, because earlier versions
-    ignore both of these fields: there the token has no right to these zones."""
+    """Zones in which the token may change only the records that the rules in `only` allow.
+
+    These zones are kept out of `write` because older versions ignore `edit` and `only`. On such a version the
+    token has no access to them, rather than unrestricted access.
+    """
     only: tuple[str, ...] = ()
 
 
 def checked_rights(read: Sequence[str], write: Sequence[str], only: Sequence[str]) -> Rights:
-    """The rights, with zones and rules in their usual form. Raises `InputError`."""
+    """Validate permissions and normalize their zone names and rules. Raises `InputError`."""
     if not 1 <= len(read) + len(write) <= TOKEN_RESOURCES:
-        raise InputError(f"a token has rights for 1 to {TOKEN_RESOURCES} resources")
+        raise InputError(f"a token must grant access to between 1 and {TOKEN_RESOURCES} resources")
     if len(only) > TSIG_KEY_RULES:
-        raise InputError(f"a token has at most {TSIG_KEY_RULES} rules")
-    read, write = (tuple(dict.fromkeys(map(_resource, each))) for each in (read, write))
-    edit = tuple(each for each in write if only and each.startswith("zone:"))
+        raise InputError(f"a token can have at most {TSIG_KEY_RULES} rules")
+    read = tuple(dict.fromkeys(map(_parse_resource, read)))
+    write = tuple(dict.fromkeys(map(_parse_resource, write)))
+    edit = tuple(resource for resource in write if only and resource.startswith("zone:"))
     if only and not edit:
-        raise InputError("`only` limits changes of zones: let the token write zone:NAME or zone:*")
-    whole = tuple(each for each in write if each not in edit)
-    return Rights(tuple(read), whole, edit, tuple(map(checked_rule, only)))
+        raise InputError("`only` restricts changes to zones, so it needs write access to zone:NAME or zone:*")
+    unrestricted = tuple(resource for resource in write if resource not in edit)
+    return Rights(read, unrestricted, edit, tuple(map(checked_rule, only)))
 
 
-def _resource(text: str) -> str:
+def _parse_resource(text: str) -> str:
     kind, separator, name = text.partition(":")
     if text in ("packets", "cluster", ALL_ZONES):
         return text
@@ -68,7 +73,9 @@ def _resource(text: str) -> str:
             return zone_resource(apex_from_text(name))
         except ZoneError as error:
             raise InputError(f"{text[:100]!r}: {error}") from None
-    raise InputError(f"{text[:100]!r} is none of zone:NAME, zone:*, keys:PREFIX, packets, cluster")
+    raise InputError(
+        f"{text[:100]!r} is not a resource: use zone:NAME, zone:*, keys:PREFIX, packets or cluster"
+    )
 
 
 def zone_resource(apex: bytes) -> str:
@@ -76,7 +83,7 @@ def zone_resource(apex: bytes) -> str:
 
 
 class Access(Caller):
-    """What one token allows. Its checks raise `HttpError` 403."""
+    """A caller with a scoped token. Failed checks raise `HttpError` 403."""
 
     is_limited = True
 
@@ -85,13 +92,14 @@ class Access(Caller):
         self.rights = rights
         readable = frozenset(rights.write + rights.edit + rights.read)
         self._allowed = {True: frozenset(rights.write), False: readable}
-        """The resources, by whether the request writes."""
+        """Accessible resources: the key is True for writes and False for reads."""
 
     def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
         write = request.method not in _READING
-        rights = {each.name: each.right for each in route.operation.parameters if each.right}
-        given = query_of(request, dict.fromkeys(rights, bytes), ignore_others=True)
-        match next((rights[name] for name in given), route.operation.right):
+        # A query parameter can require a different permission than its operation does.
+        rights = {param.name: param.right for param in route.operation.parameters if param.right}
+        present = query_of(request, dict.fromkeys(rights, bytes), ignore_others=True)
+        match next((rights[name] for name in present), route.operation.right):
             case Right.ANY_TOKEN:
                 pass
             case Right.KEY:
@@ -118,54 +126,60 @@ class Access(Caller):
             case Right.CLUSTER if not write:
                 self.need("cluster", write=False)
             case _:
-                raise self._refusal("use this route")
+                raise self._forbidden("use this route")
 
     def need(self, resource: str, *, write: bool) -> None:
         if not _includes(self._allowed[write], resource):
-            limited = _includes(self.rights.edit, resource)
-            raise self._refusal(f"{_verb(write)} {resource}" + limited * " as a whole, only some records")
+            action = f"{_verb(write)} {resource}"
+            if _includes(self.rights.edit, resource):
+                action += " as a whole, only some records"
+            raise self._forbidden(action)
 
     def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
         if not _includes(self.rights.edit, zone_resource(apex)):
             self.need(zone_resource(apex), write=True)
             return
-        for owner, kind in changed:
-            if not all(permits(self.rights.only, owner, rrtype) for rrtype in _types(kind)):
-                raise self._refusal(f"change {kind or 'all types'} at {name_to_text(owner)}")
+        for owner, type_name in changed:
+            if not all(permits(self.rights.only, owner, rrtype) for rrtype in _affected_types(type_name)):
+                raise self._forbidden(f"change {type_name or 'all types'} at {name_to_text(owner)}")
 
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
         self._need_ranges(map(one_key, keys), write=write)
 
     def _need_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
-        allowed = [under(each[5:].encode()) for each in self._allowed[write] if each.startswith("keys:")]
-        for wanted in ranges:
-            if not any(_contains(each, wanted) for each in allowed):
-                raise self._refusal(f"{_verb(write)} keys from {wanted.start[:100]!r} on")
+        allowed = [
+            under(resource.removeprefix("keys:").encode())
+            for resource in self._allowed[write]
+            if resource.startswith("keys:")
+        ]
+        for requested in ranges:
+            if not any(_contains(granted, requested) for granted in allowed):
+                raise self._forbidden(f"{_verb(write)} keys starting at {requested.start[:100]!r}")
 
     def _need_any(self, kind: str, *, write: bool) -> None:
-        """Check that there is a right for some resource of this kind, `keys` or `zone`."""
-        if not any(each.startswith(f"{kind}:") for each in self._allowed[write]):
-            raise self._refusal(f"{_verb(write)} any {kind}")
+        """Require access to at least one resource of a kind (`keys` or `zone`)."""
+        if not any(resource.startswith(f"{kind}:") for resource in self._allowed[write]):
+            raise self._forbidden(f"{_verb(write)} any {kind}")
 
-    def _refusal(self, what: str) -> HttpError:
-        return HttpError(403, "no_right", f"the token {self.name} may not {what}")
+    def _forbidden(self, action: str) -> HttpError:
+        return HttpError(403, "no_right", f"the token {self.name} may not {action}")
 
 
 def _includes(allowed: Collection[str], resource: str) -> bool:
     return resource in allowed or (resource.startswith("zone:") and ALL_ZONES in allowed)
 
 
-def _types(kind: str | None) -> tuple[int, ...]:
-    """Those that a change touches. Only a rule without types permits ANY."""
-    if kind is None:
+def _affected_types(type_name: str | None) -> tuple[int, ...]:
+    """Return the record types that a change affects. ANY is permitted only by a rule that lists no types."""
+    if type_name is None:
         return (ANY,)
-    return (A, AAAA) if kind.upper() == "ALIAS" else (read_type(kind),)
+    return (A, AAAA) if type_name.upper() == "ALIAS" else (read_type(type_name),)
 
 
-def _contains(allowed: KvRange, wanted: KvRange) -> bool:
-    if wanted.start < allowed.start:
+def _contains(allowed: KvRange, requested: KvRange) -> bool:
+    if requested.start < allowed.start:
         return False
-    return allowed.end is None or (wanted.end is not None and wanted.end <= allowed.end)
+    return allowed.end is None or (requested.end is not None and requested.end <= allowed.end)
 
 
 def _verb(write: bool) -> str:

@@ -1,7 +1,7 @@
-"""Tokens with limited rights in the cluster's settings, and `/v1/tokens`, which creates and revokes them.
+"""Scoped tokens, and the `/v1/tokens` routes that create, list and revoke them.
 
-A token is `<name>.<secret>`. The setting `token/<name>` has a hash of the secret, so neither the log nor a
-backup can be used to log in.
+A token has the format `<name>.<secret>`. The replicated setting `token/<name>` stores only a hash of the
+secret, so neither the Raft log nor a backup can be used to authenticate.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,62})", re.ASCII)
 _SECRET_BYTES: Final = 32
 
 
-class _Stored(msgspec.Struct, frozen=True):
+class _StoredToken(msgspec.Struct, frozen=True):
     hash: bytes
     rights: Rights
     created_s: int
     expires_s: int = 0
-    """0: never."""
+    """Expiry as a Unix time, or 0 if the token never expires."""
 
 
 class NewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The resources that the token may read, and those that it may also write."""
+    """A request to create a token with read or read-write access to the listed resources."""
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     expires_in_s: Annotated[int, msgspec.Meta(ge=0, le=TOKEN_EXPIRES_S)] = 0
-    """0: never."""
+    """Lifetime in seconds, or 0 for no expiry."""
     only: tuple[str, ...] = ()
-    """Names and types that it may change in its zones, as `NAME TYPE,TYPE`; empty: everything."""
+    """Rules (`NAME TYPE,TYPE`) that restrict which records the token may change. Empty means all records."""
 
 
 class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -59,9 +59,9 @@ class TokenShown(msgspec.Struct, frozen=True, omit_defaults=True):
     created_s: int
     expires_s: int = 0
     token: str = ""
-    """Only in the answer to the request that created it."""
+    """The token itself. It is returned only once, on creation."""
     only: tuple[str, ...] = ()
-    admin: bool = False  # only of `self`: whoever asks may do everything
+    admin: bool = False  # Set only by `/v1/tokens/self`, when the caller has full access.
 
 
 class TokenList(msgspec.Struct, frozen=True):
@@ -72,11 +72,11 @@ class TokenRevoked(msgspec.Struct, frozen=True):
     name: str
 
 
-_decoder: Final = msgspec.json.Decoder(_Stored)
+_decoder: Final = msgspec.json.Decoder(_StoredToken)
 
 
 class Tokens:
-    """The tokens of the replica, and their routes. A token with limited rights may only ask for its own."""
+    """Validates scoped tokens against the local replica and serves the token routes."""
 
     def __init__(self, proposer: Proposer, settings: LmdbSettings, now_s: Callable[[], float]) -> None:
         self._proposer = proposer
@@ -84,13 +84,16 @@ class Tokens:
         self._settings = settings
 
     def find(self, bearer_untrusted: bytes) -> Access | None:
-        """The rights of a token; None if it isn't valid. Raises `NotReady` if this node can't tell yet."""
+        """Return the permissions of a token, or None if it is invalid.
+
+        Raises `NotReady` if this node doesn't have the cluster's data yet.
+        """
         name, _, secret = bearer_untrusted.decode("latin-1").partition(".")
         if not secret or not _NAME.fullmatch(name):
             return None
         require_data(self._proposer)
         value = self._settings.get(PREFIX + name)
-        stored = None if value is None else _read(value)
+        stored = None if value is None else _decode_token(value)
         if stored is None or not hmac.compare_digest(_hash(secret), stored.hash):
             return None
         expires_s = stored.expires_s or math.inf
@@ -106,42 +109,49 @@ class Tokens:
 
     async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        found = {name[len(PREFIX) :]: _read(value) for name, value in self._settings.under(PREFIX).items()}
-        return TokenList(tuple(_shown(name, stored) for name, stored in found.items() if stored is not None))
+        tokens = []
+        for setting, value in self._settings.under(PREFIX).items():
+            stored = _decode_token(value)
+            if stored is not None:
+                tokens.append(_token_info(setting[len(PREFIX) :], stored))
+        return TokenList(tuple(tokens))
 
     async def get_own(self, call: Call, name: str) -> TokenShown:
         if name == "self" and not call.caller.is_limited:
             return TokenShown(call.caller.name, (), (), 0, admin=True)
-        if name != "self" or not (stored := _read(self._settings.get(PREFIX + call.caller.name) or b"")):
-            raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all")
-        return _shown(call.caller.name, stored)
+        if name != "self" or not (
+            stored := _decode_token(self._settings.get(PREFIX + call.caller.name) or b"")
+        ):
+            raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all tokens")
+        return _token_info(call.caller.name, stored)
 
     async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
         if not _NAME.fullmatch(name):
-            raise InputError("a token's name has 1 to 63 characters: a-z, 0-9, - and _")
+            raise InputError("a token name must be 1 to 63 characters from a-z, 0-9, - and _")
         rights = checked_rights(body.read, body.write, body.only)
         if len(self._settings.under(PREFIX)) >= TOKENS:
-            raise HttpError(409, "too_many", f"there are {TOKENS} tokens; revoke one")
-        secret, now_s = secrets.token_urlsafe(_SECRET_BYTES), int(self._now_s())
+            raise HttpError(409, "too_many", f"the limit of {TOKENS} tokens is reached; revoke one first")
+        secret = secrets.token_urlsafe(_SECRET_BYTES)
+        now_s = int(self._now_s())
         expires_s = now_s + body.expires_in_s if body.expires_in_s else 0
-        stored = _Stored(_hash(secret), rights, now_s, expires_s)
+        stored = _StoredToken(_hash(secret), rights, now_s, expires_s)
         command = SettingPut(PREFIX + name, msgspec.json.encode(stored), only_if_absent=True)
         if not await propose_setting(self._proposer, command):
-            raise HttpError(409, "token_exists", f"there is a token {name}; revoke it first")
-        shown = _shown(name, stored, f"{name}.{secret}")
-        log.info("a token was created", access=name, read=shown.read, write=shown.write, only=shown.only)
-        return shown
+            raise HttpError(409, "token_exists", f"token {name} already exists; revoke it first")
+        info = _token_info(name, stored, f"{name}.{secret}")
+        log.info("token_created", access=name, read=info.read, write=info.write, only=info.only)
+        return info
 
     async def revoke(self, call: Call, name: str) -> TokenRevoked:
         command = SettingDelete(PREFIX + name)
         if not _NAME.fullmatch(name) or not await propose_setting(self._proposer, command):
-            raise HttpError(404, "not_found", f"there is no token {name[:63]}")
-        log.info("a token was revoked", access=name)
+            raise HttpError(404, "not_found", f"token {name[:63]} not found")
+        log.info("token_revoked", access=name)
         return TokenRevoked(name)
 
 
-def _read(value: bytes) -> _Stored | None:
-    """None if a later version has stored it in another form."""
+def _decode_token(value: bytes) -> _StoredToken | None:
+    """Decode a stored token. Return None if a newer version wrote it in an unknown format."""
     try:
         return _decoder.decode(value)
     except UNDECODABLE:
@@ -149,11 +159,11 @@ def _read(value: bytes) -> _Stored | None:
 
 
 def _hash(secret: str) -> bytes:
-    # The secret is random and long, so a quick hash is enough.
+    # The secret is long and random, so a fast hash is sufficient.
     return hashlib.sha256(secret.encode("latin-1", "replace")).digest()
 
 
-def _shown(name: str, stored: _Stored, token: str = "") -> TokenShown:
+def _token_info(name: str, stored: _StoredToken, token: str = "") -> TokenShown:
     rights = stored.rights
     write = rights.edit + rights.write
     return TokenShown(name, rights.read, write, stored.created_s, stored.expires_s, token, rights.only)

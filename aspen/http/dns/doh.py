@@ -1,9 +1,10 @@
-"""DNS over HTTPS (RFC 8484), and DNS as JSON. The answers are the same as over TCP.
+"""DNS over HTTPS (RFC 8484) and the JSON DNS API. Both give the same answers as DNS over TCP.
 
-`/dns-query` takes a message (GET `?dns=` in base64url, POST `application/dns-message`) or, as large public
-resolvers do, a name and type (`?name=&type=`); `/resolve` takes only the latter. `Accept` determines whether
-the answer is a message or JSON; the default is the form of the question. The status is 200 for every DNS
-answer, NXDOMAIN, REFUSED and SERVFAIL included.
+`/dns-query` accepts a wire-format query (GET with `?dns=` in base64url, or POST with
+`application/dns-message`). Like the large public resolvers, it also accepts `?name=&type=`, which is the only
+syntax of `/resolve`. The `Accept` header selects a wire-format or JSON response; by default the response
+matches the style of the request. Every DNS response has HTTP status 200, including NXDOMAIN, REFUSED and
+SERVFAIL.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from aspen.state.ports import Proposer
 DNS_MESSAGE: Final = "application/dns-message"
 DNS_JSON: Final = "application/dns-json"
 _JAVASCRIPT: Final = "application/x-javascript"
-"""An old name for DNS as JSON. In `Accept` it means `DNS_JSON`, as it does for iroh-dns-server."""
+"""A legacy media type for JSON responses. Like iroh-dns-server, we treat it as `DNS_JSON` in `Accept`."""
 
 _CONTENT_TYPES: Final = {
     DNS_JSON: DNS_JSON,
@@ -43,30 +44,31 @@ _CONTENT_TYPES: Final = {
     _JAVASCRIPT: JSON,
     DNS_MESSAGE: DNS_MESSAGE,
 }
-"""Values of `ct` → the answer's content type."""
+"""Maps each value of the `ct` parameter to the content type of the response."""
 _BASE64URL: Final = re.compile(rb"[A-Za-z0-9_-]*")
 _META_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
 _FLAGS: Final = {"TC": 0x200, "RD": 0x100, "RA": 0x80, "AA": 0x400, "AD": 0x20, "CD": 0x10}
-"""In octets 2 and 3 of a message."""
+"""Bit masks within the flags field (octets 2 and 3) of a DNS message."""
+_RCODE_MASK: Final = 0x0F
 _SECTIONS: Final = ("Answer", "Authority", "Additional")
 
 
 _doh: Final = partial(
     Operation,
-    says="The DNS answer, errors included.",
+    says="The DNS response, including DNS errors.",
     answer={DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
-    headers={"Cache-Control": "As long as the record that expires first."},
+    headers={"Cache-Control": "`max-age` is the lowest TTL in the response."},
     right=Right.PUBLIC,
     tag="dns",
 )
-_NOT_ACCEPTABLE: Final = {406: "`Accept` allows none of the forms an answer can have"}
-_IN_WORDS: Final = (
+_NOT_ACCEPTABLE: Final = {406: "`Accept` allows none of the supported response types."}
+_JSON_API_PARAMETERS: Final = (
     Parameter("name", "A domain name."),
-    Parameter("type", "A type's name or number; A if left out."),
+    Parameter("type", "The record type, by name or number. Defaults to A."),
     Parameter("do", "DNSSEC OK."),
     Parameter("cd", "Checking disabled."),
-    Parameter("ct", "The answer's content type.", schema={"enum": list(_CONTENT_TYPES)}),
-    Parameter("rd", "Whatever it says, texts in JSON have no quotes, as clients of iroh-dns-server expect."),
+    Parameter("ct", "The content type of the response.", schema={"enum": list(_CONTENT_TYPES)}),
+    Parameter("rd", "If present, with any value, TXT data in JSON is unquoted, as in iroh-dns-server."),
     Parameter("edns_client_subnet", "Ignored."),
     Parameter("random_padding", "Ignored."),
 )
@@ -75,25 +77,28 @@ _GET: Final = _doh(
     "DNS over HTTPS (RFC 8484)",
     errors=_NOT_ACCEPTABLE,
     parameters=(
-        Parameter("dns", "A DNS message in base64url; without it, a question in words.", bytes),
-        *_IN_WORDS,
+        Parameter("dns", "A DNS message in base64url. If it is omitted, `name` and `type` are used.", bytes),
+        *_JSON_API_PARAMETERS,
     ),
 )
 _POST: Final = _doh(
     "POST /dns-query",
     "DNS over HTTPS (RFC 8484)",
-    errors=_NOT_ACCEPTABLE | {413: "more than 65,535 octets", 415: f"the body is not {DNS_MESSAGE}"},
-    parameters=tuple(Parameter(each.name, "Ignored.") for each in _IN_WORDS),
+    errors=_NOT_ACCEPTABLE | {413: "The body exceeds 65,535 bytes.", 415: f"The body is not {DNS_MESSAGE}."},
+    parameters=tuple(Parameter(parameter.name, "Ignored.") for parameter in _JSON_API_PARAMETERS),
     body=Body({DNS_MESSAGE: BINARY}, 0),
 )
 _RESOLVE: Final = _doh(
-    "GET /resolve", "DNS by question and answer in words", errors=_NOT_ACCEPTABLE, parameters=_IN_WORDS
+    "GET /resolve",
+    "Query DNS by name and type (JSON API)",
+    errors=_NOT_ACCEPTABLE,
+    parameters=_JSON_API_PARAMETERS,
 )
 
 
 class DohRoutes:
     def __init__(self, answers: MessageAnswers, proposer: Proposer, client: ClientAddress) -> None:
-        """`client` knows the trusted proxies."""
+        """`client` determines the client's address, taking trusted proxies into account."""
         self._answers = answers
         self._client = client
         self._proposer = proposer
@@ -102,11 +107,11 @@ class DohRoutes:
         router.add({_GET: self.get, _POST: self.post, _RESOLVE: self.resolve})
 
     async def get(self, call: Call) -> web.StreamResponse:
-        """Answer a message in `dns`, or a name and type."""
+        """Answer the query given by the `dns` parameter, or by `name` and `type`."""
         if "dns" not in call.query:
             return await self.resolve(call)
         if "name" in call.query:
-            raise bad_query("give dns or name, not both")
+            raise bad_query("specify either dns or name, not both")
         message = _from_base64url(call.query["dns"])
         return await self._answer(call.request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
@@ -121,22 +126,25 @@ class DohRoutes:
         return await self._answer(request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
     async def resolve(self, call: Call) -> web.StreamResponse:
-        request, parameters = call.request, call.query
-        given = parameters.get("ct")
-        if given and given not in _CONTENT_TYPES:
-            raise bad_query(f"ct is one of {', '.join(_CONTENT_TYPES)}")
+        request = call.request
+        parameters = call.query
+        content_type = parameters.get("ct")
+        if content_type and content_type not in _CONTENT_TYPES:
+            raise bad_query(f"ct must be one of {', '.join(_CONTENT_TYPES)}")
         message = query_in_words(parameters)
-        offers = (_CONTENT_TYPES[given],) if given else (JSON, DNS_JSON, DNS_MESSAGE)
+        offers = (_CONTENT_TYPES[content_type],) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
         return await self._answer(request, message, offers, quotes="rd" not in parameters)
 
     async def _answer(
         self, request: Request, message: bytes, offers: tuple[str, ...], *, quotes: bool = True
     ) -> web.StreamResponse:
-        """Answer in the media type of `offers` that `Accept` prefers, by default the first. `quotes` as for
-        `json_of`."""
+        """Answer a DNS query in the media type from `offers` that `Accept` prefers, by default the first.
+
+        `quotes` is passed to `json_of`.
+        """
         media_type = offers[0] if len(offers) == 1 else preferred(request.headers.get("Accept"), offers)
         if media_type is None:
-            raise HttpError(406, "not_acceptable", f"the answer can be {', '.join(offers)}")
+            raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(offers)}")
         headers = freshness_headers(self._proposer)
         peer = (self._client.of(request), 0)
         reply = await self._answers.answer_in_time(message, packed_address(peer), peer)
@@ -149,30 +157,32 @@ class DohRoutes:
 
 
 def _from_base64url(text_untrusted: bytes) -> bytes:
-    """Decode a message in a URL (RFC 8484 §6). Padding is unusual there, and accepted."""
+    """Decode the `dns` parameter (RFC 8484 §6). Padding is unusual there, but is accepted."""
     text = text_untrusted.rstrip(b"=")
     if not text or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
-        raise bad_query("dns is not a message in base64url")
+        raise bad_query("dns is not valid base64url")
     return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
 
 
 def query_in_words(parameters: Query) -> bytes:
     """Build a query from `name`, `type`, `do` and `cd`. Raises `HttpError` 400."""
     if "name" not in parameters:
-        raise bad_query("the query has neither dns nor name")
+        raise bad_query("either dns or name is required")
     try:
         name = name_from_text(parameters.get("name", ""))
     except DnsWireError as error:
         raise HttpError(400, "bad_name", str(error)) from None
-    qtype = _qtype(parameters.get("type", "") or "A")
-    flags = _FLAGS["CD"] if _flag(parameters, "cd") else 0
-    dnssec_ok = wire.DNSSEC_OK if _flag(parameters, "do") else 0
+    qtype = _parse_qtype(parameters.get("type", "") or "A")
+    flags = _FLAGS["CD"] if _parse_flag(parameters, "cd") else 0
+    dnssec_ok = wire.DNSSEC_OK if _parse_flag(parameters, "do") else 0
+    # The header has ID 0, one question and one additional record (OPT).
     header = struct.pack(">HBBHHHH", 0, wire.FLAG_RD, flags, 1, 0, 0, 1)
-    opt = struct.pack(">BHHIH", 0, wire.OPT, 65_535, dnssec_ok, 0)  # so large that no answer is truncated
+    # Advertise the largest payload size, so that no response is truncated.
+    opt = struct.pack(">BHHIH", 0, wire.OPT, 65_535, dnssec_ok, 0)
     return header + name + struct.pack(">HH", qtype, wire.CLASS_IN) + opt
 
 
-def _qtype(text: str) -> int:
+def _parse_qtype(text: str) -> int:
     digits = _META_TYPE.fullmatch(text.upper())
     number = int(digits.group(1)) if digits else 0
     if 1 <= number <= 65_535:
@@ -185,20 +195,24 @@ def _qtype(text: str) -> int:
         raise HttpError(400, "bad_type", f"unknown record type {text[:40]!r}") from None
 
 
-def _flag(parameters: Query, name: str) -> bool:
+def _parse_flag(parameters: Query, name: str) -> bool:
     text = parameters.get(name, "false").lower()
     if text not in ("", "0", "1", "false", "true"):
-        raise bad_query(f"{name} is true or false")
+        raise bad_query(f"{name} must be true or false")
     return text in ("", "1", "true")
 
 
 def _cache_control(reply: bytes) -> str:
-    """How long HTTP caches may keep the answer (RFC 8484 §5.1): for the lowest TTL of its records; if there
-    are none, for the negative TTL (RFC 2308 §5); a failure not at all."""
-    rcode = reply[3] & 0x0F
+    """Return the `Cache-Control` value for a DNS response (RFC 8484 §5.1).
+
+    A positive answer is cacheable for the lowest TTL of its records, and a negative answer for the negative
+    TTL (RFC 2308 §5). Failures are not cacheable.
+    """
+    rcode = reply[3] & _RCODE_MASK
     if rcode not in (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN):
         return "no-store"
-    answers, ttls = wire.section_counts(reply)[1], []
+    answers = wire.section_counts(reply)[1]
+    ttls = []
     for index, record in enumerate(wire.read_records(reply, 2)):
         if index < answers:
             ttls.append(record.ttl)
@@ -209,7 +223,10 @@ def _cache_control(reply: bytes) -> str:
 
 
 def preferred(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:
-    """The offer that `Accept` prefers (RFC 9110 §12.5.1), the first of equals; None if it allows none."""
+    """Return the offer that `Accept` prefers (RFC 9110 §12.5.1), or None if it allows none of them.
+
+    Ties go to the earliest offer.
+    """
     if accept_untrusted is None or not accept_untrusted.strip():
         return offers[0]
     ranges: dict[str, float] = {}
@@ -219,9 +236,9 @@ def preferred(accept_untrusted: str | None, offers: Sequence[str]) -> str | None
         ranges.setdefault(DNS_JSON, ranges[_JAVASCRIPT])
 
     def quality(offer: str) -> float:
-        """That of the most specific range that covers the offer."""
+        """Return the q-value of the most specific media range that matches the offer."""
         covering = offer, offer.partition("/")[0] + "/*", "*/*"
-        return next((ranges[each] for each in covering if each in ranges), 0.0)
+        return next((ranges[media_range] for media_range in covering if media_range in ranges), 0.0)
 
     return max((offer for offer in offers if quality(offer) > 0), key=quality, default=None)
 
@@ -240,20 +257,25 @@ def _media_range(text: str) -> tuple[str, float]:
 
 
 def json_of(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
-    """Convert a reply of our own, which is valid, to the JSON of public resolvers (not that of RFC 8427):
-    `{"Status": 0, "TC": false, …, "Question": [{"name": "a.example.", "type": 1}], "Answer": [{"name":
-    "a.example.", "type": 1, "TTL": 60, "data": "192.0.2.1"}]}`. `data` is in master file format, but without
-    `quotes` the strings of a TXT are one text."""
+    """Convert one of our own responses, assumed valid, to the JSON format of public resolvers.
+
+    This is not the format of RFC 8427. For example:
+
+        {"Status": 0, "TC": false, ..., "Question": [{"name": "a.example.", "type": 1}],
+         "Answer": [{"name": "a.example.", "type": 1, "TTL": 60, "data": "192.0.2.1"}]}
+
+    `data` is in zone file format. If `quotes` is false, the strings of a TXT record are concatenated instead.
+    """
     questions, *counts = wire.section_counts(message)
     flags = int.from_bytes(message[2:4], "big")
-    said: dict[str, Any] = {"Status": flags & 0x0F}
-    said |= {name: bool(flags & bit) for name, bit in _FLAGS.items()}
-    said["Question"] = []
+    result: dict[str, Any] = {"Status": flags & _RCODE_MASK}
+    result |= {name: bool(flags & bit) for name, bit in _FLAGS.items()}
+    result["Question"] = []
     offset = HEADER_BYTES
     for _ in range(questions):
         name, offset = read_name(message, offset)
         number = int.from_bytes(message[offset : offset + 2], "big")
-        said["Question"].append({"name": name_to_text(name), "type": number})
+        result["Question"].append({"name": name_to_text(name), "type": number})
         offset += 4  # QTYPE and QCLASS
     comments: list[str] = []
     for section, count in zip(_SECTIONS, counts, strict=True):
@@ -261,27 +283,33 @@ def json_of(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
             record = wire.read_record(message, offset)
             offset = record.rdata_end
             if record.rrtype == wire.OPT:
-                said["Status"] |= record.ttl >> 24 << 4
+                # The top byte of the OPT record's TTL holds the upper bits of the extended RCODE.
+                result["Status"] |= record.ttl >> 24 << 4
                 comments += _extended_errors(message[record.rdata_start : record.rdata_end])
             else:
-                said.setdefault(section, []).append(_shown(message, record, quotes))
+                result.setdefault(section, []).append(_record_to_json(message, record, quotes))
     if comments:
-        said["Comment"] = "; ".join(comments)
-    return said
+        result["Comment"] = "; ".join(comments)
+    return result
 
 
-def _shown(message: bytes, record: wire.RecordView, quotes: bool) -> dict[str, object]:
+def _record_to_json(message: bytes, record: wire.RecordView, quotes: bool) -> dict[str, object]:
     try:
         rdata = wire.rdata_of(message, record)
     except DnsWireError:
         rdata = message[record.rdata_start : record.rdata_end]
-    data = _joined(rdata) if record.rrtype == wire.TXT and not quotes else format_rdata(record.rrtype, rdata)
+    data = (
+        _join_txt_strings(rdata)
+        if record.rrtype == wire.TXT and not quotes
+        else format_rdata(record.rrtype, rdata)
+    )
     return {"name": name_to_text(record.owner), "type": record.rrtype, "TTL": record.ttl, "data": data}
 
 
-def _joined(txt: bytes) -> str:
-    """The strings of a TXT record as one text."""
-    text, offset = b"", 0
+def _join_txt_strings(txt: bytes) -> str:
+    """Concatenate the strings of a TXT record."""
+    text = b""
+    offset = 0
     while offset < len(txt):
         end = offset + 1 + txt[offset]
         text += txt[offset + 1 : end]
@@ -290,7 +318,7 @@ def _joined(txt: bytes) -> str:
 
 
 def _extended_errors(options: bytes) -> Iterator[str]:
-    """Extended DNS errors (RFC 8914) as text."""
+    """Yield the Extended DNS Errors (RFC 8914) in EDNS options as text."""
     for code, body in wire.read_options(options):
         if code == wire.EDE_OPTION and len(body) >= 2:
             number = int.from_bytes(body[:2], "big")

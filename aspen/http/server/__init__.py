@@ -1,1 +1,1 @@
-"""The HTTP server: listeners, connections, HTTP/2, requests and the routes' own description."""
+"""The HTTP server: listeners, HTTP/1.1 and HTTP/2 connections, request parsing, routing and OpenAPI."""

@@ -1,7 +1,8 @@
-"""JSON answers, and the answer to each exception: a status and `{"error": code, "reason": text}`.
+"""JSON responses, and the mapping from exceptions to error responses.
 
-Errors of the client are 4xx, what the cluster can't do at the moment is 503 with `Retry-After`, and only bugs
-are 500. `reason` is for people; `error` is for programs and doesn't change.
+An error body is `{"error": code, "reason": text}`. `error` is a stable, machine-readable code, and `reason`
+is a human-readable message. Client errors are 4xx, temporary cluster failures are 503 with `Retry-After`, and
+only bugs are 500.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _HIDDEN_BY_CLIENTS: Final = frozenset({400, 413, 424})
 def json_response(
     value: object, *, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> web.Response:
-    """`value` as JSON; bytes in it are base64 (RFC 4648 §4)."""
+    """Return `value` as a JSON response. Bytes are encoded as base64 (RFC 4648 §4)."""
     headers = {"Content-Type": JSON, **(headers or {})}
     return web.Response(body=msgspec.json.encode(value), status=status, headers=headers)
 
@@ -31,14 +32,14 @@ def json_response(
 def problem(
     status: int, code: str, reason: str, headers: Mapping[str, str] | None = None, **details: object
 ) -> web.Response:
-    """An error's answer. One of 503 says when to try again."""
+    """Return an error response. A 503 includes `Retry-After`."""
     if status == 503:
         headers = {**_RETRY, **(headers or {})}
     return json_response({"error": code, "reason": reason, **details}, status=status, headers=headers)
 
 
 def raw_problem(status: int, code: str, reason: str) -> bytes:
-    """An error answer as bytes, for a connection that will be closed without a parsed request."""
+    """Serialize an error response for a connection that is being closed without a parsed request."""
     body = msgspec.json.encode({"error": code, "reason": reason})
     head = (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {JSON}\r\n"
@@ -48,21 +49,24 @@ def raw_problem(status: int, code: str, reason: str) -> bytes:
 
 
 def in_powerdns_form(response: web.Response) -> web.Response:
-    """An error's answer for clients of PowerDNS: `{"error": text}`. They show the text of a 422 only."""
-    told = msgspec.json.decode(cast(bytes, response.body))
-    body = {"error": told["reason"]}
-    if len(mistakes := told.get("mistakes", ())) > 1:
-        body["errors"] = [each["reason"] for each in mistakes]
+    """Convert an error response to the PowerDNS format, `{"error": text}`.
+
+    PowerDNS clients display the text only for status 422, so several other statuses are mapped to it.
+    """
+    original = msgspec.json.decode(cast(bytes, response.body))
+    body = {"error": original["reason"]}
+    if len(record_errors := original.get("mistakes", ())) > 1:
+        body["errors"] = [error["reason"] for error in record_errors]
     response.body = msgspec.json.encode(body)
-    if told["error"] == "no_operator":
+    if original["error"] == "no_operator":
         response.set_status(401)
-    elif told["error"] == "no_right" or response.status in _HIDDEN_BY_CLIENTS:
+    elif original["error"] == "no_right" or response.status in _HIDDEN_BY_CLIENTS:
         response.set_status(422)
     return response
 
 
 def answer_to(error: errors.AspenError) -> web.Response:
-    """The answer to an exception. `InvariantViolation` is a bug, and must not be passed."""
+    """Return the error response for an exception. Don't pass `InvariantViolation`, which indicates a bug."""
     match error:
         case errors.HttpError():
             response = problem(error.status, error.code, str(error), error.headers, **error.details)

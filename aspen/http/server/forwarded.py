@@ -1,7 +1,7 @@
-"""Finds the client's address behind proxies (RFC 7239; `X-Forwarded-For`).
+"""Determines the client's address behind proxies, from `Forwarded` (RFC 7239) or `X-Forwarded-For`.
 
-Any client can send these headers. They count only if the connection comes from a trusted proxy, and are read
-from the right: the first address that isn't a trusted proxy's is the client's.
+Any client can send these headers, so they are used only on connections from a trusted proxy. They are read
+from right to left, and the first address that is not a trusted proxy is the client.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from aspen.limits import RATE_LIMIT_PEERS
 Network = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
 
-# A `for` parameter of a `Forwarded` element, its value a token or a quoted string (RFC 7239 §4).
+# The `for` parameter of a `Forwarded` element. Its value is a token or a quoted string (RFC 7239 §4).
 _FOR: Final = re.compile(r'(?:^|;)\s*for\s*=\s*("(?:[^"\\]|\\.)*"|[^;,\s"]*)\s*(?=;|$)', re.IGNORECASE)
 
 
@@ -29,22 +29,22 @@ class ClientAddress:
         self._trusted = tuple(trusted)
 
     def of(self, request: web.BaseRequest) -> str:
-        """The client's IP address as text: that of the connection, unless a trusted proxy names another."""
+        """Return the client's IP address: the peer address, unless a trusted proxy reports another one."""
         peer = request.transport.get_extra_info("peername") if request.transport is not None else None
         if not isinstance(peer, tuple):
             return "0.0.0.0"  # noqa: S104  (the connection is closed)
         return self.behind(peer[0], request.headers)
 
     def behind(self, host: str, headers: MultiMapping[str]) -> str:
-        """The same for a connection from `host` and the headers of a request."""
+        """Return the client's IP address, given the peer address `host` and the request headers."""
         address = parse_address(host) if self._trusted else None
         if address is None or not self._trusts(address):
-            return _plain(host)
+            return _unmap_ipv4(host)
         for hop in _hops(headers):
-            before = parse_address(hop)
-            if before is None:  # "unknown", hidden or malformed: use the proxy's own address
+            hop_address = parse_address(hop)
+            if hop_address is None:  # The hop is "unknown", obfuscated or malformed: use the proxy's address.
                 break
-            address = before
+            address = hop_address
             if not self._trusts(address):
                 break
         return str(address)
@@ -53,16 +53,16 @@ class ClientAddress:
         return any(address in network for network in self._trusted)
 
 
-def _plain(host: str) -> str:
-    """An address of the socket, without IPv6's form of IPv4 addresses."""
+def _unmap_ipv4(host: str) -> str:
+    """Convert an IPv4-mapped IPv6 address to IPv4. Other addresses are returned in their usual notation."""
     return str(parse_address(host) or host) if ":" in host else host
 
 
 def _hops(headers: MultiMapping[str]) -> Iterator[str]:
-    """The addresses in the headers, the nearest proxy's first."""
+    """Yield the addresses in the forwarding headers, nearest hop first."""
     forwarded = headers.getall("Forwarded", ())
     if forwarded:
-        for element in reversed(_elements(", ".join(forwarded))):
+        for element in reversed(_split_elements(", ".join(forwarded))):
             match = _FOR.search(element)
             yield match[1] if match is not None else "unknown"
     else:
@@ -70,9 +70,11 @@ def _hops(headers: MultiMapping[str]) -> Iterator[str]:
         yield from reversed(listed.split(","))
 
 
-def _elements(text: str) -> list[str]:
+def _split_elements(text: str) -> list[str]:
     """Split at commas outside quoted strings."""
-    elements, quoted, start = [], False, 0
+    elements = []
+    quoted = False
+    start = 0
     for position, character in enumerate(text):
         if character == '"':
             quoted = not quoted

@@ -1,8 +1,8 @@
-"""The HTTP listeners of a node, and the way of a request through one: `Listener._answer`.
+"""The HTTP listeners of a node. `Listener._answer` is the entry point for each request.
 
-The public listener serves the routes that are open to anyone (the pkarr relay, DoH, health). It also serves
-the admin routes if it listens on loopback or a token protects them; otherwise they have a listener of their
-own. The HTTPS listener serves the public routes, and the admin routes if a token protects them.
+The public listener serves the unauthenticated routes: the pkarr relay, DoH and health checks. Unless there is
+a separate admin listener, it also serves the admin routes, provided that it is bound to loopback or an admin
+token is set. The HTTPS listener works the same way, except that its admin routes always require a token.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ log = structlog.get_logger("aspen.http")
 
 Address = tuple[str, int]
 
-_EXPOSED: Final = ", ".join(
+_CORS_EXPOSED_HEADERS: Final = ", ".join(
     (
         "ETag",
         "Retry-After",
@@ -68,61 +68,61 @@ _PREFLIGHT_SECONDS: Final = "86400"
 DOCUMENT_PATH: Final = "/openapi.json"
 DASHBOARD_PATH: Final = "/ui"
 _POWERDNS_PATH: Final = re.compile(r"/api(/|$)")
-_ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. {DOCUMENT_PATH} tells what it serves here.\n"
-_ELSEWHERE: Final = "admin routes aren't served at this address: ask the node at its admin_addr, or set one"
+_ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. See {DOCUMENT_PATH} for the available routes.\n"
+_ADMIN_NOT_HERE: Final = "admin routes aren't served at this address: use the node's admin_addr, or set one"
 _DOCUMENT_OPERATION: Final = Operation(
     f"GET {DOCUMENT_PATH}",
     "This document",
-    "OpenAPI 3.1, of the routes that this listener serves.",
+    "An OpenAPI 3.1 description of the routes that this listener serves.",
     {JSON: {"type": "object"}},
     right=Right.PUBLIC,
     tag="about",
 )
-_READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_READ_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _PROBES: Final = frozenset({"/healthz", "/healthcheck", "/readyz"})
-"""They are answered even under overload. Otherwise a load balancer would move the load to the other nodes."""
+"""Health probes are answered even under overload, or a load balancer would overload the other nodes too."""
 _HEADERS: Final = {"Server": SERVER_NAME}
 _PUBLIC_HEADERS: Final = {
     **_HEADERS,
     "Access-Control-Allow-Origin": "*",
-    "Access-Control-Expose-Headers": _EXPOSED,
+    "Access-Control-Expose-Headers": _CORS_EXPOSED_HEADERS,
 }
 _ALPN: Final = ("h2", "http/1.1")
-_PATH_CHARS: Final = 200  # in the log
+_PATH_CHARS: Final = 200  # Paths are truncated to this length in the log.
 
 
 class Https(NamedTuple):
-    """Where HTTPS listens; `context` makes a TLS context that offers the application protocols given."""
+    """Settings of the HTTPS listener. `context` builds a TLS context for the given ALPN protocols."""
 
     address: Address
     context: Callable[..., ssl.SSLContext]
     choose: Choose | None = None
-    """Contexts for ACME authorities, which only look at the certificate."""
+    """Selects the TLS context for a CA's ACME validation connection, which only inspects the certificate."""
 
 
 class Tracing:
-    """Gives each request an id and logs slow requests, for all listeners of a node.
+    """Assigns request IDs and logs slow requests, for all listeners of a node.
 
-    The answer's `X-Request-Id` is the client's if it has sent a valid one, and otherwise generated. A
-    client's id is also sent through the Raft log to all members (`telemetry/tracing.py`), and its request is
-    logged. Any client can send ids, so there is a limit per second.
+    The response carries the client's `X-Request-Id` if that is valid, and otherwise a generated ID. A request
+    with a client-supplied ID is logged, and the ID is propagated to all members through the Raft log (see
+    `telemetry/tracing.py`). Any client can send IDs, so this is rate-limited.
     """
 
     def __init__(self, slow: SlowLog) -> None:
         self.slow = slow
         self.ids = RequestIds(os.urandom(4).hex())
-        self._carried = RateLimiter(Rate(TRACES_PER_S, TRACES), peers=1)
+        self._propagation_limiter = RateLimiter(Rate(TRACES_PER_S, TRACES), peers=1)
 
-    def begin(self, given_untrusted: str | None) -> Trace:
-        """Begin the trace of a request, which may have an id."""
-        request_id, given = self.ids.of(given_untrusted)
-        carried = given and self._carried.take(None, time.monotonic()) == 0
+    def begin(self, request_id_untrusted: str | None) -> Trace:
+        """Start tracing a request, given the value of its `X-Request-Id` header."""
+        request_id, is_from_client = self.ids.of(request_id_untrusted)
+        carried = is_from_client and self._propagation_limiter.take(None, time.monotonic()) == 0
         trace = Trace(request_id, carried, time.monotonic())
         CURRENT.set(trace)
         return trace
 
     def answered(self, trace: Trace, method: str, path: str, status: int) -> None:
-        """Log the request if it was slow or the client has sent an id. Not called for streams."""
+        """Log the request if it was slow or has a client-supplied ID. This is not called for streams."""
         now_s = time.monotonic()
         elapsed_s = now_s - trace.began_s
         slow = elapsed_s - trace.streamed_s >= self.slow.threshold_s
@@ -136,13 +136,13 @@ class Tracing:
             "stages_ms": trace.stages_ms(now_s),
         }
         if trace.carried:
-            log.info("request answered", ms=round(elapsed_s * 1000, 1), **details)
+            log.info("request_answered", ms=round(elapsed_s * 1000, 1), **details)
         if slow:
             self.slow.note("http", elapsed_s, **details)
 
 
 class Listener:
-    """One listening socket and the routes it serves, by TLS if it is given `context`."""
+    """One listening socket and the routes that it serves. It uses TLS if `context` is given."""
 
     def __init__(
         self,
@@ -156,15 +156,15 @@ class Listener:
         admin: bool,
         pool: ConnectionPool[OpenConnection] | None = None,
     ) -> None:
-        """Only with `admin` does it serve the admin routes."""
-        self._all = router
+        """The admin routes of `router` are served only if `admin` is true."""
+        self._all_routes = router
         self._router = router.only(public=True, admin=admin)
         self._tracing = tracing or Tracing(SlowLog())
         self._document = b""
         self._document_lock = asyncio.Lock()
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
-        self.service = HttpService(self._answer, self._take_usual_put, limits, pool)
+        self.service = HttpService(self._answer, self._try_fast_put, limits, pool)
         self._acceptor = Acceptor(self._protocol)
         self.tls: TlsListener | None = None
         if context is not None:
@@ -177,39 +177,40 @@ class Listener:
         try:
             self.address = (self.tls or self._acceptor).start(bound or bind_tcp(host, port))
         except OSError as error:
-            kind = "HTTP" if self.tls is None else "HTTPS"
-            raise ConfigError(f"{kind} can't listen on {host}:{port}: {error}") from None
+            scheme = "HTTP" if self.tls is None else "HTTPS"
+            raise ConfigError(f"{scheme} can't listen on {host}:{port}: {error}") from None
         self.service.sweep()
 
     async def close(self) -> None:
-        """Accept no more connections, wait a limited time for requests, then close all connections."""
+        """Stop accepting connections, give running requests time to finish, then close all connections."""
         self._acceptor.close()
         if self.tls is not None:
             await self.tls.close()
         await self.service.close()
 
     async def _get_document(self, call: Call) -> web.StreamResponse:
-        async with self._document_lock:  # Building it takes a third of a second, so requests share that.
+        async with self._document_lock:  # Building takes a third of a second, so do it only once.
             if not self._document:
-                made = await asyncio.to_thread(document, self._router.handlers, version=__version__)
-                self._document = msgspec.json.encode(made)
+                openapi = await asyncio.to_thread(document, self._router.handlers, version=__version__)
+                self._document = msgspec.json.encode(openapi)
         return web.Response(body=self._document, content_type=JSON)
 
     def _protocol(self, alpn: str | None = None) -> asyncio.Protocol:
-        """For a new connection, by its negotiated application protocol."""
+        """Create the protocol for a new connection, based on the result of ALPN."""
         return Http2Connection(self.service) if alpn == "h2" else HttpConnection(self.service)
 
-    # --- one request --------------------------------------------------------------------------
+    # --- request handling ---------------------------------------------------------------------
 
-    def _take_usual_put(self, connection: HttpConnection, put: UsualPut) -> bool:
-        """As `_answer`, without a handler. Returns whether `connection.answer_put` will be called."""
-        take, service = self._all.take_usual_put, self.service
+    def _try_fast_put(self, connection: HttpConnection, put: UsualPut) -> bool:
+        """Offer a PUT to the fast path. Return True if it is accepted; `connection.answer_put` follows."""
+        take = self._all_routes.take_usual_put
+        service = self.service
         if take is None:
             return False
         trace = Trace(self._tracing.ids.new(), False, time.monotonic(), client=Presence(connection))
         answer = partial(self._answer_put, connection, put.path, trace)
         if service.in_flight >= service.limits.in_flight:
-            # Under overload, a refusal must cost less than the PUT would.
+            # Under overload, rejecting a PUT must be cheaper than handling it.
             asyncio.get_running_loop().call_soon(answer, _overloaded(service))
             return True
         return take(put, connection.host, trace, answer)
@@ -219,39 +220,44 @@ class Listener:
     ) -> None:
         if error is None:
             status = 204
-            octets = _done(time.time() // 1, path.startswith("/pkarr/")) % trace.request_id.encode()
+            octets = (
+                _fast_put_response(time.time() // 1, path.startswith("/pkarr/")) % trace.request_id.encode()
+            )
         else:
             if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
                 response = answer_to(error)
             else:
-                response = _answer_to_bug("PUT", connection, error, path, trace.request_id)
+                response = _internal_error_response("PUT", connection, error, path, trace.request_id)
             headers = {**_PUBLIC_HEADERS, HEADER: trace.request_id}
-            status, octets = response.status, octets_of(response, "HTTP/1.1", headers)
+            status = response.status
+            octets = octets_of(response, "HTTP/1.1", headers)
         self._tracing.answered(trace, "PUT", path, status)
         connection.answer_put(octets)
 
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
         path = target_of(request)[0]
-        found, powerdns = self._router.find(path), _POWERDNS_PATH.match(path)
-        if powerdns and found is not None and found[0].public:
-            found = None  # only `/{key}` has matched
+        matched = self._router.find(path)
+        powerdns = _POWERDNS_PATH.match(path)
+        if powerdns and matched is not None and matched[0].public:
+            matched = None  # Only the pkarr relay's catch-all `/{key}` matched.
         trace = self._tracing.begin(request.headers.get(HEADER))
-        headers = _PUBLIC_HEADERS if found is not None and found[0].public else _HEADERS
+        headers = _PUBLIC_HEADERS if matched is not None and matched[0].public else _HEADERS
         exchange.answer_headers = {**headers, HEADER: trace.request_id}
-        if request.method not in _READING:
+        if request.method not in _READ_METHODS:
             trace.client = Presence(exchange)
         try:
-            if found is None:
-                raise HttpError(404, "not_found", "there is nothing at this path")
-            response = await self._handle(request, exchange, *found)
+            if matched is None:
+                raise HttpError(404, "not_found", "no such route")
+            response = await self._handle(request, exchange, *matched)
         except InvariantViolation:
             raise
         except AspenError as error:
             response = answer_to(error)
         except Exception as error:
-            response = _answer_to_bug(request.method, exchange, error, path, trace.request_id)
-        if response.status == 404 and (found is None or found[1] == (path[1:],)):  # at most `/{key}` matched
-            response = self._instead_of_nothing(request, path) or response
+            response = _internal_error_response(request.method, exchange, error, path, trace.request_id)
+        if response.status == 404 and (matched is None or matched[1] == (path[1:],)):
+            # Either no route matched, or only the catch-all `/{key}` did.
+            response = self._explain_not_found(request, path) or response
         if response.status >= 400 and powerdns and isinstance(response, web.Response):
             response = in_powerdns_form(response)
         trace.client = None
@@ -259,16 +265,16 @@ class Listener:
             self._tracing.answered(trace, request.method, path, response.status)
         return response
 
-    def _instead_of_nothing(self, request: Request, path: str) -> web.Response | None:
-        """For those who only know the address, and those who look for admin routes."""
+    def _explain_not_found(self, request: Request, path: str) -> web.Response | None:
+        """Return something more helpful than a plain 404 for `/` and for admin routes served elsewhere."""
         if path == "/":
             dashboard = self._router.find(DASHBOARD_PATH)
             has_page = dashboard is not None and not dashboard[0].public and self._guard.shows_pages(request)
             if has_page and "text/html" in request.headers.get("Accept", ""):
                 return web.Response(status=302, headers={"Location": DASHBOARD_PATH[1:] + "/"})
             return web.Response(text=_ROOT_TEXT)
-        found = self._all.find(path)
-        return None if found is None or found[0].public else problem(404, "not_found", _ELSEWHERE)
+        matched = self._all_routes.find(path)
+        return None if matched is None or matched[0].public else problem(404, "not_found", _ADMIN_NOT_HERE)
 
     async def _handle(
         self, request: Request, exchange: Exchange, resource: Resource, in_path: tuple[str, ...]
@@ -285,10 +291,8 @@ class Listener:
             caller = self._guard.check(request, route.operation)
             caller.check(route, request, in_path)
             if method in resource.routes:
-                answering = route.answer(request, in_path, caller)
-                return await (
-                    self._guard.using(caller, exchange, answering) if caller.is_valid else answering
-                )
+                response = route.answer(request, in_path, caller)
+                return await (self._guard.using(caller, exchange, response) if caller.is_valid else response)
         finally:
             service.in_flight -= 1
         allow = resource.allow
@@ -300,43 +304,45 @@ class Listener:
                 "Access-Control-Max-Age": _PREFLIGHT_SECONDS,
             }
             return web.Response(status=204, headers=cors)
-        raise HttpError(405, "method_not_allowed", f"{method} is not for this path", headers={"Allow": allow})
+        raise HttpError(
+            405, "method_not_allowed", f"{method} is not allowed for this path", headers={"Allow": allow}
+        )
 
 
 def _overloaded(service: HttpService) -> HttpError:
-    return HttpError(503, "overloaded", f"{service.limits.in_flight} requests are being answered; try again")
+    return HttpError(503, "overloaded", f"{service.limits.in_flight} requests are in progress; try again")
 
 
 @lru_cache(2)
-def _done(_second: float, is_iroh_path: bool) -> bytes:
-    """The answer to a fast-path PUT in this second, with `%s` for the request id.
+def _fast_put_response(_second: float, is_iroh_path: bool) -> bytes:
+    """Return the 204 response to a fast-path PUT, with `%s` for the request ID. It is cached for a second.
 
-    `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so its count is 0.
+    `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so it reports 0 DHT nodes.
     """
     count = {} if is_iroh_path else {STORED_NODES: "0"}
     return octets_of(web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, **count, HEADER: "%s"})
 
 
-def _answer_to_bug(
+def _internal_error_response(
     method: str, exchange: Exchange, error: Exception, path: str, request_id: str
 ) -> web.Response:
-    ended = exchange.is_closing()
+    is_disconnected = exchange.is_closing()
     if isinstance(error, ConnectionResetError):
-        ended = Presence(exchange).is_gone()  # the transport may not have noticed yet
-    if isinstance(error, OSError) and ended:
-        return problem(400, "bad_request", "the connection ended")  # not a bug, and no client reads it
+        is_disconnected = Presence(exchange).is_gone()  # The transport may not have noticed yet.
+    if isinstance(error, OSError) and is_disconnected:
+        return problem(400, "bad_request", "the connection was closed")  # Not a bug; no client reads this.
     log.error(
-        "a request failed",
+        "request_failed",
         method=method,
         path=path[:_PATH_CHARS],
         request_id=request_id,
         exc_info=error,
     )
-    return problem(500, "internal", "an internal error; it is in the log")
+    return problem(500, "internal", "internal error; see the server log")
 
 
 class HttpServer:
-    """All listeners of a node. Add routes to `router`, then `start` it."""
+    """All HTTP listeners of a node. Add routes to `router`, then call `start`."""
 
     def __init__(
         self,
@@ -349,9 +355,9 @@ class HttpServer:
         sockets: GivenSockets = NO_SOCKETS,
         slow: SlowLog,
     ) -> None:
-        """`sockets` from systemd replace the addresses given.
+        """Sockets passed by systemd (`sockets`) override the configured addresses.
 
-        Raises `ConfigError` for a separate admin listener that is open to the network and has no token.
+        Raises `ConfigError` if a separate admin listener would be exposed to the network without a token.
         """
         listen = sockets.address("http") or listen
         admin_listen = sockets.address("admin") or admin_listen
@@ -367,22 +373,22 @@ class HttpServer:
         self._https = https
         self._limits = limits
         self.pool = new_pool(limits)
-        """The connections of the public listeners. The admin listener has a pool of its own."""
+        """The connections of the public listeners. The admin listener has a separate pool."""
         self._sockets = sockets
         self.tracing = Tracing(slow)
         self._listeners: list[Listener] = []
 
     async def start(self) -> None:
-        """Start all listeners, or none. Raises `ConfigError`."""
-        make = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
-        plan = [("http", self._listen, make(admin=self._admin_on_public, pool=self.pool))]
+        """Start all listeners. If any fails, close the others and raise `ConfigError`."""
+        new_listener = partial(Listener, self.router, self.guard, self._limits, tracing=self.tracing)
+        plan = [("http", self._listen, new_listener(admin=self._admin_on_public, pool=self.pool))]
         if self._admin_listen is not None:
             admin_pool = new_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
-            plan.append(("admin", self._admin_listen, make(admin=True, pool=admin_pool)))
+            plan.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
             admin = self._admin_listen is None and self.guard.asks_for_token
-            secure = make(https.context, choose=https.choose, admin=admin, pool=self.pool)
+            secure = new_listener(https.context, choose=https.choose, admin=admin, pool=self.pool)
             plan.append(("https", https.address, secure))
         try:
             for name, address, listener in plan:
@@ -392,7 +398,7 @@ class HttpServer:
             await self.close()
             raise
         if self.admin_address is None:
-            log.warning("admin routes are not served: the listener is not loopback and no token is set")
+            log.warning("admin_routes_disabled", reason="the listener is not loopback and no token is set")
 
     @property
     def is_open(self) -> bool:
@@ -400,12 +406,12 @@ class HttpServer:
 
     @property
     def address(self) -> Address:
-        """The public listener's address as bound."""
+        """The address that the public listener is bound to."""
         return self._listeners[0].address
 
     @property
     def admin_address(self) -> Address | None:
-        """The address that serves the admin routes, if any does."""
+        """The address that serves the admin routes, or None if they are disabled."""
         if self._admin_listen is not None:
             return self._listeners[1].address
         return self._listeners[0].address if self._admin_on_public else None

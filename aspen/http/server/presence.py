@@ -1,9 +1,10 @@
-"""Checks before a write whether its client is still connected.
+"""Checks that a client is still connected before its write is executed.
 
-A client that gave up has closed its connection. The operating system knows this even before this process has
-read of it. A client that has closed only its sending side looks the same, but still waits for its answer (RFC
-9112 §9.6). The two react differently to data: the system of the first refuses it, that of the second
-acknowledges it. So the first byte of the answer, which is the same for every answer, is sent early.
+A client that has timed out closes its connection, and the kernel knows this before our process reads the EOF.
+However, a client that has only closed its sending side looks the same, and it is still waiting for a response
+(RFC 9112 §9.6). The two differ in how they react to data: a closed socket replies with a reset, while a
+half-closed one acknowledges it. So we probe by sending the first byte of the response early, which is
+possible because every response starts with the same byte.
 """
 
 from __future__ import annotations
@@ -17,64 +18,69 @@ from aspen.http.server.connection import Exchange
 from aspen.limits import HTTP_PRESENCE_MS
 
 _FIRST_BYTE: Final = b"H"
-"""Of `HTTP/1.1 200 OK`. No answer to a write is sent before the write begins."""
+"""The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""
 _POLL_S: Final = 0.002
 _TCP_INFO: Final = struct.Struct("=B119xQ")
-"""State and acknowledged bytes in Linux's `tcp_info`."""
+"""Extracts the state and the acknowledged byte count from Linux's `tcp_info`."""
 _ESTABLISHED: Final = 1
 _CLOSE_WAIT: Final = 8
 """The client has closed its sending side."""
 
 
-class _Tcp(NamedTuple):
+class _TcpInfo(NamedTuple):
     state: int = 0
     acknowledged: int = 0
-    """Bytes."""
+    """The number of bytes that the peer has acknowledged."""
 
 
 class Presence:
+    """Detects whether the client of one request has disconnected."""
+
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
         self._half_closed = False
 
     def has_closed(self) -> bool:
-        """As far as this process has read. That takes no system call."""
+        """Return True if this process has already seen the client close. This needs no system call."""
         return self._exchange.sends_no_more or self._exchange.is_closing()
 
     def is_gone(self) -> bool:
-        """Whether the client has disconnected. Until `check`, this is also true if it has only closed its
-        sending side."""
-        state = self._look().state
+        """Return True if the client has disconnected.
+
+        A half-closed client also counts as disconnected until `check` has probed it.
+        """
+        state = self._tcp_info().state
         return state != _ESTABLISHED and not (self._half_closed and state == _CLOSE_WAIT)
 
     async def check(self) -> None:
-        """Raises `ConnectionResetError` if the client has disconnected."""
+        """Raise `ConnectionResetError` if the client has disconnected."""
         if self.is_gone():
-            # With TLS, HTTP/2 included, a client can't close one side only.
-            plain = self._exchange.get_extra_info("sslcontext") is None and self._look().state == _CLOSE_WAIT
-            if not plain or not await self._acknowledges():
-                raise ConnectionResetError("the client has disconnected: the write was not begun")
+            # A TLS client, and so any HTTP/2 client, can't half-close.
+            is_plaintext = self._exchange.get_extra_info("sslcontext") is None
+            may_be_half_closed = is_plaintext and self._tcp_info().state == _CLOSE_WAIT
+            if not may_be_half_closed or not await self._probe():
+                raise ConnectionResetError("the client has disconnected: the write was not started")
             self._half_closed = True
 
-    async def _acknowledges(self) -> bool:
-        """Whether the client's system acknowledges the first byte of the answer."""
-        before = self._look().acknowledged
+    async def _probe(self) -> bool:
+        """Send the first byte of the response, and return True if the client acknowledges it."""
+        before = self._tcp_info().acknowledged
         self._exchange.write(_FIRST_BYTE)
         self._exchange.sent_ahead = len(_FIRST_BYTE)
         for _ in range(int(HTTP_PRESENCE_MS / 1_000 / _POLL_S)):
-            tcp = self._look()
+            tcp = self._tcp_info()
             if tcp.state != _CLOSE_WAIT or tcp.acknowledged > before:
                 return tcp.state == _CLOSE_WAIT
             await asyncio.sleep(_POLL_S)
         return False
 
-    def _look(self) -> _Tcp:
+    def _tcp_info(self) -> _TcpInfo:
         transport = self._exchange.transport
         if transport is None or transport.is_closing():
-            return _Tcp()
+            return _TcpInfo()
         try:
             option = socket.TCP_INFO
-            told = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO.size)
-            return _Tcp(*_TCP_INFO.unpack(told))
+            raw = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO.size)
+            return _TcpInfo(*_TCP_INFO.unpack(raw))
         except (AttributeError, OSError, struct.error):
-            return _Tcp(_ESTABLISHED)  # not Linux
+            return _TcpInfo(_ESTABLISHED)  # not Linux

@@ -1,8 +1,8 @@
-"""Reads a request's target, query and body, each within bounds.
+"""Parses a request's target, query string and body, enforcing size and time limits.
 
-Targets are read as sent (RFC 9112 §3.2), so that paths and queries can contain any bytes in percent escapes;
-`aiohttp` would normalise the URL. A body is refused by its `Content-Length` before a byte is read, or if it
-is chunked at the first byte over the limit.
+The target is read in raw form (RFC 9112 §3.2) rather than as aiohttp's normalized URL, so that paths and
+queries can contain arbitrary percent-encoded bytes. An oversized body is rejected from its `Content-Length`
+before anything is read or, if it is chunked, as soon as it exceeds the limit.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from aspen.operations import NUMBER_MAX, Parameter
 from aspen.state.ports import Proposer
 
 Query = dict[str, Any]
-"""Parameters by name, each of its declared kind."""
+"""Query parameters by name, each converted to its declared type."""
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
-_DIGITS: Final = len(str(NUMBER_MAX))
+_MAX_DIGITS: Final = len(str(NUMBER_MAX))
 
 
 def target_of(request: Request) -> tuple[str, str, str | None]:
-    """The path as sent, the query as sent, and the authority if the target names one."""
+    """Split the request target into the raw path, the raw query and the authority (None if absent)."""
     target = request.raw_path
     if target.startswith("/") and "?" not in target and "#" not in target:
         return target, "", None
@@ -47,19 +47,19 @@ def target_of(request: Request) -> tuple[str, str, str | None]:
 
 
 def unquote(text_untrusted: str) -> bytes:
-    """The bytes that a percent-escaped part of a target stands for (RFC 3986 §2.1)."""
+    """Decode the percent escapes in part of a request target (RFC 3986 §2.1)."""
     raw = text_untrusted.encode("utf-8", "surrogateescape")
     if "%" not in text_untrusted:
         return raw
     if _BAD_ESCAPE.search(raw):
-        raise HttpError(400, "bad_escape", "a percent sign in the URL lacks its two hexadecimal digits")
+        raise HttpError(400, "bad_escape", "a percent sign in the URL is not followed by two hex digits")
     return unquote_to_bytes(raw)
 
 
 def query_of(
     request: Request, readers: Mapping[str, Callable[[bytes], object]], *, ignore_others: bool
 ) -> Query:
-    """The query's parameters. One without a reader is an error, unless others are ignored."""
+    """Parse the query string. A parameter without a reader is an error unless `ignore_others` is set."""
     query = target_of(request)[1]
     parameters: Query = {}
     if not query or (ignore_others and not readers):
@@ -80,8 +80,8 @@ def query_of(
         if name in parameters:
             raise bad_query(f"the parameter {name!r} is given twice")
         parameters[name] = unquote(raw_value.replace("+", " "))  # `+` is a space in forms
-    for name, given in parameters.items():
-        parameters[name] = readers[name](given)
+    for name, value in parameters.items():
+        parameters[name] = readers[name](value)
     return parameters
 
 
@@ -90,48 +90,55 @@ def bad_query(reason: str) -> HttpError:
 
 
 def reader_of(parameter: Parameter) -> Callable[[bytes], object]:
-    """The function that reads a parameter's value. It raises `HttpError` 400."""
-    name, kind = parameter.name, parameter.kind
+    """Return a function that parses the parameter's value, raising `HttpError` 400 if it is invalid."""
+    name = parameter.name
+    kind = parameter.kind
     if kind is int:
         return partial(read_number, name, parameter.least, parameter.most)
     if kind is bytes:
         return partial(_read_bytes, name, parameter.most)
     if isinstance(kind, tuple):
-        return partial(_read_choice, name, {each.encode(): each for each in kind})
+        return partial(_read_choice, name, {choice.encode(): choice for choice in kind})
     if kind is bool:
         return partial(_read_choice, name, {b"true": True, b"false": False})
-    return lambda given: given.decode("utf-8", "replace")
+    return lambda value: value.decode("utf-8", "replace")
 
 
-def read_number(name: str, least: int, most: int, given: bytes) -> int:
-    if not given.isdigit() or len(given) > _DIGITS or not least <= int(given) <= most:
-        raise bad_query(f"{name} is a number from {least} to {most}")
-    return int(given)
+def read_number(name: str, least: int, most: int, value: bytes) -> int:
+    if not value.isdigit() or len(value) > _MAX_DIGITS or not least <= int(value) <= most:
+        raise bad_query(f"{name} must be a number from {least} to {most}")
+    return int(value)
 
 
-def _read_bytes(name: str, most: int, given: bytes) -> bytes:
-    if len(given) > most:
-        raise bad_query(f"{name} is at most {most} bytes")
-    return given
+def _read_bytes(name: str, most: int, value: bytes) -> bytes:
+    if len(value) > most:
+        raise bad_query(f"{name} must be at most {most} bytes")
+    return value
 
 
-def _read_choice(name: str, choices: Mapping[bytes, object], given: bytes) -> object:
-    if given not in choices:
-        told = b" or ".join(choices) if len(choices) == 2 else b"one of " + b", ".join(choices)
-        raise bad_query(f"{name} is {told.decode()}")
-    return choices[given]
+def _read_choice(name: str, choices: Mapping[bytes, object], value: bytes) -> object:
+    if value not in choices:
+        expected = b" or ".join(choices) if len(choices) == 2 else b"one of " + b", ".join(choices)
+        raise bad_query(f"{name} must be {expected.decode()}")
+    return choices[value]
 
 
 async def read_body(request: Request, max_bytes: int, *, code: str = "too_large") -> bytes:
-    """The whole body. Raises `HttpError`: 413 with `code`, 408, 415, 417, 501, or 400 if it is cut short."""
+    """Read the whole body.
+
+    Raises `HttpError` with status 413 and error `code` if the body is too large, 400 if it is truncated, 408
+    on a timeout, and 415, 417 or 501 for unsupported headers.
+    """
     _check_head(request, max_bytes, code)
     exchange = exchange_of(request)
-    return await _read_slowly(exchange, max_bytes, code) if exchange.body is None else exchange.body
+    return await _receive_body(exchange, max_bytes, code) if exchange.body is None else exchange.body
 
 
 async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:
-    """The body piece by piece; the client can't send the next ones until one is processed. Raises as
-    `read_body` does, and 408 if none arrives for `piece_ms`."""
+    """Yield the body in chunks, applying backpressure to the client while each one is processed.
+
+    Raises the same errors as `read_body`. The timeout, `piece_ms`, applies to each chunk.
+    """
     _check_head(request, max_bytes, "too_large")
     exchange = exchange_of(request)
     if exchange.body:
@@ -140,16 +147,16 @@ async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncI
     while True:
         try:
             async with asyncio.timeout(piece_ms / 1_000):
-                piece = await exchange.read()
+                chunk = await exchange.read()
         except TimeoutError:
-            reason = f"nothing of the body arrived for {piece_ms / 1_000:g} seconds"
+            reason = f"no body data arrived for {piece_ms / 1_000:g} seconds"
             raise HttpError(408, "timeout", reason, close=True) from None
-        size += len(piece)
+        size += len(chunk)
         if size > max_bytes:
             raise _too_large(max_bytes, "too_large")
-        if not piece:
+        if not chunk:
             break
-        yield piece
+        yield chunk
 
 
 def _check_head(request: Request, max_bytes: int, code: str) -> None:
@@ -157,26 +164,27 @@ def _check_head(request: Request, max_bytes: int, code: str) -> None:
     if int(headers.get("Content-Length", 0)) > max_bytes:
         raise _too_large(max_bytes, code)
     if "Transfer-Encoding" in headers and headers["Transfer-Encoding"].strip().lower() != "chunked":
-        raise HttpError(501, "transfer_coding", "the only Transfer-Encoding known is chunked", close=True)
+        raise HttpError(501, "transfer_coding", "only Transfer-Encoding: chunked is supported", close=True)
     if "Content-Encoding" in headers and headers["Content-Encoding"].strip().lower() != "identity":
-        reason = "bodies are taken as they are, without a Content-Encoding"
+        reason = "Content-Encoding is not supported in requests"
         raise HttpError(415, "content_encoding", reason, close=True)
 
 
-async def _read_slowly(exchange: Exchange, max_bytes: int, code: str) -> bytes:
+async def _receive_body(exchange: Exchange, max_bytes: int, code: str) -> bytes:
     body = bytearray()
     loop = asyncio.get_running_loop()
-    began, limit_s = loop.time(), exchange.service.limits.body_ms / 1_000
-    exchange.service.in_flight -= 1  # meanwhile the request uses nothing but its connection
+    started = loop.time()
+    limit_s = exchange.service.limits.body_ms / 1_000
+    exchange.service.in_flight -= 1  # While it waits for its body, the request occupies only its connection.
     try:
-        async with asyncio.timeout(limit_s) as patience:
+        async with asyncio.timeout(limit_s) as timeout:
             while chunk := await exchange.read():
                 body += chunk
-                patience.reschedule(began + limit_s + len(body) / HTTP_BODY_BYTES_PER_S)
+                timeout.reschedule(started + limit_s + len(body) / HTTP_BODY_BYTES_PER_S)
                 if len(body) > max_bytes:
                     raise _too_large(max_bytes, code)
     except TimeoutError:
-        reason = f"only {len(body)} bytes of the body arrived within {loop.time() - began:.0f} seconds"
+        reason = f"only {len(body)} bytes of the body arrived within {loop.time() - started:.0f} seconds"
         raise HttpError(408, "timeout", reason, close=True) from None
     finally:
         exchange.service.in_flight += 1
@@ -188,7 +196,10 @@ def _too_large(max_bytes: int, code: str) -> HttpError:
 
 
 def freshness_headers(proposer: Proposer) -> dict[str, str]:
-    """Call this before reading the replica, so that the data is at least as new as the headers tell."""
+    """Return headers that describe how up to date the local replica is.
+
+    Call this before reading the replica, so that the data is at least as new as the headers claim.
+    """
     freshness = proposer.freshness()
     return {
         "Aspen-Applied-Index": str(freshness.applied_index),

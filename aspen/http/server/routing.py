@@ -1,8 +1,8 @@
-"""Finds the operation of a request, parses the request as the operation declares it, and calls the handler.
+"""Routes a request to its operation, parses it according to the declaration, and calls the handler.
 
-A path matches exactly, or else a template with the longest matching prefix. It is matched as it was sent,
-percent escapes included: it may contain any bytes, as a key of the key-value store may, and URL libraries
-would normalise it.
+An exact path match wins; otherwise the templates with the longest matching prefix are tried. Paths are
+matched in raw form, with percent escapes intact, because a key of the key-value store can contain any bytes
+and URL libraries would normalize them.
 """
 
 from __future__ import annotations
@@ -26,37 +26,40 @@ from aspen.operations import Body, Operation, Right
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.telemetry.tracing import Trace
 
-_CONSISTENCY: Final = {each.value: each for each in Consistency}
+_CONSISTENCY: Final = {level.value: level for level in Consistency}
 
 Handler = Callable[..., Awaitable[object]]
-"""Its arguments are the `Call`, the parameters in the path, and the body. It returns a response, or the value
-of the declared answer: None, or what becomes JSON."""
+"""A route handler. It is called with the `Call`, the path parameters and the request body, and returns a
+response object, a value to encode as JSON, or None for an empty response."""
 Answer = Callable[[Exception | None], None]
-"""Answers a usual PUT: with 204, or with an error."""
+"""Completes a fast-path PUT: with 204 if given None, otherwise with the error."""
 
 
 class Caller:
-    """Who asks. This one may do everything; `rights.Access` is a token with limited rights, whose checks
-    raise `HttpError` 403."""
+    """The authenticated sender of a request.
+
+    This base class permits everything. The subclass `permissions.Access` represents a scoped token, and its
+    checks raise `HttpError` 403.
+    """
 
     is_limited = False
 
     def __init__(self, name: str, is_valid: Callable[[], bool] | None = None) -> None:
         self.name = name
-        """That of a limited token; else `admin_token`, `this machine`, or on public routes `anyone`."""
+        """The name of the scoped token, or `admin_token`, `this machine` or (on public routes) `anyone`."""
         self.is_valid = is_valid
-        """Whether the token is still valid; None without one."""
+        """Returns whether the caller's token is still valid. None if no token was used."""
 
     @property
     def who(self) -> str:
-        """As the history of zones names it."""
+        """The caller as recorded in zone history."""
         return f"token {self.name}" if self.is_limited else self.name.replace("_", " ")
 
     def check(self, route: Route, request: Request, in_path: Sequence[str]) -> None:
-        """Check the right that the operation declares."""
+        """Require the permission that the operation declares."""
 
     def need(self, resource: str, *, write: bool) -> None:
-        """Check a resource that only the handler knows."""
+        """Require access to a resource that the handler has determined."""
 
     def may_read(self, resource: str) -> bool:
         try:
@@ -66,14 +69,17 @@ class Caller:
         return True
 
     def need_keys(self, keys: Iterable[bytes], *, write: bool) -> None:
-        """Check keys that only the handler knows."""
+        """Require access to keys that the handler has determined."""
 
     def need_records(self, apex: bytes, changed: Iterable[tuple[bytes, str | None]]) -> None:
-        """Check changes in a zone: the owner of each, and its type as text, ALIAS too, or None for all."""
+        """Require permission to change records, given as (owner, type name) pairs.
+
+        The type name may be ALIAS, or None for all types.
+        """
 
 
 class Call:
-    """A request as its handler gets it."""
+    """A parsed and authenticated request, as passed to a handler."""
 
     __slots__ = ("caller", "headers", "query", "request", "route")
 
@@ -83,10 +89,10 @@ class Call:
         self.query = query
         self.caller = caller
         self.headers = {"Cache-Control": "no-store"}
-        """Of the answer, if the handler returns a value."""
+        """Response headers, used if the handler returns a value to encode as JSON."""
 
     async def fresh(self, proposer: Proposer) -> None:
-        """Wait for the consistency that the query asks for. `headers` then say how old the data may be."""
+        """Wait for the requested read consistency, and add the freshness headers to `headers`."""
         consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
         if consistency is Consistency.STALE:
             require_data(proposer)
@@ -96,27 +102,27 @@ class Call:
 
 
 def resolved(kind: object) -> Any:
-    """The type or function that a declaration names or gives."""
+    """Return a declared type or function, importing it first if it is given by name."""
     return resolve_name(kind) if isinstance(kind, str) else kind
 
 
 class Route:
-    """An operation and its handler, with all that parsing needs prepared."""
+    """An operation and its handler, with precomputed parsers for the parameters and the body."""
 
     def __init__(self, operation: Operation, handler: Handler) -> None:
         self.operation = operation
         self.answer_type = resolved(operation.answer)
         self._handler = handler
-        in_query = [each for each in operation.parameters if each.where == "query"]
-        self._readers = {each.name: reader_of(each) for each in in_query}
-        self._defaults = {each.name: each.default for each in in_query if each.default is not None}
-        self._path_readers = [resolved(each.reader or str) for each in operation.in_path]
+        in_query = [param for param in operation.parameters if param.where == "query"]
+        self._readers = {param.name: reader_of(param) for param in in_query}
+        self._defaults = {param.name: param.default for param in in_query if param.default is not None}
+        self._path_readers = [resolved(param.reader or str) for param in operation.in_path]
         body = self._body = operation.body if operation.body and operation.body.most else None
         is_json = body is not None and not isinstance(body.kind, Mapping)
         self._decoder = msgspec.json.Decoder(resolved(body.kind)) if body and is_json else None
 
     def query(self, request: Request) -> Query:
-        """Raises `HttpError` 400."""
+        """Parse the query string and fill in defaults. Raises `HttpError` 400."""
         if "?" not in request.raw_path:
             return self._defaults.copy()
         query = query_of(request, self._readers, ignore_others=self.operation.ignores_unknown)
@@ -129,19 +135,22 @@ class Route:
         call = Call(self, request, self.query(request), caller)
         arguments = self.path_values(in_path)
         if (body := self._body) is not None:
-            arguments.append(self._decoded(body, await read_body(request, body.most, code=body.too_large)))
+            arguments.append(
+                self._decode_body(body, await read_body(request, body.most, code=body.too_large))
+            )
         answer = await self._handler(call, *arguments)
-        if type(answer) is web.Response or isinstance(answer, web.StreamResponse):  # the latter is slow
+        # `isinstance` is slow here, so try the exact type first.
+        if type(answer) is web.Response or isinstance(answer, web.StreamResponse):
             return answer
         if answer is None:
             return web.Response(status=self.operation.status)
         return json_response(answer, status=self.operation.status, headers=call.headers)
 
-    def _decoded(self, body: Body, untrusted: bytes) -> object:
+    def _decode_body(self, body: Body, untrusted: bytes) -> object:
         try:
             return untrusted if self._decoder is None else self._decoder.decode(untrusted or body.empty)
         except UNDECODABLE as error:
-            reason = body.invalid or f"the body isn't valid for this route: {error}"
+            reason = body.invalid or f"invalid request body: {error}"
             raise HttpError(400, "bad_json", reason) from None
 
 
@@ -150,25 +159,29 @@ class Resource:
 
     def __init__(self, first: Route) -> None:
         self.first = first
-        """Its right also applies to methods that the path doesn't have."""
+        """The first route added. Its permission also applies to methods that the path doesn't support."""
         self.public = first.operation.right is Right.PUBLIC
         self.routes: dict[str, Route] = {}
 
     @property
     def allow(self) -> str:
-        return ", ".join(sorted([*self.routes, *["OPTIONS"] * self.public]))
+        """The value of the `Allow` header."""
+        methods = list(self.routes)
+        if self.public:
+            methods.append("OPTIONS")
+        return ", ".join(sorted(methods))
 
 
 class Router:
-    """A table of routes. Add them all before the server starts."""
+    """A routing table. All routes must be added before the server starts."""
 
     def __init__(self) -> None:
         self.handlers: dict[Operation, Handler] = {}
         self.take_usual_put: Callable[[UsualPut, str, Trace, Answer], bool] | None = None
-        """Gets public requests that need no handler, with the client's host; returns whether it answers."""
+        """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}
-        """By what comes before their first parameter, the longest first."""
+        """Templates grouped by the prefix before their first parameter, longest prefix first."""
 
     def add(self, handlers: Mapping[Operation, Handler]) -> None:
         self.handlers |= handlers
@@ -177,17 +190,17 @@ class Router:
             new = Resource(route)
             if operation.in_path:
                 templates = self._templates.setdefault(operation.path.partition("{")[0], {})
-                resource = templates.setdefault(_pattern(operation), new)
+                resource = templates.setdefault(_compile_path(operation), new)
             else:
                 resource = self._exact.setdefault(operation.path, new)
-            invariant(resource.public == new.public, f"{operation.path} is public for all methods or none")
+            invariant(resource.public == new.public, f"{operation.path} mixes public and admin methods")
             resource.routes[operation.method] = route
             if operation.method == "GET":
                 resource.routes["HEAD"] = route
         self._templates = dict(sorted(self._templates.items(), key=lambda item: -len(item[0])))
 
     def find(self, path: str) -> tuple[Resource, tuple[str, ...]] | None:
-        """The routes of a path, and its parameters as they were sent."""
+        """Return the resource that matches a path, and the raw path parameters."""
         resource = self._exact.get(path)
         if resource is not None:
             return resource, ()
@@ -199,16 +212,19 @@ class Router:
         return None
 
     def only(self, *, public: bool, admin: bool) -> Router:
-        """A new table with the public routes, the admin routes, or both."""
+        """Return a new router with only the public routes, only the admin routes, or both."""
         table = Router()
         for operation, handler in self.handlers.items():
-            if public if operation.right is Right.PUBLIC else admin:
+            is_included = public if operation.right is Right.PUBLIC else admin
+            if is_included:
                 table.add({operation: handler})
         return table
 
 
-def _pattern(operation: Operation) -> re.Pattern[str]:
+def _compile_path(operation: Operation) -> re.Pattern[str]:
     pattern = re.escape(operation.path)
-    for each in operation.in_path:
-        pattern = pattern.replace(re.escape(f"{{{each.name}}}"), "(.*)" if each.slashes else "([^/]*)")
-    return re.compile(pattern + "/?" * operation.path.endswith("}"), re.DOTALL)
+    for param in operation.in_path:
+        pattern = pattern.replace(re.escape(f"{{{param.name}}}"), "(.*)" if param.slashes else "([^/]*)")
+    if operation.path.endswith("}"):
+        pattern += "/?"
+    return re.compile(pattern, re.DOTALL)

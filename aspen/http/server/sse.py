@@ -1,13 +1,12 @@
-"""Server-sent events (HTML Living Standard §9.2): one long answer that consists of events.
+"""Server-sent events (HTML Living Standard §9.2).
 
-A handler gives `event_stream` a source, an asynchronous generator of batches of events. The source is asked
-for its next batch when the one before is written, so a slow client slows down its own source and needs no
-queue; one that reads nothing for `HttpLimits.send_ms` is disconnected. A stream without events sends
-heartbeats, which reveal dead connections and keep proxies from closing others. When the server stops, each
-stream ends after a whole event.
+A handler passes `event_stream` a source: an asynchronous generator of event batches. The next batch is
+requested only after the previous one has been written, so a slow client applies backpressure to its own
+source and no queue is needed. A client that reads nothing for `HttpLimits.send_ms` is disconnected.
 
-After a reconnection, a client continues behind the last event `id` it saw (`resume_point`). `Waker` wakes the
-sources when there is news.
+An idle stream sends heartbeats, which detect dead connections and stop proxies from closing live ones. On
+shutdown, each stream ends at an event boundary. A client that reconnects resumes after the last event ID that
+it received (see `resume_point`). `Waker` wakes the sources when there are new events.
 """
 
 from __future__ import annotations
@@ -35,24 +34,24 @@ _HEARTBEAT: Final = b":\n\n"
 _HEADERS: Final = {
     "Content-Type": EVENT_STREAM,
     "Cache-Control": "no-store",
-    "X-Accel-Buffering": "no",  # nginx would collect events before it passes them on
+    "X-Accel-Buffering": "no",  # Otherwise nginx would buffer the events.
     "X-Content-Type-Options": "nosniff",
 }
 
 
 class ServerSentEvent(NamedTuple):
-    """One event. `data` becomes JSON (bytes in it base64), on one line."""
+    """One event. `data` is encoded as a single line of JSON, with bytes in base64."""
 
     data: object
     id: int | None = None
-    """A client that reconnects sends the last one it saw as `Last-Event-ID`."""
+    """A reconnecting client sends the last ID that it received as `Last-Event-ID`."""
     name: str | None = None
-    """The event's type; browsers take none as `message`."""
+    """The event type. Browsers default to `message`."""
 
 
 Batches = AsyncGenerator[Sequence[ServerSentEvent], None]
-"""A source. It is closed when the stream ends, whatever the reason. An `AspenError` that it raises ends the
-stream with an event `end`, whose data is the error's JSON."""
+"""A source of events. It is always closed when the stream ends. If it raises an `AspenError`, the stream ends
+with an `end` event whose data is the JSON error body."""
 
 
 def encode_event(event: ServerSentEvent) -> bytes:
@@ -65,26 +64,25 @@ def encode_event(event: ServerSentEvent) -> bytes:
     return lines
 
 
-def resume_point(request: Request, given: int | None) -> int | None:
-    """The first event that the client wants: the one after `Last-Event-ID` if it is sent, else the query's
-    `from`.
+def resume_point(request: Request, requested_id: int | None) -> int | None:
+    """Return the ID of the first event to send: the one after `Last-Event-ID`, or else `requested_id`.
 
-    `Last-Event-ID` has precedence because a browser that reconnects repeats its first URL. Raises
-    `HttpError`.
+    `requested_id` is the query's `from` parameter. The header takes precedence because a reconnecting browser
+    repeats its original URL. Raises `HttpError` 400.
     """
     last = request.headers.get("Last-Event-ID", "").strip()
     if last and not (last.isascii() and last.isdigit() and len(last) <= 19):
-        raise HttpError(400, "bad_query", "Last-Event-ID is a number, as an event's id is")
-    return int(last) + 1 if last else given
+        raise HttpError(400, "bad_query", "Last-Event-ID must be a number")
+    return int(last) + 1 if last else requested_id
 
 
 async def event_stream(
     request: Request, batches: Batches, *, progress: Callable[[], ServerSentEvent | None] = lambda: None
 ) -> web.StreamResponse:
-    """Answer with the source's events until it ends, the client disconnects or the server stops.
+    """Stream events until the source ends, the client disconnects or the server stops.
 
-    `progress` makes the heartbeat: an event whose id tells how far the client is up to date, or None for a
-    mere comment. Raises `HttpError` 503 if there are too many streams.
+    `progress` is called for each heartbeat. It returns an event whose ID shows how far the client has caught
+    up, or None to send only a comment. Raises `HttpError` 503 if too many streams are open.
     """
     exchange = exchange_of(request)
     headers = {**_HEADERS, **exchange.answer_headers}
@@ -102,8 +100,8 @@ async def event_stream(
             except ConnectionError:
                 pass  # the client has disconnected
             except Exception:
-                log.exception("a stream failed", path=request.path[:200])
-                exchange.abort()  # without the last chunk, so that the client sees an error
+                log.exception("event_stream_failed", path=request.path[:200])
+                exchange.abort()  # Omit the final chunk, so that the client sees an error.
             return response
     finally:
         await batches.aclose()
@@ -118,39 +116,39 @@ async def _pump(
 ) -> None:
     heartbeat_ms = exchange.service.limits.heartbeat_ms
     now = asyncio.get_running_loop().time
-    line = asyncio.Lock()
+    write_lock = asyncio.Lock()
     sent_at = now()
 
     async def send() -> None:
         nonlocal sent_at
         last = False
         while not last:
-            batch = await _next(batches)
+            batch = await _next_batch(batches)
             if batch is None:
                 return
-            async with line:
+            async with write_lock:
                 if batch:
                     await response.write(b"".join(map(encode_event, batch)))
                 sent_at = now()
             last = any(event.name == "end" for event in batch)
 
-    # One task for all events: with many clients, one for each event costs more than the event.
+    # One task sends all events. With many clients, a task per event would cost more than the event itself.
     sending = asyncio.create_task(send())
     try:
         while True:
-            silence_ms = min(heartbeat_ms, HTTP_PROBE_MS) if signal.half_closed else heartbeat_ms
-            left_ms = silence_ms - (now() - sent_at) * 1_000
+            interval_ms = min(heartbeat_ms, HTTP_PROBE_MS) if signal.half_closed else heartbeat_ms
+            left_ms = interval_ms - (now() - sent_at) * 1_000
             if left_ms > 0:
                 if not await signal.wait(sending, left_ms) or sending.done():
                     break
-            elif line.locked():
+            elif write_lock.locked():
                 sent_at = now()  # an event is being sent
             else:
-                async with line:
+                async with write_lock:
                     event = progress()
                     await response.write(_HEARTBEAT if event is None else encode_event(event))
                 sent_at = now()
-        async with line:  # the last event is sent whole
+        async with write_lock:  # Let the event in progress finish.
             sending.cancel()
     finally:
         sending.cancel()
@@ -159,8 +157,8 @@ async def _pump(
         sending.result()
 
 
-async def _next(batches: Batches) -> Sequence[ServerSentEvent] | None:
-    """The next batch; None after the last."""
+async def _next_batch(batches: Batches) -> Sequence[ServerSentEvent] | None:
+    """Return the next batch, or None when the source is exhausted."""
     try:
         return await anext(batches, None)
     except InvariantViolation:
@@ -171,26 +169,29 @@ async def _next(batches: Batches) -> Sequence[ServerSentEvent] | None:
 
 
 class Waker:
-    """Sets the events that watchers wait for, in order and some at a time: if a thousand watchers woke at
-    once, all would write to their clients before the next request is handled."""
+    """Wakes watchers in order, in small batches.
+
+    If a thousand watchers woke together, they would all write to their clients before the next request could
+    be handled.
+    """
 
     def __init__(self) -> None:
-        self._due: deque[asyncio.Event] = deque()
+        self._pending: deque[asyncio.Event] = deque()
         self._waking: asyncio.Task[None] | None = None
 
     def wake(self, events: Iterable[asyncio.Event]) -> None:
-        self._due.extend(events)
-        if self._due and self._waking is None:
+        self._pending.extend(events)
+        if self._pending and self._waking is None:
             self._waking = asyncio.get_running_loop().create_task(self._wake_all())
 
     async def _wake_all(self) -> None:
         pace = Pace()
         try:
-            while self._due:
+            while self._pending:
                 with pace:
-                    for _ in range(min(WATCHERS_WOKEN, len(self._due))):
-                        self._due.popleft().set()
-                    await asyncio.sleep(0)  # they write
+                    for _ in range(min(WATCHERS_WOKEN, len(self._pending))):
+                        self._pending.popleft().set()
+                    await asyncio.sleep(0)  # Let the woken watchers write.
                 await pace.rest()
         finally:
             self._waking = None
