@@ -1,1 +1,1 @@
-"""What a node does with its log and its store: proposals, periodic work, backups and recovery."""
+"""Cluster operations built on the Raft log and the store: proposals, periodic tasks, backups and recovery."""

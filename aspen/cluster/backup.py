@@ -1,9 +1,10 @@
-"""Makes backups while the node runs.
+"""Online backups.
 
-A backup reads the state in one read transaction, chunk by chunk in a thread. The next chunk is read when the
-client has received the last one, so only one is in memory. Writes continue meanwhile. But LMDB can't reuse
-pages that an open transaction sees, so the number of backups is limited, and a client that stops reading is
-disconnected.
+A backup reads the state in a single read transaction, one chunk at a time, in a worker thread. The next chunk
+is read only after the client has received the previous one, so only one chunk is in memory.
+
+Writes continue during a backup, but LMDB can't reuse pages that are visible to an open transaction. For that
+reason the number of concurrent backups is limited, and a client that stops reading is disconnected.
 """
 
 from __future__ import annotations
@@ -40,40 +41,41 @@ class Backups:
         self._store = proposer.consensus.store
         self._clock = clock
         self._open: set[_ReadTransaction] = set()
-        self.completed = self.broken_off = 0
+        self.completed = 0
+        self.broken_off = 0
         self.last_s = 0.0
-        """When the last backup was completed, in seconds since 1970; 0 if none was since the start."""
-        self._store.before_leaving.append(self._give_up)
+        """The Unix time of the last completed backup, or 0 if there has been none since startup."""
+        self._store.before_leaving.append(self._abort_all)
 
-    def _give_up(self) -> None:
-        """End all backups, because the store closes or replaces its environment."""
+    def _abort_all(self) -> None:
+        """Abort all backups, because the store is closing or replacing its LMDB environment."""
         for transaction in list(self._open):
             transaction.close()
 
     async def stream(self) -> AsyncGenerator[bytes, None]:
-        """The bytes of a backup of the current state. Close the generator if you don't read all of it.
+        """Yield a backup of the current state. Close the generator if you don't exhaust it.
 
-        Raises `HttpError` if too many backups are being made, or if the node has no state or has diverged.
-        Raises `NotReady` if it has only a part of the state, and `StorageError` if the backup is interrupted.
+        Raises `HttpError` if too many backups are running, or if the node has no state or has diverged.
+        Raises `NotReady` before the initial sync is complete, and `StorageError` if the backup is interrupted.
         """
         if self._consensus.initialised:
             require_data(self._proposer)
-        if self._divergence.is_self_diverged:  # the backup would pass `verify`, and replace good ones
-            reason = "this node's data differs from that of the majority: back up another member"
+        if self._divergence.is_self_diverged:  # The backup would pass `verify` and could replace good ones.
+            reason = "this node's data has diverged from the majority: back up another member"
             raise HttpError(503, NotReady.code, reason)
         if len(self._open) >= BACKUPS:
-            raise HttpError(503, "overloaded", "a backup of this node is being made already")
+            raise HttpError(503, "overloaded", "a backup of this node is already in progress")
         transaction = _ReadTransaction(self._store)
         self._open.add(transaction)
         try:
             header = await asyncio.to_thread(transaction.use, self._header)
-            log.info("backup begins", index=header.index, pairs=header.pairs_total)
+            log.info("backup_started", index=header.index, pairs=header.pairs_total)
             encoder = Encoder()
             yield encoder.begin(header)
             chunks = transaction.use(read_chunks, Position())
             pace = Pace()
             while True:
-                with pace:  # the thread holds the interpreter's lock
+                with pace:  # The thread holds the GIL, so it competes with the event loop.
                     data = await asyncio.to_thread(transaction.use, _encode_next, encoder, chunks)
                 if data is None:
                     break
@@ -81,8 +83,9 @@ class Backups:
                     yield data
                 await pace.rest()
             yield encoder.end()
-            log.info("backup ends", index=header.index)
-            self.completed, self.last_s = self.completed + 1, self._clock.wall_ms() / 1000
+            log.info("backup_completed", index=header.index)
+            self.completed += 1
+            self.last_s = self._clock.wall_ms() / 1000
         except (GeneratorExit, StorageError):
             self.broken_off += 1
             raise
@@ -93,9 +96,12 @@ class Backups:
     def _header(self, txn: Txn, tables: dict[str, Any]) -> Header:
         index, term, roster = self._consensus.log_storage.read_applied(txn)
         if index == 0:
-            raise HttpError(409, "not_initialized", "this node belongs to no cluster, so it has no data")
+            raise HttpError(409, "not_initialized", "this node is not part of a cluster, so it has no data")
         voters = {*roster.conf_state.voters, *roster.conf_state.voters_outgoing}
-        members = tuple(BackupMember(m.node_id, m.endpoint_id, m.node_id in voters) for m in roster.members)
+        members = tuple(
+            BackupMember(member.node_id, member.endpoint_id, member.node_id in voters)
+            for member in roster.members
+        )
         return Header(
             schema=STATE_SCHEMA,
             cluster_id=roster.cluster_id,
@@ -112,18 +118,18 @@ class Backups:
 
 
 class _ReadTransaction:
-    """A read transaction. One thread at a time can use it, and it can be closed between two uses."""
+    """A read transaction that threads use one at a time, and that can be closed safely between uses."""
 
     def __init__(self, store: Store) -> None:
         self._txn: Txn | None = store.read()
         self._tables = store.tables
         self._lock = threading.Lock()
 
-    def use(self, act: Callable[..., Any], *arguments: object) -> Any:
+    def use(self, function: Callable[..., Any], *arguments: object) -> Any:
         with self._lock:
             if self._txn is None:
                 raise StorageError("the backup was interrupted: the store was replaced or closed")
-            return act(self._txn, self._tables, *arguments)
+            return function(self._txn, self._tables, *arguments)
 
     def close(self) -> None:
         with self._lock:
@@ -135,7 +141,7 @@ class _ReadTransaction:
 def _encode_next(
     _txn: Txn, _tables: dict[str, Any], encoder: Encoder, chunks: Iterator[Chunk | None]
 ) -> bytes | None:
-    """The next chunk's frame, which is empty if the chunk isn't complete yet; None at the end."""
+    """Encode the next chunk. Return b"" if the chunk isn't complete yet, and None after the last chunk."""
     for chunk in chunks:
         return b"" if chunk is None else encoder.chunk(chunk)
     return None

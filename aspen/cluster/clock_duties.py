@@ -1,5 +1,8 @@
-"""What a leader does about wrong clocks: it hands over if its own is wrong, repairs a stored time that
-lies in the future, and stores the jumps of the time with the data."""
+"""Periodic leader tasks that deal with wrong clocks.
+
+The leader transfers leadership if its own clock is wrong, rewinds the state machine's time if that is in the
+future, and replicates the list of clock jumps.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ _JUMPS_SETTING: Final = "clock-jumps"
 
 
 class ClockHandover:
-    """A `Duty`: transfers the leadership to a voter whose clock is right."""
+    """A periodic leader task that transfers leadership away from a node whose clock is wrong."""
 
     name: Final = "handover for a wrong clock"
     interval_ms: ClassVar[int] = limits.CLOCK_REPAIR_MS
@@ -34,7 +37,7 @@ class ClockHandover:
         self._consensus = consensus
         self._clock = clock
         self._next_attempt_ms = 0
-        """On the monotonic clock. Writes wait during a transfer, so one that fails isn't repeated at once."""
+        """A monotonic time. Writes block during a transfer, so a failed one isn't retried immediately."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         monotonic_ms = self._clock.system.monotonic_ms()
@@ -50,14 +53,17 @@ class ClockHandover:
 
 
 def stored_time_ahead_ms(store: TableStore, clock: ClusterClock) -> int:
-    """How far the state machine's time lies in the future; 0 if that is too little to matter."""
+    """Return how far in the future the state machine's time is, or 0 if that is within the tolerance."""
     stored_ms = stored_time_ms(store)
     ahead_ms = stored_ms - clock.wall_ms() - clock.maybe_later_ms
     return ahead_ms if ahead_ms > limits.CLOCK_REWIND_MS else 0
 
 
 class StoredTimeRepair:
-    """A `Duty`: sets the state machine's time back if it lies in the future (`aspen.state.rewind`)."""
+    """A periodic leader task that rewinds the state machine's time if it is in the future.
+
+    See `aspen.state.rewind`.
+    """
 
     name: Final = "repair of the stored time"
     interval_ms: ClassVar[int] = limits.CLOCK_REPAIR_MS
@@ -76,7 +82,7 @@ class StoredTimeRepair:
         if not (ahead_ms or is_rewind_unfinished(store)):
             return False
         if now_ms < limits.CLOCK_EARLIEST_MS:
-            return False  # it is this clock that is wrong
+            return False  # Our own clock was never set.
         if not _has_compared_clocks(self._proposer, self._clock, led_for_ms):
             return False
         result = await self._proposer.propose(ClockRewind())
@@ -91,10 +97,10 @@ def stored_jumps(settings: LmdbSettings) -> tuple[Jump, ...]:
 
 
 class JumpSharing:
-    """A `Duty`: stores the jumps of the time in a replicated setting.
+    """A periodic leader task that stores the clock jumps in a replicated setting.
 
     Timestamps from before a jump look older than they are. A member that joins later, or a cluster that is
-    restored from a backup, would otherwise expire that data at once.
+    restored from a backup, would otherwise expire that data immediately.
     """
 
     name: Final = "sharing of clock jumps"
@@ -114,9 +120,9 @@ class JumpSharing:
 
 
 def _has_compared_clocks(proposer: ClusterProposer, clock: ClusterClock, led_for_ms: int) -> bool:
-    """Whether all members answer probes of their clocks, and a new leader has had the time to hear them."""
+    """Return True if all members support clock probes and this leader has had time to collect replies."""
     if cluster_level(proposer.settings) < required_level(ClockRewind()):
-        return False  # the health check `clock` asks for the upgrade
+        return False  # The `clock` health check tells the operator to upgrade.
     if clock.is_confirmed or len(proposer.consensus.roster.members) == 1:
         return True
     return led_for_ms >= limits.CLOCK_PROBE_MS + limits.CLOCK_ROUND_TRIP_MS

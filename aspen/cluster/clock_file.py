@@ -1,6 +1,6 @@
-"""`clock.json` in the data directory: the last time that the node has seen, and the jumps of its clock.
+"""Persists the last known time and the clock's jumps in `clock.json`, in the data directory.
 
-With it, a node that restarts under a wrong clock still expires nothing early (`cluster_clock`).
+This keeps a node that restarts with a wrong clock from expiring data early (see `aspen.cluster.clock`).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class SavedClock(msgspec.Struct, frozen=True):
 
 
 def load_clock(system: Clock, data_dir: Path, store: Store) -> ClusterClock:
-    """The node's clock. Without the file, as after a restore, the last write tells the last time seen."""
+    """Create the node's clock. If the file is missing, as after a restore, use the time of the last write."""
     saved = SavedClock(stored_time_ms(store))
     try:
         saved = msgspec.json.decode(read_bounded(data_dir / CLOCK_FILE, STATE_FILE_BYTES), type=SavedClock)
@@ -41,7 +41,7 @@ def load_clock(system: Clock, data_dir: Path, store: Store) -> ClusterClock:
 
 
 def save_clock(data_dir: Path, saved: SavedClock) -> None:
-    """Blocks on the disk. A failure is logged: the node works without the file."""
+    """Write the file, blocking on disk I/O. Errors are only logged, because the node works without it."""
     try:
         replace_file(data_dir / CLOCK_FILE, msgspec.json.encode(saved))
     except OSError as error:

@@ -1,11 +1,11 @@
-"""Detects members whose replica has diverged, for instance by a flipped bit, like etcd's corruption check.
+"""Detects replicas that have diverged, for example through a flipped bit, like etcd's corruption check.
 
-The leader proposes a state hash check periodically (`PeriodicHashCheck`). All hashes go through the log, so
-every member compares them by itself (`Divergence`), and a check by an operator counts like a periodic one.
+The leader periodically proposes a state hash check (`PeriodicHashCheck`). All hashes are reported through the
+Raft log, so every member compares them independently (`Divergence`), and manual checks count as well.
 
-A member has diverged if its hash differs from one that more than half of all members have reported. The
-verdict stands until a later check shows that it agrees again, or it leaves the cluster. Without such a
-majority nobody is blamed. A member that doesn't report keeps its last verdict.
+A member has diverged if its hash differs from a hash reported by more than half of all members. That verdict
+holds until a later check shows that the member agrees again, or until it leaves the cluster. If no hash has a
+majority, no member is blamed. A member that doesn't report keeps its previous verdict.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from aspen.state.commands import Checkpoint
 log = structlog.get_logger("aspen.check")
 
 MARKER_FILE: Final = "diverged"
-"""Keeps a member's verdict on itself across restarts. It is in the store's folder, and is deleted with it."""
+"""Records across restarts that this node has diverged. It is in the store's directory, and deleted with it."""
 
 
 class Divergence:
@@ -36,11 +36,11 @@ class Divergence:
         self._proposer = proposer
         self._consensus = proposer.consensus
         self.diverged: set[int] = set()
-        """The node ids of members that differ from the majority."""
+        """The IDs of members whose state differs from the majority's."""
         self.is_split = False
         """Whether the latest check found different hashes, none of which has a majority."""
-        self._judged_at: dict[int, int] = {}
-        """Node id → index of the check that its verdict is from."""
+        self._verdict_index: dict[int, int] = {}
+        """Maps each node ID to the log index of the check that produced its verdict."""
         self._compared_at = 0
         if self._marker.exists():
             self.diverged.add(self._consensus.node_id)
@@ -58,9 +58,9 @@ class Divergence:
         return self.is_split or bool(self.diverged)
 
     def compare(self, index: int) -> None:
-        """Update the verdicts, because another hash of the check at `index` is known."""
+        """Update the verdicts after another hash has arrived for the check at `index`."""
         if not self._proposer.freshness().has_data:
-            return  # a new node replays checks of members that may be long gone
+            return  # A new node replays old checks, whose members may have left long ago.
         members = {member.node_id for member in self._consensus.roster.members}
         digests = {node_id: digest for node_id, digest in self._digests(index).items() if node_id in members}
         if not digests:
@@ -72,21 +72,25 @@ class Divergence:
             self.is_split = not has_majority and count < len(digests)
         if has_majority:
             for node_id, digest in digests.items():
-                self._judge(node_id, index, has_diverged=digest != common)
+                self._set_verdict(node_id, index, has_diverged=digest != common)
 
     def _digests(self, index: int) -> dict[int, bytes]:
-        """The hashes by node id. This node's own report in the log may be of data that it no longer has, so
-        only a hash that it has computed from its present store counts."""
+        """Return the hashes of a check by node ID.
+
+        This node's own report in the log may describe data that has since been replaced, so it is ignored in
+        favour of a hash computed from the current store.
+        """
         digests = self._hashes.checkpoints.reports(index)
         digests.pop(self._consensus.node_id, None)
-        if (own := self._hashes.own.get(index)) is not None:
-            digests[self._consensus.node_id] = own
+        own_digest = self._hashes.own.get(index)
+        if own_digest is not None:
+            digests[self._consensus.node_id] = own_digest
         return digests
 
-    def _judge(self, node_id: int, index: int, *, has_diverged: bool) -> None:
-        if index < self._judged_at.get(node_id, 0):
+    def _set_verdict(self, node_id: int, index: int, *, has_diverged: bool) -> None:
+        if index < self._verdict_index.get(node_id, 0):
             return
-        self._judged_at[node_id] = index
+        self._verdict_index[node_id] = index
         if has_diverged == (node_id in self.diverged):
             return
         if has_diverged:
@@ -104,23 +108,28 @@ class Divergence:
                 self._marker.touch(mode=0o600)
             else:
                 self._marker.unlink(missing_ok=True)
-        except OSError as error:  # after a restart, the next check decides again
+        except OSError as error:  # After a restart, the next check will restore the verdict.
             log.warning("divergence_not_stored", path=str(self._marker), error=error.strerror)
 
     def members_changed(self) -> None:
-        """Forget the members that have left. A new member may get one of their node ids."""
+        """Forget members that have left, because a new member may reuse their node IDs."""
         members = {member.node_id for member in self._consensus.roster.members}
         self.diverged &= members
-        self._judged_at = {node_id: at for node_id, at in self._judged_at.items() if node_id in members}
+        self._verdict_index = {
+            node_id: index for node_id, index in self._verdict_index.items() if node_id in members
+        }
 
     def state_replaced(self) -> None:
-        """A snapshot has replaced this node's data, so its verdict on itself is void."""
+        """Clear this node's own verdict after a snapshot has replaced its data."""
         self._hashes.own.clear()
         self.diverged.discard(self._consensus.node_id)
 
 
 class PeriodicHashCheck:
-    """A `Duty`. It counts from the last check in the log, so a new leader keeps the schedule."""
+    """A periodic leader task that proposes state hash checks.
+
+    The interval is measured from the last check in the log, so a new leader keeps the same schedule.
+    """
 
     name: Final = "state hash check"
     interval_ms: Final = limits.HASH_CHECK_POLL_MS
@@ -136,7 +145,7 @@ class PeriodicHashCheck:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         if self._is_due():
             await self._proposer.propose(Checkpoint())
-        if self._divergence.is_self_diverged:  # its snapshots would spread the damage
+        if self._divergence.is_self_diverged:  # A diverged leader's snapshots would spread the corruption.
             await self._proposer.consensus.control.step_aside()
         return False
 
@@ -145,7 +154,7 @@ class PeriodicHashCheck:
         if not self._period_ms or checkpoints.is_hashing:
             return False
         wait_ms = self._period_ms
-        if self._divergence.has_mismatch:  # so that a repair shows soon
+        if self._divergence.has_mismatch:  # Check more often, to notice a repair quickly.
             wait_ms = min(wait_ms, limits.HASH_RECHECK_MS)
         elif len(self._proposer.consensus.roster.members) == 1:
             return False

@@ -1,8 +1,8 @@
-"""Periodic work of the leader: expiry, renewal, cleaning up.
+"""Periodic leader tasks, such as expiry, renewal and garbage collection.
 
-The state never changes by a clock. The leader finds by its clock what is due, and proposes commands, which
-all members apply alike. Each duty has its own task and interval. A failed one is tried again at its next
-turn, so a duty must tolerate being done twice.
+Replicated state never changes merely because time passes. Instead, the leader uses its clock to find what is
+due and proposes commands, which all members apply identically. Each periodic task (a `Duty`) has its own
+asyncio task and interval. A failed run is retried at the next interval, so every run must be idempotent.
 """
 
 from __future__ import annotations
@@ -28,23 +28,25 @@ log = structlog.get_logger("aspen.services.housekeeping")
 
 
 class Duty(Protocol):
+    """A task that runs periodically while this node is the leader."""
+
     @property
     def name(self) -> str: ...
 
     @property
     def interval_ms(self) -> int:
-        """Time between two turns."""
+        """The time between runs."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """Propose what is due at wall-clock time `now_ms`. Returns whether more is due already.
+        """Propose whatever is due at wall-clock time `now_ms`. Return True to run again immediately.
 
-        `led_for_ms` is how long this node has been the leader. A new leader can wait for clients whose
-        keep-alives went to the previous one. May raise `ProposalError`.
+        `led_for_ms` is how long this node has been the leader. A new leader can use it to wait for clients
+        whose keep-alives went to its predecessor. May raise `ProposalError`.
         """
 
 
 class ConditionalDuty:
-    """A `Duty` that skips its turns while a condition doesn't hold."""
+    """Wraps a periodic leader task so that it runs only while a condition is true."""
 
     def __init__(self, duty: Duty, condition: Callable[[], bool]) -> None:
         self.name = duty.name
@@ -60,10 +62,10 @@ class ConditionalDuty:
 
 
 class Housekeeper:
-    """Runs the duties while this node is the leader."""
+    """Runs the periodic leader tasks while this node is the leader."""
 
     def __init__(self, leading_term: Callable[[], int | None], clock: Clock) -> None:
-        """`leading_term` returns the term in which this node leads, or None if it doesn't."""
+        """`leading_term` returns the current Raft term if this node is the leader, and None otherwise."""
         self._leading_term = leading_term
         self._clock = clock
         self._tasks = Tasks()
@@ -72,37 +74,38 @@ class Housekeeper:
 
     def start(self, duties: Iterable[Duty]) -> None:
         for duty in duties:
-            self._tasks.start(self._keep_doing(duty), duty.name)
+            self._tasks.start(self._run_periodically(duty), duty.name)
 
     def wake(self) -> None:
-        """Give every duty its next turn now, because the time has changed."""
+        """Run every task now. This is called when the clock has stepped."""
         for wakeup in self._wakeups:
             wakeup.set()
 
-    async def _keep_doing(self, duty: Duty) -> None:
+    async def _run_periodically(self, duty: Duty) -> None:
         wakeup = asyncio.Event()
         self._wakeups.append(wakeup)
         term: int | None = None
-        since_ms = 0
+        leader_since_ms = 0
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(duty.interval_ms / 1000):
                     await wakeup.wait()
             wakeup.clear()
             if self._leading_term() != term:
-                term, since_ms = self._leading_term(), self._clock.monotonic_ms()
+                term = self._leading_term()
+                leader_since_ms = self._clock.monotonic_ms()
             try:
                 more = term is not None
                 while more and self._leading_term() == term:
-                    more = await duty.run(self._clock.wall_ms(), self._clock.monotonic_ms() - since_ms)
+                    more = await duty.run(self._clock.wall_ms(), self._clock.monotonic_ms() - leader_since_ms)
             except ProposalError as error:
-                log.info("put off", duty=duty.name, reason=str(error))
+                log.info("leader_task_postponed", duty=duty.name, reason=str(error))
             except Exception:
-                log.exception("a duty failed", duty=duty.name)
+                log.exception("leader_task_failed", duty=duty.name)
 
 
 class ZoneCollection:
-    """A `Duty`: removes contents out of use, and imports without a chunk for too long."""
+    """A periodic leader task that deletes unreferenced zone contents and abandoned imports."""
 
     name: Final = "zone collection"
     interval_ms: ClassVar[int] = limits.ZONE_COLLECT_MS
@@ -119,26 +122,26 @@ class ZoneCollection:
 
 
 class PacketExpiry:
-    """A `Duty`. One command removes a limited number, so that other writes aren't delayed."""
+    """A periodic leader task that deletes expired pkarr packets, in batches so as not to delay other writes."""
 
     name: Final = "packet expiry"
 
     def __init__(
         self, proposer: Proposer, packets: LmdbPackets, cutoff_ms: Cutoff, packets_ms: int, tombstones_ms: int
     ) -> None:
-        """The lifetimes count from the last publication."""
+        """`packets_ms` and `tombstones_ms` are lifetimes, measured from the last publication."""
         self._proposer = proposer
         self._packets = packets
         self._cutoff_ms = cutoff_ms
         self._packets_ms = packets_ms
         self._tombstones_ms = tombstones_ms
-        part_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_PART
-        self.interval_ms = min(max(part_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
+        fraction_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_PART
+        self.interval_ms = min(max(fraction_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        before_ms = self._cutoff_ms(self._packets_ms), self._cutoff_ms(self._tombstones_ms)
-        if not self._packets.due(*before_ms):
+        cutoffs_ms = self._cutoff_ms(self._packets_ms), self._cutoff_ms(self._tombstones_ms)
+        if not self._packets.due(*cutoffs_ms):
             return False
-        result = await self._proposer.propose(PacketsExpire(*before_ms))
-        invariant(isinstance(result, ExpireResult), "the result is that of another command")
+        result = await self._proposer.propose(PacketsExpire(*cutoffs_ms))
+        invariant(isinstance(result, ExpireResult), "unexpected result type for PacketsExpire")
         return isinstance(result, ExpireResult) and result.more

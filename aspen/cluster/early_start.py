@@ -1,8 +1,7 @@
-"""The first part of a node: it locks the data directory, opens the store, and starts the workers that answer
-DNS over UDP.
+"""The first phase of startup: lock the data directory, open the store and start the DNS UDP workers.
 
-It needs few modules, so DNS is answered while the node process still imports the others, which takes most of
-a start.
+Importing modules takes most of a node's startup time. This phase needs only a few of them, so the workers are
+already answering DNS queries while the main process imports the rest.
 """
 
 from __future__ import annotations
@@ -47,14 +46,17 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
 
 
 class Groundwork:
-    """Locks the data directory and opens the store. `close` ends and releases everything."""
+    """The resources acquired during early start, which the node then takes over. `close` releases them."""
 
     def __init__(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> None:
-        """Raises `StorageError` if the data directory is taken or can't be trusted, and `ConfigError` if
-        `lock_store` exceeds the limit of locked memory."""
+        """Lock the data directory and open the store.
+
+        Raises `StorageError` if the data directory is in use or can't be trusted, and `ConfigError` if
+        `lock_store` would exceed the locked-memory limit.
+        """
         self.sockets = sockets
         self.workers: UdpWorkers | None = None
-        """They answer UDP after `answer` was called."""
+        """The DNS UDP workers, once they have been started."""
         self.tcp_socket: socket.socket | None = None
         with ExitStack() as stack:
             stack.callback(DataDirectoryLock(config.data_path).release)
@@ -62,7 +64,7 @@ class Groundwork:
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
             self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))
             if self.store.was_set_back:
-                from aspen.cluster.offline import apply_again  # takes time to import, and is rarely needed
+                from aspen.cluster.offline import apply_again  # This import is slow and rarely needed.
 
                 apply_again(self.store)
             self.settings = LmdbSettings(self.store)
@@ -76,7 +78,7 @@ class Groundwork:
             self._stack = stack.pop_all()
 
     async def answer(self, config: ClusterBootstrapConfig) -> socket.socket:
-        """Start the workers. Returns the TCP socket; raises `ConfigError` if a port can't be bound."""
+        """Start the UDP workers and return the TCP socket. Raises `ConfigError` if a port can't be bound."""
         udp, self.tcp_socket = bound_sockets(config, self.sockets, self.page.worker_count)
         self.workers = UdpWorkers(
             config.data_path,
@@ -99,34 +101,35 @@ class Groundwork:
 
 
 async def answer_first(config: ClusterBootstrapConfig, sockets: GivenSockets) -> Groundwork | None:
-    """Start to answer DNS. None if the node has no workers, or must join a cluster first."""
+    """Start answering DNS early. Return None if the node has no workers or must first join a cluster."""
     may_join = (config.ticket or config.auto_cluster) and read_joined(config.data_path) is None
     in_memory = config.control_backend is ControlBackend.DETERMINISTIC
     if in_memory or may_join or not _worker_count(config.dns_server, sockets):
         return None
-    ground = Groundwork(config, sockets)
+    early_start = Groundwork(config, sockets)
     try:
-        await ground.answer(config)
+        await early_start.answer(config)
     except BaseException:
-        await ground.close()
+        await early_start.close()
         raise
-    return ground
+    return early_start
 
 
 def _worker_count(dns: DnsServerConfig, sockets: GivenSockets) -> int:
-    """The number of UDP workers: at least one for each socket that a service manager passed."""
+    """Return the number of UDP workers: at least one per socket passed by the service manager."""
     return max(dns.workers, sockets.count("dns")) if dns.enable and dns.workers else 0
 
 
 def bound_sockets(
     config: ClusterBootstrapConfig, sockets: GivenSockets, count: int
 ) -> tuple[list[socket.socket], socket.socket]:
-    """The UDP sockets for `count` workers, and the TCP socket. Raises `ConfigError`."""
-    given_tcp = sockets.stream("dns")
-    host, port = config.dns_host, config.dns_port
+    """Bind or adopt the UDP sockets for `count` workers, and the TCP socket. Raises `ConfigError`."""
+    inherited_tcp = sockets.stream("dns")
+    host = config.dns_host
+    port = config.dns_port
     try:
-        if given_tcp is not None:
-            return adopt_udp(sockets.datagram("dns"), count), given_tcp
+        if inherited_tcp is not None:
+            return adopt_udp(sockets.datagram("dns"), count), inherited_tcp
         return bind_udp_and_tcp(host, port, count)
     except OSError as error:
         raise ConfigError(f"DNS can't bind {host}:{port}: {error}") from None

@@ -1,12 +1,12 @@
 """Tracks whether this node has completed its initial sync, that is, has caught up with its cluster once.
 
-Until then its replica is empty or partial, and "not found" would be a wrong answer. So DNS gets SERVFAIL, and
-reads that skip the leader get `NotReady`. The sync is complete when the first read barrier returns: the
-replica then has every acknowledged write, whether by snapshot or by log replay.
+Until then its replica is empty or partial, and "not found" could be a wrong answer. DNS queries therefore get
+SERVFAIL, and reads that bypass the leader raise `NotReady`. The sync is complete when the first read barrier
+returns, because the replica then contains every acknowledged write, from a snapshot or from log replay.
 
-A marker file in the data directory carries the state across restarts. It is created before the first entry is
-applied to an empty store. A store with data and no marker is complete, which includes those of earlier
-versions, so a member that restarts answers at once, with or without a leader.
+A marker file in the data directory records a pending sync across restarts. It is created before the first
+entry is applied to an empty store. A store with data but no marker, including one written by an older
+version, is complete. A restarted member can therefore answer immediately, with or without a leader.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class InitialSync:
         try:
             self._marker.unlink(missing_ok=True)
             await asyncio.to_thread(sync_directory, self._marker.parent)
-        except OSError as error:  # after a restart, the node waits for a leader once more
+        except OSError as error:  # After a restart, the node will wait for a leader once more.
             log.warning("initial_sync_marker_not_removed", path=str(self._marker), error=error.strerror)
 
 

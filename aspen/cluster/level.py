@@ -1,6 +1,8 @@
-"""Stores in the cluster's settings what the other members need to know about this one: the level of commands
-that it can apply, its name and version, and where its dashboard is. The leader also raises the whole
-cluster's level (`state.level`), and deletes what removed members have stored."""
+"""Publishes this member's feature level, name, version and dashboard address in the replicated settings.
+
+On the leader, this also raises the cluster's feature level once all members support it (see `state.level`),
+and deletes the settings of removed members.
+"""
 
 from __future__ import annotations
 
@@ -28,61 +30,65 @@ log = structlog.get_logger("aspen.level")
 
 
 class Process(msgspec.Struct, frozen=True):
-    """The node that runs as a member."""
+    """Describes the process that is running as a member."""
 
     name: str = ""
     version: str = ""
     incarnation: str = ""
-    """As in its `Hello`, hexadecimal. If the member runs with another one, `version` may be outdated."""
+    """The incarnation from its `Hello`, in hex. If the member now has another, `version` may be outdated."""
     wants_vote: bool = False
-    """Whether it takes a vote as soon as one is free. Members that don't say so are never given one."""
+    """Whether the member should be promoted when a voter slot is free. Others are never promoted this way."""
     certificate: WantedCertificate | None = None
-    """What its ACME settings ask for."""
+    """The certificate that its ACME settings request."""
 
 
 def process_of(settings: LmdbSettings, node_id: int) -> Process:
-    """What a member has stored. Without fields if it hasn't."""
+    """Return the `Process` that a member has published, or one with default values if there is none."""
     return msgspec.json.decode(settings.get(PROCESS_SETTING.format(node_id)) or b"{}", type=Process)
 
 
 class ClusterLevel:
-    def __init__(self, proposer: ClusterProposer, own: int, told: Mapping[str, bytes]) -> None:
-        """`own` is this member's level, `told` are its `DASHBOARD_SETTING` and `PROCESS_SETTING`."""
-        self._proposer, self._consensus, self._settings = proposer, proposer.consensus, proposer.settings
-        self._own, self._told = own, told
+    def __init__(self, proposer: ClusterProposer, own_level: int, published: Mapping[str, bytes]) -> None:
+        """`own_level` is this member's feature level. `published` maps setting name templates to the values to publish."""
+        self._proposer = proposer
+        self._consensus = proposer.consensus
+        self._settings = proposer.settings
+        self._own_level = own_level
+        self._published = published
 
     async def look(self) -> None:
-        """Propose the settings that are due. Raises `ProposalError`."""
-        consensus, settings = self._consensus, self._settings
+        """Propose changes to any settings that are out of date. Raises `ProposalError`."""
+        consensus = self._consensus
+        settings = self._settings
         own_id = consensus.driver.node_id
         members = [member.node_id for member in consensus.roster.members]
         if not consensus.driver.leader_id or own_id not in members:
             return
-        if member_level(settings, own_id) != self._own:
-            await self._proposer.propose(SettingPut(MEMBER_SETTING.format(own_id), b"%d" % self._own))
-        for setting, value in self._told.items():
+        if member_level(settings, own_id) != self._own_level:
+            await self._proposer.propose(SettingPut(MEMBER_SETTING.format(own_id), b"%d" % self._own_level))
+        for setting, value in self._published.items():
             if settings.get(setting.format(own_id)) != value:
                 await self._proposer.propose(SettingPut(setting.format(own_id), value))
         members_are({node_id: process_of(settings, node_id).name for node_id in members})
         if not consensus.is_leader:
             return
-        least = min(member_level(settings, node_id) for node_id in members)
-        if least > cluster_level(settings):
-            await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % least))
-            log.info("every member can apply newer commands", level=least)
+        lowest_level = min(member_level(settings, node_id) for node_id in members)
+        if lowest_level > cluster_level(settings):
+            await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % lowest_level))
+            log.info("feature_level_raised", level=lowest_level)
         for setting in (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING):
             for name in settings.under(setting.format("")).keys() - set(map(setting.format, members)):
                 await self._proposer.propose(SettingDelete(name))
 
     async def keep_looking(self) -> None:
         while True:
-            pause_ms = CLUSTER_LEVEL_CHECK_MS
+            interval_ms = CLUSTER_LEVEL_CHECK_MS
             try:
                 await self.look()
-                if cluster_level(self._settings) < self._own:
-                    pause_ms = CLUSTER_LEVEL_RISE_MS
+                if cluster_level(self._settings) < self._own_level:
+                    interval_ms = CLUSTER_LEVEL_RISE_MS
             except ProposalError as error:
-                log.info("put off", reason=str(error))
+                log.info("feature_level_update_postponed", reason=str(error))
             except Exception:
-                log.exception("the cluster's level could not be looked at")
-            await asyncio.sleep(pause_ms / 1000)
+                log.exception("feature_level_update_failed")
+            await asyncio.sleep(interval_ms / 1000)

@@ -1,21 +1,19 @@
-"""What can be done with the data of a stopped node: check and restore backups, recover, compact.
+"""Operations on the data of a stopped node: verifying and restoring backups, recovery, and compaction.
 
-A *restored* data directory is like that of a node whose log was compacted up to the backup's last entry. It
-belongs to a *new* cluster, with this node as the only voter. So nodes of the old cluster and this one refuse
-each other. Other nodes join it as learners and receive the data.
+*Restoring* a backup creates a data directory like that of a node whose log was compacted up to the backup's
+last entry. It belongs to a new cluster with this node as the only voter, so this node and the nodes of the
+old cluster reject each other. Other nodes then join as learners and receive the data.
 
-*Recovery* makes one surviving node a new cluster when the majority is lost for good. Only this changes the
-membership without the consent of a majority. So it must be done by hand on a stopped node, and writes that
-only the lost members had are lost.
+*Recovery* turns one surviving node into a new cluster after quorum has been lost permanently. It is the only
+way to change the membership without a majority, so it must be run by hand on a stopped node. Writes that
+reached only the lost members are lost. Every entry in the survivor's log is treated as committed, even if the
+survivor never learned of the commit, because it may be an acknowledged write. The node then becomes the sole
+member under a new cluster ID. It remembers the old ID, so that it can tell members of the old cluster that
+they were removed.
 
-All entries in the survivor's log count as committed, also those whose commit it never learned of:
-acknowledged writes may be among them. Then the log ends, and this node is the only member, under a new
-cluster id. It remembers the old id, so that a member of the old cluster that connects is told that it was
-removed.
-
-*Compaction* shrinks the store. LMDB reuses the pages of deleted data, but never returns them to the disk. So
-all data is written to a new environment, which then replaces the old one by a rename. The log's applied
-entries are omitted. After an interruption, the node still has the old store.
+*Compaction* shrinks the store. LMDB reuses the pages of deleted data but never returns them to the file
+system. All data except applied log entries is copied to a new environment, which replaces the old one with an
+atomic rename. If compaction is interrupted, the node still has the old store.
 """
 
 from __future__ import annotations
@@ -57,8 +55,8 @@ from aspen.state.store.environment import (
 Progress = Callable[[Decoder], None]
 
 _FOLDER: Final = "state-1"
-_MAY_BE_THERE: Final = frozenset({"identity.key", "lock"})
-_ALL: Final = 2**63
+_ALLOWED_EXISTING_FILES: Final = frozenset({"identity.key", "lock"})
+_UNLIMITED_BYTES: Final = 2**63
 
 
 class Restored(NamedTuple):
@@ -71,7 +69,7 @@ class Restored(NamedTuple):
 def verify(file: IO[bytes], progress: Progress) -> Decoder:
     """Read a whole backup. Raises `BackupError` at the first invalid byte."""
     decoder = Decoder()
-    for _ in _chunks(file, decoder, progress):
+    for _ in _read_backup(file, decoder, progress):
         pass
     return decoder
 
@@ -84,50 +82,55 @@ def restore(
     addresses: tuple[tuple[str, int], ...],
     progress: Progress,
 ) -> Restored:
-    """Create the data directory of a new cluster with one member. Never overwrites anything.
+    """Create the data directory of a new single-member cluster from a backup, without overwriting anything.
 
-    Raises `ConfigError` if the directory is in use or contains more than a node's key, `BackupError` if the
-    backup is damaged, `StorageError` if the disk fails. Then nothing is left behind.
+    Raises `ConfigError` if the directory is in use or contains anything but a node key, `BackupError` if the
+    backup is damaged, and `StorageError` on disk errors. A failed restore leaves nothing behind.
     """
-    if data_dir.exists() and (there := {path.name for path in data_dir.iterdir()} - _MAY_BE_THERE):
-        some = ", ".join(sorted(there)[:3])
-        raise ConfigError(f"{data_dir} is not empty (it has {some}): restore into a new directory")
-    with _claimed(data_dir, is_node=False):
-        known = Identity.load(identity_file) if identity_file.exists() else None
-        decoder, cluster_id = Decoder(), secrets.token_bytes(CLUSTER_ID_BYTES)
+    if data_dir.exists() and (
+        existing := {path.name for path in data_dir.iterdir()} - _ALLOWED_EXISTING_FILES
+    ):
+        examples = ", ".join(sorted(existing)[:3])
+        raise ConfigError(f"{data_dir} is not empty (it contains {examples}): restore into a new directory")
+    with _lock_data_dir(data_dir, is_node=False):
+        existing_identity = Identity.load(identity_file) if identity_file.exists() else None
+        decoder = Decoder()
+        cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
         with aside(data_dir / _FOLDER) as environment:
             tables = open_tables(environment, create=True)
-            _fill(environment, tables, _chunks(file, decoder, progress), decoder)
+            _write_chunks(environment, tables, _read_backup(file, decoder, progress), decoder)
             header = decoder.header
             if header is None:
-                raise BackupError("a backup without a header")
-            identity = known or Identity.load_or_create(identity_file)
+                raise BackupError("the backup has no header")
+            identity = existing_identity or Identity.load_or_create(identity_file)
             member = Member(node_id, identity.endpoint_id, addresses, cluster_id)
             with write_to(environment) as txn:
                 index = move_on(txn, tables, header.index)
                 hard_state = HardState(header.term, 0, index)
-                own = Installed(index, header.term, hard_state, roster_of_one(member))
-                put_own_part(txn, tables, NodeRecord(node_id, identity.endpoint_id), own)
+                installed = Installed(index, header.term, hard_state, roster_of_one(member))
+                put_own_part(txn, tables, NodeRecord(node_id, identity.endpoint_id), installed)
             environment.sync(True)
-        # Settings that only say how the node came into the old cluster have no node id.
+        # Record the node ID: a configuration that only describes how to join the old cluster doesn't have one.
         write_joined(data_dir, Joined(cluster_id=cluster_id.hex(), node_id=node_id))
         make_current(data_dir, _FOLDER)
     return Restored(header, cluster_id, node_id, identity.endpoint_id)
 
 
 @contextmanager
-def _claimed(data_dir: Path, *, is_node: bool = True) -> Iterator[None]:
-    """Lock the directory of a stopped node, or one that is to become a node's. A new one is removed if the
-    block fails.
+def _lock_data_dir(data_dir: Path, *, is_node: bool = True) -> Iterator[None]:
+    """Lock the data directory of a stopped node or, if `is_node` is false, a directory to restore into.
 
-    Root acts as the directory's owner: a node that runs as this user couldn't read files of root.
+    If the directory is new and the block fails, it is removed. When run as root, the block runs as the
+    directory's owner, because a node running as that user couldn't read files created by root.
     """
     if is_node and (not data_dir.is_dir() or current_folder(data_dir) is None):
         raise ConfigError(f"{data_dir} is not the data directory of a node")
-    path, user, group = data_dir.absolute(), os.geteuid(), os.getegid()
+    path = data_dir.absolute()
+    user = os.geteuid()
+    group = os.getegid()
     is_new = not path.exists()
     if user == 0:
-        owner = next(each for each in (path, *path.parents) if each.exists()).stat()
+        owner = next(ancestor for ancestor in (path, *path.parents) if ancestor.exists()).stat()
         os.setegid(owner.st_gid)
         os.seteuid(owner.st_uid)
     try:
@@ -147,7 +150,7 @@ def _claimed(data_dir: Path, *, is_node: bool = True) -> Iterator[None]:
 
 @contextmanager
 def aside(path: Path) -> Iterator[Any]:
-    """A new environment. Its files are removed if it can't be filled."""
+    """Open a new LMDB environment, and delete it again if the block fails."""
     try:
         with closing(open_environment(path, read_only=False, map_bytes=limits.LMDB_MAP_BYTES)) as environment:
             yield environment
@@ -156,7 +159,9 @@ def aside(path: Path) -> Iterator[Any]:
         raise
 
 
-def _fill(environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk], decoder: Decoder) -> None:
+def _write_chunks(
+    environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk], decoder: Decoder
+) -> None:
     position = Position()
     for first in chunks:
         with write_to(environment) as txn:
@@ -171,8 +176,8 @@ def _fill(environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk],
                     raise BackupError(str(error), read.offset) from None
 
 
-def _chunks(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[ReadChunk]:
-    """All chunks of a file. Checks the chunks and the end of the file. Raises `BackupError`."""
+def _read_backup(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[ReadChunk]:
+    """Yield the chunks of a backup file, verifying each chunk and the trailer. Raises `BackupError`."""
     while data := file.read(limits.BACKUP_READ_BYTES):
         yield from decoder.feed(data)
         progress(decoder)
@@ -185,33 +190,36 @@ class Survivor(NamedTuple):
     node_id: int
     roster: Roster
     term: int
-    """The latest term that it knows."""
+    """The latest Raft term that the node has seen."""
     last_index: int
     last_term: int
-    """Term and index of the last entry in its log. Of several survivors, the one with the highest term, and
-    then the highest index, has the most complete log."""
+    """The term of the last log entry. Among several survivors, the one with the highest `last_term`, and then
+    the highest `last_index`, has the most complete log."""
     commit_index: int
     applied_index: int
     newest_write_ms: int
-    """The leader's time stamp of the last applied write."""
+    """The leader's timestamp on the last applied write."""
     disk_written_ms: int
     """When this node last wrote to its disk, which is about when it lost contact."""
 
 
 @contextmanager
 def stopped_node(data_dir: Path) -> Iterator[StoppedNode]:
-    """Raises `ConfigError` if there is no node's state, `StorageError` if the node runs."""
-    with _claimed(data_dir), closing(Store.open(data_dir)) as store:
+    """Open a stopped node. Raises `ConfigError` if it has no state, and `StorageError` if it is running."""
+    with _lock_data_dir(data_dir), closing(Store.open(data_dir)) as store:
         yield StoppedNode(store)
 
 
 class StoppedNode:
     def __init__(self, store: Store) -> None:
         written_ms = max(path.stat().st_mtime_ns for path in _files(store.path)) // 1_000_000
-        log, machine = RaftStorage(store), Machine(store)
+        log = RaftStorage(store)
+        machine = Machine(store)
         if log.node is None or not log.roster.members:
-            raise ConfigError(f"the node of {store.data_dir} belongs to no cluster")
-        self._store, self._log, self._node = store, log, log.node
+            raise ConfigError(f"the node in {store.data_dir} is not part of a cluster")
+        self._store = store
+        self._log = log
+        self._node = log.node
         with store.read() as txn:
             machine.begin(txn)
         last = log.last_index()
@@ -228,39 +236,44 @@ class StoppedNode:
         )
 
     def recover(self) -> Roster:
-        """Make this node a new cluster, completely or not at all. Raises `StorageError`."""
-        log, node, roster = self._log, self._node, self._log.roster
-        first, last = log.applied_index + 1, log.last_index()
+        """Atomically turn this node into a new single-member cluster. Raises `StorageError`."""
+        log = self._log
+        node = self._node
+        roster = log.roster
+        first = log.applied_index + 1
+        last = log.last_index()
         if roster.member(node.node_id) is None:
-            raise ConfigError(f"node {node.node_id} is no member of its cluster: recover another one")
+            raise ConfigError(f"node {node.node_id} is not a member of its cluster: recover another node")
         machine = Machine(self._store)
         with self._store.write() as txn:
             machine.begin(txn)
-            for entry in log.entries(first, last + 1, _ALL) if first <= last else ():
+            for entry in log.entries(first, last + 1, _UNLIMITED_BYTES) if first <= last else ():
                 if entry.kind is EntryKind.NORMAL:
                     _apply_command(machine, txn, entry)
                     continue
-                # Count the members that this entry adds, so that `recovered` lists them as removed.
+                # Include any members that this entry adds, so that they end up listed as removed.
                 context = decode_context(decode_conf_change(entry).context)
-                known = {member.node_id: member for member in (*roster.members, *context.members)}
-                roster = replace(roster, members=tuple(known.values()), version=roster.version + 1)
+                members_by_id = {member.node_id: member for member in (*roster.members, *context.members)}
+                roster = replace(roster, members=tuple(members_by_id.values()), version=roster.version + 1)
             machine.end(txn)
             roster = roster.recovered(node.node_id, node.endpoint_id, secrets.token_bytes(CLUSTER_ID_BYTES))
             index = move_on(txn, self._store.tables, last)
-            own = Installed(index, log.term(last), HardState(log.hard_state.term + 1, 0, index), roster)
-            put_own_part(txn, self._store.tables, node, own)
+            installed = Installed(index, log.term(last), HardState(log.hard_state.term + 1, 0, index), roster)
+            put_own_part(txn, self._store.tables, node, installed)
         self._store.sync()
         return roster
 
 
 def apply_again(store: Store) -> None:
-    """Apply the committed entries to a store that has lost its last transactions, before it is read.
+    """Replay committed entries into a store that has lost its latest transactions, before anything reads it.
 
-    A running node does the same. This stops at a membership change, which only a running node can apply.
-    Raises `StorageError`.
+    A running node would replay them too. Replay stops at a membership change, which only a running node can
+    apply. Raises `StorageError`.
     """
-    log, machine = RaftStorage(store), Machine(store)
-    index, commit = log.applied_index, log.hard_state.commit
+    log = RaftStorage(store)
+    machine = Machine(store)
+    index = log.applied_index
+    commit = log.hard_state.commit
     while index < commit:
         with store.write() as txn:
             machine.begin(txn)
@@ -289,30 +302,32 @@ class Compacted(NamedTuple):
 
 
 def compact_store(data_dir: Path) -> Compacted:
-    """Replace the store by one without unused pages. The disk must have room for both.
+    """Rewrite the store without its unused pages. The disk must have room for both copies.
 
-    Raises `ConfigError` if the directory isn't a node's, `StorageFull` if there is no room, `StorageError` if
-    the node runs or the disk fails. Then the old store stays in use.
+    Raises `ConfigError` if this isn't a node's data directory, `StorageFull` if the disk is full, and
+    `StorageError` if the node is running or on disk errors. On failure the old store remains in use.
     """
     try:
-        with _claimed(data_dir):
+        with _lock_data_dir(data_dir):
             with closing(Store.open(data_dir)) as store:
-                before, folder = _size(store.path), store.next_folder()
+                before = _size(store.path)
+                folder = store.next_folder()
                 with aside(data_dir / folder) as environment:
                     _copy(store, environment)
                     environment.sync(True)
             make_current(data_dir, folder)
-            Store.open(data_dir).close()  # removes the old one
+            Store.open(data_dir).close()  # Opening the store deletes the old environment.
             return Compacted(before, _size(data_dir / folder))
     except StorageFull as error:
         raise StorageFull(
-            f"{error}. A smaller store needs room beside the old one: copy {data_dir} to a disk that has it, "
-            "make the copy smaller, and put it in the place of the old directory"
+            f"{error}. Compaction needs room for a second copy of the store: copy {data_dir} to a disk with "
+            "enough space, compact the copy, and replace the old directory with it"
         ) from None
 
 
 def _copy(store: Store, environment: Any) -> None:
-    log, tables = RaftStorage(store), open_tables(environment, create=True)
+    log = RaftStorage(store)
+    tables = open_tables(environment, create=True)
     position = Position()
     with store.read() as source:
         chunks = filter(None, read_chunks(source, store.tables, position))

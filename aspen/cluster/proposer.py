@@ -21,10 +21,10 @@ log = structlog.get_logger("aspen.http")
 
 
 class ClusterProposer:
-    """`aspen.state.ports.Proposer` over this node's `Consensus`."""
+    """Implements `aspen.state.ports.Proposer` on top of this node's `Consensus`."""
 
     def __init__(self, consensus: Consensus, has_data: Callable[[], bool] = lambda: True) -> None:
-        """`has_data` tells whether the node's initial sync is complete."""
+        """`has_data` returns whether the node's initial sync is complete."""
         self.consensus = consensus
         self.settings = LmdbSettings(consensus.store)
         self._has_data = has_data
@@ -34,13 +34,13 @@ class ClusterProposer:
         self._check(command)
         result = await self.consensus.propose(encode_command(command))
         if isinstance(result, bytes):
-            raise _refusal(result)
+            raise _rejection_error(result)
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
-        answer: Result = result
-        return answer
+        typed_result: Result = result
+        return typed_result
 
     def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
-        """See `aspen.pkarr.relay.intake.Submitter`."""
+        """Propose a command and pass its result or error to `then`. See `pkarr.relay.intake.Submitter`."""
         try:
             self._check(command)
             self.consensus.driver.propose(encode_command(command), _Callback(then), trace=trace)
@@ -48,7 +48,10 @@ class ClusterProposer:
             then(error)
 
     async def barrier(self, consistency: Consistency) -> None:
-        """Raises `NotLeader`, `NoLeader`, `NotReady` or `Overloaded`."""
+        """Wait until a local read has the requested consistency.
+
+        Raises `NotLeader`, `NoLeader`, `NotReady` or `Overloaded`.
+        """
         if consistency is Consistency.STALE:
             require_data(self)
             return
@@ -58,33 +61,35 @@ class ClusterProposer:
         await consensus.read_barrier(leased=consistency is Consistency.LEADER)
 
     def freshness(self) -> Freshness:
-        consensus, driver = self.consensus, self.consensus.driver
+        consensus = self.consensus
+        driver = consensus.driver
         return Freshness(
             driver.applied_index, driver.leader_id, consensus.since_contact_ms(), self._has_data()
         )
 
 
 class _Callback:
-    """A `Waiter` that passes its result on at once. A future does so in the next turn of the event loop."""
+    """A `Waiter` that delivers its result immediately, rather than in the next event loop iteration."""
 
     def __init__(self, then: Callable[[object], None]) -> None:
         self._then = then
 
     def set_result(self, result: object) -> None:
         try:
-            self._then(_refusal(result) if isinstance(result, bytes) else result)
-        except Exception:  # the driver calls this, and would stop the node
-            log.exception("a request failed")
+            self._then(_rejection_error(result) if isinstance(result, bytes) else result)
+        except Exception:  # The Raft driver calls this method, and an exception would stop the node.
+            log.exception("request_failed")
 
     def done(self) -> bool:
         return False
 
-    set_exception, cancelled = set_result, done
+    set_exception = set_result
+    cancelled = done
 
 
-def _refusal(marker: bytes) -> CommandError:
-    """What the leader has put in the place of a command (`Driver._checked`)."""
-    return CommandError(f"the leader refused the command: {read_marker(marker).reason}")
+def _rejection_error(marker: bytes) -> CommandError:
+    """Return the error for a command that the leader rejected and replaced with a marker entry."""
+    return CommandError(f"the leader rejected the command: {read_marker(marker).reason}")
 
 
 class ProposalCheck:
@@ -105,6 +110,6 @@ class ProposalCheck:
             self._level = cluster_level(self._settings)
         if needed > self._level:
             raise LevelTooLow(
-                f"this needs commands of level {needed}, and the cluster is at {self._level}: "
-                "not every member runs a version that knows them"
+                f"this needs feature level {needed}, but the cluster is at level {self._level}: "
+                "some members run a version that is too old"
             )

@@ -1,7 +1,8 @@
-"""Finds out, before a recovery, whether the cluster's majority is really lost (shell).
+"""Checks, before a recovery, that the cluster has really lost its quorum.
 
-A TLS handshake at a member's QUIC address proves that a process with its key runs there. That needs no
-cluster secret, and works with members of all versions. Members that only a relay reaches are not found.
+A TLS handshake at a member's QUIC address proves that a process with that member's key is running there. This
+needs no cluster secret and works with all versions. It doesn't detect members that are reachable only through
+a NAT relay.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from aspen.raft.node.recovery import has_majority
 
 
 async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) -> None:
-    """Raises `AspenError` if the running members are a majority, alone or with the stopped node `node_id`."""
+    """Raise `AspenError` if the running members form a quorum, alone or with the stopped node `node_id`."""
     remembered = Remembered(data_dir).read()
     others = [member for member in roster.members if member.node_id != node_id]
     probes = [_is_running(roster, member, remembered.get(member.endpoint_id, ())) for member in others]
@@ -29,25 +30,25 @@ async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) ->
     running = [member for member, is_running in zip(others, results, strict=True) if is_running]
     stopped = [member for member in roster.members if member.node_id == node_id]
     if running and has_majority(roster, [member.endpoint_id for member in (*running, *stopped)]):
-        who = ", ".join(str(member.node_id) for member in running)
+        running_ids = ", ".join(str(member.node_id) for member in running)
         raise AspenError(
-            f"the majority is not lost (running members: {who}), so nothing was changed. Start this node "
+            f"the majority is not lost (running members: {running_ids}), so nothing was changed. Start this node "
             "instead. If those members can't continue, stop them first, then recover"
         )
 
 
 async def _is_running(roster: Roster, member: Member, remembered: tuple[Address, ...]) -> bool:
     resolved = await asyncio.gather(*map(_resolve, {*member.addresses, *remembered}))
-    addresses = {address for found in resolved for address in found}
+    addresses = {address for results in resolved for address in results}
     keys = await asyncio.gather(*(probe_key(address, ALPN_RAFT) for address in addresses))
     return any(key is not None and roster.by_endpoint(key) == member for key in keys)
 
 
 async def _resolve(address: Address) -> list[Address]:
-    """The numeric addresses of a host; none if its name can't be resolved in time."""
+    """Resolve a host to its IP addresses. Return an empty list if that fails or times out."""
     try:
         async with asyncio.timeout(NET_DIAL_MS / 1000):
-            found = await asyncio.get_running_loop().getaddrinfo(*address, type=socket.SOCK_DGRAM)
+            results = await asyncio.get_running_loop().getaddrinfo(*address, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
         return []
-    return [(str(socket_address[0]), address[1]) for *_, socket_address in found]
+    return [(str(socket_address[0]), address[1]) for *_, socket_address in results]

@@ -1,9 +1,11 @@
-"""How a node that was removed while it was away sets its data aside, to join anew.
+"""Archives the data of a node that was removed while it was offline, so that it can join again.
 
-They are moved to `removed-<time>` in the data directory. Until all are there, the folder has another name,
-and a killed process continues at its next start. `joined.toml` comes first: without it the node isn't a
-member. Files that a new member can use stay where they are. There is one such folder at most: what this node
-joined with is whole when it is removed again, so older data can go.
+The data is moved to `removed-<time>` inside the data directory. The directory has a temporary name until the
+move is complete, and an interrupted move resumes at the next start. `joined.toml` is moved first, because
+without it the node is no longer a member. Files that a new member can reuse stay in place.
+
+Only the latest archive is kept. A node that is removed a second time has a complete, newer copy of the data,
+so the older archive can be deleted.
 """
 
 from __future__ import annotations
@@ -20,21 +22,23 @@ from aspen.errors import StorageFull
 from aspen.state.store.environment import CURRENT_FILE
 
 _UNFINISHED: Final = "removed-unfinished"
-_PARTS: Final = (CURRENT_FILE, "state-*", "identity.key*")
+_ARCHIVED_PATTERNS: Final = (CURRENT_FILE, "state-*", "identity.key*")
 
 
 def former_data(data_dir: Path) -> Path | None:
-    """The folder with the data of this node's former membership."""
+    """Return the directory with the archived data of this node's previous membership, if any."""
     return next((file.parent for file in data_dir.glob(f"removed-*/{JOINED_FILE}")), None)
 
 
 def set_aside(data_dir: Path) -> Path | None:
-    """Move a stopped node's data. Raises `OSError`, or `StorageFull` if the disk can't hold them twice."""
+    """Archive a stopped node's data. Raises `OSError`, or `StorageFull` if a second copy wouldn't fit."""
     for earlier in data_dir.glob("removed-*"):
         shutil.rmtree(earlier)
     used = sum(path.stat().st_blocks * 512 for path in data_dir.glob("state-*/*"))
     if (free := shutil.disk_usage(data_dir).free) < used:
-        raise StorageFull(f"{data_dir} has {free >> 20} MiB left, and this node's data take {used >> 20} MiB")
+        raise StorageFull(
+            f"{data_dir} has {free >> 20} MiB free, but this node's data needs {used >> 20} MiB"
+        )
     (data_dir / _UNFINISHED).mkdir(mode=0o700)
     _move(data_dir, JOINED_FILE)
     finish(data_dir)
@@ -42,18 +46,18 @@ def set_aside(data_dir: Path) -> Path | None:
 
 
 def finish(data_dir: Path) -> None:
-    """Continue a move that has begun."""
+    """Complete an archive operation, if one has been started."""
     if (data_dir / _UNFINISHED / JOINED_FILE).exists():
-        for part in _PARTS:
-            _move(data_dir, part)
+        for pattern in _ARCHIVED_PATTERNS:
+            _move(data_dir, pattern)
         folder = time.strftime("removed-%Y-%m-%dT%H%M%SZ", time.gmtime())
         os.replace(data_dir / _UNFINISHED, data_dir / folder)
         sync_directory(data_dir)
 
 
-def _move(data_dir: Path, part: str) -> None:
+def _move(data_dir: Path, pattern: str) -> None:
     folder = data_dir / _UNFINISHED
-    for path in data_dir.glob(part):
+    for path in data_dir.glob(pattern):
         os.replace(path, folder / path.name)
     sync_directory(folder)
     sync_directory(data_dir)

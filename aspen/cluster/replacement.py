@@ -1,11 +1,12 @@
 """The leader replaces a voter that has been lost for `replace_after_secs`, and removes a lost spare.
 
-A member is *lost* while it is unreachable or can't persist. A *spare* is a learner that wants a vote.
+A member is *lost* while it is unreachable or can't write to its disk. A *spare* is a learner that is waiting
+to be promoted.
 
-The leader counts the time, by its monotonic clock. A new leader starts from zero, and so does one whose
-process was held up, because it heard nobody meanwhile. One joint change gives the vote to a spare, so the
-cluster never has fewer voters. It is refused unless the spare has caught up and the new voters have a quorum
-(`aspen.raft.core.admission`).
+The leader measures the time on its monotonic clock. A new leader starts counting from zero, as does a leader
+whose process was stalled, since it could not have heard from any member during the stall. A single joint
+consensus change swaps the spare for the lost voter, so the number of voters never drops. The change is
+rejected unless the spare has caught up and the new voters have a quorum (see `aspen.raft.core.admission`).
 """
 
 from __future__ import annotations
@@ -30,72 +31,78 @@ from aspen.raft.node.disk_faults import DiskFault
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
 REPLACEMENT_SETTING: Final = "replacement"
-"""The setting with the leader's plan, a `Replacement` as JSON, which all members show."""
+"""The setting that holds the leader's plan, a `Replacement` as JSON, so that every member can report it."""
 
 log = structlog.get_logger("aspen.replacement")
 
 
-def _told(settings: LmdbSettings) -> Replacement | None:
+def _stored_plan(settings: LmdbSettings) -> Replacement | None:
     return msgspec.json.decode(settings.get(REPLACEMENT_SETTING) or b"null", type=Replacement | None)
 
 
 def was_replaced(settings: LmdbSettings, roster: Roster, node_id: int) -> bool:
-    """Whether the change that removed a member gave its vote to another one, as planned."""
-    plan = _told(settings)
+    """Return True if a removed member was replaced by a spare according to the stored plan."""
+    plan = _stored_plan(settings)
     return plan is not None and plan.node_id == node_id and plan.by in roster.conf_state.voters
 
 
 def planned(
     settings: LmdbSettings, roster: Roster, names: Mapping[int, str], disk_faults: Mapping[int, DiskFault]
 ) -> Replacement | None:
-    """What the leader has planned, also in words."""
-    plan = _told(settings)
+    """Return the leader's pending replacement plan, with a human-readable message, or None."""
+    plan = _stored_plan(settings)
     if plan is None or plan.node_id not in roster.conf_state.voters:
         return None
     when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(plan.at_s))
-    by = f"node {plan.by} replaces it at {when}" if plan.by else f"a new node can replace it from {when} on"
-    if plan.node_id in disk_faults:
-        says = f"node {plan.node_id} has a {disk_faults[plan.node_id]} disk: {by}, unless it recovers"
+    if plan.by:
+        action = f"node {plan.by} replaces it at {when}"
     else:
-        says = f"node {plan.node_id} is silent: {by}, unless it returns"
-    message = with_names(says, names)
+        action = f"a new node can replace it after {when}"
+    if plan.node_id in disk_faults:
+        message = f"node {plan.node_id} has a {disk_faults[plan.node_id]} disk: {action}, unless it recovers"
+    else:
+        message = f"node {plan.node_id} is unreachable: {action}, unless it returns"
+    message = with_names(message, names)
     return msgspec.structs.replace(plan, message=message, says=message)
 
 
 @dataclass(slots=True)
-class _Record:
-    """What the leader remembers of another member."""
+class _MemberHealth:
+    """The leader's record of another member's health."""
 
-    worked_ms: int
-    """When it was last known to work, or first seen as a member."""
+    last_healthy_ms: int
+    """When the member was last known to be healthy, or when it was first seen."""
     match_at_fault: int | None = None
     """Its match index when it last reported a disk fault; None once it has recovered."""
 
 
 class _LostTimes:
-    """On the leader: for how long each other member has been lost."""
+    """Tracks, on the leader, how long each other member has been lost."""
 
     def __init__(self, consensus: Consensus) -> None:
         self._consensus = consensus
-        self._records: dict[bytes, _Record] = {}
-        """By endpoint id, because a new member may reuse a node id."""
+        self._records: dict[bytes, _MemberHealth] = {}
+        """Keyed by endpoint ID, because a new member may reuse a node ID."""
 
     def measure(self, now_ms: int) -> dict[int, int]:
-        """Node id → milliseconds since the member last worked."""
+        """Return the milliseconds since each member was last healthy, by node ID."""
         followers = self._consensus.driver.raw.followers
         members = [member for member in self._consensus.roster.members if member.node_id in followers]
         keys = [member.endpoint_id for member in members]
-        self._records = {key: self._records.get(key) or _Record(now_ms) for key in keys}
+        self._records = {key: self._records.get(key) or _MemberHealth(now_ms) for key in keys}
         lost_ms = {}
         for member in members:
             record = self._records[member.endpoint_id]
             self._update(record, member.node_id, followers[member.node_id].match)
-            lost_ms[member.node_id] = now_ms - record.worked_ms
+            lost_ms[member.node_id] = now_ms - record.last_healthy_ms
         return lost_ms
 
-    def _update(self, record: _Record, node_id: int, match: int) -> None:
-        """A disk fault is over only when the member has persisted something. A member that its watchdog keeps
-        restarting answers heartbeats each time, before it notices the fault again."""
+    def _update(self, record: _MemberHealth, node_id: int, match: int) -> None:
+        """Update a member's record.
+
+        A disk fault ends only when the member has persisted something. Heartbeats are not enough: a member
+        that is repeatedly restarted by its watchdog answers them until it notices the fault again.
+        """
         shell = self._consensus.shell
         if node_id in shell.disk_faults.by_member:
             record.match_at_fault = match
@@ -104,21 +111,21 @@ class _LostTimes:
             if match > record.match_at_fault or is_up_to_date:
                 record.match_at_fault = None
         if record.match_at_fault is None:
-            record.worked_ms = max(record.worked_ms, shell.heard_ms.get(node_id, 0))
+            record.last_healthy_ms = max(record.last_healthy_ms, shell.heard_ms.get(node_id, 0))
 
 
 class VoterReplacement:
-    """An `aspen.cluster.duties.Duty`."""
+    """A periodic leader task that replaces lost voters and removes lost spares."""
 
     name: Final = "replacement of voters"
     interval_ms: ClassVar[int] = limits.REPLACE_LOOK_MS
 
     def __init__(self, proposer: ClusterProposer, waiting: Callable[[], list[int]], after_ms: int) -> None:
-        """`waiting` returns the spares that are heard. With `after_ms` 0 no member is replaced or removed."""
+        """`waiting` returns the IDs of the reachable spares. An `after_ms` of 0 disables the task."""
         self._proposer = proposer
         self._consensus = proposer.consensus
         self._settings = proposer.settings
-        self._waiting = waiting
+        self._reachable_spares = waiting
         self._after_ms = after_ms
         self._lost_times = _LostTimes(proposer.consensus)
         self._watching_since_ms = 0
@@ -126,7 +133,7 @@ class VoterReplacement:
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         clock_ms = self._consensus.driver.now_ms()
-        if clock_ms - self._last_run_ms > 3 * self.interval_ms:
+        if clock_ms - self._last_run_ms > 3 * self.interval_ms:  # We were stalled, or were not the leader.
             self._watching_since_ms = clock_ms
         self._last_run_ms = clock_ms
         watched_ms = min(clock_ms - self._watching_since_ms, led_for_ms)
@@ -135,36 +142,41 @@ class VoterReplacement:
         return await self._replace_voter(lost_ms, now_ms) or await self._remove_spare(lost_ms)
 
     async def _replace_voter(self, lost_ms: Mapping[int, int], now_ms: int) -> bool:
-        """Plan or make the replacement of the voter that has been lost longest. Returns whether it was
-        replaced."""
+        """Plan or perform the replacement of the longest-lost voter. Return True if it was replaced."""
         voters = self._consensus.roster.conf_state.voters
-        gone = max(voters, key=lambda voter: lost_ms.get(voter, 0))
-        gone_ms = lost_ms.get(gone, 0)
-        if gone_ms < limits.REPLACE_TELL_MS:
+        lost_voter = max(voters, key=lambda voter: lost_ms.get(voter, 0))
+        voter_lost_ms = lost_ms.get(lost_voter, 0)
+        if voter_lost_ms < limits.REPLACE_TELL_MS:
             if self._settings.get(REPLACEMENT_SETTING) is not None:
                 await self._proposer.propose(SettingDelete(REPLACEMENT_SETTING))
             return False
-        by = self._best_spare()
-        await self._tell(Replacement(gone, by, (now_ms - gone_ms + self._after_ms) // 1000))
-        if not by or gone_ms < self._after_ms:
+        spare = self._best_spare()
+        await self._publish_plan(
+            Replacement(lost_voter, spare, (now_ms - voter_lost_ms + self._after_ms) // 1000)
+        )
+        if not spare or voter_lost_ms < self._after_ms:
             return False
         try:
-            await self._consensus.control.take_vote(by, len(voters), instead_of=gone, timeout_ms=0)
+            await self._consensus.control.take_vote(spare, len(voters), instead_of=lost_voter, timeout_ms=0)
         except ControlPlaneError as error:
-            log.info("voter not replaced yet", node_id=gone, by=by, reason=str(error))
+            log.info("voter_replacement_postponed", node_id=lost_voter, by=spare, reason=str(error))
             return False
-        log.warning("voter replaced", node_id=gone, by=by, silent_s=gone_ms // 1000)
+        log.warning("voter_replaced", node_id=lost_voter, by=spare, silent_s=voter_lost_ms // 1000)
         return True
 
     def _best_spare(self) -> int:
-        """The working spare whose log lacks least; 0 if there is none."""
+        """Return the ID of the healthy spare with the most complete log, or 0 if there is none."""
         followers = self._consensus.driver.raw.followers
         disk_faults = self._consensus.shell.disk_faults.by_member
-        able = [node_id for node_id in self._waiting() if node_id in followers and node_id not in disk_faults]
-        return max(able, key=lambda node_id: (followers[node_id].match, node_id), default=0)
+        candidates = [
+            node_id
+            for node_id in self._reachable_spares()
+            if node_id in followers and node_id not in disk_faults
+        ]
+        return max(candidates, key=lambda node_id: (followers[node_id].match, node_id), default=0)
 
     async def _remove_spare(self, lost_ms: Mapping[int, int]) -> bool:
-        """Remove one lost spare, and return whether there was one. Other learners are the operator's."""
+        """Remove one lost spare and return True on success. Other learners are left to the operator."""
         learners = self._consensus.roster.conf_state.learners
         for node_id, duration_ms in lost_ms.items():
             is_spare = node_id in learners and process_of(self._settings, node_id).wants_vote
@@ -179,10 +191,12 @@ class VoterReplacement:
             return True
         return False
 
-    async def _tell(self, plan: Replacement) -> None:
-        """Store the plan, if it isn't the stored one. Its time varies with the clocks."""
-        told = _told(self._settings) or Replacement(0, 0, 0)
-        has_moved = abs(told.at_s - plan.at_s) * 1000 >= limits.REPLACE_TELL_MS
-        if has_moved or (told.node_id, told.by) != (plan.node_id, plan.by):
-            log.warning("voter silent", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s)
+    async def _publish_plan(self, plan: Replacement) -> None:
+        """Store the plan if it has changed, ignoring small differences in its time caused by clock drift."""
+        stored = _stored_plan(self._settings) or Replacement(0, 0, 0)
+        has_moved = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_TELL_MS
+        if has_moved or (stored.node_id, stored.by) != (plan.node_id, plan.by):
+            log.warning(
+                "voter_unreachable", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s
+            )
             await self._proposer.propose(SettingPut(REPLACEMENT_SETTING, msgspec.json.encode(plan)))

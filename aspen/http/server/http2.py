@@ -1,11 +1,11 @@
 """HTTP/2 (RFC 9113) on TLS connections that negotiate it.
 
-iroh endpoints and browsers prefer it, and DNS clients need it (kdig, dig; RFC 8484 §5.2).
+iroh endpoints and browsers prefer HTTP/2, and DoH clients such as kdig and dig require it (RFC 8484 §5.2).
 
     socket ──► Http2Connection ──► Http2Stream ──► HttpConnection ──► handler
                (http2_framing.py)  (http2_messages.py)
 
-Each stream is the transport of an HTTP/1.1 connection of its own, which serves one request. Both protocols
+Each stream acts as the transport of a separate HTTP/1.1 connection, which serves one request. Both protocols
 therefore share the parser, the limits, the PUT fast path and every error message.
 
 A connection ends gracefully when the client sends GOAWAY, the node stops, or the client cancels too many
@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 
 import structlog
 
-from aspen import limits as bounds
+from aspen import limits as defaults
 from aspen.http.server.connection import HttpConnection, octets_of
 from aspen.http.server.errors import problem
 from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
@@ -40,20 +40,20 @@ class Http2Connection(asyncio.Protocol):
         self.framer = Framer()
         self._streams: dict[int, Http2Stream] = {}
         self._senders: dict[int, Http2Stream] = {}
-        """The streams that have something to send, in the order of their turns."""
+        """The streams that have data to send, in round-robin order."""
         self._flush_scheduled = False
         self._idle_since = self.loop.time()
         """When the last stream ended."""
         self._head_since: float | None = self._idle_since
-        """Since when the preface or a header block has been incomplete."""
+        """When we started waiting for the rest of the preface or of a header block."""
         self._blocked_since: float | None = None
-        """Since when the client has read nothing."""
-        self._reset_credit: float = bounds.HTTP2_RESETS
+        """When the client stopped reading, or None if it is keeping up."""
+        self._reset_credit: float = defaults.HTTP2_RESETS
         self._last_reset_at = self._idle_since
         self._closed: asyncio.Future[None] | None = None
-        """A node that stops waits for this."""
+        """During shutdown, the server waits on this future for the connection to close."""
 
-    # --- beginning and end --------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -63,7 +63,7 @@ class Http2Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
         for stream in list(self._streams.values()):
-            self._forget(stream)
+            self._drop_stream(stream)
         self._release_service()
 
     def sweep(self, now: float) -> None:
@@ -80,7 +80,7 @@ class Http2Connection(asyncio.Protocol):
             self._mark_if_idle()  # the last response may have left the write buffer by now
 
     def _mark_if_idle(self) -> None:
-        """The pool may evict an idle connection at once, so nothing may be left to receive or to send."""
+        """Mark the connection idle if no data is pending. The pool may evict idle connections at any time."""
         if not (self._streams or self.framer.awaits_head or self.transport.get_write_buffer_size()):
             self.service.pool.mark_idle(self)
 
@@ -121,33 +121,33 @@ class Http2Connection(asyncio.Protocol):
     # --- receiving ----------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        # Streams see their data only after all frames have been processed. So a request that is cancelled or
-        # found malformed in the same read costs no handler, and a small PUT arrives whole.
-        with_news: dict[int, Http2Stream] = {}
+        # Data is delivered to streams only after all frames of this read are processed. That way a request that
+        # is cancelled or rejected in the same read never starts a handler, and a small PUT arrives whole.
+        updated: dict[int, Http2Stream] = {}
         try:
             for event in self.framer.receive(data):
                 self.service.pool.mark_active(self)  # Control frames leave a connection idle.
                 if (stream := self._apply(event)) is not None:
-                    with_news[stream.id] = stream
-            for stream in with_news.values():
+                    updated[stream.id] = stream
+            for stream in updated.values():
                 stream.deliver()
         except FramingError as error:
             self.close(error.code)
             return
         except Exception:
-            # A bug must not cost more than this connection.
-            log.exception("the HTTP/2 parser failed")
+            # A bug must not affect more than this connection.
+            log.exception("http2_parser_failed")
             self.transport.abort()
             return
         if not self.framer.awaits_head:
             self._head_since = None
-        elif self._head_since is None or with_news:
+        elif self._head_since is None or updated:
             self._head_since = self.loop.time()
             self.service.pool.mark_active(self)
         self.flush()
 
     def _apply(self, event: Event) -> Http2Stream | None:
-        """Returns the stream if it may have something to deliver."""
+        """Apply a framing event. Return its stream if that may now have data to deliver."""
         stream = self._streams.get(event.stream_id)
         if not isinstance(event, Headers | Data):
             assert stream is not None
@@ -155,7 +155,7 @@ class Http2Connection(asyncio.Protocol):
             return None
         if stream is not None and stream.discards_request:
             if event.end_stream:
-                self._forget(stream)
+                self._drop_stream(stream)
             return stream
         try:
             if isinstance(event, Data):
@@ -174,7 +174,7 @@ class Http2Connection(asyncio.Protocol):
         return stream
 
     def _reject(self, event: Headers | Data, stream: Http2Stream | None, reason: str) -> None:
-        """Reset a malformed request (RFC 9113 §8.1.1). A 400 response before the reset says why (§8.2.1)."""
+        """Send a 400 with the reason (RFC 9113 §8.2.1), then reset the malformed request's stream (§8.1.1)."""
         stream_id = event.stream_id
         if stream is None or not stream.response.begun:
             if stream is None:
@@ -191,27 +191,27 @@ class Http2Connection(asyncio.Protocol):
         if stream is not None and stream.started:
             self._cancel(stream)
         elif stream is not None:
-            self._forget(stream)
+            self._drop_stream(stream)
 
     def _cancel(self, stream: Http2Stream) -> None:
-        """Forget a stream that the client has reset, or has made the server reset.
+        """Drop a stream that the client has reset, or has provoked the server into resetting.
 
         Its handler may still be running, so resets could evade the limit of concurrent streams ("rapid
-        reset", RFC 9113 §10.5). Each one takes a token from a bucket, which time and completed responses
-        refill.
+        reset", RFC 9113 §10.5). Resets are therefore rate-limited by a token bucket, which refills over time
+        and with each completed response.
         """
-        self._forget(stream)
+        self._drop_stream(stream)
         now = self.loop.time()
-        self._add_reset_credit((now - self._last_reset_at) * bounds.HTTP2_RESETS_PER_S)
+        self._add_reset_credit((now - self._last_reset_at) * defaults.HTTP2_RESETS_PER_S)
         self._last_reset_at = now
         self._reset_credit -= 1
         if self._reset_credit < 0 and not self.framer.going_away:
             self.framer.go_away(ErrorCode.ENHANCE_YOUR_CALM)
 
     def _add_reset_credit(self, tokens: float) -> None:
-        self._reset_credit = min(self._reset_credit + tokens, bounds.HTTP2_RESETS)
+        self._reset_credit = min(self._reset_credit + tokens, defaults.HTTP2_RESETS)
 
-    def _forget(self, stream: Http2Stream) -> None:
+    def _drop_stream(self, stream: Http2Stream) -> None:
         del self._streams[stream.id]
         self._senders.pop(stream.id, None)
         stream.detach()
@@ -222,8 +222,8 @@ class Http2Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._blocked_since = self.loop.time()
-        self.service.pool.mark_active(self)  # only active connections are swept
-        self.transport.pause_reading()  # no more requests until the client reads its responses
+        self.service.pool.mark_active(self)  # Only active connections are swept.
+        self.transport.pause_reading()  # Accept no more requests until the client reads its responses.
 
     def resume_writing(self) -> None:
         self._blocked_since = None
@@ -232,7 +232,7 @@ class Http2Connection(asyncio.Protocol):
 
     def reset(self, stream: Http2Stream, code: ErrorCode) -> None:
         self.framer.reset(stream.id, code)
-        self._forget(stream)
+        self._drop_stream(stream)
         self.flush_soon()
 
     def send_soon(self, stream: Http2Stream) -> None:
@@ -250,18 +250,18 @@ class Http2Connection(asyncio.Protocol):
         self.flush()
 
     def flush(self) -> None:
-        """Send what the flow-control windows allow. Streams take turns, one frame at a time."""
-        turns = list(self._senders.values())
-        while turns:
-            turns = [stream for stream in turns if self._take_turn(stream)]
+        """Send what the flow-control windows allow, round-robin, one frame per stream at a time."""
+        ready = list(self._senders.values())
+        while ready:
+            ready = [stream for stream in ready if self._send_one_frame(stream)]
         self._write()
         if self.framer.going_away and not self._streams:
             self.close()
         else:
             self._mark_if_idle()
 
-    def _take_turn(self, stream: Http2Stream) -> bool:
-        """Returns whether the stream may be able to send more."""
+    def _send_one_frame(self, stream: Http2Stream) -> bool:
+        """Send one frame of a stream. Return True if the stream may be able to send more."""
         if self._blocked_since is not None or self.transport.is_closing() or not stream.send_frame():
             return False
         del self._senders[stream.id]
@@ -270,10 +270,10 @@ class Http2Connection(asyncio.Protocol):
         elif stream.response.complete:
             self._add_reset_credit(1)
             if stream.request.ended:
-                self._forget(stream)
+                self._drop_stream(stream)
             else:
                 stream.discard_request()
-        if len(self.framer.output) >= bounds.HTTP2_SEND_BUFFER_BYTES:
+        if len(self.framer.output) >= defaults.HTTP2_SEND_BUFFER_BYTES:
             self._write()
         return stream.id in self._senders
 
@@ -300,27 +300,30 @@ class Http2Stream(asyncio.Transport):
         self.request = request
         self.response = ResponseTranslator(to_head_request=request.method == b"HEAD")
         self.stalled_since: float | None = None
-        """Since when a part of the response has been waiting to be sent."""
+        """When the response last made progress, or None if nothing is waiting to be sent."""
         self.discards_request = False
         """Whether the whole response has been sent before the end of the request."""
         self._connection = connection
         self._protocol: HttpConnection | None = None
         self._timer: asyncio.TimerHandle | None = None
-        """It ends the wait for a small body, or for the rest of a request that is being discarded."""
+        """Ends the wait for a small body, or for the remainder of a request that is being discarded."""
         self._reading_paused = False
         self._writing_paused = False
         self._detached = False
 
     @property
     def started(self) -> bool:
-        """Whether the HTTP/1.1 server has the request."""
+        """Whether the request has been passed to the HTTP/1.1 server."""
         return self._protocol is not None
 
-    # --- for the connection -------------------------------------------------------------------
+    # --- called by Http2Connection ------------------------------------------------------------
 
     def deliver(self) -> None:
-        """Pass on what has arrived. A small body is awaited for a moment, because many clients send it apart
-        from the headers, and only a whole PUT can take the fast path."""
+        """Pass received data to the HTTP/1.1 server.
+
+        If a small body is still to come, wait briefly for it. Many clients send it separately from the
+        headers, and only a complete PUT can take the fast path.
+        """
         if self._detached:
             return
         if self._protocol is not None:
@@ -331,7 +334,7 @@ class Http2Stream(asyncio.Transport):
         elif not self.request.small_body_follows:
             self._start()
         elif self._timer is None:
-            self._timer = self._connection.loop.call_later(bounds.HTTP2_BODY_WAIT_MS / 1_000, self._start)
+            self._timer = self._connection.loop.call_later(defaults.HTTP2_BODY_WAIT_MS / 1_000, self._start)
 
     def _start(self) -> None:
         if self._timer is not None:
@@ -341,7 +344,7 @@ class Http2Stream(asyncio.Transport):
         protocol.connection_made(self)
         head = self.request.take_head()
         if len(head) > service.limits.head_bytes:
-            # HPACK can inflate a few bytes to a huge head. This much of it suffices to have it refused.
+            # HPACK can inflate a few bytes into a huge head. Pass on just enough to get it rejected.
             protocol.data_received(head[: service.limits.head_bytes + 1])
         else:
             protocol.data_received(head + self.request.take_body())
@@ -353,7 +356,7 @@ class Http2Stream(asyncio.Transport):
             self._connection.flush_soon()
 
     def send_frame(self) -> bool:
-        """Send the headers that are waiting, and a DATA frame. Returns false if no window has room for it."""
+        """Send any pending headers and one DATA frame. Return False if flow control blocks the frame."""
         framer = self._connection.framer
         response = self.response
         while response.heads:
@@ -376,8 +379,10 @@ class Http2Stream(asyncio.Transport):
         return True
 
     def discard_request(self) -> None:
-        """Give the client a moment to read the response and stop sending. RFC 9113 §8.1 allows a reset at
-        once, but some clients then drop the response (curl 7.88 does)."""
+        """Give the client a moment to read an early response and stop sending, then reset the stream.
+
+        RFC 9113 §8.1 allows an immediate reset, but some clients, such as curl 7.88, then drop the response.
+        """
         connection = self._connection
         self.discards_request = True
         delay_s = connection.service.limits.discard_ms / 1_000
@@ -390,12 +395,12 @@ class Http2Stream(asyncio.Transport):
         return self._protocol is not None and self._protocol.waits_for_client()
 
     def stop(self) -> None:
-        """The node stops: an event stream ends, and any other request is completed."""
+        """Handle shutdown: end an event stream, but let any other request complete."""
         if self._protocol is not None and self._protocol.signal is not None:
             self._protocol.stop()
 
     def detach(self) -> None:
-        """The stream is closed."""
+        """Release the stream's resources after it has been closed."""
         self._detached = True
         self.response.body.clear()
         self._connection.service.send_budget.charge(self, 0)
@@ -415,7 +420,7 @@ class Http2Stream(asyncio.Transport):
         if self.stalled_since is None:
             self.stalled_since = self._connection.loop.time()
         self._connection.send_soon(self)
-        if len(self.response.body) > bounds.HTTP2_SEND_BUFFER_BYTES and not self._writing_paused:
+        if len(self.response.body) > defaults.HTTP2_SEND_BUFFER_BYTES and not self._writing_paused:
             self._writing_paused = True
             cast(HttpConnection, self._protocol).pause_writing()
 
@@ -423,7 +428,7 @@ class Http2Stream(asyncio.Transport):
         return len(self.response.body)
 
     def pause_reading(self) -> None:
-        """What the window still allows is delivered nonetheless."""
+        """Stop extending the receive window. Data that the window already allows is still delivered."""
         self._reading_paused = True
 
     def resume_reading(self) -> None:
@@ -434,7 +439,7 @@ class Http2Stream(asyncio.Transport):
         return self._detached or self.response.complete or self._connection.transport.is_closing()
 
     def close(self) -> None:
-        """A complete response is still sent. An incomplete one must not look complete."""
+        """Reset the stream if the response is incomplete. A complete response is still sent."""
         if not self._detached and not self.response.complete:
             self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
 

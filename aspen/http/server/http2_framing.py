@@ -1,12 +1,13 @@
 """The framing layer of an HTTP/2 server (RFC 9113 §3 to §6): frames, stream states and flow control.
 
 `Framer` does no I/O. It turns received bytes into events, and collects the frames to send in `output`.
-`http2_messages.py` gives the events their meaning.
+`http2_messages.py` interprets the events as HTTP messages.
 
-An error is a *stream error* wherever the RFC allows it, so that the other streams go on: the header block of
-a refused stream is still decoded, which keeps the HPACK table in step, and its DATA still returns to the
-connection's window. Only broken framing is a *connection error*. Open streams outlive a GOAWAY in either
-direction. The `h2` library can do neither, so only its HPACK decoder, `hpack`, is used.
+Wherever the RFC allows, an error is a *stream error*, so that other streams are unaffected. The header block
+of a refused stream is still decoded, which keeps the HPACK table in sync, and its DATA is still credited back
+to the connection's window. Only broken framing is a *connection error*. In addition, open streams survive a
+GOAWAY in either direction. The `h2` library supports neither behaviour, so we use only its HPACK decoder,
+`hpack`.
 
 An idle connection keeps little more than the client's HPACK table. Responses don't use a dynamic table, and
 closed streams leave no state behind.
@@ -28,17 +29,17 @@ Field = tuple[bytes, bytes]
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _FRAME_HEADER: Final = struct.Struct(">IBI")
-"""The length (24 bits) with the type (8 bits), the flags, and the stream id."""
+"""Length (24 bits) and type (8 bits) in one word, then the flags and the stream ID."""
 _SETTING: Final = struct.Struct(">HI")
 _GOAWAY_PAYLOAD: Final = struct.Struct(">II")
 _WORD_BYTES: Final = 4
 _PRIORITY_BYTES: Final = 5
 _PING_BYTES: Final = 8
-_FIELD_OVERHEAD_BYTES: Final = 32  # in the size of a header list (§6.5.2)
-_MAX_31_BITS: Final = 2**31 - 1  # the highest stream id, and the largest window
+_FIELD_OVERHEAD_BYTES: Final = 32  # Added per field when computing the size of a header list (§6.5.2).
+_MAX_31_BITS: Final = 2**31 - 1  # The highest stream ID, and the largest window.
 _MAX_24_BITS: Final = 2**24 - 1
 
-# Both sides begin with these values, and the server never announces others (§6.5.2).
+# Initial values for both sides. The server never advertises different ones (§6.5.2).
 _FRAME_BYTES: Final = 16_384
 _WINDOW_BYTES: Final = 65_535
 _TABLE_BYTES: Final = 4_096
@@ -163,17 +164,17 @@ class Framer:
         self._decoder = hpack.Decoder(limits.HTTP2_HEADER_LIST_BYTES)
         self._block: _HeaderBlock | None = None
         self._table_size_update = b""
-        """What the next header block must begin with, after the client has shrunk its table."""
+        """A prefix for the next header block, required after the client has reduced its table size."""
         self._streams: dict[int, _Stream] = {}
         self._highest_id = 0
         self._highest_accepted_id = 0
         self._highest_interrupted_id = 0
-        """The highest stream that was reset while the client might still be sending on it."""
+        """The highest ID of a stream that was reset while the client might still be sending on it."""
         self._send_window = _WINDOW_BYTES
         self._initial_send_window = _WINDOW_BYTES
         self._receive_window = _WINDOW_BYTES
         self._idle_frames = 0
-        """Frames without a part of a request, since the last request or response data (§10.5)."""
+        """The number of control and empty frames since the last request or response data (§10.5)."""
 
     @property
     def awaits_head(self) -> bool:
@@ -183,8 +184,11 @@ class Framer:
     # --- receiving ----------------------------------------------------------------------------
 
     def receive(self, data_untrusted: bytes) -> Iterator[Event]:
-        """Process the frames that are complete, one at a time: the caller may reset a stream between two
-        events, and must take all of them. Raises `FramingError`."""
+        """Process complete frames and yield their events. Raises `FramingError`.
+
+        Frames are processed lazily, so the caller may reset a stream between two events. The caller must
+        exhaust the iterator.
+        """
         data = self._input + data_untrusted
         position = 0 if self._has_preface else self._read_preface(data)
         while self._has_preface and len(data) - position >= _FRAME_HEADER.size:
@@ -201,8 +205,11 @@ class Framer:
         self._input = data[position:]
 
     def _read_preface(self, data: bytes) -> int:
-        """Returns the number of bytes consumed. The server's SETTINGS wait for the client's preface, so that
-        they share a TLS record with the acknowledgement of the client's SETTINGS."""
+        """Check the client's preface, and return the number of bytes consumed.
+
+        The server's SETTINGS frame is delayed until now, so that it shares a TLS record with the
+        acknowledgement of the client's SETTINGS.
+        """
         _require(_PREFACE.startswith(data[: len(_PREFACE)]))
         if len(data) < len(_PREFACE):
             return 0
@@ -228,14 +235,14 @@ class Framer:
             return Reset(stream_id) if was_open else None
 
     def _find(self, stream_id: int) -> _Stream | None:
-        """The stream that a frame names, or None if it is closed. It must have been opened (§5.1)."""
+        """Return a stream, or None if it is closed. A stream that was never opened is an error (§5.1)."""
         _require(stream_id % 2 == 1 and stream_id <= self._highest_id)
         return self._streams.get(stream_id)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> Event | None:
         stream = self._find(stream_id)
         data = _without_padding(flags, payload)
-        # The streams' windows bound what is buffered, so the connection's reopens at once.
+        # Stream windows already limit buffering, so the connection window is replenished immediately.
         self._receive_window = self._refill(0, self._receive_window - len(payload))
         if stream is None and stream_id <= self._highest_interrupted_id:
             return None
@@ -279,7 +286,7 @@ class Framer:
         if stream_id > self._highest_id:
             self._open(block)
         elif (stream := self._streams.get(stream_id)) is None:
-            # These are trailers that have crossed a reset, or else the client reuses an id (§5.1.1).
+            # Either these trailers were in flight during a reset, or the client is reusing an ID (§5.1.1).
             _require(stream_id <= self._highest_interrupted_id)
             return None
         elif stream.client_ended:
@@ -386,11 +393,11 @@ class Framer:
             self._end(stream_id)
 
     def room(self, stream_id: int) -> int:
-        """How many bytes the stream's next DATA frame may carry (§5.2)."""
+        """Return how many bytes flow control allows in the stream's next DATA frame (§5.2)."""
         return max(0, min(_FRAME_BYTES, self._send_window, self._streams[stream_id].send_window))
 
     def send_data(self, stream_id: int, data: bytes, *, end_stream: bool) -> None:
-        """Send at most `room` bytes."""
+        """Send a DATA frame. `data` must not be longer than `room` allows."""
         self._send_window -= len(data)
         self._streams[stream_id].send_window -= len(data)
         self._idle_frames = 0  # the client will send WINDOW_UPDATE for this
@@ -420,7 +427,7 @@ class Framer:
             stream.receive_window = self._refill(stream_id, stream.receive_window)
 
     def _refill(self, stream_id: int, window: int) -> int:
-        """Send WINDOW_UPDATE if half of a receive window is used up. Returns the new window."""
+        """Send WINDOW_UPDATE if half of a receive window is used up, and return the new window size."""
         if window > _WINDOW_BYTES // 2:
             return window
         self._send(_WINDOW_UPDATE, 0, stream_id, (_WINDOW_BYTES - window).to_bytes(_WORD_BYTES))
@@ -431,7 +438,7 @@ class Framer:
         if self.going_away and code is ErrorCode.NO_ERROR:
             return
         if not self._has_preface:
-            self._send_settings()  # §3.4: they must be the first frame
+            self._send_settings()  # §3.4: SETTINGS must be the first frame
         self.going_away = True
         self._send(_GOAWAY, 0, 0, _GOAWAY_PAYLOAD.pack(self._highest_accepted_id, code))
 
@@ -469,7 +476,7 @@ def _read_31_bits(payload: bytes) -> int:
 
 
 def _without_padding(flags: int, payload: bytes) -> bytes:
-    """The first byte of a padded frame is the length of the padding at its end (§6.1)."""
+    """Strip the padding from a frame. The first byte of a padded frame gives the padding length (§6.1)."""
     if not flags & _PADDED:
         return payload
     _require(len(payload) > 0, ErrorCode.FRAME_SIZE_ERROR)
@@ -478,8 +485,10 @@ def _without_padding(flags: int, payload: bytes) -> bytes:
 
 
 def _encode_headers(status: int, fields: Iterable[Field]) -> bytes:
-    """Encode fields as literals without indexing or Huffman coding (RFC 7541 §6.2.2). That needs no state,
-    and takes as many bytes as in HTTP/1.1."""
+    """Encode fields as literals without indexing or Huffman coding (RFC 7541 §6.2.2).
+
+    This is stateless, and the result is about as large as in HTTP/1.1.
+    """
     parts = [_INDEXED_STATUS.get(status) or _LITERAL_STATUS + b"\x03%d" % status]
     for name, value in fields:
         parts += (_LITERAL_FIELD, _encode_length(len(name)), name, _encode_length(len(value)), value)

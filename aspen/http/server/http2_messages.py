@@ -2,7 +2,7 @@
 
 Only what RFC 9113 calls malformed is rejected here. That includes everything that could change the meaning of
 the translated request, such as a line break in a value. All other checks and limits are left to the HTTP/1.1
-server, so that both protocols get the same answer.
+server, so that both protocols give the same response.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ class MalformedRequest(Exception):
 class RequestTranslator:
     """Validates the parts of one request as they arrive, and returns them as HTTP/1.1.
 
-    A handler must not act on a request that turns out to be malformed, so the translation is incomplete until
-    the client has ended the stream. A body with `content-length` lacks its last byte until then, and any
-    other is chunked and lacks its last chunk.
+    A handler must not act on a request that turns out to be malformed, so the translation is kept incomplete
+    until the client ends the stream. If the request has a `content-length`, its last byte is withheld.
+    Otherwise the body is chunked, and the final chunk is withheld.
     """
 
     def __init__(self, fields_untrusted: list[Field]) -> None:
@@ -49,7 +49,7 @@ class RequestTranslator:
         self.length = _content_length(fields)
         self._request_line = b"%b %b HTTP/1.1" % (self.method, _target(pseudo))
         self._fields: list[Field] | None = _with_host(pseudo.get(b":authority"), fields)
-        """None once the head has been taken."""
+        """The request's headers, or None after `take_head`."""
         self._received_bytes = 0
         self._body = bytearray()
         self._trailers: list[Field] = []
@@ -57,7 +57,7 @@ class RequestTranslator:
 
     @property
     def small_body_follows(self) -> bool:
-        """Whether the client is about to send the rest of a small request. Ask this before `take_head`."""
+        """Whether the client is about to send the rest of a small request. Valid only before `take_head`."""
         if self.ended or max(self.length or 0, self._received_bytes) > HTTP_USUAL_PUT_BYTES:
             return False
         return all(name != b"expect" for name, _ in self._fields or ())
@@ -80,9 +80,9 @@ class RequestTranslator:
         self.ended = True
 
     def take_head(self) -> bytes:
-        """Call this once, before `take_body`."""
+        """Return the request line and headers. Call this once, before `take_body`."""
         assert self._fields is not None
-        fields = _with_one_cookie(self._fields)
+        fields = _join_cookies(self._fields)
         self._fields = None
         is_empty = self.method == b"CONNECT" or (self.ended and not self._body and not self._trailers)
         self._chunked = not self.length and not is_empty
@@ -92,7 +92,7 @@ class RequestTranslator:
         return self._request_line + _CRLF + _field_lines(fields)
 
     def take_body(self) -> bytes:
-        """What has arrived since the last call."""
+        """Return the body data that has arrived since the last call."""
         size = len(self._body)
         if size and self._received_bytes == self.length and not self.ended:
             size -= 1
@@ -110,7 +110,7 @@ def _split_fields(fields_untrusted: list[Field]) -> tuple[dict[bytes, bytes], li
     """Validate fields (§8.2, §8.3), and separate the pseudo-headers from the others."""
     pseudo: dict[bytes, bytes] = {}
     fields: list[Field] = []
-    # With HPACK, one byte repeats a field of four kilobytes. So each distinct field is scanned only once.
+    # With HPACK, a single byte can repeat a 4 KB field, so validate each distinct field only once.
     for name, value in dict.fromkeys(fields_untrusted):
         _validate_field(name, value)
     for name, value in fields_untrusted:
@@ -163,13 +163,13 @@ def _content_length(fields: list[Field]) -> int | None:
         raise MalformedRequest("content-length has too many digits") from None
 
 
-def _with_one_cookie(fields: list[Field]) -> list[Field]:
-    """Join the crumbs into which a client may split its cookies (§8.2.3)."""
-    crumbs = [value for name, value in fields if name == b"cookie"]
-    if len(crumbs) < 2:
+def _join_cookies(fields: list[Field]) -> list[Field]:
+    """Join multiple `cookie` fields into one, as HTTP/1.1 requires (§8.2.3)."""
+    cookies = [value for name, value in fields if name == b"cookie"]
+    if len(cookies) < 2:
         return fields
     others = [field for field in fields if field[0] != b"cookie"]
-    return [*others, (b"cookie", b"; ".join(crumbs))]
+    return [*others, (b"cookie", b"; ".join(cookies))]
 
 
 def _with_host(authority: bytes | None, fields: list[Field]) -> list[Field]:
@@ -193,12 +193,14 @@ def _field_lines(fields: list[Field]) -> bytes:
 
 
 class ResponseTranslator:
-    """Parses the server's own HTTP/1.1 response to one request. The caller removes what it has sent from
-    `heads` and `body`."""
+    """Parses the server's own HTTP/1.1 response to one request.
+
+    The caller removes items from `heads` and bytes from `body` as it sends them.
+    """
 
     def __init__(self, *, to_head_request: bool) -> None:
         self.heads: list[tuple[int, list[Field]]] = []
-        """The status and fields of any interim responses, then those of the final one."""
+        """The status and fields of any interim responses, followed by the final response."""
         self.body = bytearray()
         self.begun = False
         """Whether the head of the final response has been parsed."""
@@ -207,7 +209,7 @@ class ResponseTranslator:
         self._unparsed = b""
         self._chunked = False
         self._bytes_left = 0
-        """The rest of the body, or of its current chunk."""
+        """Remaining bytes of the body, or of the current chunk."""
 
     def feed(self, data: bytes) -> None:
         data = self._unparsed + data
@@ -249,7 +251,7 @@ class ResponseTranslator:
             self.complete = not (has_content and (length or self._chunked))
 
     def _read_content(self, data: bytes) -> bytes:
-        """Returns what follows the body or the chunk."""
+        """Consume body bytes, and return the data that follows the body or chunk."""
         content = data[: self._bytes_left]
         self.body += content
         self._bytes_left -= len(content)
