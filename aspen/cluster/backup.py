@@ -56,7 +56,8 @@ class Backups:
         """Yield a backup of the current state. Close the generator if you don't exhaust it.
 
         Raises `HttpError` if too many backups are running, or if the node has no state or has diverged.
-        Raises `NotReady` before the initial sync is complete, and `StorageError` if the backup is interrupted.
+        Raises `NotReady` before the initial sync is complete, and `StorageError` if the backup is
+        interrupted.
         """
         if self._consensus.initialised:
             require_data(self._proposer)

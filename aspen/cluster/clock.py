@@ -55,7 +55,8 @@ class ClusterClock:
         self.steps = 0
         """How many times `wall_ms` has stepped since startup, in either direction."""
         self.skew_ms = 0
-        """How far the system clock is ahead of `wall_ms`. It is 0 unless other members overrule that clock."""
+        """How far the system clock is ahead of `wall_ms`. It is 0 unless other members overrule that
+        clock."""
         self.maybe_earlier_ms = 0
         self.maybe_later_ms = 0
         """How much earlier or later than `wall_ms` the true time may be. Both are 0 unless it is disputed."""

@@ -25,7 +25,8 @@ from aspen.state.commands import Checkpoint
 log = structlog.get_logger("aspen.check")
 
 MARKER_FILE: Final = "diverged"
-"""Records across restarts that this node has diverged. It is in the store's directory, and deleted with it."""
+"""Records across restarts that this node has diverged. It is in the store's directory, and deleted with
+it."""
 
 
 class Divergence:

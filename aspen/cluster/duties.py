@@ -122,7 +122,8 @@ class ZoneCollection:
 
 
 class PacketExpiry:
-    """A periodic leader task that deletes expired pkarr packets, in batches so as not to delay other writes."""
+    """A periodic leader task that deletes expired pkarr packets, in batches so as not to delay other
+    writes."""
 
     name: Final = "packet expiry"
 

@@ -49,7 +49,8 @@ def process_of(settings: LmdbSettings, node_id: int) -> Process:
 
 class ClusterLevel:
     def __init__(self, proposer: ClusterProposer, own_level: int, published: Mapping[str, bytes]) -> None:
-        """`own_level` is this member's feature level. `published` maps setting name templates to the values to publish."""
+        """`own_level` is this member's feature level. `published` maps setting name templates to the values
+        to publish."""
         self._proposer = proposer
         self._consensus = proposer.consensus
         self._settings = proposer.settings

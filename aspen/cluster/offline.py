@@ -110,7 +110,8 @@ def restore(
                 installed = Installed(index, header.term, hard_state, roster_of_one(member))
                 put_own_part(txn, tables, NodeRecord(node_id, identity.endpoint_id), installed)
             environment.sync(True)
-        # Record the node ID: a configuration that only describes how to join the old cluster doesn't have one.
+        # Record the node ID: a configuration that only describes how to join the old cluster doesn't have
+        # one.
         write_joined(data_dir, Joined(cluster_id=cluster_id.hex(), node_id=node_id))
         make_current(data_dir, _FOLDER)
     return Restored(header, cluster_id, node_id, identity.endpoint_id)

@@ -32,8 +32,8 @@ async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) ->
     if running and has_majority(roster, [member.endpoint_id for member in (*running, *stopped)]):
         running_ids = ", ".join(str(member.node_id) for member in running)
         raise AspenError(
-            f"the majority is not lost (running members: {running_ids}), so nothing was changed. Start this node "
-            "instead. If those members can't continue, stop them first, then recover"
+            f"the majority is not lost (running members: {running_ids}), so nothing was changed. "
+            "Start this node instead. If those members can't continue, stop them first, then recover"
         )
 
 

@@ -54,10 +54,7 @@ def planned(
     if plan is None or plan.node_id not in roster.conf_state.voters:
         return None
     when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(plan.at_s))
-    if plan.by:
-        action = f"node {plan.by} replaces it at {when}"
-    else:
-        action = f"a new node can replace it after {when}"
+    action = f"node {plan.by} replaces it at {when}" if plan.by else f"a new node can replace it after {when}"
     if plan.node_id in disk_faults:
         message = f"node {plan.node_id} has a {disk_faults[plan.node_id]} disk: {action}, unless it recovers"
     else:

@@ -1,4 +1,5 @@
-"""Parses the key range in a request's query string, for both the key-value routes and the permission check."""
+"""Parses the key range in a request's query string, for both the key-value routes and the permission
+check."""
 
 from __future__ import annotations
 

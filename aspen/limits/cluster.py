@@ -4,43 +4,94 @@ from typing import Final
 
 from aspen.limits.raft import SNAPSHOT_FRAME_BYTES
 
-CLOCK_DIFFERENCE_MS: Final = 5_000  # two clocks agree if they differ by less; a larger step is a jump
-CLOCK_TICK_MS: Final = 100  # between two updates of the time that DNS workers use
-CLOCK_PROBE_MS: Final = 1_000  # between two readings of a member's clock
-CLOCK_ROUND_TRIP_MS: Final = 2_000  # a reading that took longer is too imprecise, and is discarded
-CLOCK_READING_MS: Final = 3_600_000  # an unreachable member's last reading counts for this long
-CLOCK_DISSENT_MS: Final = 10_000  # or only for this long, if it disagrees with the cluster's time
-CLOCK_HANDOVER_MS: Final = 5_000  # between two attempts of a leader with a wrong clock to hand over
-CLOCK_REPAIR_MS: Final = 250  # between two checks of the leader for a stored time in the future
-CLOCK_REWIND_MS: Final = 30_000  # a stored time that is further ahead is set back
-CLOCK_EARLIEST_MS: Final = 1_767_225_600_000  # 2026-01-01; a clock that shows an earlier date was never set
-CLOCK_SAVE_MS: Final = 600_000  # between two writes of the current time to the data directory
-CLOCK_DOWNTIME_MS: Final = 2 * CLOCK_SAVE_MS  # a longer gap before a start is treated as a jump
-CLOCK_JUMPS: Final = 64  # forward jumps that are remembered; beyond that, the oldest two are merged
-CLOCK_SETTLE_MS: Final = 86_400_000  # key rollovers pause for at most this long after a forward jump
-REPLACE_AFTER_MIN_S: Final = 30  # a process needs some seconds to start again
+# --- Clocks ------------------------------------------------------------------------------------
+
+# Two clocks agree if they differ by less than this. A larger step of one clock is a jump.
+CLOCK_DIFFERENCE_MS: Final = 5_000
+# The time shared with the DNS workers is updated at this interval.
+CLOCK_TICK_MS: Final = 100
+# Each member's clock is probed at this interval.
+CLOCK_PROBE_MS: Final = 1_000
+# A reading with a longer round-trip time is too imprecise, and is discarded.
+CLOCK_ROUND_TRIP_MS: Final = 2_000
+# The last reading from an unreachable member stays valid for this long.
+CLOCK_READING_MS: Final = 3_600_000
+# A reading that disagrees with the cluster's time expires sooner.
+CLOCK_DISSENT_MS: Final = 10_000
+# A leader whose clock is wrong attempts a leadership transfer at this interval.
+CLOCK_HANDOVER_MS: Final = 5_000
+# The leader runs its clock tasks, such as checking for a stored time in the future, at this interval.
+CLOCK_REPAIR_MS: Final = 250
+# The state machine's time is rewound if it is further in the future than this.
+CLOCK_REWIND_MS: Final = 30_000
+# A clock that shows a date before 2026-01-01 has never been set.
+CLOCK_EARLIEST_MS: Final = 1_767_225_600_000
+# The current time is saved to the data directory at this interval.
+CLOCK_SAVE_MS: Final = 600_000
+# A longer gap between the saved time and startup is treated as a jump.
+CLOCK_DOWNTIME_MS: Final = 2 * CLOCK_SAVE_MS
+# Maximum number of recorded forward jumps. Beyond that, the oldest two are merged.
+CLOCK_JUMPS: Final = 64
+# Key rollovers pause for at most this long after a forward jump.
+CLOCK_SETTLE_MS: Final = 86_400_000
+
+# --- Voter replacement and initial sync --------------------------------------------------------
+
+# The range of `replace_after_secs`. The minimum leaves enough time for a process to restart.
+REPLACE_AFTER_MIN_S: Final = 30
 REPLACE_AFTER_MAX_S: Final = 30 * 86_400
-REPLACE_TELL_MS: Final = 10_000  # then the status tells when a silent voter is replaced
-REPLACE_LOOK_MS: Final = 5_000  # between two checks for silent voters
-INITIAL_SYNC_RETRY_MS: Final = 20  # A node without data waits this long before it repeats a failed barrier.
-BACKUP_HEADER_BYTES: Final = 65_536  # first and last frame of a backup
-BACKUP_CHUNK_BYTES: Final = SNAPSHOT_FRAME_BYTES  # a chunk, compressed or not
-BACKUPS: Final = 1  # sent by a node at the same time: each holds a read transaction open
-BACKUP_READ_BYTES: Final = 262_144  # read from a file at a time
-BACKUP_COMMIT_CHUNKS: Final = 32  # of a backup restored in one transaction
-CLUSTER_LEVEL_CHECK_MS: Final = 5_000  # between two checks whether all members know newer commands
-CLUSTER_LEVEL_WAIT_MS: Final = 5_000  # for that, before a zone isn't signed because of it
-CLUSTER_LEVEL_RISE_MS: Final = 200  # … while the cluster's level is below this member's, as in a new cluster
-CHECKPOINT_MS: Final = 30_000  # for every member to report its hash
-CHECKPOINT_UNREACHED_MS: Final = 3_000  # … for members without a connection to the node that was asked
-CHECKPOINT_LOOK_MS: Final = 1_000  # between two reports to a client that waits
-CHECKPOINT_REPEAT_MS: Final = 1_000  # A check repeats its checkpoint at most this often.
+# Once a voter has been lost for this long, the cluster status shows when it will be replaced.
+REPLACE_TELL_MS: Final = 10_000
+# The leader checks for lost voters at this interval.
+REPLACE_LOOK_MS: Final = 5_000
+# A node without data waits this long before retrying a failed read barrier.
+INITIAL_SYNC_RETRY_MS: Final = 20
+
+# --- Backups -----------------------------------------------------------------------------------
+
+# Maximum size of the first and the last frame of a backup.
+BACKUP_HEADER_BYTES: Final = 65_536
+# Maximum size of a chunk, both compressed and uncompressed.
+BACKUP_CHUNK_BYTES: Final = SNAPSHOT_FRAME_BYTES
+# Maximum number of concurrent backups per node. Each one holds a read transaction open.
+BACKUPS: Final = 1
+# A backup file is read in blocks of this size.
+BACKUP_READ_BYTES: Final = 262_144
+# A restore commits this many chunks per transaction.
+BACKUP_COMMIT_CHUNKS: Final = 32
+
+# --- Feature levels ----------------------------------------------------------------------------
+
+# Members check at this interval whether the cluster's feature level can be raised.
+CLUSTER_LEVEL_CHECK_MS: Final = 5_000
+# They check more often while the cluster's level is below their own, as it is in a new cluster.
+CLUSTER_LEVEL_RISE_MS: Final = 200
+# A zone change that needs a higher feature level waits this long for it before failing.
+CLUSTER_LEVEL_WAIT_MS: Final = 5_000
+
+# --- State hash checks -------------------------------------------------------------------------
+
+# Default time for every member to report its hash.
+CHECKPOINT_MS: Final = 30_000
+# A shorter timeout applies if all missing members are disconnected from the node that runs the check.
+CHECKPOINT_UNREACHED_MS: Final = 3_000
+# The CLI polls for the progress of a check at this interval.
+CHECKPOINT_LOOK_MS: Final = 1_000
+# A check is repeated for members that missed it at most this often.
+CHECKPOINT_REPEAT_MS: Final = 1_000
+# The hashes of this many recent checks are kept.
 CHECKPOINTS_KEPT: Final = 64
-CHECKPOINT_BATCH_BYTES: Final = 1_048_576  # A batch of pairs ends early at this size.
-CHECKPOINT_BATCH_PAIRS: Final = 512  # hashed before other tasks have their turn
+# The state is hashed in batches of at most this many bytes and key-value pairs. After each batch, the hashing
+# thread sleeps for CHECKPOINT_PAUSE_MS to let the event loop run.
+CHECKPOINT_BATCH_BYTES: Final = 1_048_576
+CHECKPOINT_BATCH_PAIRS: Final = 512
 CHECKPOINT_PAUSE_MS: Final = 0.5
-HASH_CHECK_INTERVAL_S: Final = 300  # The default time between two periodic state hash checks.
+# The default and maximum interval between periodic checks.
+HASH_CHECK_INTERVAL_S: Final = 300
 HASH_CHECK_INTERVAL_MAX_S: Final = 30 * 86_400
-HASH_RECHECK_MS: Final = 10_000  # The interval while hashes differ.
-HASH_CHECK_IDLE_FACTOR: Final = 50  # After a hash, the leader waits at least 50 times as long as it took.
-HASH_CHECK_POLL_MS: Final = 500  # The leader tests this often whether a check is due.
+# Checks run at this shorter interval while the hashes differ.
+HASH_RECHECK_MS: Final = 10_000
+# After computing a hash, the leader waits at least 50 times as long as that took.
+HASH_CHECK_IDLE_FACTOR: Final = 50
+# The leader polls at this interval whether a check is due.
+HASH_CHECK_POLL_MS: Final = 500

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-# --- Access control ---
+# --- Access control ----------------------------------------------------------------------------
 
 # Maximum number of scoped tokens in the cluster.
 TOKENS: Final = 1_000
@@ -15,7 +15,7 @@ TOKEN_CHECK_S: Final = 1
 # Denied admin requests are logged once per local user or proxy header, for at most this many of them.
 ADMIN_REFUSALS_LOGGED: Final = 100
 
-# --- Connections ---
+# --- Connections -------------------------------------------------------------------------------
 
 # Connection limit of an admin listener or an iroh relay. Public listeners use `http_max_connections`.
 HTTP_CONNECTIONS: Final = 4_096
@@ -32,7 +32,7 @@ HTTP_CONNECTIONS_PER_CLIENT: Final = 512
 # Maximum number of requests being handled. Requests still receiving their body don't count.
 HTTP_IN_FLIGHT: Final = 2_048
 
-# --- Timeouts ---
+# --- Timeouts ----------------------------------------------------------------------------------
 
 # A client must send the request line and headers within this time.
 HTTP_HEAD_MS: Final = 10_000
@@ -48,7 +48,7 @@ HTTP_REFUSAL_MS: Final = 10
 # A half-closed client must acknowledge a probe byte within this time, or it counts as disconnected.
 HTTP_PRESENCE_MS: Final = 1_000
 
-# --- Request sizes ---
+# --- Request sizes -----------------------------------------------------------------------------
 
 # Default maximum size of a request body.
 HTTP_BODY_BYTES: Final = 2 * 1_048_576
@@ -67,14 +67,14 @@ HTTP_READ_BUFFER_BYTES: Final = 65_536
 HTTP_DISCARD_BYTES: Final = 262_144
 HTTP_DISCARD_MS: Final = 1_000
 
-# --- PUT fast path ---
+# --- PUT fast path -----------------------------------------------------------------------------
 
 # Maximum size of a request on the fast path, including its headers.
 HTTP_USUAL_PUT_BYTES: Final = 4_096
 # Number of parsed header blocks that the fast path caches.
 HTTP_USUAL_HEADS: Final = 1_024
 
-# --- HTTP/2 ---
+# --- HTTP/2 ------------------------------------------------------------------------------------
 
 # Maximum number of concurrent streams per connection (RFC 9113 §6.5.2).
 HTTP2_STREAMS: Final = 100
@@ -96,7 +96,7 @@ HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
 # Maximum number of PING, SETTINGS, WINDOW_UPDATE and empty DATA frames between two requests.
 HTTP2_IDLE_FRAMES: Final = 1_000
 
-# --- Server-sent events ---
+# --- Server-sent events ------------------------------------------------------------------------
 
 # Maximum number of concurrent event streams.
 HTTP_STREAMS: Final = 1_024

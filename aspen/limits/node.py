@@ -2,50 +2,109 @@
 
 from typing import Final
 
-LOG_SECRET_CHARS: Final = 8  # shorter secrets may be ordinary words: log entries aren't searched for them
-REQUEST_ID_CHARS: Final = 64  # a longer request id of a client is ignored
-TRACES_PER_S: Final = 20  # requests of one node that are traced through the cluster
-TRACES: Final = 100  # … at once, after a pause
-TRACES_WAITING: Final = 1_024  # request ids that arrived before their entries
-SLOW_OPERATION_MS: Final = 1_000  # longer operations are logged
+# --- Logging and tracing -----------------------------------------------------------------------
+
+# Secrets shorter than this are not redacted from the log, because they could be ordinary words.
+LOG_SECRET_CHARS: Final = 8
+# A client's request ID is ignored if it is longer than this.
+REQUEST_ID_CHARS: Final = 64
+# Sustained rate and burst size of the requests that one node traces through the cluster.
+TRACES_PER_S: Final = 20
+TRACES: Final = 100
+# Maximum number of request IDs that are buffered because they arrived before their log entries.
+TRACES_WAITING: Final = 1_024
+# By default, operations that take longer than this are logged as slow.
+SLOW_OPERATION_MS: Final = 1_000
+# Sustained rate and burst size of the slow log.
 SLOW_LINES_PER_S: Final = 5
-SLOW_LINES: Final = 50  # … at once, after a pause
-PROFILE_MS: Final = 60_000  # maximum
+SLOW_LINES: Final = 50
+
+# --- Profiling ---------------------------------------------------------------------------------
+
+# Maximum and default duration of a profile.
+PROFILE_MS: Final = 60_000
 PROFILE_DEFAULT_MS: Final = 5_000
-PROFILE_INTERVAL_MS: Final = 5  # between two samples
-PROFILE_FRAMES: Final = 64  # of a stack, beginning with the innermost
-PROFILE_ASK_MS: Final = 15_000  # for another member's profile, beyond the profile's own time
-PROFILE_BYTES: Final = 32 * 1_048_576  # profile of another member
-PROFILE_STACKS: Final = 20_000  # different ones; later ones count without their frames
-WRITER_STUCK_MS: Final = 60_000  # a transaction that takes longer counts as stuck
+# Stacks are sampled at this interval.
+PROFILE_INTERVAL_MS: Final = 5
+# Maximum number of frames per stack, counted from the innermost.
+PROFILE_FRAMES: Final = 64
+# Timeout for fetching another member's profile, in addition to the duration of the profile.
+PROFILE_ASK_MS: Final = 15_000
+# Maximum size of a profile sent between members.
+PROFILE_BYTES: Final = 32 * 1_048_576
+# Maximum number of distinct stacks. Further ones are counted without their frames.
+PROFILE_STACKS: Final = 20_000
+
+# --- Health checks -----------------------------------------------------------------------------
+
+# The writer is considered stuck if one transaction takes longer than this.
+WRITER_STUCK_MS: Final = 60_000
+# Usage of the disk or the LMDB map at which the node becomes degraded and unhealthy.
 DISK_WARN_PERCENT: Final = 80
 DISK_UNHEALTHY_PERCENT: Final = 95
-CERTIFICATE_WARN_S: Final = 14 * 86_400  # remaining life of a certificate
-CERTIFICATE_WARN_PART: Final = 1 / 4  # … or this part of its life, if that is less; ACME renews at a third
-LEADERLESS_MS: Final = 15_000  # an election takes less time
-FILES_WARN_PERCENT: Final = 80  # of the file descriptors that the process may use
+# The node is degraded when its certificate expires within 14 days or within a quarter of its lifetime,
+# whichever is shorter. ACME renews earlier, when a third of the lifetime remains.
+CERTIFICATE_WARN_S: Final = 14 * 86_400
+CERTIFICATE_WARN_PART: Final = 1 / 4
+# The node is unhealthy after this long without a leader. An election takes less time.
+LEADERLESS_MS: Final = 15_000
+# Usage of the file descriptor limit at which the node becomes degraded and unhealthy.
+FILES_WARN_PERCENT: Final = 80
 FILES_UNHEALTHY_PERCENT: Final = 95
-HEALTH_ZONES: Final = 10  # named by a check; the others are counted
-HEALTH_LOOK_MS: Final = 5_000  # between two checks for changes that are logged
-SERVICE_PROBE_MS: Final = 1_000  # for DNS to answer a query of the node itself
-SERVICE_PROBE_RETRY_MS: Final = 100  # before that query is sent again
-SERVICE_STATUS_MS: Final = 1_000  # between two updates of the status line
-SERVICE_EXTEND_MS: Final = 5_000  # between two requests for more time, each for twice this time
-SERVICE_PATIENCE_MS: Final = 1_800_000  # maximum time requested for a start or a stop
-ADDRESS_PATIENCE_MS: Final = 120_000  # maximum time requested while a listen address is missing
-ADDRESS_POLL_MS: Final = 500  # between two checks whether a missing listen address has appeared
-ADDRESS_LOG_MS: Final = 60_000  # between two warnings about a missing listen address
-CONFIG_FILE_BYTES: Final = 1_048_576  # a TOML file of settings, or joined.toml
-CONFIG_TEXT_CHARS: Final = 8_192  # a text in a settings file, the environment or a flag
-CONFIG_KEY_PARTS: Final = 64  # parts of a dotted key: the time to read it grows with their square
-CONFIG_LIKE_NAMED: Final = 10  # problems of one kind that are listed; the others are counted
-CONFIG_SHOWN_CHARS: Final = 400  # length of a value in a message
-SHUTDOWN_MS: Final = 5_000
-PACE_SLICE_MS: Final = 1  # after which a long task pauses for as long as it has worked
-PACE_REST_MS: Final = 250  # maximum length of such a pause
-SECRETS_ACCEPTED: Final = 4  # cluster secrets, or admin tokens, beside the one in use
+# A health check names at most this many zones, and counts the rest.
+HEALTH_ZONES: Final = 10
+# The checks run at this interval, so that status changes get logged.
+HEALTH_LOOK_MS: Final = 5_000
+
+# --- The service manager (systemd) -------------------------------------------------------------
+
+# Timeout and retry interval of the DNS query with which the node probes itself.
+SERVICE_PROBE_MS: Final = 1_000
+SERVICE_PROBE_RETRY_MS: Final = 100
+# The status line is updated at this interval.
+SERVICE_STATUS_MS: Final = 1_000
+# A slow start or stop requests a timeout extension at this interval, each time for twice the interval.
+SERVICE_EXTEND_MS: Final = 5_000
+# Maximum total extension for a start or a stop.
+SERVICE_PATIENCE_MS: Final = 1_800_000
+# Maximum total extension while waiting for a listen address to be assigned to the machine.
+ADDRESS_PATIENCE_MS: Final = 120_000
+# While a listen address is missing, the node polls for it and logs a warning at these intervals.
+ADDRESS_POLL_MS: Final = 500
+ADDRESS_LOG_MS: Final = 60_000
+
+# --- Configuration and state files -------------------------------------------------------------
+
+# Maximum size of a TOML configuration file or of joined.toml.
+CONFIG_FILE_BYTES: Final = 1_048_576
+# Maximum length of a string in a configuration file, an environment variable or a flag.
+CONFIG_TEXT_CHARS: Final = 8_192
+# Maximum number of components in a dotted TOML key. Parsing time is quadratic in that number.
+CONFIG_KEY_PARTS: Final = 64
+# An error message lists at most this many similar problems, and counts the rest.
+CONFIG_LIKE_NAMED: Final = 10
+# Values are truncated to this length in messages.
+CONFIG_SHOWN_CHARS: Final = 400
+# Maximum number of cluster secrets, or admin tokens, that are accepted in addition to the current one.
+SECRETS_ACCEPTED: Final = 4
+# Maximum size of a file that contains a secret.
 SECRET_FILE_BYTES: Final = 4_096
-STATE_FILE_BYTES: Final = 1_048_576  # a file that a node has written for itself, outside its store
-ROTATION_MS: Final = 60_000  # for a node to restart with its new key
-IDENTITY_RETRY_MS: Final = 1_000  # between two attempts to replace a changed key
-RESTART_PAUSE_MS: Final = 500  # for an answer to be sent before the node ends
+# Maximum size of a state file that the node keeps outside its store.
+STATE_FILE_BYTES: Final = 1_048_576
+
+# --- Scheduling and shutdown -------------------------------------------------------------------
+
+# On shutdown, running work gets this long to finish.
+SHUTDOWN_MS: Final = 5_000
+# After working for PACE_SLICE_MS, a long task sleeps in proportion to its work, for at most PACE_REST_MS.
+PACE_SLICE_MS: Final = 1
+PACE_REST_MS: Final = 250
+
+# --- Identity key rotation ---------------------------------------------------------------------
+
+# The CLI waits this long for a node to restart with its new key.
+ROTATION_MS: Final = 60_000
+# After the restart, the node retries replacing its old key in the membership at this interval.
+IDENTITY_RETRY_MS: Final = 1_000
+# The restart is delayed by this long, so that the HTTP response can be sent first.
+RESTART_PAUSE_MS: Final = 500

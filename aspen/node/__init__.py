@@ -1,4 +1,4 @@
-"""A node put together, part by part."""
+"""Assembles the subsystems into a running node. Start one with `bootstrap_node`."""
 
 from aspen.node.join import PROTOCOL_VERSION as PROTOCOL_VERSION
 from aspen.node.node import Node as Node

@@ -1,7 +1,11 @@
-"""What a part of a node is, and what all parts share. `aspen.node.node` lists the parts.
+"""The component model of a node: `Part`, and the shared state that every part receives, `NodeBase`.
 
-A part's constructor creates its objects from the `NodeBase` and from other parts. It binds no port and starts
-no task, and it can't use `consensus.driver`, which exists once the first part runs.
+A *part* connects one subsystem, such as DNS, pkarr or TLS, to the node. It has a lifecycle (`start` and
+`close`) and can contribute HTTP routes, periodic leader tasks, metrics and health checks. `aspen.node.node`
+lists the parts in startup order.
+
+A part's constructor only builds objects from the `NodeBase` and from other parts. It must not bind ports or
+start tasks, and it can't use `consensus.driver`, which exists only after the first part has started.
 """
 
 from __future__ import annotations
@@ -46,47 +50,49 @@ from aspen.zones.edit.proposing import PlainChanges
 
 
 class Part:
-    """A subclass overrides the methods that it needs."""
+    """A component of a node. Subclasses override only the hooks that they need."""
 
     def __init__(self, node: NodeBase) -> None:
         self.node = node
         self.opened = AsyncExitStack()
-        """What `start` has opened, and `close` closes in reverse."""
+        """The resources that `start` has acquired. `close` releases them in reverse order."""
 
     async def start(self) -> None:
-        """The parts before it have started. Raises `ConfigError`, for instance if a port can't be bound."""
+        """Start the part, after all earlier parts. Raises `ConfigError`, for example if a port is in use."""
 
     async def close(self) -> None:
-        """The parts after it are closed. It is also called if `start` has failed."""
+        """Stop the part, after all later parts. This is also called if `start` failed."""
         await self.opened.aclose()
 
     def run(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Run a task until this part is closed."""
+        """Run a background task until this part is closed."""
         self.opened.push_async_callback(running(work, name))
 
     def routes(self, http: HttpServer) -> None:
         """Add routes to `http.router`."""
 
-    def duties(self) -> Iterable[Duty]:
-        """Periodic work while this node leads."""
+    def leader_tasks(self) -> Iterable[Duty]:
+        """Return the periodic tasks to run while this node is the leader."""
         return ()
 
     def metrics(self) -> Iterable[Metric]:
-        """Called on the event loop at each request, so it must not scan data."""
+        """Return this part's metrics. This runs on the event loop for each scrape, so it must not scan
+        data."""
         return ()
 
     def checks(self) -> Iterable[Check]:
+        """Return the results of this part's health checks."""
         return ()
 
     def vital(self) -> Iterable[Check]:
-        """Further checks. If one of them is unhealthy, the process should be restarted."""
+        """Return the results of liveness checks. If any is unhealthy, the process should be restarted."""
         return ()
 
     def progressed(self) -> None:
-        """Called after `start`, and when the applied index, the role, the leader or the members change."""
+        """Called after `start`, and whenever the applied index, role, leader or membership changes."""
 
     def members_changed(self) -> None:
-        """Called after `start`, and when the roster has changed."""
+        """Called after `start`, and whenever the membership changes."""
 
 
 class Parts:
@@ -108,7 +114,7 @@ class Parts:
             part.members_changed()
 
     def close_soon(self) -> asyncio.Task[None]:
-        """The task that closes all parts. It continues if one who waits for it is cancelled."""
+        """Start closing all parts, and return the task that does so. Repeated calls return the same task."""
         if self._closing is None:
             self._closing = asyncio.create_task(self.opened.aclose())
             self._closing.add_done_callback(lambda _: self.closed.set())
@@ -116,28 +122,51 @@ class Parts:
 
 
 class NodeBase:
-    """`kv`, `packets`, `zones` and `settings` read the local replica; `proposer` writes."""
+    """The state and services that all parts of a node share.
+
+    The readers (`kv`, `packets`, `zones`, `settings` and `tsig_keys`) access the local replica. All writes go
+    through `proposer`.
+    """
 
     quic_address: Address = ("", 0)
-    """As `Network` has bound it."""
+    """The address of the QUIC endpoint. `Network` sets it after binding."""
 
-    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, ground: Groundwork) -> None:
-        self.config, self.node_id, self.identity = config, config.node_id, identity
-        self.ground, self.sockets, self.page, self.parts = ground, ground.sockets, ground.page, Parts()
-        self.parts.opened.push_async_callback(ground.close)
-        self.store = store = ground.store
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, early_start: Groundwork) -> None:
+        self.config = config
+        self.node_id = config.node_id
+        self.identity = identity
+
+        # Resources from the first phase of startup. They are released after all parts have closed.
+        self.early_start = early_start
+        self.sockets = early_start.sockets
+        """Sockets passed in by the service manager."""
+        self.page = early_start.page
+        """The status page in shared memory, through which the node and its DNS workers communicate."""
+        self.parts = Parts()
+        self.parts.opened.push_async_callback(early_start.close)
+
+        # The local replica and its readers.
+        self.store = store = early_start.store
         store.renewals.load()  # Otherwise the first request for a packet would stall the event loop.
-        self.settings = ground.settings
-        self.kv, self.packets, self.zones = LmdbKv(store), LmdbPackets(store), LmdbZones(store)
+        self.settings = early_start.settings
+        self.kv = LmdbKv(store)
+        self.packets = LmdbPackets(store)
+        self.zones = LmdbZones(store)
         self.tsig_keys = TsigKeys(self.settings)
-        self.cookies = ClusterSecrets.of(config.all_cluster_secrets)
+
+        # Authenticating and locating peers.
+        self.cluster_secrets = ClusterSecrets.of(config.all_cluster_secrets)
         self.address_book = AddressBook()
+
+        # Time.
         system = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
         self.cluster_clock = load_clock(system, config.data_path, store)
         self.clock = Clock(system.monotonic_ms, self.cluster_clock.wall_ms)
-        """Use it instead of `time.time`, which may be wrong."""
+        """The time as agreed with the other members. Use it instead of `time.time`, which may be wrong."""
         packet_cutoff_ms = partial(self.cluster_clock.cutoff_ms, config.pkarr.retention_secs * 1_000)
         self.packet_clock = PacketClock(self.clock.wall_ms, packet_cutoff_ms)
+
+        # The state machine and Raft.
         self.hashes = Hashes(store)
         self.machine = Machine(store, self.hashes.checkpoints)
         election_ms = config.election_timeout_min_ms, config.election_timeout_max_ms
@@ -153,13 +182,20 @@ class NodeBase:
             retention=Retention(config.log_keep_entries, config.log_keep_mib * 1_048_576),
         )
         self.control = consensus.control
+        """Changes the membership and transfers leadership."""
         self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
-        self.cluster_proposer = ClusterProposer(consensus, lambda: not ground.initial_sync.is_pending)
+
+        # The write path.
+        self.cluster_proposer = ClusterProposer(consensus, lambda: not early_start.initial_sync.is_pending)
         self.proposer: Proposer = self.cluster_proposer
+        """The same object, typed as the interface that an in-memory node also provides."""
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
-        others = ServersByDns(PlainDns([parse_server(text) for text in config.dns_server.resolvers]))
-        changes = ZoneChanges(self.proposer, self.zones, Box(self.cookies), self.now_s)
-        self.signing = ZoneSecurity(changes, origins, others)
+        external_servers = ServersByDns(
+            PlainDns([parse_server(text) for text in config.dns_server.resolvers])
+        )
+        changes = ZoneChanges(self.proposer, self.zones, Box(self.cluster_secrets), self.now_s)
+        self.signing = ZoneSecurity(changes, origins, external_servers)
+        """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes: PlainChanges = changes
 
     def now_s(self) -> float:

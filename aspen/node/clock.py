@@ -1,8 +1,8 @@
-"""Keeps the node's `ClusterClock` informed: reads the other members' clocks, and passes the time on to the
-DNS workers and the data directory.
+"""Feeds the node's `ClusterClock` with readings of the other members' clocks, and publishes the resulting
+time to the DNS workers and the data directory.
 
-A member's clock is read with a probe on the Raft connection. The reply repeats the time at which the probe
-was sent, so the round trip bounds the error of the reading::
+A member's clock is read with a probe on the Raft connection. The reply echoes the time at which the probe was
+sent, so the round-trip time bounds the error of the reading::
 
     probe = CLOCK_FRAME ‖ 0x00 ‖ sender's monotonic ms i64 ‖ 0 i64
     reply = CLOCK_FRAME ‖ 0x01 ‖ the same i64              ‖ system time ms i64
@@ -51,7 +51,7 @@ class NodeClock(Part):
         self._clock = node.cluster_clock
         self._endpoint = network.endpoint
         self._channel = network.endpoint.channel(ALPN_RAFT)
-        network.on_clock_frame = self._received
+        network.on_clock_frame = self._on_frame
         self._probed_at_ms: dict[int, int] = {}
         self._steps = 0
         self._jumps: tuple[Jump, ...] = node.cluster_clock.jumps
@@ -70,25 +70,33 @@ class NodeClock(Part):
             try:
                 self._probe()
                 self._adopt_stored_jumps()
-            except (StorageError, lmdb.Error) as error:  # the time must be kept even without the store
+            except (StorageError, lmdb.Error) as error:  # Timekeeping must continue without the store.
                 log.debug("clock_settings_unreadable", reason=str(error))
             self._publish()
             await asyncio.sleep(limits.CLOCK_TICK_MS / 1_000)
 
     def _probe(self) -> None:
-        """Probe the connected members whose turn it is. One that has just connected is probed at once."""
+        """Probe the connected members that are due. A newly connected member is due immediately."""
         node = self.node
         now_ms = node.clock.monotonic_ms()
         others = {
-            each.node_id: each for each in node.consensus.roster.members if each.node_id != node.node_id
+            member.node_id: member
+            for member in node.consensus.roster.members
+            if member.node_id != node.node_id
         }
         self._clock.keep_readings_of(others)
         since_ms = now_ms - limits.CLOCK_PROBE_MS
-        self._probed_at_ms = {each: at_ms for each, at_ms in self._probed_at_ms.items() if at_ms > since_ms}
+        self._probed_at_ms = {
+            node_id: at_ms for node_id, at_ms in self._probed_at_ms.items() if at_ms > since_ms
+        }
         due = [member for member in others.values() if member.node_id not in self._probed_at_ms]
         if not due:
             return
-        connected = {each.endpoint_id for each in self._endpoint.connections() if each.alpn == ALPN_RAFT}
+        connected = {
+            connection.endpoint_id
+            for connection in self._endpoint.connections()
+            if connection.alpn == ALPN_RAFT
+        }
         for member in due:
             if member.endpoint_id not in connected:
                 continue
@@ -96,7 +104,7 @@ class NodeClock(Part):
                 self._probed_at_ms[member.node_id] = now_ms
                 self._channel.send(member.endpoint_id, [CLOCK_FRAME + _BODY.pack(False, now_ms, 0)])
 
-    def _received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+    def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         if len(frame_untrusted) != len(CLOCK_FRAME) + _BODY.size:
             log.debug("clock_frame_malformed", node_id=peer.node_id)
             return
@@ -108,7 +116,7 @@ class NodeClock(Part):
             self._channel.send(peer.endpoint_id, [reply])
 
     def _adopt_stored_jumps(self) -> None:
-        """Adopt them when they change, and again after a step: a clock that was behind has dropped some."""
+        """Merge in the replicated jumps when they change, and after a step, as a slow clock drops some."""
         stored = stored_jumps(self.node.settings)
         if stored != self._adopted or self._clock.steps != self._steps:
             self._adopted = stored
@@ -117,7 +125,7 @@ class NodeClock(Part):
     def _publish(self) -> None:
         node = self.node
         clock = self._clock
-        node.page.clock_offset_ms = max(1, clock.offset_ms)  # the word is unsigned, and 0 means unknown
+        node.page.clock_offset_ms = max(1, clock.offset_ms)  # The field is unsigned, and 0 means unknown.
         node.page.packet_cutoff_ms = node.packet_clock.cutoff_ms()
         if clock.steps != self._steps:
             self._steps = clock.steps
@@ -137,15 +145,15 @@ class NodeClock(Part):
                 async with asyncio.timeout(limits.CLOCK_SAVE_MS / 1_000):
                     await self._must_save.wait()
 
-    # --- as a part of the node --------------------------------------------------------------------
+    # --- Part hooks -------------------------------------------------------------------------------
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         yield ClockHandover(self.node.consensus, self._clock)
-        yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._rewound)
+        yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._on_rewound)
         yield JumpSharing(self.node.cluster_proposer, self._clock)
 
-    def _rewound(self) -> None:
-        """Signatures that were made under the wrong clock aren't valid yet: replace them now."""
+    def _on_rewound(self) -> None:
+        """Renew signatures now: those created under the wrong clock are not valid yet."""
         self.node.signing.renewal.rescan()
         self.node.housekeeper.wake()
 
@@ -156,26 +164,26 @@ class NodeClock(Part):
 
     def metrics(self) -> Iterator[Metric]:
         clock = self._clock
-        meaning = "How far the system clock is ahead of the majority's; negative if behind, 0 if it agrees."
-        yield gauge("aspen_clock_skew_seconds", meaning, clock.skew_ms / 1_000)
-        meaning = "How far the members' clocks are apart while no majority agrees on the time; else 0."
-        yield gauge("aspen_clock_uncertainty_seconds", meaning, clock.uncertainty_ms / 1_000)
-        meaning = "How far the time of the last write lies in the future; 0 up to 30 seconds."
+        help_text = "How far the system clock is ahead of the majority; negative if behind, 0 if it agrees."
+        yield gauge("aspen_clock_skew_seconds", help_text, clock.skew_ms / 1_000)
+        help_text = "Spread of the members' clocks while no majority agrees on the time; otherwise 0."
+        yield gauge("aspen_clock_uncertainty_seconds", help_text, clock.uncertainty_ms / 1_000)
+        help_text = "How far in the future the last write's timestamp is; 0 unless over 30 seconds."
         stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
-        yield gauge("aspen_clock_stored_ahead_seconds", meaning, stored_ahead_ms / 1_000)
+        yield gauge("aspen_clock_stored_ahead_seconds", help_text, stored_ahead_ms / 1_000)
 
 
 def check_clock(skew_ms: int, uncertainty_ms: int = 0, stored_ahead_ms: int = 0) -> Check:
-    """`skew_ms` is positive if the system clock is ahead of the other members' clocks."""
+    """Check the clocks. `skew_ms` is positive if the system clock is ahead of the other members' clocks."""
     if skew_ms:
         direction = "ahead of" if skew_ms > 0 else "behind"
-        reason = f"this clock is {abs(skew_ms) / 1_000:.1f} s {direction} the other nodes'"
+        reason = f"this node's clock is {abs(skew_ms) / 1_000:.1f} s {direction} the other nodes"
     elif uncertainty_ms:
         reason = f"the members' clocks are {uncertainty_ms / 1_000:.1f} s apart, and no majority agrees"
     elif stored_ahead_ms:
         reason = (
-            f"the time of the last write is {stored_ahead_ms / 1_000:.0f} s in the future: if this clock is "
-            "right, the leader sets the stored time back, provided that all members know level 6"
+            f"the last write's timestamp is {stored_ahead_ms / 1_000:.0f} s in the future: if this clock is "
+            "correct, the leader will rewind the stored time once all members support feature level 6"
         )
     else:
         return Check("clock")

@@ -1,7 +1,7 @@
-"""A node's discovery: what it announces, and the sources that it asks for addresses.
+"""Peer discovery: announcing this node's addresses and finding those of other nodes.
 
-Gossip and multicast DNS need no requests. `NodeLookups` asks DNS, pkarr and the DHT, and bootstrap hosts. All
-write to the node's `AddressBook`.
+`Discovery` receives addresses passively, through gossip and multicast DNS. `NodeLookups` actively queries
+DNS, pkarr relays, the DHT and bootstrap hosts. Both add their results to the node's `AddressBook`.
 """
 
 from __future__ import annotations
@@ -53,14 +53,16 @@ class Discovery(Part):
 
     def __init__(self, node: NodeBase, network: Network, http: Http) -> None:
         super().__init__(node)
-        self._network, self._identity, self._address_book = network, node.identity, node.address_book
-        self._consensus, identity = node.consensus, node.identity
+        self._network = network
+        self._identity = identity = node.identity
+        self._address_book = node.address_book
+        self._consensus = node.consensus
         self._now_ms = node.clock.monotonic_ms
-        self._topics_of: tuple[ClusterSecret, ...] = ()
+        self._topic_secrets: tuple[ClusterSecret, ...] = ()
         self._topics: tuple[bytes, ...] = ()
         self._roster: Roster | None = None
         self._topology: gossip.Topology
-        self._caught_up_at = float("-inf")
+        self._last_catch_up_s = float("-inf")
         ports = gossip.GossipPorts(
             own_id=identity.endpoint_id,
             topics=self.topics,
@@ -80,26 +82,26 @@ class Discovery(Part):
                 hello=network.hello,
                 admit=self._admit,
                 on_frame=self._gossip_received,
-                on_unreachable=self._unreachable,
+                on_unreachable=self._on_unreachable,
             )
             network.endpoint.serve(service)
 
     def topics(self) -> tuple[bytes, ...]:
-        """The gossip topics of the cluster secret in use, and of others that are accepted."""
-        if self._topics_of is not self.node.cookies.all:
-            self._topics_of = self.node.cookies.all
-            self._topics = tuple(cookie.derive(gossip.TOPIC_CONTEXT) for cookie in self._topics_of)
+        """Return the gossip topics derived from the current cluster secret and any other accepted ones."""
+        if self._topic_secrets is not self.node.cluster_secrets.all:
+            self._topic_secrets = self.node.cluster_secrets.all
+            self._topics = tuple(secret.derive(gossip.TOPIC_CONTEXT) for secret in self._topic_secrets)
         return self._topics
 
     def _ticket(self) -> Ticket:
-        """A ticket with this node and all members whose addresses are known. If there is a relay, members
-        without an address are included, since they may be reachable through it.
+        """Build a ticket that lists this node and all members with known addresses.
 
-        Raises `TicketError` on a node that belongs to no cluster.
+        If a NAT relay is connected, members without an address are listed too, since it may reach them.
+        Raises `TicketError` if this node is not part of a cluster.
         """
         roster = self._consensus.roster
         if not roster.members:
-            raise TicketError("foreign", "this node belongs to no cluster yet")
+            raise TicketError("foreign", "this node is not part of a cluster yet")
         own_id = self._identity.endpoint_id
         nodes = [gossip.Peer(own_id, reachable_addresses(self.node.quic_address))]
         for member in roster.members:
@@ -113,30 +115,32 @@ class Discovery(Part):
         return self._ticket().encode()
 
     def signed_ticket(self, life_s: int) -> tuple[str, int]:
-        sign, own_id = self._identity.sign, self._identity.endpoint_id
+        sign = self._identity.sign
+        own_id = self._identity.endpoint_id
         ticket = self._ticket().sign(own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s)
-        log.info("a signed ticket was issued", expires_at_s=ticket.expires_at_s)
+        log.info("signed_ticket_issued", expires_at_s=ticket.expires_at_s)
         return ticket.encode(), ticket.expires_at_s
 
     def _use_ticket(self, text_untrusted: str) -> None:
-        """Add the addresses in a ticket, on a node that has joined. An expired ticket is accepted.
+        """Add a ticket's addresses to the address book. The node has already joined, so expiry is ignored.
 
         Raises `JoinError` if it is malformed or for another cluster.
         """
         try:
-            read = parse_ticket(text_untrusted)
+            ticket = parse_ticket(text_untrusted)
         except TicketError as error:
             raise JoinError(error.code, f"ticket: {error}") from None
-        if isinstance(read, SignedTicket):
-            read = read.ticket
-        roster, own_cluster = self._consensus.roster, self._consensus.roster.cluster_id
-        if read.cluster_id in roster.former_clusters:
-            log.warning("the ticket is of the cluster that this one was recovered from: it is of no use now")
+        if isinstance(ticket, SignedTicket):
+            ticket = ticket.ticket
+        roster = self._consensus.roster
+        own_cluster = roster.cluster_id
+        if ticket.cluster_id in roster.former_clusters:
+            log.warning("ticket_obsolete", reason="it is for the cluster that this one was recovered from")
             return
-        if own_cluster not in (NO_CLUSTER, read.cluster_id):
-            clusters = f"the cluster {read.cluster_id.hex()}, and this node belongs to {own_cluster.hex()}"
+        if own_cluster not in (NO_CLUSTER, ticket.cluster_id):
+            clusters = f"cluster {ticket.cluster_id.hex()}, but this node belongs to {own_cluster.hex()}"
             raise JoinError("foreign", f"ticket: it is for {clusters}")
-        for node in read.nodes:
+        for node in ticket.nodes:
             for address in node.addresses:
                 self._address_book.add(node.endpoint_id, address, "ticket")
 
@@ -152,9 +156,9 @@ class Discovery(Part):
             self.run(self._keep_gossiping(), "gossip")
         if config.iroh.enable_mdns:
             own_id = self._identity.endpoint_id
-            is_anybody_missing = partial(_is_anybody_missing, self.node, self._network)
+            is_member_missing = partial(_is_any_member_missing, self.node, self._network)
             mdns = Mdns(
-                own_id, self.topics, self._address_book, lambda: self.node.quic_address, is_anybody_missing
+                own_id, self.topics, self._address_book, lambda: self.node.quic_address, is_member_missing
             )
             self.run(mdns.run(), "multicast DNS")
 
@@ -163,29 +167,29 @@ class Discovery(Part):
 
     def metrics(self) -> Iterator[Metric]:
         core = self.gossip
-        for name, meaning, counts in (
+        for name, help_text, counts in (
             ("aspen_gossip_sent", "Gossip messages sent.", core.sent),
             ("aspen_gossip_received", "Gossip messages received.", core.received),
         ):
             by_kind = {KINDS[message]: count for message, count in counts.items()}
-            yield counters(name, meaning, "kind", by_kind, KINDS.values())
-        yield counters("aspen_gossip_refused", "Announcements refused.", "reason", core.refused)
-        yield gauge("aspen_gossip_known_nodes", "Nodes whose announcement is known.", len(core.known))
-        yield gauge("aspen_gossip_neighbours", "Nodes gossiped with directly.", len(core.peers))
+            yield counters(name, help_text, "kind", by_kind, KINDS.values())
+        yield counters("aspen_gossip_refused", "Gossip announcements rejected.", "reason", core.refused)
+        yield gauge("aspen_gossip_known_nodes", "Nodes with a known announcement.", len(core.known))
+        yield gauge("aspen_gossip_neighbours", "Direct gossip peers.", len(core.peers))
 
-    # --- gossip, also with nodes that aren't members yet: so they learn the addresses of all -------
+    # --- gossip (includes nodes that aren't members yet, so that they learn all addresses) --------
 
     def _gossip_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         try:
             message = gossip.decode_message(frame_untrusted)
         except GossipError as error:
             sender = encode_key(peer.endpoint_id)
-            gossip_log.info("not a gossip message", endpoint_id=sender, reason=str(error))
+            gossip_log.info("gossip_message_invalid", endpoint_id=sender, reason=str(error))
             return
         self.gossip.receive(peer.endpoint_id, message, self._now_ms())
         self._pump_gossip()
 
-    def _unreachable(self, endpoint_id: bytes) -> None:
+    def _on_unreachable(self, endpoint_id: bytes) -> None:
         self.gossip.unreachable(endpoint_id)
         self._pump_gossip()
 
@@ -195,37 +199,41 @@ class Discovery(Part):
                 self.gossip.tick(self._now_ms())
                 self._pump_gossip()
             except Exception:
-                gossip_log.exception("a turn of gossip failed")
+                gossip_log.exception("gossip_tick_failed")
             await asyncio.sleep(limits.GOSSIP_TICK_MS / 1000)
 
     def _pump_gossip(self) -> None:
-        """Handle events first, so that the messages can be sent to addresses that were just learned."""
+        """Handle gossip events, then send messages, so that they can use newly learned addresses."""
         for event in self.gossip.events():
             match event:
                 case gossip.Heard(announcement):
                     self._address_book.replace(announcement.endpoint_id, announcement.addresses, "gossip")
                 case gossip.Behind(endpoint_id):
-                    self._behind(endpoint_id)
+                    self._on_membership_outdated(endpoint_id)
         frames: dict[bytes, list[bytes]] = {}
-        for to, message in self.gossip.drain():
-            frames.setdefault(to, []).append(gossip.encode_message(message))
+        for recipient, message in self.gossip.drain():
+            frames.setdefault(recipient, []).append(gossip.encode_message(message))
         channel = self._network.endpoint.channel(ALPN_GOSSIP)
-        for to, encoded in frames.items():
-            channel.send(to, encoded)  # the channel reports nodes that it can't reach
+        for recipient, encoded in frames.items():
+            channel.send(
+                recipient, encoded
+            )  # The channel reports unreachable nodes through `_on_unreachable`.
 
-    def _behind(self, endpoint_id: EndpointId) -> None:
-        """Another node knows a newer membership. Dial it and every member: one of them is the leader, which
-        may not know this node's address. (A learner, for instance, never starts an election, by which others
-        would notice it.)"""
+    def _on_membership_outdated(self, endpoint_id: EndpointId) -> None:
+        """React to another node having a newer membership than ours, by dialling it and every member.
+
+        One of them is the leader, which may not know this node's address. Other nodes might never notice this
+        one otherwise: a learner, for example, never starts an election.
+        """
         now = time.monotonic()
-        belongs = self._consensus.roster.members and not self._consensus.removed
-        if belongs and now - self._caught_up_at >= limits.BEHIND_MS / 1_000:
-            self._caught_up_at = now
-            log.info("behind another node's membership", endpoint_id=encode_key(endpoint_id))
+        is_member = self._consensus.roster.members and not self._consensus.removed
+        if is_member and now - self._last_catch_up_s >= limits.BEHIND_MS / 1_000:
+            self._last_catch_up_s = now
+            log.info("membership_outdated", endpoint_id=encode_key(endpoint_id))
             self._network.endpoint.channel(ALPN_RAFT).dial(endpoint_id)
             self._network.greet_all()
 
-    # --- what this node knows ---------------------------------------------------------------------
+    # --- local view -------------------------------------------------------------------------------
 
     def describe(self) -> gossip.SelfDescription:
         roster = self._consensus.roster
@@ -238,17 +246,17 @@ class Discovery(Part):
         )
 
     def addresses_of(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
-        """The addresses that a node has announced lately, or else all known ones."""
+        """Return the addresses that a node has recently announced, or else all its known addresses."""
         if endpoint_id == self._identity.endpoint_id:
             return self.describe().addresses
-        heard = self.gossip.known.get(endpoint_id)
-        if heard is not None and heard.announcement.addresses:
-            return heard.announcement.addresses
+        announced = self.gossip.known.get(endpoint_id)
+        if announced is not None and announced.announcement.addresses:
+            return announced.announcement.addresses
         known = self._address_book.known(endpoint_id)
-        return tuple(each.address for each in known if each.sources != ("inbound",))
+        return tuple(entry.address for entry in known if entry.sources != ("inbound",))
 
     def topology(self) -> gossip.Topology:
-        """Version and hash of the membership that this node knows. Computed only when it has changed."""
+        """Return the version and hash of this node's membership. The result is cached until it changes."""
         roster = self._consensus.roster
         if roster is not self._roster:
             self._roster = roster
@@ -266,45 +274,53 @@ class Discovery(Part):
             self._address_book.remove(former.endpoint_id)
 
     def peers(self) -> PeersStatus:
-        """All known nodes except those that were removed from the cluster."""
-        roster, book, core = self._consensus.roster, self._address_book, self.gossip
+        """Return the status of all known nodes, except those that were removed from the cluster."""
+        roster = self._consensus.roster
+        book = self._address_book
+        core = self.gossip
         connections = self._network.endpoint.connections()
+        connected = [connection.endpoint_id for connection in connections]
+        # A dict serves as an ordered set, so that members are listed first.
         ids = dict.fromkeys(member.endpoint_id for member in roster.members)
-        ids.update(dict.fromkeys((*book.peers(), *core.known, *(c.endpoint_id for c in connections))))
-        left_out = {self._identity.endpoint_id, *(former.endpoint_id for former in roster.removed)}
+        ids.update(dict.fromkeys((*book.peers(), *core.known, *connected)))
+        excluded = {self._identity.endpoint_id, *(former.endpoint_id for former in roster.removed)}
         return PeersStatus(
             endpoint_id=self._identity.z32,
             neighbours=len(core.peers),
             refused=dict(sorted(core.refused.items())),
-            peers=tuple(self._peer(each, connections) for each in ids if each not in left_out),
+            peers=tuple(
+                self._peer_status(peer_id, connections) for peer_id in ids if peer_id not in excluded
+            ),
         )
 
-    def _peer(self, endpoint_id: bytes, open_now: Sequence[ConnectionStatus]) -> PeerStatus:
-        connections = [each for each in open_now if each.endpoint_id == endpoint_id]
+    def _peer_status(self, endpoint_id: bytes, all_connections: Sequence[ConnectionStatus]) -> PeerStatus:
+        connections = [connection for connection in all_connections if connection.endpoint_id == endpoint_id]
         member = self._consensus.roster.by_endpoint(endpoint_id)
         known = self.gossip.known.get(endpoint_id)
-        claims = [member.node_id if member else 0, *(c.node_id for c in connections)]
+        claimed_ids = [member.node_id if member else 0, *(connection.node_id for connection in connections)]
         if known is not None:
-            claims.append(known.announcement.node_id)
+            claimed_ids.append(known.announcement.node_id)
         now = time.monotonic()
         addresses = tuple(
-            PeerAddress(format_address(at.address), at.source, at.sources, int((now - at.seen_at) * 1000))
-            for at in self._address_book.known(endpoint_id)
+            PeerAddress(
+                format_address(entry.address), entry.source, entry.sources, int((now - entry.seen_at) * 1000)
+            )
+            for entry in self._address_book.known(endpoint_id)
         )
         path = "relay" if all(connection.relay for connection in connections) else "direct"
         return PeerStatus(
             endpoint_id=encode_key(endpoint_id),
-            node_id=next((node_id for node_id in claims if node_id), 0),
+            node_id=next((node_id for node_id in claimed_ids if node_id), 0),
             member=member is not None,
             path=path if connections else "none",
             addresses=addresses,
-            connections=tuple(map(_shown, connections)),
+            connections=tuple(map(_peer_connection, connections)),
             announced_ms_ago=-1 if known is None else self._now_ms() - known.at_ms,
         )
 
     def _admit(self, peer: AuthenticatedPeer) -> str | None:
-        """Admit all nodes that have proven the cluster secret, except nodes of another cluster and removed
-        ones."""
+        """Admit any node that has proven the cluster secret, unless it was removed or is in another
+        cluster."""
         roster = self._consensus.roster
         if NO_CLUSTER not in (roster.cluster_id, peer.cluster_id) and roster.cluster_id != peer.cluster_id:
             return "foreign_cluster"
@@ -315,24 +331,29 @@ class Discovery(Part):
         return None if member is None else member.endpoint_id
 
     def _contacts(self) -> set[bytes]:
-        """Members and all nodes with a known address, except those that were removed from the cluster."""
+        """Return the members and all other nodes with a known address, except removed members."""
         roster = self._consensus.roster
         known = {*self._address_book.peers(), *(member.endpoint_id for member in roster.members)}
         return known - {former.endpoint_id for former in roster.removed}
 
 
-def _shown(status: ConnectionStatus) -> PeerConnection:
-    way, age_ms = status.relay or format_address(status.address), int(status.age_s * 1000)
-    return PeerConnection(status.alpn, status.dialled, way, round(status.rtt_ms, 2), age_ms, status.uses_tcp)
+def _peer_connection(status: ConnectionStatus) -> PeerConnection:
+    address = status.relay or format_address(status.address)
+    age_ms = int(status.age_s * 1000)
+    return PeerConnection(
+        status.alpn, status.dialled, address, round(status.rtt_ms, 2), age_ms, status.uses_tcp
+    )
 
 
 class NodeLookups(Part):
-    """Looks for missing members, and remembers across restarts where members were reached."""
+    """Looks up the addresses of disconnected members, and persists working addresses across restarts."""
 
     def __init__(self, node: NodeBase, network: Network, resolver: Resolver) -> None:
         super().__init__(node)
-        self._network, self._resolver = network, resolver
-        self._consensus, self._book = node.consensus, node.address_book
+        self._network = network
+        self._resolver = resolver
+        self._consensus = node.consensus
+        self._book = node.address_book
         self._own_id = node.identity.endpoint_id
         self._missing = partial(_missing_members, node, network)
         self._remembered = Remembered(node.config.data_path)
@@ -343,14 +364,14 @@ class NodeLookups(Part):
             for address in addresses:
                 self._book.add(endpoint_id, address, REMEMBERED)
         self._network.greet_all()
-        self.opened.push_async_callback(self._remember)
-        self.run(self._keep_remembering(), "addresses of members")
-        is_anybody_missing = partial(_is_anybody_missing, self.node, self._network)
-        self.run(keep_looking(sources, is_anybody_missing, self._network.greet_all), "lookups")
+        self.opened.push_async_callback(self._save_addresses)
+        self.run(self._save_periodically(), "addresses of members")
+        is_member_missing = partial(_is_any_member_missing, self.node, self._network)
+        self.run(keep_looking(sources, is_member_missing, self._network.greet_all), "lookups")
 
     def _sources(self) -> dict[str, Look]:
         iroh = self.node.config.iroh
-        # A node without gossip answers the Raft protocol. TLS reveals its key with either.
+        # A node without gossip still serves the Raft protocol. Either TLS handshake reveals its key.
         alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
         bootstrap = Bootstrap(
             self.node.config.bootstrap_places,
@@ -368,15 +389,17 @@ class NodeLookups(Part):
             by_dns = DnsDiscovery(dns, origins, self._missing, self._learn, bootstrap.probe)
             sources[by_dns.name] = by_dns.look
         if iroh.enable_pkarr:
-            sources["pkarr"] = self._look_by_pkarr
+            sources["pkarr"] = self._resolve_missing
         return sources
 
-    async def _look_by_pkarr(self) -> bool:
-        """Ask pkarr relays and the DHT for the missing nodes."""
-        return any(await asyncio.gather(*map(self._ask_pkarr, self._missing()[: limits.LOOKUP_MISSING])))
+    async def _resolve_missing(self) -> bool:
+        """Query pkarr relays and the DHT for the missing nodes."""
+        return any(
+            await asyncio.gather(*map(self._resolve_with_pkarr, self._missing()[: limits.LOOKUP_MISSING]))
+        )
 
-    async def _ask_pkarr(self, endpoint_id: EndpointId) -> bool:
-        """The peer at a found address must still prove its key."""
+    async def _resolve_with_pkarr(self, endpoint_id: EndpointId) -> bool:
+        """Resolve one node and return True if an address is new. The peer must still prove its key there."""
         info = (await self._resolver.resolve(endpoint_id)).info
         addresses = () if info is None else info.addresses
         return any([self._learn(endpoint_id, address, "pkarr") for address in addresses])
@@ -387,43 +410,53 @@ class NodeLookups(Part):
         is_new = address not in self._book.addresses(endpoint_id)
         self._book.add(endpoint_id, address, source)
         if is_new:
-            log.info("address found", endpoint_id=encode_key(endpoint_id), source=source)
+            log.info("address_found", endpoint_id=encode_key(endpoint_id), source=source)
         return is_new
 
-    async def _keep_remembering(self) -> None:
+    async def _save_periodically(self) -> None:
         while True:
             await asyncio.sleep(limits.REMEMBER_MS / 1_000)
-            await self._remember()
+            await self._save_addresses()
 
-    async def _remember(self) -> None:
+    async def _save_addresses(self) -> None:
         members = [member.endpoint_id for member in self._consensus.roster.members]
-        reached = [(each, self._proven(each)) for each in members if each != self._own_id]
+        reached = [
+            (member_id, self._proven_addresses(member_id))
+            for member_id in members
+            if member_id != self._own_id
+        ]
         if reached:
             await asyncio.to_thread(self._remembered.write, reached)
 
-    def _proven(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
+    def _proven_addresses(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
         known = self._book.known(endpoint_id)
-        return tuple(each.address for each in known if each.source in PROVEN)[: limits.REMEMBERED_ADDRESSES]
+        return tuple(entry.address for entry in known if entry.source in PROVEN)[
+            : limits.REMEMBERED_ADDRESSES
+        ]
 
 
 def _missing_members(node: NodeBase, network: Network) -> list[EndpointId]:
-    """Members that aren't connected. Before there are any, the configured peers."""
+    """Return the members that aren't connected or, if there are no members yet, such configured peers."""
     expected = [member.endpoint_id for member in node.consensus.roster.members]
     expected = expected or [peer.endpoint_id for peer in node.config.manual_peers]
     connected = {connection.endpoint_id for connection in network.endpoint.connections()}
-    return [each for each in expected if each != node.identity.endpoint_id and each not in connected]
+    return [
+        endpoint_id
+        for endpoint_id in expected
+        if endpoint_id != node.identity.endpoint_id and endpoint_id not in connected
+    ]
 
 
-def _is_anybody_missing(node: NodeBase, network: Network) -> bool:
-    """Whether a member isn't connected, or this node knows no members and has no connections."""
+def _is_any_member_missing(node: NodeBase, network: Network) -> bool:
+    """Return True if a member is disconnected, or if this node has neither members nor connections."""
     knows_others = network.endpoint.connections() or node.consensus.roster.members
     return bool(_missing_members(node, network)) or not knows_others
 
 
 def discovery_origins(config: ClusterBootstrapConfig, host: str) -> tuple[str, ...]:
-    """The origins to ask a DNS server for."""
-    given = config.iroh.dns_discovery_origin
-    if given is not None:
-        return (given.strip(".") or ".",)
+    """Return the pkarr origins under which to look up nodes on the DNS server `host`."""
+    configured = config.iroh.dns_discovery_origin
+    if configured is not None:
+        return (configured.strip(".") or ".",)
     named = [] if is_address(host) else [host]
     return tuple(dict.fromkeys([*config.dns_server.all_origins, *named]))[: limits.DNS_DISCOVERY_ORIGINS]

@@ -1,8 +1,8 @@
-"""The DNS server of a node: the view of the replica, the listeners that answer from it, and their metrics.
+"""The DNS server of a node: its view of the replica, the listeners that answer from that view, and metrics.
 
-UDP is answered by workers or in this process, TCP and HTTPS in this process. `aspen.node.tls` adds TLS and
-QUIC. `Primary` handles the rest, such as transfers, updates, signed messages and zones that need a read
-barrier.
+UDP queries are answered by worker processes or, if there are none, in this process. TCP and DoH are always
+handled in this process, and `aspen.node.tls` adds DoT and DoQ. Messages that need more than a lookup go to
+`Primary`: zone transfers, dynamic updates, TSIG-signed messages, and queries that need a read barrier.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class NodeDns(Part):
     # These depend on the sockets that `start` binds.
     address: Address
     local_host: str | None = None
-    """The source address of NOTIFY and transfers; None if DNS is bound to all addresses."""
+    """The source address for NOTIFY and transfers, or None if DNS is bound to the wildcard address."""
     udp: UdpWorkers | InProcessUdp
     notifier: Notifier
 
@@ -70,14 +70,16 @@ class NodeDns(Part):
     ) -> None:
         """Raises `ConfigError` for unusable settings."""
         super().__init__(node)
-        self._addresses_of, self._page = addresses_of, node.page
+        self._addresses_of = addresses_of
+        self._page = node.page
         self.settings = dns_settings(node.config)
         self._live = LiveNodes()
         records: PacketSource = LmdbRecords(
             node.store, node.packet_clock, strict_ttl=node.config.pkarr.strict_ttl
         )
         if dht is not None and dht.asks:
-            records = FallbackRecords(WithNodes(records, self._live), dht)  # members aren't looked for
+            # Wrapping the members' records first keeps their keys from being looked up in the DHT.
+            records = FallbackRecords(WithNodes(records, self._live), dht)
         texts = LmdbTexts(node.store)
         view = View.build(
             records, self.settings, node.zones, self._live, texts, registry=RegistryReader(texts)
@@ -91,7 +93,7 @@ class NodeDns(Part):
         self._cookies = cluster_cookies(node.settings, lambda: node.page.generation)
         self._waiting: WaitingAnswers | None = None
         self.defer: Defer = primary.stream
-        """Answers those messages of a stream that must wait."""
+        """Handles the messages on stream transports that can't be answered immediately."""
         if self.settings.ask_elsewhere:
             self._waiting = WaitingAnswers(view, self.settings, self._cookies, primary.datagram)
             self.defer = waiting_stream(primary.stream)
@@ -101,16 +103,18 @@ class NodeDns(Part):
             self.tcp.cookies = self._cookies
         self.pulses = WorkerHeartbeats()
         self._tallies: dict[str, ResponseTally] = {}
-        """Answers of this process, by transport."""
+        """Statistics of the responses sent by this process, by transport."""
         self._query_log: QueryLog | None = None
         self._generation = self._changes = 0
         self._contact_ms = node.clock.monotonic_ms()
 
     async def start(self) -> None:
-        node, ground, config = self.node, self.node.ground, self.node.config
+        node = self.node
+        early_start = node.early_start
+        config = node.config
         udp_sockets: list[socket.socket] = []
         if self._page.worker_count:
-            tcp_socket = ground.tcp_socket or await ground.answer(config)
+            tcp_socket = early_start.tcp_socket or await early_start.answer(config)
         else:
             udp_sockets, tcp_socket = bound_sockets(config, node.sockets, 1)
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
@@ -121,8 +125,8 @@ class NodeDns(Part):
         self.opened.push_async_callback(self.tcp.close)
         self.address = await self.tcp.start_on(tcp_socket)
         datagram = (self._waiting or self.primary).datagram
-        if ground.workers is not None:
-            self.udp = ground.workers
+        if early_start.workers is not None:
+            self.udp = early_start.workers
             self.opened.push_async_callback(self.udp.close)
             self.udp.serve_forwarded(datagram)
         else:
@@ -142,11 +146,11 @@ class NodeDns(Part):
                 self._query_log.read_from(self.udp.samples[0])
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
-        self._look()
-        self.run(self._keep_watching(), "staleness")
+        self._refresh()
+        self.run(self._refresh_periodically(), "staleness")
 
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
-        """Count and log its answers."""
+        """Enable metrics, the slow log and the query log for a transport."""
         self._tallies[name] = answers.tally
         answers.slow = SlowLog(self.node.config.slow_operation_ms)
         if self._query_log is not None:
@@ -156,61 +160,66 @@ class NodeDns(Part):
         clients = ClientAddress(self.node.config.proxy_networks)
         DohRoutes(self._doh, self.node.proposer, clients).add_routes(http.router)
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         yield CookieSecretDuty(self.node.proposer, self.node.settings)
 
     def vital(self) -> Iterator[Check]:
         yield check_workers(self.pulses, self.started, self.node.clock.monotonic_ms())
 
     def _zone_name(self, name: bytes) -> bytes | None:
-        """The zone or origin of a folded name."""
-        found = locate(self.view, name, 0)
-        if found is None:
+        """Return the zone or pkarr origin that contains a lower-cased name."""
+        source = locate(self.view, name, 0)
+        if source is None:
             return None
-        return found.origin.name if isinstance(found, KeySource) else found.apex
+        return source.origin.name if isinstance(source, KeySource) else source.apex
 
     def progressed(self) -> None:
-        """The node's state has changed: use the present zones, and notify secondaries."""
+        """Pick up changes to the replica, and notify secondaries."""
         generation = self._page.generation
         if generation != self._generation:
             self._generation = generation
             self._changes, packets = self._page.changes_since(self._changes)
-            if not packets:  # more than packets: zones, perhaps, of which plans and origins know
+            if not packets:  # Something other than packets changed, so cached zone data may be stale.
                 self.view.renew()
                 self._origin_keys.look()
-                self._renew_in_process()
-        if self.view.status.staleness is Staleness.NO_DATA and not self.node.ground.initial_sync.is_pending:
-            self._look()
+                self._reload_in_process_view()
+        if (
+            self.view.status.staleness is Staleness.NO_DATA
+            and not self.node.early_start.initial_sync.is_pending
+        ):
+            self._refresh()
         self.notifier.progressed()
 
     # --- staleness ----------------------------------------------------------------------------
 
-    async def _keep_watching(self) -> None:
+    async def _refresh_periodically(self) -> None:
         while True:
             await asyncio.sleep(limits.DNS_STALENESS_POLL_MS / 1_000)
-            self._look()
+            self._refresh()
 
-    def _look(self) -> None:
-        """Check how long ago this node led or heard a leader, and which nodes are known; pass
-        this to all that answer."""
-        self._look_at_nodes()
-        self._look_at_workers()
+    def _refresh(self) -> None:
+        """Refresh the member records, the workers' state and the staleness of this node's answers.
+
+        Staleness is based on how long ago this node was the leader or heard from one.
+        """
+        self._refresh_members()
+        self._refresh_workers()
         since_ms = self.node.consensus.since_contact_ms()
         now_ms = self.node.clock.monotonic_ms()
         if since_ms >= 0 and not self._misses_writes:
-            # A leader that lost its role had contact while it led, whatever it heard before.
+            # Never move backwards: a former leader was up to date for as long as it led.
             self._contact_ms = max(self._contact_ms, now_ms - since_ms)
         self.view.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
-        if self.node.ground.initial_sync.is_pending:
+        if self.node.early_start.initial_sync.is_pending:
             staleness = Staleness.NO_DATA
         elif dns.max_stale_ms and now_ms - self._contact_ms > dns.max_stale_ms:
             staleness = Staleness.SILENT if dns.stale_answers == "refuse" else Staleness.MARKED
         if staleness is not self.view.status.staleness:
             self.view.status.staleness = staleness
-            self._page.dns_staleness = staleness.value  # workers look at it every second
-            self._renew_in_process()
+            self._page.dns_staleness = staleness.value  # Workers read this once per second.
+            self._reload_in_process_view()
 
     @property
     def _misses_writes(self) -> bool:
@@ -219,19 +228,21 @@ class NodeDns(Part):
         return consensus.node_id in consensus.shell.disk_faults.by_member and not consensus.is_leader
 
     def without_contact_ms(self) -> int:
-        """Time since this node led, or heard a leader whose writes it could store; at first, since its
-        start."""
+        """Return the time since this node was the leader, or heard from one whose writes it could persist.
+
+        Before the first contact, this is the time since startup.
+        """
         return self.node.clock.monotonic_ms() - self._contact_ms
 
     @property
     def refuses(self) -> bool:
-        """Whether queries are refused because this node's data is missing or may be old."""
+        """Whether queries are being rejected because this node's data is missing or may be stale."""
         return self.view.status.staleness in (Staleness.SILENT, Staleness.NO_DATA)
 
     @property
     def started(self) -> bool:
-        """Whether every UDP worker answers."""
-        return all(self._pulses())
+        """Whether all UDP workers have started."""
+        return all(self._read_heartbeats())
 
     @property
     def udp_queries(self) -> int:
@@ -239,30 +250,34 @@ class NodeDns(Part):
         tally = self._udp_tally()
         return tally[WorkerMetric.HITS] + tally[WorkerMetric.MISSES]
 
-    def _pulses(self) -> list[int]:
+    def _read_heartbeats(self) -> list[int]:
         return [self._page.worker(index).get(PULSE) for index in range(self._page.worker_count)]
 
-    def _look_at_workers(self) -> None:
+    def _refresh_workers(self) -> None:
         if self._origin_keys.look():
-            self._renew_in_process()
+            self._reload_in_process_view()
         if isinstance(self.udp, UdpWorkers):
             self.udp.give_keys(self._origin_keys.messages)
-            self.pulses.look(self._pulses(), self.udp.restarts, self.node.clock.monotonic_ms())
+            self.pulses.look(self._read_heartbeats(), self.udp.restarts, self.node.clock.monotonic_ms())
 
-    def _look_at_nodes(self) -> None:
-        members, addresses_of = self.node.consensus.roster.members, self._addresses_of
-        nodes = [PublishedNode(m.node_id, m.endpoint_id, addresses_of(m.endpoint_id)) for m in members]
+    def _refresh_members(self) -> None:
+        members = self.node.consensus.roster.members
+        addresses_of = self._addresses_of
+        nodes = [
+            PublishedNode(member.node_id, member.endpoint_id, addresses_of(member.endpoint_id))
+            for member in members
+        ]
         if not self._live.replace(nodes):
             return
-        self._renew_in_process()
+        self._reload_in_process_view()
         try:
             write_nodes(self.node.config.data_path, self._live.nodes)
-        except OSError as error:  # the disk is full: workers keep the list that they have
+        except OSError as error:  # For example, the disk is full. Workers keep their current list.
             log.warning("nodes_not_written", error=str(error))
         else:
             self._page.members += 1
 
-    def _renew_in_process(self) -> None:
+    def _reload_in_process_view(self) -> None:
         if isinstance(self.udp, InProcessUdp):
             self.udp.answers.replace_view(self.view)
         if self._waiting is not None:
@@ -271,7 +286,7 @@ class NodeDns(Part):
     # --- metrics ------------------------------------------------------------------------------
 
     def _udp_tally(self) -> list[int]:
-        """UDP counters of all workers, indexed by `Counter`."""
+        """Return the UDP counters, summed over all workers and indexed by `WorkerMetric`."""
         if isinstance(self.udp, InProcessUdp):
             return self.udp.answers.totals()
         workers = [self._page.worker(index) for index in range(self._page.worker_count)]
@@ -281,7 +296,9 @@ class NodeDns(Part):
         udp = self._udp_tally()
         labels = ["transport", "rcode"]
         queries = CounterMetricFamily("aspen_dns_queries", "Queries answered.", labels=labels)
-        times = HistogramMetricFamily("aspen_dns_response_seconds", "Time to make an answer.", labels=labels)
+        times = HistogramMetricFamily(
+            "aspen_dns_response_seconds", "Time to build a response.", labels=labels
+        )
         for transport in sorted({"udp", *self._tallies}):
             tally = ResponseTally()
             if transport in self._tallies:
@@ -290,88 +307,93 @@ class NodeDns(Part):
                 tally.add(ResponseTally(udp[len(WorkerMetric) :]))
             for code, count in enumerate(tally.rcodes):
                 if count or not code:
-                    of = [transport, _RCODE_NAMES.get(code, str(code))]
-                    queries.add_metric(of, count)
+                    label_values = [transport, _RCODE_NAMES.get(code, str(code))]
+                    queries.add_metric(label_values, count)
                     buckets = cumulative(_BOUNDS_S, tally.buckets[code])
-                    times.add_metric(of, buckets, tally.sums_ns[code] / _NS)
+                    times.add_metric(label_values, buckets, tally.sums_ns[code] / _NS_PER_S)
         yield queries
         yield times
-        for name, meaning, metric in _UDP:
-            yield counter(name, meaning, udp[metric])
-        cookies = {standing: udp[metric] for standing, metric in _COOKIES.items()}
+        for name, help_text, metric in _UDP_METRICS:
+            yield counter(name, help_text, udp[metric])
+        cookies = {status: udp[metric] for status, metric in _COOKIES.items()}
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
-        yield counters("aspen_dns_zone_queries", "Queries for each zone, estimated.", "zone", zones)
-        made = self.view.online.signed
-        if isinstance(self.udp, UdpWorkers):  # otherwise the same are counted there
-            made += udp[WorkerMetric.SIGNATURES]
-        yield counter("aspen_dns_signatures", "Signatures made while answering.", made)
-        meaning = "Clients sent to TCP because of too many new signatures."
-        yield counter("aspen_dns_signatures_limited", meaning, udp[WorkerMetric.UNSIGNED])
+        yield counters("aspen_dns_zone_queries", "Queries per zone, estimated by sampling.", "zone", zones)
+        signatures = self.view.online.signed
+        if isinstance(self.udp, UdpWorkers):  # In-process UDP is already included in the count above.
+            signatures += udp[WorkerMetric.SIGNATURES]
+        yield counter("aspen_dns_signatures", "Signatures created by online signing.", signatures)
+        help_text = "Clients redirected to TCP by the online signing rate limit."
+        yield counter("aspen_dns_signatures_limited", help_text, udp[WorkerMetric.UNSIGNED])
         if isinstance(self.udp, UdpWorkers):
-            yield counter("aspen_dns_worker_restarts", "UDP workers started again.", self.udp.restarts)
-            yield from _workers(self.udp.pids)
+            yield counter("aspen_dns_worker_restarts", "Restarts of UDP workers.", self.udp.restarts)
+            yield from _worker_metrics(self.udp.pids)
         if self.udp.forwarded is not None:
-            meaning = "Of those passed on, not answered: too many."
-            yield counter("aspen_dns_udp_forwarded_dropped", meaning, self.udp.forwarded.dropped)
+            help_text = "Queries forwarded by workers that the node process dropped under overload."
+            yield counter("aspen_dns_udp_forwarded_dropped", help_text, self.udp.forwarded.dropped)
         tcp = self.tcp.connections
-        yield gauge("aspen_dns_tcp_connections", "Connections open for DNS over TCP.", len(tcp))
-        yield counter("aspen_dns_tcp_refused", "DNS over TCP connections over a limit.", tcp.refused)
-        meaning = "Idle or stalled DNS over TCP connections that were closed to make room."
-        yield counter("aspen_dns_tcp_evicted", meaning, tcp.evicted)
+        yield gauge("aspen_dns_tcp_connections", "Open DNS over TCP connections.", len(tcp))
+        yield counter("aspen_dns_tcp_refused", "DNS over TCP connections rejected by a limit.", tcp.refused)
+        help_text = "Idle or stalled DNS over TCP connections that were closed to make room."
+        yield counter("aspen_dns_tcp_evicted", help_text, tcp.evicted)
         forms = {form.value: count for form, count in self.primary.transfers.items()}
         notifier = self.notifier
-        yield counters("aspen_dns_transfers", "Zone transfers answered, by what they held.", "form", forms)
-        yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, repetitions included.", notifier.sent)
-        yield counter("aspen_dns_notify_answered", "NOTIFY messages answered.", notifier.answered)
+        yield counters("aspen_dns_transfers", "Outgoing zone transfers, by type of response.", "form", forms)
+        yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, including retries.", notifier.sent)
+        yield counter("aspen_dns_notify_answered", "NOTIFY messages acknowledged.", notifier.answered)
 
 
-_NS: Final = 1e9
-_BOUNDS_S: Final = [bound / _NS for bound in LATENCY_BOUNDS_NS]
+_NS_PER_S: Final = 1e9
+_BOUNDS_S: Final = [bound / _NS_PER_S for bound in LATENCY_BOUNDS_NS]
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
 _COOKIES: Final = {
     "new": WorkerMetric.COOKIES_NEW,
     "good": WorkerMetric.COOKIES_GOOD,
     "bad": WorkerMetric.COOKIES_BAD,
 }
-_UDP: Final = (
-    ("aspen_dns_udp_ready_replies", "Answered from ready replies.", WorkerMetric.HITS),
+_UDP_METRICS: Final = (
+    ("aspen_dns_udp_ready_replies", "Queries answered from the response cache.", WorkerMetric.HITS),
     ("aspen_dns_udp_looked_up", "Queries looked up in the replica.", WorkerMetric.MISSES),
-    ("aspen_dns_udp_ignored", "Datagrams that must not be answered.", WorkerMetric.IGNORED),
-    ("aspen_dns_udp_failures", "SERVFAIL: the replica could not be read.", WorkerMetric.FAILURES),
-    ("aspen_dns_udp_send_errors", "Replies the socket did not take.", WorkerMetric.SEND_ERRORS),
-    ("aspen_dns_udp_forwarded", "Queries passed on to the node process.", WorkerMetric.FORWARDED),
-    ("aspen_dns_udp_truncated", "Replies under TC, slips included.", WorkerMetric.TRUNCATED),
-    ("aspen_dns_udp_limited", "Replies over the rate, not sent.", WorkerMetric.LIMITED),
-    ("aspen_dns_udp_slipped", "Replies over the rate, sent empty.", WorkerMetric.SLIPPED),
-    ("aspen_dns_udp_forgotten", "Changed packets whose replies were forgotten.", WorkerMetric.FORGOTTEN),
-    ("aspen_dns_udp_flushes", "Other changes, which empty the cache of replies.", WorkerMetric.FLUSHED),
+    ("aspen_dns_udp_ignored", "Datagrams dropped without a response.", WorkerMetric.IGNORED),
+    (
+        "aspen_dns_udp_failures",
+        "SERVFAIL responses because the replica was unreadable.",
+        WorkerMetric.FAILURES,
+    ),
+    ("aspen_dns_udp_send_errors", "Responses that could not be sent.", WorkerMetric.SEND_ERRORS),
+    ("aspen_dns_udp_forwarded", "Queries forwarded to the node process.", WorkerMetric.FORWARDED),
+    ("aspen_dns_udp_truncated", "Truncated responses, including RRL slips.", WorkerMetric.TRUNCATED),
+    ("aspen_dns_udp_limited", "Responses dropped by RRL.", WorkerMetric.LIMITED),
+    ("aspen_dns_udp_slipped", "Responses that RRL replaced with an empty one.", WorkerMetric.SLIPPED),
+    ("aspen_dns_udp_forgotten", "Packet changes that invalidated cached responses.", WorkerMetric.FORGOTTEN),
+    ("aspen_dns_udp_flushes", "Response cache flushes, caused by other changes.", WorkerMetric.FLUSHED),
 )
 
 
-def _workers(pids: Sequence[int]) -> Iterator[Metric]:
-    """What the kernel knows of the worker processes; one that has just ended isn't told of."""
+def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:
+    """Yield the process metrics of the UDP workers. A worker that has just exited is omitted."""
     values: defaultdict[str, dict[str, float]] = defaultdict(dict)
     for index, pid in enumerate(pids):
-        for found in ProcessCollector(pid=partial(int, pid), registry=None).collect():
-            for sample in found.samples:
+        for family in ProcessCollector(pid=partial(int, pid), registry=None).collect():
+            for sample in family.samples:
                 values[sample.name][str(index)] = sample.value
-    memory, files = values["process_resident_memory_bytes"], values["process_open_fds"]
-    meaning = "Resident memory of a UDP worker."
-    yield gauges("aspen_dns_worker_resident_memory_bytes", meaning, "worker", memory)
-    yield gauges("aspen_dns_worker_open_fds", "Files open in a UDP worker.", "worker", files)
+    memory = values["process_resident_memory_bytes"]
+    files = values["process_open_fds"]
+    help_text = "Resident memory of a UDP worker."
+    yield gauges("aspen_dns_worker_resident_memory_bytes", help_text, "worker", memory)
+    yield gauges("aspen_dns_worker_open_fds", "Open file descriptors of a UDP worker.", "worker", files)
     cpu = values["process_cpu_seconds_total"]
-    yield counters("aspen_dns_worker_cpu_seconds", "Processor time of a UDP worker.", "worker", cpu)
+    yield counters("aspen_dns_worker_cpu_seconds", "CPU time of a UDP worker.", "worker", cpu)
 
 
 def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
-    """The processes that answer DNS over UDP."""
+    """Check that the UDP worker processes are responsive."""
     name = "workers"
-    silent = pulses.silent(now_ms)
-    if silent:
-        which = ", ".join(map(str, silent))
-        worst = HealthState.UNHEALTHY if len(silent) == pulses.workers else HealthState.DEGRADED
-        return Check(name, worst, f"UDP workers that don't respond: {which} of {pulses.workers}")
+    unresponsive = pulses.silent(now_ms)
+    if unresponsive:
+        numbers = ", ".join(map(str, unresponsive))
+        status = HealthState.UNHEALTHY if len(unresponsive) == pulses.workers else HealthState.DEGRADED
+        return Check(name, status, f"UDP workers not responding: {numbers} (of {pulses.workers})")
     if not started:
         return Check(name, HealthState.DEGRADED, "the UDP workers are starting")
     restarted_ms = pulses.last_restart_ms

@@ -1,8 +1,9 @@
-"""The health of this node, from the checks of all parts. Those of Raft and of the machine are here.
+"""Combines the health checks of all parts, and implements the checks for Raft and for system resources.
 
-Each check is a small function that returns what is wrong, with figures. docs/how-to/install.md lists them
-with remedies. HTTP, `aspen health` and the service manager's watchdog (`vital`) use them. Changes that no
-other log message reports are logged.
+Each check is a small function that returns a `Check`, whose reason describes the problem with numbers. The
+results are used by the HTTP health routes, by `aspen health`, and by the service manager's watchdog (which
+uses only `vital`). Status changes are logged unless another log event already covers them.
+docs/how-to/troubleshoot.md lists the checks and their remedies.
 """
 
 from __future__ import annotations
@@ -33,24 +34,35 @@ log = structlog.get_logger("aspen.health")
 
 _DEGRADED: Final = HealthState.DEGRADED
 _UNHEALTHY: Final = HealthState.UNHEALTHY
-_LOGGED: Final = frozenset({"clock", "disk", "files", "map"})
-_FOR_READINESS: Final = frozenset({"membership", "leader", "replica"})
-_FIRST: Final = (
-    *("writer", "workers", "membership", "leader", "replica", "state", "members", "disk", "map", "files"),
-    *("certificate", "signatures", "followed"),
+_LOGGED_CHECKS: Final = frozenset({"clock", "disk", "files", "map"})
+_READINESS_CHECKS: Final = frozenset({"membership", "leader", "replica"})
+_CHECK_ORDER: Final = (
+    "writer",
+    "workers",
+    "membership",
+    "leader",
+    "replica",
+    "state",
+    "members",
+    "disk",
+    "map",
+    "files",
+    "certificate",
+    "signatures",
+    "followed",
 )
-"""The order in which checks are shown. Others follow."""
+"""The order in which checks are listed. Any others come last."""
 
 
 def check_writer(shell: NodeShell) -> Check:
-    """The thread that writes to disk. Without it nothing is acknowledged."""
+    """Check the thread that writes to disk. No write can be acknowledged without it."""
     name = "writer"
     if shell.failure is not None:
-        return Check(name, _UNHEALTHY, f"this node stops: {shell.failure}")
+        return Check(name, _UNHEALTHY, f"this node is shutting down: {shell.failure}")
     if not shell.writer.alive:
-        return Check(name, _UNHEALTHY, "the writer thread has ended")
+        return Check(name, _UNHEALTHY, "the writer thread has exited")
     if (busy_ms := shell.writer.busy_ms) > limits.WRITER_STUCK_MS:
-        reason = f"one transaction has taken {busy_ms / 1000:.0f} s: the disk doesn't respond"
+        reason = f"a transaction has been running for {busy_ms / 1000:.0f} s: the disk is not responding"
         return Check(name, _UNHEALTHY, reason)
     return Check(name)
 
@@ -59,22 +71,22 @@ def check_membership(consensus: Consensus) -> Check:
     if consensus.removed:
         return Check("membership", _UNHEALTHY, "this node was removed from the cluster")
     if not consensus.roster.members:
-        return Check("membership", _DEGRADED, "this node belongs to no cluster yet")
+        return Check("membership", _DEGRADED, "this node is not part of a cluster yet")
     return Check("membership")
 
 
 def check_leader(consensus: Consensus) -> Check:
     if consensus.removed or not consensus.roster.members or consensus.driver.leader_id:
         return Check("leader")
-    # An election takes a moment. Longer than that, writes are impossible.
-    lasts = consensus.driver.leaders.without_ms > limits.LEADERLESS_MS
-    return Check("leader", _UNHEALTHY if lasts else _DEGRADED, "no leader is known")
+    # A brief gap is normal during an election. A longer one means that writes are failing.
+    is_prolonged = consensus.driver.leaders.without_ms > limits.LEADERLESS_MS
+    return Check("leader", _UNHEALTHY if is_prolonged else _DEGRADED, "no leader is known")
 
 
 def check_replica(
     consensus: Consensus, without_contact_ms: int, max_stale_ms: int, *, is_syncing: bool = False
 ) -> Check:
-    """How old the answers may be. `without_contact_ms` is the time since this node led, or heard a leader."""
+    """Check that the replica is up to date. `without_contact_ms` is the time since contact with a leader."""
     driver = consensus.driver
     if is_syncing:
         return Check("replica", _DEGRADED, "this node has not received the cluster's data yet")
@@ -82,7 +94,7 @@ def check_replica(
     if behind > limits.RAFT_READY_LAG_ENTRIES:
         return Check("replica", _DEGRADED, f"catching up: {behind} entries behind")
     if max_stale_ms and without_contact_ms > max_stale_ms:
-        reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be outdated"
+        reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be stale"
         return Check("replica", _DEGRADED, reason)
     return Check("replica")
 
@@ -97,40 +109,44 @@ def check_disk(data_dir: Path, driver: Driver) -> Check:
     except OSError as error:
         return Check("disk", _UNHEALTHY, f"the data directory can't be read: {error.strerror}")
     used = disk.f_blocks - disk.f_bfree
-    return _filling("disk", "the disk of the data directory", used, used + disk.f_bavail)
+    return _check_usage("disk", "the data directory's disk", used, used + disk.f_bavail)
 
 
 def check_map(store: Store) -> Check:
-    """LMDB's map limits the size of the store."""
+    """Check the usage of the LMDB memory map, which limits the size of the store."""
     try:
         info = store.environment.info()
         used = (info["last_pgno"] + 1) * store.environment.stat()["psize"]
     except (StorageError, lmdb.Error):
-        return Check("map")  # between two environments
-    return _filling("map", "the store's map", used, info["map_size"])
+        return Check("map")  # The store is switching to a new LMDB environment.
+    return _check_usage("map", "the store's LMDB map", used, info["map_size"])
 
 
 def check_memory(preloader: Preloader) -> Check:
-    """With `lock_store`, the whole store should be locked in memory."""
+    """Check that the whole store is locked in memory, as `lock_store` requests."""
     problem = preloader.problem
     return Check("memory", _DEGRADED, problem) if problem else Check("memory")
 
 
 def check_files(used: int, limit: int) -> Check:
-    """File descriptors. Each connection needs one; without a free one, new connections are refused."""
+    """Check file descriptor usage. When none are left, new connections are rejected."""
     percent = 100 * used / limit if limit else 0.0
     if percent < limits.FILES_WARN_PERCENT:
         return Check("files")
-    worst = _UNHEALTHY if percent >= limits.FILES_UNHEALTHY_PERCENT else _DEGRADED
-    return Check("files", worst, f"{used} of {limit} file descriptors are in use")
+    status = _UNHEALTHY if percent >= limits.FILES_UNHEALTHY_PERCENT else _DEGRADED
+    return Check("files", status, f"{used} of {limit} file descriptors are in use")
 
 
-def _filling(name: str, what: str, used: int, size: int) -> Check:
+def _check_usage(name: str, subject: str, used: int, size: int) -> Check:
     percent = 100 * used / size if size else 0.0
     if percent < limits.DISK_WARN_PERCENT:
         return Check(name)
-    worst = _UNHEALTHY if percent >= limits.DISK_UNHEALTHY_PERCENT else _DEGRADED
-    return Check(name, worst, f"{what} is {percent:.0f} % full")
+    status = _UNHEALTHY if percent >= limits.DISK_UNHEALTHY_PERCENT else _DEGRADED
+    return Check(name, status, f"{subject} is {percent:.0f} % full")
+
+
+def _sort_position(check: Check) -> int:
+    return _CHECK_ORDER.index(check.name) if check.name in _CHECK_ORDER else len(_CHECK_ORDER)
 
 
 class NodeHealth(Part):
@@ -138,7 +154,7 @@ class NodeHealth(Part):
         super().__init__(node)
         self._dns = dns
         self._states: dict[str, HealthState] = {}
-        """The last state of each check that is logged."""
+        """The last logged status of each check."""
         DESCRIPTORS.keep_reserve()
 
     async def start(self) -> None:
@@ -148,39 +164,40 @@ class NodeHealth(Part):
         add_health(http.router, self.health)
 
     async def _watch(self) -> None:
-        """Run the checks periodically, for the log."""
+        """Run the checks periodically, so that status changes get logged."""
         while True:
             self.health()
             await asyncio.sleep(limits.HEALTH_LOOK_MS / 1000)
 
-    def _log(self, checks: Iterable[Check]) -> None:
+    def _log_changes(self, checks: Iterable[Check]) -> None:
         for check in checks:
             before = self._states.get(check.name, HealthState.HEALTHY)
-            if check.name not in _LOGGED or check.status is before:
+            if check.name not in _LOGGED_CHECKS or check.status is before:
                 continue
             self._states[check.name] = check.status
             if check.status is HealthState.HEALTHY:
-                log.info("check passes again", check=check.name)
+                log.info("health_check_recovered", check=check.name)
             else:
-                log.warning("check failed", check=check.name, status=check.status, reason=check.reason)
+                log.warning("health_check_failed", check=check.name, status=check.status, reason=check.reason)
 
     def checks(self) -> Iterator[Check]:
-        consensus, config = self.node.consensus, self.node.config
+        consensus = self.node.consensus
+        config = self.node.config
         yield check_membership(consensus)
         yield check_leader(consensus)
         without_contact_ms = 0 if self._dns is None else self._dns.without_contact_ms()
-        is_syncing = self.node.ground.initial_sync.is_pending
+        is_syncing = self.node.early_start.initial_sync.is_pending
         yield check_replica(
             consensus, without_contact_ms, config.dns_server.max_stale_ms, is_syncing=is_syncing
         )
         yield check_disk(config.data_path, consensus.driver)
         yield check_map(self.node.store)
         if config.lock_store:
-            yield check_memory(self.node.ground.preloader)
+            yield check_memory(self.node.early_start.preloader)
         yield check_files(*DESCRIPTORS.used())
 
     def vital(self) -> list[Check]:
-        """The vital checks of the whole node."""
+        """Return the results of the liveness checks of all parts."""
         others = [check for part in self.node.parts.listed if part is not self for check in part.vital()]
         return [check_writer(self.node.consensus.shell), *others]
 
@@ -189,16 +206,20 @@ class NodeHealth(Part):
         return all(check.status is not _UNHEALTHY for check in self.vital())
 
     def health(self) -> Health:
-        consensus, dns, alive = self.node.consensus, self._dns, self.alive
+        consensus = self.node.consensus
+        dns = self._dns
+        alive = self.alive
         checks = [*self.vital(), *(check for part in self.node.parts.listed for check in part.checks())]
-        checks.sort(key=lambda check: (*_FIRST, check.name).index(check.name))
-        self._log(checks)
-        # The data of a removed node is outdated.
+        checks.sort(key=_sort_position)
+        self._log_changes(checks)
+        # A removed node no longer receives updates, so it should not be sent DNS queries.
         answers = alive and dns is not None and dns.started and not dns.refuses and not consensus.removed
         has_diverged = any(check.name == "state" and check.status is _UNHEALTHY for check in checks)
-        able = all(check.status is HealthState.HEALTHY for check in checks if check.name in _FOR_READINESS)
-        persists = consensus.driver.disk.full is None and not consensus.driver.disk.stalled
-        ready = alive and able and (answers or dns is None) and persists
+        is_in_sync = all(
+            check.status is HealthState.HEALTHY for check in checks if check.name in _READINESS_CHECKS
+        )
+        can_persist = consensus.driver.disk.full is None and not consensus.driver.disk.stalled
+        ready = alive and is_in_sync and (answers or dns is None) and can_persist
         return Health(
             tuple(checks), alive=alive, answers=answers and not has_diverged, ready=ready and not has_diverged
         )

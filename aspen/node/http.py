@@ -1,4 +1,4 @@
-"""The HTTP and HTTPS listeners, which serve the routes of all parts; tokens and the dashboard."""
+"""The HTTP and HTTPS listeners, which serve the routes of all parts, plus the token routes and dashboard."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ from aspen.telemetry.slow_log import SlowLog
 
 
 def max_connections(configured: int) -> int:
-    """The bound on public connections. It leaves file descriptors for handshakes, DNS, Raft and the store.
+    """Return the limit on public connections: `configured`, or if that is 0, a default for this machine.
 
-    Raises `ConfigError` if the configured number doesn't.
+    The limit must leave file descriptors for handshakes, DNS, Raft and the store. Raises `ConfigError` if the
+    configured value doesn't.
     """
     files = file_limit()
     if configured > files * limits.HTTP_CONNECTIONS_FILE_SHARE_MAX:
@@ -73,18 +74,18 @@ class Http(Part):
         add_dashboard(http.router)
 
     def metrics(self) -> Iterator[Metric]:
-        yield gauge("aspen_http_connections", "HTTP connections open.", self.server.connections)
+        yield gauge("aspen_http_connections", "Open HTTP connections.", self.server.connections)
         pools = self.server.pools
-        meaning = "HTTP connections that are open between two requests."
-        yield gauge("aspen_http_connections_idle", meaning, sum(pool.idle_count for pool in pools))
-        meaning = "How many connections the public listeners keep open at most."
-        yield gauge("aspen_http_connections_max", meaning, self.server.pool.capacity)
-        meaning = "Idle or stalled HTTP connections that were closed to make room."
-        yield counter("aspen_http_connections_evicted", meaning, sum(pool.evicted for pool in pools))
-        meaning = "HTTP connections that were refused because no room could be made."
-        yield counter("aspen_http_connections_refused", meaning, sum(pool.refused for pool in pools))
+        help_text = "Idle HTTP keep-alive connections."
+        yield gauge("aspen_http_connections_idle", help_text, sum(pool.idle_count for pool in pools))
+        help_text = "Connection limit of the public listeners."
+        yield gauge("aspen_http_connections_max", help_text, self.server.pool.capacity)
+        help_text = "Idle or stalled HTTP connections that were closed to make room."
+        yield counter("aspen_http_connections_evicted", help_text, sum(pool.evicted for pool in pools))
+        help_text = "HTTP connections rejected because the limit was reached and none could be evicted."
+        yield counter("aspen_http_connections_refused", help_text, sum(pool.refused for pool in pools))
         if (tls := self.server.tls) is not None:
-            meaning = "TLS handshakes of HTTPS that are queued or in progress."
-            yield gauge("aspen_http_tls_handshakes", meaning, len(tls.handshakes))
-            meaning = "TLS handshakes of HTTPS that were dropped because there were too many."
-            yield counter("aspen_http_tls_handshakes_dropped", meaning, tls.handshakes.refused)
+            help_text = "HTTPS handshakes that are queued or in progress."
+            yield gauge("aspen_http_tls_handshakes", help_text, len(tls.handshakes))
+            help_text = "HTTPS handshakes dropped under overload."
+            yield counter("aspen_http_tls_handshakes_dropped", help_text, tls.handshakes.refused)

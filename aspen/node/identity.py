@@ -1,8 +1,8 @@
-"""A node's identity key, and how it is changed while the cluster runs.
+"""Loads a node's identity key, and rotates it while the cluster is running.
 
-A change takes two commands in the log. First the node adds its next key, so that all members accept both.
-Then it restarts with the new key, which replaces the old one. Until then both keys are on disk, so a node
-that is killed at any point restarts with a key that the others accept.
+A rotation takes two commands in the Raft log. First the node announces its next key, so that all members
+accept both keys. Then it restarts with the new key and proposes that this replace the old one. Both keys are
+on disk until the restart, so a node that is killed at any point comes back with a key that the others accept.
 """
 
 from __future__ import annotations
@@ -31,11 +31,12 @@ NEXT_FILE: Final = "identity.key.next"
 
 
 def take_identity(config: ClusterBootstrapConfig, store: Store) -> Identity:
-    """The key to start with: the next one, if the membership has it. Raises `IdentityError`."""
+    """Load the node's key, switching to the next key if the membership lists it. Raises `IdentityError`."""
     if config.iroh.secret_key is not None:
         return Identity.from_hex(config.iroh.secret_key)
     data_dir = config.data_path
-    file, next_file = data_dir / IDENTITY_FILE, data_dir / NEXT_FILE
+    file = data_dir / IDENTITY_FILE
+    next_file = data_dir / NEXT_FILE
     current = Identity.load_or_create(file)
     if not next_file.exists():
         return current
@@ -43,18 +44,18 @@ def take_identity(config: ClusterBootstrapConfig, store: Store) -> Identity:
     storage = RaftStorage(store)
     holder = storage.roster.by_endpoint(successor.endpoint_id)
     if storage.node is None or holder is None or holder.node_id != storage.node.node_id:
-        return current  # this node knows of no command that added it
-    # Change the log's key first: a node that is killed between the two steps repeats both.
+        return current  # This node has not applied a command that announces the next key.
+    # Update the log's record first, so that a node that is killed between the two steps repeats both.
     storage.change_key(storage.node.node_id, successor.endpoint_id)
     os.replace(next_file, file)
     sync_directory(data_dir)
-    log.info("identity changed", was=current.z32, endpoint_id=successor.z32)
+    log.info("identity_changed", was=current.z32, endpoint_id=successor.z32)
     return successor
 
 
 class IdentityRotation(Part):
     wants_restart = False
-    """Whether the node stops in order to restart with its next key."""
+    """Whether the node is stopping in order to restart with its next key."""
 
     async def start(self) -> None:
         self.run(self._adopt(), "adoption of the identity")
@@ -63,9 +64,9 @@ class IdentityRotation(Part):
         add_rotation(http.router, self.rotate)
 
     async def rotate(self, timeout_ms: int) -> Rotated:
-        """Make a key, add it to the membership, hand over leadership, and stop the node.
+        """Generate a new key, add it to the membership, transfer leadership away, and stop the node.
 
-        Raises a kind of `ControlPlaneError`.
+        Raises a subclass of `ControlPlaneError`.
         """
         consensus = self.node.consensus
         if self.node.config.iroh.secret_key is not None:
@@ -74,30 +75,30 @@ class IdentityRotation(Part):
             )
         member = consensus.roster.member(consensus.node_id)
         if member is None:
-            raise ControlPlaneError.NotInitialized("this node is no member of a cluster")
+            raise ControlPlaneError.NotInitialized("this node is not a member of a cluster")
         if member.endpoint_id != consensus.endpoint_id:
-            # The node runs with its next key. Adding another would replace that one, and then no member would
-            # know either of its keys.
-            reason = "the last change of this node's key isn't finished: try again soon"
+            # The node is already running with its next key. Announcing another would overwrite that entry,
+            # and the other members would then accept neither of the node's keys.
+            reason = "the previous key rotation isn't finished: try again soon"
             raise ControlPlaneError.Failed(reason)
         next_file = self.node.config.data_path / NEXT_FILE
         successor = await asyncio.to_thread(Identity.load_or_create, next_file)
         await consensus.control.announce_key(consensus.node_id, successor.endpoint_id, timeout_ms)
         await consensus.control.step_aside(timeout_ms)
-        log.info("next identity announced", endpoint_id=self.node.identity.z32, next=successor.z32)
+        log.info("next_identity_announced", endpoint_id=self.node.identity.z32, next=successor.z32)
         self.wants_restart = True
         asyncio.get_running_loop().call_later(RESTART_PAUSE_MS / 1000, self.node.parts.close_soon)
         return Rotated(consensus.node_id, self.node.identity.z32, successor.z32)
 
     async def _adopt(self) -> None:
-        """If this node runs with its next key, replace the old one in the membership."""
+        """Complete a rotation: if this node is running with its next key, make that its only key."""
         consensus = self.node.consensus
         while (member := consensus.roster.member(consensus.node_id)) is not None:
             if member.endpoint_id == consensus.endpoint_id:
                 return
             try:
                 await consensus.control.adopt_key(consensus.node_id, consensus.endpoint_id)
-                log.info("identity adopted")
+                log.info("identity_adopted")
             except ControlPlaneError as error:
-                log.info("identity not adopted yet", reason=str(error))
+                log.info("identity_adoption_postponed", reason=str(error))
                 await asyncio.sleep(IDENTITY_RETRY_MS / 1000)

@@ -1,9 +1,9 @@
-"""A new node joins by a ticket.
+"""The client side of joining a cluster with a ticket.
 
-Before the node starts, a `JoinClient` asks the nodes in the ticket to add it to the cluster
-(`aspen.discovery.core.join`). It writes the answer to disk (`aspen.config.joined`), so the same command
-repairs a crash at any point. The node then starts as a learner, and `Membership` asks for its vote
-once it has caught up and a vote is free.
+Before the node starts, a `JoinClient` asks the nodes listed in the ticket to add it to the cluster (see
+`aspen.discovery.core.join`). The result is written to disk (`aspen.config.joined`), so after a crash at any
+point the same command can simply be run again. The node then starts as a learner, and `Membership` requests
+its promotion once it has caught up and a voter slot is free.
 """
 
 from __future__ import annotations
@@ -40,27 +40,27 @@ from aspen.raft.core.roster import NO_CLUSTER
 log = structlog.get_logger("aspen.join")
 
 PROTOCOL_VERSION: Final = 1
-"""Version of the protocol between nodes. Nodes with different versions refuse each other."""
+"""The version of the node-to-node protocol. Nodes with different versions reject each other."""
 
 Report = Callable[[str], None]
-"""Called with each line of progress."""
+"""A callback that receives each progress message."""
 
 
 @asynccontextmanager
 async def one_service(
     config: ClusterBootstrapConfig, identity: Identity, service: Service, book: AddressBook
 ) -> AsyncIterator[tuple[Channel, tuple[str, int]]]:
-    """Serve one protocol on the node's QUIC port. Yields its channel and the bound address.
+    """Serve a single protocol on the node's QUIC port, and yield its channel and the bound address.
 
-    Raises `ConfigError` if it can't be bound.
+    Raises `ConfigError` if the port can't be bound.
     """
     cookies = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
     relays = RelayPool(identity, () if cookies is None else cookies.authenticators(COOKIE_CONTEXT))
     async with AsyncExitStack() as opened:
         opened.push_async_callback(relays.stop)
         if config.iroh.relay_mode is not RelayMode.DISABLED:
-            relays.use(configured_relays(config))  # this node knows no announced ones yet
-        # It is starting: members dial a node as soon as they have added it.
+            relays.use(configured_relays(config))  # No relays have been learned through gossip yet.
+        # `is_starting` is needed because members dial a node as soon as they have added it.
         endpoint = Endpoint(
             identity=identity, cookies=cookies, address_book=book, relays=relays, is_starting=True
         )
@@ -79,13 +79,13 @@ async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Addre
 
 
 def new_hello() -> Callable[[], Hello]:
-    """That of a node which belongs to no cluster."""
+    """Return a factory for the `Hello` of a node that is not part of a cluster yet."""
     hello = Hello(PROTOCOL_VERSION, NO_CLUSTER, 0, os.urandom(INCARNATION_BYTES))
     return lambda: hello
 
 
 def without_repeats(report: Report) -> Report:
-    """Leaves out a line that is the same as the one before."""
+    """Wrap `report` so that consecutive duplicate messages are dropped."""
     return lru_cache(maxsize=1)(report)
 
 
@@ -94,7 +94,7 @@ def topics_of(config: ClusterBootstrapConfig) -> list[bytes]:
 
 
 def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
-    """`relay_url`, then `relay_urls`. Raises `ConfigError`."""
+    """Parse the NAT relays in `relay_url` and `relay_urls`, in that order. Raises `ConfigError`."""
     iroh = config.iroh
     first = [] if iroh.relay_url is None else [parse_relay_url("iroh.relay_url", iroh.relay_url)]
     return [*first, *(parse_relay_url("iroh.relay_urls", url) for url in iroh.relay_urls)]
@@ -105,31 +105,30 @@ class JoinClient:
         self._config = config
         self._identity = identity
         self._report = report
-        self._asking = asyncio.Lock()
-        self._unanswered = False
-        """Whether a member was asked and its result is unknown: it may have added this node."""
-        self._in_the_way: dict[bytes, str] = {}
-        """Node → why it didn't add this one, last."""
+        self._request_lock = asyncio.Lock()
+        self._outcome_unknown = False
+        """Whether a request had an unknown outcome, so that this node may have been added."""
+        self._failures: dict[bytes, str] = {}
+        """The latest reason why each contacted node didn't admit this one."""
 
     async def join(self, text_untrusted: str) -> tuple[Joined, int]:
-        """Join a ticket's cluster. Returns the node's membership, and the port in its address. Raises
-        `JoinError`."""
-        ticket, shown = self._read(text_untrusted)
+        """Join a ticket's cluster. Return this node's membership and its QUIC port. Raises `JoinError`."""
+        ticket, ticket_text = self._parse_ticket(text_untrusted)
         book = AddressBook()
         for node in ticket.nodes:
             for address in node.addresses:
                 book.add(node.endpoint_id, address, "ticket")
         nodes = [node.endpoint_id for node in ticket.nodes if node.endpoint_id != self._identity.endpoint_id]
+        credential = "the ticket" if ticket_text else "the cluster secret"
         self._report(
-            f"asking the cluster {ticket.cluster_id.hex()}, at {len(nodes)} of its nodes, "
-            f"with {'the ticket' if shown else 'the cluster secret'}"
+            f"contacting {len(nodes)} nodes of cluster {ticket.cluster_id.hex()}, using {credential}"
         )
-        service = self._service(ticket.cluster_id, by_ticket=bool(shown))
+        service = self._service(ticket.cluster_id, by_ticket=bool(ticket_text))
         async with one_service(self._config, self._identity, service, book) as (channel, bound):
             wants_vote = not self._config.learner
-            request = JoinRequest(shown, self._config.node_id, reachable_addresses(bound), wants_vote)
+            request = JoinRequest(ticket_text, self._config.node_id, reachable_addresses(bound), wants_vote)
             admitted = await self._admission_under_free_id(channel, nodes, request)
-        self._report(f"let in as node {admitted.node_id}")
+        self._report(f"admitted as node {admitted.node_id}")
         others = [member for member in admitted.members if member.endpoint_id != self._identity.endpoint_id]
         joined = Joined(
             cluster_id=admitted.cluster_id.hex(),
@@ -140,22 +139,22 @@ class JoinClient:
         )
         return joined, bound[1]
 
-    def _read(self, text_untrusted: str) -> tuple[Ticket, str]:
-        """The ticket, and the text to send: empty if this node knows the cluster secret."""
+    def _parse_ticket(self, text_untrusted: str) -> tuple[Ticket, str]:
+        """Parse a ticket. Also return the text to present, which is empty if we know the cluster secret."""
         config = self._config
         try:
-            read = protocol.parse_ticket(text_untrusted)
-            ticket = read.ticket if isinstance(read, SignedTicket) else read
+            parsed = protocol.parse_ticket(text_untrusted)
+            ticket = parsed.ticket if isinstance(parsed, SignedTicket) else parsed
             if config.cluster_secret:
                 if ticket.topic not in topics_of(config):
-                    raise TicketError("foreign", "it is of a cluster with another secret than this node's")
+                    raise TicketError("foreign", "it is for a cluster with a different cluster secret")
                 return ticket, ""
-            if not isinstance(read, SignedTicket):
+            if not isinstance(parsed, SignedTicket):
                 raise ConfigError(
-                    "a plain ticket only tells where the cluster is: set ASPEN_CLUSTER_SECRET, "
+                    "a plain ticket only locates the cluster: set ASPEN_CLUSTER_SECRET, "
                     "or use a signed ticket (aspen cluster ticket --signed)"
                 )
-            read.check(verify, int(time.time()))
+            parsed.check(verify, int(time.time()))
         except TicketError as error:
             raise JoinError(error.code, f"ticket: {error}") from None
         return ticket, text_untrusted
@@ -164,7 +163,7 @@ class JoinClient:
         def admit(peer: AuthenticatedPeer) -> str | None:
             if peer.cluster_id == cluster_id:
                 return None
-            self._in_the_way[peer.endpoint_id] = "it belongs to no cluster, or to another than the ticket's"
+            self._failures[peer.endpoint_id] = "it is not a member of the ticket's cluster"
             return "foreign_cluster"
 
         return Service(
@@ -172,67 +171,75 @@ class JoinClient:
             hello=new_hello(),
             admit=admit,
             needs_secret=not by_ticket,
-            on_refused=self._refused,
+            on_refused=self._on_refused,
         )
 
-    def _refused(self, endpoint_id: bytes, code: str) -> None:
-        self._in_the_way[endpoint_id] = code
+    def _on_refused(self, endpoint_id: bytes, code: str) -> None:
+        self._failures[endpoint_id] = code
 
     async def _admission_under_free_id(
         self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest
     ) -> Admitted:
-        """With `auto_cluster`, `node_id` is only a preference: a machine is replaced by starting another one
-        with the same command, while the lost one still holds that id."""
+        """Request admission, falling back to any free node ID if `auto_cluster` is set.
+
+        With `auto_cluster`, `node_id` is only a preference. A machine is replaced by starting another with
+        the same command, while the lost one still holds that ID.
+        """
         try:
             return await self._admission(channel, nodes, request)
         except JoinError as error:
             if error.code != "node_id_taken" or not (self._config.auto_cluster and request.node_id):
                 raise
-        self._report(f"node id {request.node_id} is taken: asking for a free one")
+        self._report(f"node ID {request.node_id} is taken: requesting a free one")
         return await self._admission(channel, nodes, msgspec.structs.replace(request, node_id=0))
 
     async def _admission(self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest) -> Admitted:
-        """Ask all nodes until one adds this node, or gives a reason that holds for all."""
+        """Try all nodes until one admits this node, one returns a final error, or the deadline passes."""
         deadline = time.monotonic() + JOIN_TRY_MS / 1000
         while nodes:
-            tries = [asyncio.create_task(self._try(channel, node, request)) for node in nodes]
+            attempts = [
+                asyncio.create_task(self._request_admission(channel, node, request)) for node in nodes
+            ]
             try:
-                for done in asyncio.as_completed(tries):
+                for done in asyncio.as_completed(attempts):
                     if (admitted := await done) is not None:
                         return admitted
             finally:
-                for each in tries:
-                    each.cancel()
-                await asyncio.gather(*tries, return_exceptions=True)
+                for attempt in attempts:
+                    attempt.cancel()
+                await asyncio.gather(*attempts, return_exceptions=True)
             if time.monotonic() >= deadline:
                 break
             await asyncio.sleep(JOIN_PAUSE_MS / 1000)
-        said = "; ".join(f"{encode_key(node)[:8]}…: {text}" for node, text in self._in_the_way.items())
+        reasons = "; ".join(f"{encode_key(node)[:8]}…: {text}" for node, text in self._failures.items())
         raise JoinError(
-            "unanswered" if self._unanswered else "unreachable",
-            f"none of the {len(nodes)} nodes that the ticket names let this one in ({said or 'none to ask'})",
+            "unanswered" if self._outcome_unknown else "unreachable",
+            f"none of the ticket's {len(nodes)} nodes admitted this node ({reasons or 'none to contact'})",
         )
 
-    async def _try(self, channel: Channel, node: bytes, request: JoinRequest) -> Admitted | None:
-        """Ask one node. All are dialled at the same time, and asked one after the other."""
+    async def _request_admission(
+        self, channel: Channel, node: bytes, request: JoinRequest
+    ) -> Admitted | None:
+        """Send the request to one node. Nodes are dialled concurrently, but requests are sent one at a
+        time."""
         try:
             stream = await channel.open_stream(node)
         except ConnectionError as error:
-            if self._in_the_way.get(node) == "wrong_cookie":
-                reason = "the cluster has another secret than this node (ASPEN_CLUSTER_SECRET)"
+            if self._failures.get(node) == "wrong_cookie":
+                reason = "this node's cluster secret doesn't match the cluster's (ASPEN_CLUSTER_SECRET)"
                 raise JoinError("wrong_cookie", reason) from None
-            self._in_the_way.setdefault(node, str(error))
+            self._failures.setdefault(node, str(error))
             return None
         try:
-            async with self._asking:
+            async with self._request_lock:
                 await stream.send(protocol.encode(request))
                 frame = await asyncio.wait_for(stream.receive(), (JOIN_SERVE_MS + NET_DIAL_MS) / 1000)
             if frame is None:
-                raise ConnectionError("it closed the stream without an answer")
+                raise ConnectionError("it closed the stream without a response")
             answer = protocol.decode_answer(frame)
         except (ConnectionError, TimeoutError, InputError) as error:
-            self._in_the_way[node] = str(error) or "it did not answer in time"
-            self._unanswered = True
+            self._failures[node] = str(error) or "it did not respond in time"
+            self._outcome_unknown = True
             return None
         finally:
             stream.close()
@@ -240,12 +247,12 @@ class JoinClient:
             return answer
         if answer.code in protocol.FINAL_CODES:
             raise JoinError(answer.code, answer.reason)
-        self._unanswered |= answer.code == protocol.OUTCOME_UNKNOWN
-        self._in_the_way[node] = answer.reason
-        self._report(f"node {encode_key(node)[:8]}… can't let this one in now: {answer.reason}")
+        self._outcome_unknown |= answer.code == protocol.OUTCOME_UNKNOWN
+        self._failures[node] = answer.reason
+        self._report(f"node {encode_key(node)[:8]}… can't admit this node right now: {answer.reason}")
         return None
 
 
 def as_peer(node_id: int, endpoint_id: bytes, addresses: Sequence[tuple[str, int]]) -> str:
-    """In the form of the setting `peers`."""
+    """Format a peer as an entry of the `peers` setting."""
     return "@".join([str(node_id), encode_key(endpoint_id), *map(format_address, addresses[:1])])

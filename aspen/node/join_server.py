@@ -1,9 +1,10 @@
-"""Answers nodes that ask this member to add them to the cluster (`aspen.discovery.core.join`).
+"""The server side of joining: admits new nodes to the cluster (see `aspen.discovery.core.join`).
 
-There are two protocols. Clients on `ALPN_JOIN` have proven the cluster secret. Clients on `ALPN_TICKET` have
-a signed ticket and are unauthenticated until it is checked: few connections, a short deadline, and a pause
-after too many bad tickets. Every member can answer, not only the leader: `aspen.raft.node.control` sends the
-change of the membership to the leader.
+There are two protocols. Clients on `ALPN_JOIN` have proven that they know the cluster secret. Clients on
+`ALPN_TICKET` present a signed ticket and are unauthenticated until it has been checked, so they get few
+connections and a short deadline, and the server backs off after too many invalid tickets.
+
+Any member can handle a request, because `aspen.raft.node.control` forwards membership changes to the leader.
 """
 
 from __future__ import annotations
@@ -40,37 +41,41 @@ from aspen.telemetry.metrics import counters
 
 log = structlog.get_logger("aspen.join")
 
-_TRIES: Final = 8
-"""Attempts to find a free node id while other nodes join."""
+_NODE_ID_ATTEMPTS: Final = 8
+"""How many times to try to claim a free node ID, when other nodes are joining concurrently."""
 
 
 @dataclass(slots=True)
 class _TicketClient:
     """A client with a ticket. Times are on the event loop's clock."""
 
-    asks_until: float
-    """The end of the time in which it may ask."""
+    requests_until: float
+    """The time after which the client may send no more requests."""
     deadline: asyncio.TimerHandle
-    """Disconnects it when it is late to ask, or to read its answer."""
+    """Disconnects the client if it is too slow to send a request or to read the response."""
 
 
 class JoinServer(Part):
     def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
-        self._consensus, self._network = node.consensus, network
-        self._answered: Counter[str] = Counter()
-        """Requests by result: `admitted`, or the code of the refusal."""
+        self._consensus = node.consensus
+        self._network = network
+        self._results: Counter[str] = Counter()
+        """Request counts by result: `admitted`, or the error code."""
         self._serving: set[bytes] = set()
         self._ticket_clients: dict[bytes, _TicketClient] = {}
-        """Clients with a ticket that are connected, or were a moment ago."""
+        """Ticket clients that are connected, or were until recently."""
         self._joining = asyncio.Lock()
-        self._wrong_tickets = RateLimiter(a_minute(limits.JOIN_REFUSED_A_MINUTE))
-        self._logged = RateLimiter(a_minute(limits.JOIN_LOGGED_A_MINUTE))
+        self._invalid_ticket_limiter = RateLimiter(a_minute(limits.JOIN_REFUSED_A_MINUTE))
+        self._log_limiter = RateLimiter(a_minute(limits.JOIN_LOGGED_A_MINUTE))
         self._paused_until_s = 0.0
-        serve, hello = network.endpoint.serve, network.hello
-        by_cookie = partial(self._serve, by_ticket=False)
-        serve(Service(alpn=ALPN_JOIN, hello=hello, admit=self._admit, on_stream=by_cookie))
-        serve(Service(alpn=ALPN_FOUND, hello=hello, admit=lambda peer: None, on_frame=self._answer_founding))
+        serve = network.endpoint.serve
+        hello = network.hello
+        by_secret = partial(self._serve, by_ticket=False)
+        serve(Service(alpn=ALPN_JOIN, hello=hello, admit=self._admit, on_stream=by_secret))
+        serve(
+            Service(alpn=ALPN_FOUND, hello=hello, admit=lambda peer: None, on_frame=self._on_bootstrap_frame)
+        )
         for_tickets = Service(
             alpn=ALPN_TICKET,
             hello=hello,
@@ -82,8 +87,8 @@ class JoinServer(Part):
         serve(for_tickets)
 
     def metrics(self) -> Iterator[Metric]:
-        meaning = "Requests of nodes to join the cluster, by result."
-        yield counters("aspen_join_requests", meaning, "result", self._answered)
+        help_text = "Requests to join the cluster, by result."
+        yield counters("aspen_join_requests", help_text, "result", self._results)
 
     # --- admission --------------------------------------------------------------------------------
 
@@ -96,7 +101,7 @@ class JoinServer(Part):
         return self._admit(peer)
 
     def _start_deadline(self, endpoint_id: bytes) -> None:
-        """A client with a ticket is connected: start its deadline to ask."""
+        """Start the request deadline of a ticket client that has just connected."""
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
@@ -104,25 +109,26 @@ class JoinServer(Part):
         self._ticket_clients[endpoint_id] = _TicketClient(loop.time() + limits.JOIN_TRY_MS / 1000, deadline)
 
     def _extend_deadline(self, endpoint_id: bytes) -> None:
-        """Give a client time to read its answer and ask again, until `asks_until`."""
+        """Give a client time to read the response and to retry, up to `requests_until`."""
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
-            left_s = min(limits.JOIN_ASK_MS / 1000, client.asks_until - loop.time())
-            wait_s = max(limits.JOIN_PAUSE_MS / 1000, left_s)
+            remaining_s = min(limits.JOIN_ASK_MS / 1000, client.requests_until - loop.time())
+            wait_s = max(limits.JOIN_PAUSE_MS / 1000, remaining_s)
             client.deadline = loop.call_later(wait_s, self._disconnect, endpoint_id)
 
     def _disconnect(self, endpoint_id: bytes) -> None:
-        """Disconnect a client whose time is up, unless its request is being handled."""
+        """Disconnect a client whose deadline has passed, unless its request is being handled."""
         if endpoint_id not in self._serving:
             del self._ticket_clients[endpoint_id]
             self._network.endpoint.channel(ALPN_TICKET).recheck(
                 lambda peer: "timeout" if peer.endpoint_id == endpoint_id else None
             )
 
-    def _answer_founding(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
-        """Tell a node without a cluster (`aspen.discovery.core.bootstrap`) about this one."""
-        roster, endpoint = self._consensus.roster, self._network.endpoint
+    def _on_bootstrap_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+        """Tell a bootstrapping node that this cluster already exists (`aspen.discovery.core.bootstrap`)."""
+        roster = self._consensus.roster
+        endpoint = self._network.endpoint
         if not roster.members:
             return
         seats = tuple(bootstrap.Seat(member.node_id, member.endpoint_id) for member in roster.members)
@@ -134,19 +140,19 @@ class JoinServer(Part):
             belongs = bootstrap.encode(bootstrap.Belongs(roster.cluster_id, seats))
             endpoint.channel(ALPN_FOUND).send(peer.endpoint_id, [belongs])
 
-    # --- one request ------------------------------------------------------------------------------
+    # --- request handling -------------------------------------------------------------------------
 
     async def _serve(self, peer: AuthenticatedPeer, stream: FrameStream, *, by_ticket: bool) -> None:
         if peer.endpoint_id in self._serving:
-            raise ConnectionError("it has another request open")
+            raise ConnectionError("the client already has a request in progress")
         client = self._ticket_clients.get(peer.endpoint_id)
-        if by_ticket and (client is None or asyncio.get_running_loop().time() >= client.asks_until):
-            raise ConnectionError("its time is up")
+        if by_ticket and (client is None or asyncio.get_running_loop().time() >= client.requests_until):
+            raise ConnectionError("the client's deadline has passed")
         self._serving.add(peer.endpoint_id)
         try:
             frame = await asyncio.wait_for(stream.receive(), limits.JOIN_ASK_MS / 1000)
             if frame is None:
-                raise ConnectionError("it sent no request")
+                raise ConnectionError("the client sent no request")
             request = join.decode_request(frame)
             async with asyncio.timeout(limits.JOIN_SERVE_MS / 1000):
                 answer = await self._answer(peer.endpoint_id, request, by_ticket)
@@ -157,17 +163,17 @@ class JoinServer(Part):
         finally:
             self._serving.discard(peer.endpoint_id)
             self._extend_deadline(peer.endpoint_id)
-        self._count(peer, answer, by_ticket)
+        self._record_result(peer, answer, by_ticket)
         await stream.send(join.encode(answer))
 
-    def _count(self, peer: AuthenticatedPeer, answer: join.Answer, by_ticket: bool) -> None:
+    def _record_result(self, peer: AuthenticatedPeer, answer: join.Answer, by_ticket: bool) -> None:
         code = answer.code if isinstance(answer, join.Declined) else "admitted"
-        self._answered[code] += 1
-        says = {"by": "ticket" if by_ticket else "cookie", "endpoint_id": encode_key(peer.endpoint_id)}
+        self._results[code] += 1
+        fields = {"by": "ticket" if by_ticket else "cookie", "endpoint_id": encode_key(peer.endpoint_id)}
         if isinstance(answer, join.Admitted):
-            log.info("a node was let in", node_id=answer.node_id, **says)
-        elif not self._logged.take("", time.monotonic()):
-            log.warning("a node was not let in", code=code, reason=answer.reason, **says)
+            log.info("join_admitted", node_id=answer.node_id, **fields)
+        elif not self._log_limiter.take("", time.monotonic()):
+            log.warning("join_rejected", code=code, reason=answer.reason, **fields)
 
     async def _answer(self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool) -> join.Answer:
         try:
@@ -176,32 +182,34 @@ class JoinServer(Part):
             else:
                 await self._consensus.read_barrier()
             async with self._joining:
-                return await self._let_in(endpoint_id, request, by_ticket)
+                return await self._add_member(endpoint_id, request, by_ticket)
         except TicketError as error:
             return join.Declined(error.code, str(error))
         except ProposalError as error:
             return join.Declined("unavailable", str(error))
 
     async def _check_ticket(self, request: join.JoinRequest) -> None:
-        """Raises `TicketError`, `NoLeader` or `Overloaded`."""
+        """Validate the request's ticket. Raises `TicketError`, `NoLeader` or `Overloaded`."""
         now_s = time.monotonic()
         if now_s < self._paused_until_s:
-            raise Overloaded("this member got too many invalid tickets lately")
+            raise Overloaded("this member has recently received too many invalid tickets")
         consensus = self._consensus
         try:
             ticket = join.check_term(request.ticket, consensus.cluster_id, verify, int(self.node.now_s()))
-            await consensus.read_barrier()  # the issuer may have become a member a moment ago
+            await consensus.read_barrier()  # The issuer may have become a member only a moment ago.
             members = {member.endpoint_id for member in consensus.roster.members}
             join.check_nodes(ticket, members, consensus.roster.has_removed)
         except TicketError:
-            self._paused_until_s = now_s + self._wrong_tickets.take("", now_s)
+            self._paused_until_s = now_s + self._invalid_ticket_limiter.take("", now_s)
             raise
 
-    async def _let_in(self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool) -> join.Answer:
+    async def _add_member(
+        self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
+    ) -> join.Answer:
         refusal = ""
-        for _ in range(_TRIES):
+        for _ in range(_NODE_ID_ATTEMPTS):
             roster = self._consensus.roster
-            node_id = _node_id(roster, endpoint_id, request.node_id)
+            node_id = _choose_node_id(roster, endpoint_id, request.node_id)
             if isinstance(node_id, join.Declined):
                 return node_id
             try:
@@ -210,7 +218,7 @@ class JoinServer(Part):
                 )
             except ControlPlaneError.InvalidRequest as error:
                 refusal = str(error)
-                await self._consensus.read_barrier()  # another node may have got the node id: look again
+                await self._consensus.read_barrier()  # Another node may have claimed the ID, so retry.
                 continue
             except ControlPlaneError.OutcomeUnknown as error:
                 return join.Declined(join.OUTCOME_UNKNOWN, str(error))
@@ -224,46 +232,54 @@ class JoinServer(Part):
         return join.Declined("unavailable", refusal)
 
     async def _record_intent(self, node_id: int, request: join.JoinRequest) -> None:
-        """Record that the new learner wants a vote. It says so itself once it has caught up, but the leader
-        must recognise a lost spare even if it never gets that far (`aspen.cluster.replacement`)."""
+        """Record that the new learner wants to be promoted.
+
+        The learner publishes this itself once it has caught up, but the leader must recognize it as a lost
+        spare even if it never gets that far (see `aspen.cluster.replacement`).
+        """
         if request.wants_vote:
             process = msgspec.json.encode(Process(wants_vote=True))
             await self.node.cluster_proposer.propose(SettingPut(PROCESS_SETTING.format(node_id), process))
 
     def _admitted(self, node_id: int, by_ticket: bool) -> join.Admitted:
-        roster, book = self._consensus.roster, self.node.address_book
+        roster = self._consensus.roster
+        book = self.node.address_book
         members = tuple(
-            join.JoinMember(m.node_id, m.endpoint_id, tuple(book.addresses(m.endpoint_id)) or m.addresses)
-            for m in roster.members
+            join.JoinMember(
+                member.node_id,
+                member.endpoint_id,
+                tuple(book.addresses(member.endpoint_id)) or member.addresses,
+            )
+            for member in roster.members
         )
         cookie = self.node.config.cluster_secret if by_ticket else ""
         return join.Admitted(roster.cluster_id, node_id, cookie, members)
 
 
-def _node_id(roster: Roster, endpoint_id: bytes, wanted: int) -> int | join.Declined:
-    """The node id for a new node. If it is a member already, its own."""
+def _choose_node_id(roster: Roster, endpoint_id: bytes, requested_id: int) -> int | join.Declined:
+    """Choose the ID for a joining node, or reject it. A node that is already a learner keeps its ID."""
     member = roster.by_endpoint(endpoint_id)
     if member is not None:
         if member.node_id in roster.conf_state.voters:
-            # A node asks before its first start, so it has lost its log, and with it the votes it gave.
+            # Nodes only join before their first start, so this one has lost its log and its record of votes.
             return join.Declined(
                 "node_id_taken",
-                f"this key is a voter already, as node {member.node_id}, whose data is not here: remove that "
-                "node from the cluster, and join with an empty data directory, identity included",
+                f"this key already belongs to voter {member.node_id}, whose data is missing: remove that "
+                "node from the cluster, then join with an empty data directory and a new identity key",
             )
-        if wanted in (0, member.node_id):
+        if requested_id in (0, member.node_id):
             return member.node_id
-        return join.Declined("node_id_taken", f"this key is a member already, as node {member.node_id}")
+        return join.Declined("node_id_taken", f"this key already belongs to node {member.node_id}")
     if roster.has_removed(endpoint_id):
         return join.Declined(
             "removed",
-            "this node's key was removed from the cluster: delete its data directory with identity.key, "
-            "and join as a new one",
+            "this node's key was removed from the cluster: delete its data directory, including "
+            "identity.key, and join as a new node",
         )
-    if roster.member(wanted) is not None:
-        reason = f"node id {wanted} is another member's: leave it out, or choose another"
+    if roster.member(requested_id) is not None:
+        reason = f"node ID {requested_id} belongs to another member: omit it, or choose another"
         return join.Declined("node_id_taken", reason)
     if len(roster.members) >= limits.RAFT_MEMBERS:
-        return join.Declined("full", f"the cluster has {len(roster.members)} members, as many as it may have")
+        return join.Declined("full", f"the cluster already has the maximum of {len(roster.members)} members")
     used = [member.node_id for member in roster.members] + [former.node_id for former in roster.removed]
-    return wanted or join.free_node_id(used)
+    return requested_id or join.free_node_id(used)

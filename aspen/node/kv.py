@@ -1,4 +1,4 @@
-"""The key-value store of a node: routes, watches and the expiry of leases."""
+"""The key-value store of a node: its routes, watches and lease expiry."""
 
 from __future__ import annotations
 
@@ -30,11 +30,12 @@ class Keys(Part):
         self.hub.wake()
 
     def routes(self, http: HttpServer) -> None:
-        shared, clock = (self.node.proposer, self.node.kv, self._leases, self.hub), self.node.clock
+        shared = (self.node.proposer, self.node.kv, self._leases, self.hub)
+        clock = self.node.clock
         KvRoutes(*shared, clock.wall_ms).add_routes(http.router)
         ServiceRoutes(*shared, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         yield LeaseExpiry(self._leases, self.node.proposer)
 
     def metrics(self) -> Iterator[Metric]:

@@ -1,5 +1,4 @@
-"""A node's Prometheus metrics, read from the counters of its parts at each request. Those of Raft
-and of the store are here.
+"""Collects the Prometheus metrics of all parts on each scrape, and defines the Raft and store metrics.
 
 The names follow Prometheus' conventions: base units, and `_total` for counters. docs/reference/metrics.md
 lists them.
@@ -42,88 +41,95 @@ class NodeMetrics(Part, Page):
         info.add_sample(info.name, {"node_id": str(self.node.node_id), "version": __version__}, 1)
         yield info
         yield from self._process.collect()
-        yield from _raft(self.node.consensus)
+        yield from _raft_metrics(self.node.consensus)
         for part in self.node.parts.listed:
-            with suppress(StorageError, lmdb.Error, OSError):  # between two environments, or /healthz tells
+            # Skip a part if the store is switching environments or has failed. /healthz reports failures.
+            with suppress(StorageError, lmdb.Error, OSError):
                 yield from part.metrics()
 
     def metrics(self) -> Iterator[Metric]:
         store = self.node.store
         with store.read() as txn:
             tables = {name: txn.stat(table) for name, table in store.tables.items()}
-        info, root = store.environment.info(), store.environment.stat()
+        info = store.environment.info()
+        root = store.environment.stat()
         disk = os.statvfs(store.data_dir)
         page_bytes = int(root["psize"])
-        shown = {name: tables[name] for name in (*STATE_TABLES, "log", JOURNAL_TABLE)}
-        entries = {name: stat["entries"] for name, stat in shown.items()}
-        table_bytes = {name: _pages(stat) * page_bytes for name, stat in shown.items()}
+        exported = {name: tables[name] for name in (*STATE_TABLES, "log", JOURNAL_TABLE)}
+        entries = {name: stat["entries"] for name, stat in exported.items()}
+        table_bytes = {name: _page_count(stat) * page_bytes for name, stat in exported.items()}
         pages = info["last_pgno"] + 1
-        in_use = _META_PAGES + _pages(root) + sum(map(_pages, tables.values()))
-        yield gauges("aspen_store_table_entries", "Entries of a table.", "table", entries)
-        yield gauges("aspen_store_table_bytes", "Pages of a table, in bytes.", "table", table_bytes)
-        meaning = "The store's file up to its last page, including pages that can be reused."
-        yield gauge("aspen_store_used_bytes", meaning, pages * page_bytes)
-        meaning = "Pages in it that can be reused, and the list of them."
-        yield gauge("aspen_store_free_bytes", meaning, max(0, pages - in_use) * page_bytes)
-        preloader = self.node.ground.preloader
-        meaning = "The part of the store's file that is kept in the page cache."
-        yield gauge("aspen_store_preloaded_bytes", meaning, preloader.loaded_bytes)
-        meaning = "The part of the store's file that is locked in memory."
-        yield gauge("aspen_store_locked_bytes", meaning, preloader.locked_bytes)
-        meaning = "Slots of readers in use, including UDP workers."
-        yield gauge("aspen_store_readers", meaning, info["num_readers"])
-        meaning = "Free space on the data directory's file system for users other than root."
-        yield gauge("aspen_store_disk_free_bytes", meaning, disk.f_bavail * disk.f_frsize)
-        yield gauge("aspen_store_disk_bytes", "Size of that file system.", disk.f_blocks * disk.f_frsize)
-        yield gauge("aspen_store_map_bytes", "Largest size that the store can have.", info["map_size"])
-        meaning = "Stored signed packets, including tombstones."
-        yield gauge("aspen_packets", meaning, tables["packets"]["entries"])
+        in_use = _META_PAGES + _page_count(root) + sum(map(_page_count, tables.values()))
+        yield gauges("aspen_store_table_entries", "Number of entries in a table.", "table", entries)
+        yield gauges("aspen_store_table_bytes", "Size of a table's pages.", "table", table_bytes)
+        help_text = "Size of the store's file up to its last page, including reusable pages."
+        yield gauge("aspen_store_used_bytes", help_text, pages * page_bytes)
+        help_text = "Size of the reusable pages in the store's file, including the free list itself."
+        yield gauge("aspen_store_free_bytes", help_text, max(0, pages - in_use) * page_bytes)
+        preloader = self.node.early_start.preloader
+        help_text = "The part of the store's file that is kept in the page cache."
+        yield gauge("aspen_store_preloaded_bytes", help_text, preloader.loaded_bytes)
+        help_text = "The part of the store's file that is locked in memory."
+        yield gauge("aspen_store_locked_bytes", help_text, preloader.locked_bytes)
+        help_text = "LMDB reader slots in use, including those of UDP workers."
+        yield gauge("aspen_store_readers", help_text, info["num_readers"])
+        help_text = "Free space available to non-root users on the data directory's file system."
+        yield gauge("aspen_store_disk_free_bytes", help_text, disk.f_bavail * disk.f_frsize)
+        help_text = "Size of the data directory's file system."
+        yield gauge("aspen_store_disk_bytes", help_text, disk.f_blocks * disk.f_frsize)
+        yield gauge("aspen_store_map_bytes", "Maximum size of the store (the LMDB map).", info["map_size"])
+        help_text = "Stored signed packets, including tombstones."
+        yield gauge("aspen_packets", help_text, tables["packets"]["entries"])
 
 
-def _pages(stat: Mapping[str, int]) -> int:
+def _page_count(stat: Mapping[str, int]) -> int:
     return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 
 
-def _raft(consensus: Consensus) -> Iterator[Metric]:
+def _raft_metrics(consensus: Consensus) -> Iterator[Metric]:
     driver = consensus.driver
     roles = {role.name.lower(): float(driver.role is role) for role in Role}
-    yield gauges("aspen_raft_role", "1 for the role this node has.", "role", roles)
+    yield gauges("aspen_raft_role", "1 for this node's current Raft role, 0 for the others.", "role", roles)
     yield gauge("aspen_raft_term", "The current term.", driver.raw.term)
-    yield gauge("aspen_raft_leader_id", "Node id of the leader; 0 if none is known.", driver.leader_id)
+    yield gauge("aspen_raft_leader_id", "Node ID of the leader; 0 if none is known.", driver.leader_id)
     yield gauge("aspen_raft_members", "Members of the cluster.", len(consensus.roster.members))
-    yield gauge("aspen_raft_commit_index", "Highest log index known committed.", driver.raw.commit_index)
-    yield gauge("aspen_raft_applied_index", "Log index of the state on disk.", driver.applied_index)
+    yield gauge(
+        "aspen_raft_commit_index", "Highest log index known to be committed.", driver.raw.commit_index
+    )
+    yield gauge("aspen_raft_applied_index", "Highest log index applied to the store.", driver.applied_index)
     yield gauge("aspen_raft_last_index", "Highest index in this node's log.", driver.raw.last_index)
     since_ms = consensus.since_contact_ms()
-    meaning = "Since a leader was heard from: 0 on the leader, -1 if never."
-    yield gauge("aspen_raft_last_contact_seconds", meaning, -1.0 if since_ms < 0 else since_ms / 1_000)
-    yield gauge("aspen_raft_proposals_pending", "Writes of this node that wait.", len(driver.proposals))
-    yield counter("aspen_raft_elections", "Elections in which this node stood.", driver.raw.raft.campaigns)
-    meaning = "Times a leader took up, seen by this node."
-    yield counter("aspen_raft_leader_changes", meaning, driver.leaders.changes)
-    meaning = "From losing a leader to knowing the next one."
-    yield histogram("aspen_raft_leaderless_seconds", meaning, driver.leaders.without_seconds)
-    meaning = "Writes of this node: from being asked for to being applied here."
-    yield histogram("aspen_raft_proposal_seconds", meaning, driver.proposals.seconds)
-    meaning = "Writes of this node that failed."
-    known = (error.code for error in (NoLeader, NoRoom, OutcomeUnknown, Overloaded))
-    yield counters("aspen_raft_proposal_failures", meaning, "reason", driver.proposals.failures, known)
-    meaning = "On the leader: entries, from being appended to being committed."
-    yield histogram("aspen_raft_commit_seconds", meaning, driver.commits.seconds)
-    meaning = "Transactions: appending entries and applying commands."
-    yield histogram("aspen_raft_apply_seconds", meaning, consensus.shell.writer.apply_seconds)
-    meaning = "Transactions: the commit to disk."
-    yield histogram("aspen_raft_fsync_seconds", meaning, consensus.shell.writer.commit_seconds)
-    yield from _peers(driver.raw)
+    help_text = "Time since the last message from a leader: 0 on the leader, -1 if there has been none."
+    yield gauge("aspen_raft_last_contact_seconds", help_text, -1.0 if since_ms < 0 else since_ms / 1_000)
+    yield gauge(
+        "aspen_raft_proposals_pending", "Pending writes proposed by this node.", len(driver.proposals)
+    )
+    yield counter("aspen_raft_elections", "Elections started by this node.", driver.raw.raft.campaigns)
+    help_text = "Leader changes seen by this node."
+    yield counter("aspen_raft_leader_changes", help_text, driver.leaders.changes)
+    help_text = "Time from losing a leader to learning of the next one."
+    yield histogram("aspen_raft_leaderless_seconds", help_text, driver.leaders.without_seconds)
+    help_text = "Latency of writes proposed by this node, until they are applied locally."
+    yield histogram("aspen_raft_proposal_seconds", help_text, driver.proposals.seconds)
+    help_text = "Failed writes proposed by this node."
+    reasons = (error.code for error in (NoLeader, NoRoom, OutcomeUnknown, Overloaded))
+    yield counters("aspen_raft_proposal_failures", help_text, "reason", driver.proposals.failures, reasons)
+    help_text = "Time from appending an entry to committing it, measured on the leader."
+    yield histogram("aspen_raft_commit_seconds", help_text, driver.commits.seconds)
+    help_text = "Time per transaction spent appending entries and applying commands."
+    yield histogram("aspen_raft_apply_seconds", help_text, consensus.shell.writer.apply_seconds)
+    help_text = "Time per transaction spent committing to disk."
+    yield histogram("aspen_raft_fsync_seconds", help_text, consensus.shell.writer.commit_seconds)
+    yield from _peer_metrics(driver.raw)
 
 
-def _peers(raw: RawNode) -> Iterator[Metric]:
+def _peer_metrics(raw: RawNode) -> Iterator[Metric]:
     peers = {str(node_id): progress for node_id, progress in sorted(raw.followers.items())}
     match = {peer: progress.match for peer, progress in peers.items()}
     lag = {peer: max(0, raw.last_index - index) for peer, index in match.items()}
     inflight = {peer: len(progress.inflights) for peer, progress in peers.items()}
     name = "aspen_raft_peer_match_index"
-    yield gauges(name, "On the leader: highest index known in a member's log.", "peer", match)
-    yield gauges("aspen_raft_peer_lag_entries", "On the leader: entries a member's log lacks.", "peer", lag)
+    yield gauges(name, "On the leader: highest log index replicated to a member.", "peer", match)
+    yield gauges("aspen_raft_peer_lag_entries", "On the leader: entries a member is missing.", "peer", lag)
     name = "aspen_raft_peer_inflight_messages"
-    yield gauges(name, "On the leader: appends a member has not acknowledged.", "peer", inflight)
+    yield gauges(name, "On the leader: append messages that a member has not acknowledged.", "peer", inflight)

@@ -1,4 +1,4 @@
-"""The node's QUIC endpoint, at which all protocols between nodes are served, and Raft's messages over it."""
+"""The node's QUIC endpoint, which serves all node-to-node protocols, and the Raft transport on top of it."""
 
 from __future__ import annotations
 
@@ -23,25 +23,26 @@ from aspen.telemetry.metrics import counters, gauge, gauges
 log = structlog.get_logger("aspen.node")
 
 CLOCK_FRAME: Final = b"\xc1clock"
-"""The prefix of clock probes (`aspen.node.clock`). Raft messages are MessagePack, which never starts so."""
+"""The prefix of clock probes (`aspen.node.clock`). Raft messages are MessagePack, which never uses 0xc1."""
 
 
 class Network(Part):
-    """A part with a protocol of its own gives it to `endpoint.serve` in its constructor."""
+    """Owns the QUIC endpoint. Other parts register protocols with `endpoint.serve` in their constructors."""
 
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
         self.on_clock_frame: Callable[[AuthenticatedPeer, bytes], None]
-        """`NodeClock` sets it in its constructor."""
+        """The handler for clock probes. `NodeClock` sets it in its constructor."""
         self.incarnation = os.urandom(INCARNATION_BYTES)
-        self.relays = RelayPool(node.identity, node.cookies.authenticators(COOKIE_CONTEXT))
-        config, consensus = node.config, node.consensus
+        self.relays = RelayPool(node.identity, node.cluster_secrets.authenticators(COOKIE_CONTEXT))
+        config = node.config
+        consensus = node.consensus
         self.endpoint = Endpoint(
             identity=node.identity,
-            cookies=node.cookies,
+            cookies=node.cluster_secrets,
             address_book=node.address_book,
             relays=self.relays,
-            # A leader must notice a broken connection before its followers miss it.
+            # A leader must detect a broken connection before its followers' election timeout expires.
             tcp_silence_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
         )
         raft = Service(
@@ -53,7 +54,7 @@ class Network(Part):
             on_frame=self._frame_received,
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
             on_refused=consensus.refused_by,
-            on_connected=self._connected,
+            on_connected=self._on_connected,
             on_stream=lambda peer, stream: consensus.shell.offers.serve(peer.node_id, stream),
         )
         self.transport: RaftTransport = RaftTransport(
@@ -78,7 +79,9 @@ class Network(Part):
     def greet_all(self) -> None:
         """Dial the configured peers and all members."""
         consensus = self.node.consensus
-        self.transport.greet([*consensus.known_peers, *(each.node_id for each in consensus.roster.members)])
+        self.transport.greet(
+            [*consensus.known_peers, *(member.node_id for member in consensus.roster.members)]
+        )
 
     def _frame_received(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         if frame_untrusted.startswith(CLOCK_FRAME):
@@ -86,24 +89,24 @@ class Network(Part):
         else:
             self.transport.frame_received(peer, frame_untrusted)
 
-    def _connected(self, peer: AuthenticatedPeer) -> None:
+    def _on_connected(self, peer: AuthenticatedPeer) -> None:
         self.node.consensus.connected(peer.node_id, peer.endpoint_id)
         self.transport.peer_connected(peer)
 
     def metrics(self) -> Iterator[Metric]:
-        open_now = self.endpoint.connections()
-        by_protocol = dict(sorted(Counter(connection.alpn for connection in open_now).items()))
-        meaning = "Connections to other nodes, by protocol."
-        yield gauges("aspen_quic_connections", meaning, "protocol", by_protocol)
-        relayed = sum(bool(connection.relay) for connection in open_now)
-        yield gauge("aspen_quic_relayed_connections", "Connections to other nodes through a relay.", relayed)
-        by_tcp = sum(connection.uses_tcp for connection in open_now)
-        yield gauge("aspen_tcp_connections", "Members to which Raft messages go over TCP.", by_tcp)
-        yield counters("aspen_quic_refusals", "Peers refused.", "reason", self.endpoint.refusals)
+        connections = self.endpoint.connections()
+        by_protocol = dict(sorted(Counter(connection.alpn for connection in connections).items()))
+        help_text = "Connections to other nodes, by protocol."
+        yield gauges("aspen_quic_connections", help_text, "protocol", by_protocol)
+        relayed = sum(bool(connection.relay) for connection in connections)
+        yield gauge("aspen_quic_relayed_connections", "Connections to other nodes via a NAT relay.", relayed)
+        by_tcp = sum(connection.uses_tcp for connection in connections)
+        yield gauge("aspen_tcp_connections", "Members that are sent Raft messages over TCP.", by_tcp)
+        yield counters("aspen_quic_refusals", "Peers rejected, by reason.", "reason", self.endpoint.refusals)
 
 
 class TcpPort(Part):
-    """Accepts Raft's messages by TCP, at the port number of QUIC."""
+    """Accepts Raft connections over TCP, on the same port number as QUIC."""
 
     def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
@@ -115,4 +118,4 @@ class TcpPort(Part):
                 self._network.endpoint.accept_tcp()
             except OSError as error:
                 reason = os.strerror(error.errno or 0)
-                log.warning("members replicate to this node by QUIC: no TCP port", reason=reason)
+                log.warning("raft_tcp_unavailable", reason=reason, hint="members will replicate over QUIC")

@@ -1,9 +1,10 @@
-"""A node: the list of its parts. `aspen.node.base` says what a part is.
+"""The `Node` class, which wires the parts together, and its startup. See `aspen.node.base` for what a part
+is.
 
-`bootstrap_node` locks the data directory and opens the store (unless `Groundwork` has done it), loads the
-identity, and joins a cluster if it is to. Then the parts start in the order of the list. They stop in
-reverse. If a part can't start, those before it are stopped. If the store fails later, the node stops by
-itself (`wait_closed`).
+`bootstrap_node` locks the data directory and opens the store (unless the early start already has), loads the
+node's identity, and joins a cluster if it is configured to. It then starts the parts in order; they stop in
+reverse order. If a part fails to start, the earlier ones are stopped. If the store fails later, the node
+shuts itself down (see `wait_closed`).
 """
 
 from __future__ import annotations
@@ -50,26 +51,32 @@ async def bootstrap_node(
     on_join: Report = log_report,
     ground: Groundwork | None = None,
 ) -> Node:
-    """Start a node. Use it as an async context manager, which stops it.
+    """Start a node. Use the result as an async context manager to stop it again.
 
-    With a ticket it joins that cluster first, and reports its progress to `on_join`.
+    If the configuration has a ticket, the node first joins that cluster and reports progress to `on_join`.
+    `sockets` from a service manager override the configured addresses. `ground` is the result of
+    `answer_first`, if that was called; the node takes ownership of it.
 
-    With `ControlBackend.DETERMINISTIC` it is a cluster of one node in memory, for tests: `RaftControlClient`
-    and `KvClient` work with it, no port is opened, and only `node_id` of the configuration counts. `sockets`
-    from a service manager replace the configured ones. `ground` is the result of `answer_first`, if that was
-    called; the node closes it. Raises `ConfigError` for unusable settings (including ports in use),
-    `IdentityError` for a bad key file, `StorageError` if the data directory is locked or damaged, `JoinError`
-    if no cluster accepts the node.
+    With `ControlBackend.DETERMINISTIC`, the result is an in-memory single-node cluster for tests. It works
+    with `RaftControlClient` and `KvClient`, opens no ports, and ignores every setting except `node_id`.
+
+    Raises:
+        ConfigError: A setting is unusable, or a port is in use.
+        IdentityError: The key file is invalid.
+        StorageError: The data directory is locked or damaged.
+        JoinError: No cluster accepts the node.
     """
     if config.control_backend is ControlBackend.DETERMINISTIC:
         return _InMemory(config)
     config = with_joined(with_secret_files(config))
     config.validate()
     apply_security_defaults(config)
-    ground, node = ground or Groundwork(config, sockets), None
+    ground = ground or Groundwork(config, sockets)
+    node = None
     try:
         identity = take_identity(config, ground.store)
-        node = Node(await enter(config, identity, ground.store, on_join), identity, ground, on_join)
+        config = await enter(config, identity, ground.store, on_join)
+        node = Node(config, identity, ground, on_join)
         await node.parts.start()
     except BaseException:
         await asyncio.shield(ground.close() if node is None else node.shutdown())
@@ -78,16 +85,21 @@ async def bootstrap_node(
 
 
 class Node(NodeBase):
-    """A running node. `bootstrap_node` creates it."""
+    """A running node, as returned by `bootstrap_node`."""
 
     def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, ground: Groundwork, on_join: Report
+        self, config: ClusterBootstrapConfig, identity: Identity, early_start: Groundwork, on_join: Report
     ) -> None:
-        super().__init__(config, identity, ground)
-        # Parts that other parts or the users of a node refer to, each after those that it needs.
-        network, tls, keys, pkarr = Network(self), Tls(self), Keys(self), Pkarr(self)
+        super().__init__(config, identity, early_start)
+        # First construct the parts that are referred to elsewhere, in dependency order.
+        network = Network(self)
+        tls = Tls(self)
+        keys = Keys(self)
+        pkarr = Pkarr(self)
         http = Http(self, tls)
-        self.http, self.certificates, self.kv_beyond = http.server, tls.certificates, keys.hub.beyond
+        self.http = http.server
+        self.certificates = tls.certificates
+        self.kv_beyond = keys.hub.beyond
         self.discovery = Discovery(self, network, http)
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
@@ -95,11 +107,13 @@ class Node(NodeBase):
         self._membership = membership = Membership(self, network, on_join)
         self._replication = Replication(self, network, membership.process)
         self.view = NodeView(self, self, network, membership.process, dns, self._replication.divergence)
-        self.rotation, self.health = IdentityRotation(self), NodeHealth(self, dns)
+        self.rotation = IdentityRotation(self)
+        self.health = NodeHealth(self, dns)
         own_packet = OwnPacket(self, pkarr.dht)
+        # The parts start in this order and stop in reverse.
         parts = (
             self._replication,
-            self.discovery.relays,  # they carry the last datagrams of the network's connections
+            self.discovery.relays,  # These stop after the network, to carry its final datagrams.
             network,
             NodeClock(self, network),
             self.join_server,
@@ -117,13 +131,13 @@ class Node(NodeBase):
             NodeMetrics(self),
             self.rotation,
             http,
-            TcpPort(self, network),  # after all other ports: one of them may have its number
+            TcpPort(self, network),  # This binds last, because another listener may need the same port.
             own_packet,
             NodeLookups(self, network, own_packet.resolver),
             self.health,
             Duties(self),
         )
-        self.parts.listed += filter(None, parts)  # None is a part that is switched off
+        self.parts.listed += filter(None, parts)  # Disabled parts are None.
 
     async def __aenter__(self) -> Self:
         return self
@@ -132,11 +146,11 @@ class Node(NodeBase):
         await self.shutdown()
 
     async def wait_closed(self) -> None:
-        """Return when the node has stopped, on request or because its store failed."""
+        """Wait until the node has stopped, either on request or because its store failed."""
         await self.parts.closed.wait()
 
     async def shutdown(self) -> None:
-        """Stop answering, store what was accepted, and release everything. Can be called repeatedly."""
+        """Stop serving, persist accepted writes and release all resources. It is safe to call this twice."""
         await asyncio.shield(self.parts.close_soon())
 
     @property
@@ -147,40 +161,54 @@ class Node(NodeBase):
         return self._membership.founder()
 
     async def compact(self) -> int:
-        """Delete old log entries now. Returns the index of the oldest one left. Raises `StorageFull`, or a
-        kind of `ControlPlaneError`."""
-        if (no_room := self.consensus.driver.disk.full) is not None:
-            hint = "cutting the log needs room, too; with the node stopped, `aspen node compact` makes it"
-            raise StorageFull(f"{no_room}; {hint}")
+        """Compact the Raft log now, and return the index of the oldest remaining entry.
+
+        Raises `StorageFull` or a subclass of `ControlPlaneError`.
+        """
+        if (disk_full := self.consensus.driver.disk.full) is not None:
+            hint = "compacting the log also needs space; stop the node and run `aspen node compact`"
+            raise StorageFull(f"{disk_full}; {hint}")
         try:
             return await self.consensus.compact()
         except TimeoutError:
-            raise ControlPlaneError.Timeout("the log was not cut in time: see the node's log") from None
+            raise ControlPlaneError.Timeout("log compaction timed out: see the node's log") from None
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         return await self._replication.comparison.check(timeout_ms, index)
 
 
 class _InMemory(Node):
-    """A cluster of one node without disk, network and real time. It has no parts."""
+    """A single-node cluster for tests, with no disk, network or real clock.
+
+    It deliberately skips `Node.__init__`, which needs a store, and has no parts. Only the attributes that
+    the `aspen.api` clients use are set below, so accessing any other attribute raises `AttributeError`.
+    """
 
     def __init__(self, config: ClusterBootstrapConfig) -> None:
         member = DeterministicCluster([config.node_id])[config.node_id]
-        self.config, self.node_id, self.parts = config, config.node_id, Parts()
-        self.identity, self.control, self.proposer = member.identity, member.control, member.proposer
-        self.kv, self.packets, self.zones = member.kv, member.packets, member.zones
-        self.kv_beyond, self.zone_changes = member.kv_beyond, member.zone_changes
-        self.dns = self.certificates = None
+        self.config = config
+        self.node_id = config.node_id
+        self.parts = Parts()
+        self.identity = member.identity
+        self.control = member.control
+        self.proposer = member.proposer
+        self.kv = member.kv
+        self.packets = member.packets
+        self.zones = member.zones
+        self.kv_beyond = member.kv_beyond
+        self.zone_changes = member.zone_changes
+        self.dns = None
+        self.certificates = None
 
 
-_IN_PLACE: Final = frozenset(
+_RELOADABLE_SETTINGS: Final = frozenset(
     {"cluster_secret", "cluster_secret_accepted", "admin_token", "admin_token_accepted"}
 )
 
 
 class Reloaded(NamedTuple):
     taken_over: list[str]
-    """Changed settings that are in use now."""
+    """Changed settings that have been applied."""
     waiting: list[str]
     """Changed settings that need a restart."""
     warnings: list[str]
@@ -188,17 +216,19 @@ class Reloaded(NamedTuple):
 
 
 def reload(node: Node, config: ClusterBootstrapConfig) -> Reloaded:
-    """Apply the settings that can change now. Raises `ConfigError`, and changes nothing, if the configuration
-    is invalid."""
+    """Apply the settings that can change without a restart.
+
+    Raises `ConfigError`, without changing anything, if the configuration is invalid.
+    """
     warnings = config.validate()
     before = {path: value for path, value, _default in settings(node.config)}
     after = {path: value for path, value, _default in settings(config)}
     changed = [path for path in after if after[path] != before.get(path) and path not in RENAMED_SETTINGS]
-    cookies = [ClusterSecret(text) for text in config.all_cluster_secrets]
+    secrets = [ClusterSecret(text) for text in config.all_cluster_secrets]
     node.http.guard.accept(config.admin_tokens)
     if "cluster_secret" in changed or "cluster_secret_accepted" in changed:
-        node.cookies.change(*cookies)
+        node.cluster_secrets.change(*secrets)
         node.discovery.gossip.announce_soon()
-    taken_over = [path for path in changed if path in _IN_PLACE]
+    taken_over = [path for path in changed if path in _RELOADABLE_SETTINGS]
     node.config = node.config.replace(**{path: after[path] for path in taken_over})
-    return Reloaded(taken_over, [path for path in changed if path not in _IN_PLACE], warnings)
+    return Reloaded(taken_over, [path for path in changed if path not in _RELOADABLE_SETTINGS], warnings)

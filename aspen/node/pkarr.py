@@ -1,9 +1,9 @@
-"""A node's pkarr relay, and its connection with the BitTorrent DHT and with other pkarr relays.
+"""A node's pkarr relay, and its integration with the BitTorrent DHT and other pkarr relays.
 
-- DNS and the relay look up keys in the DHT that the replica doesn't have (`enable_dht_fallback`).
-- Packets accepted by this node are published there (`enable_dht_publish`), and republished by the leader.
-- The node publishes its own address under its own key (`iroh.enable_pkarr`), and looks up those of other
-  nodes.
+- With `enable_dht_fallback`, DNS and the pkarr relay look up keys in the DHT if the replica lacks them.
+- With `enable_dht_publish`, packets accepted by this node are published to the DHT, and the leader
+  republishes them periodically.
+- With `iroh.enable_pkarr`, the node publishes its address under its own key and looks up other nodes.
 """
 
 from __future__ import annotations
@@ -55,17 +55,21 @@ DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
 class Pkarr(Part):
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
-        config, iroh = node.config, node.config.iroh
-        for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
-        self.dht = Dht(node, self) if for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
+        config = node.config
+        iroh = config.iroh
+        uses_dht_for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
+        self.dht = (
+            Dht(node, self) if uses_dht_for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
+        )
         self._life = PacketLife(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
         self._capacity = Capacity(config.pkarr.max_packets, config.pkarr.max_mib * 1_048_576)
-        admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cookies.current)
+        admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
         self._eviction = PacketEviction(
             node.proposer, node.packets, LmdbAdmissions(node.store), self._capacity, policy.allowed_keys
         )
-        network, future_ms = self.dht if for_clients else None, config.pkarr.future_secs * 1_000
+        network = self.dht if uses_dht_for_clients else None
+        future_ms = config.pkarr.future_secs * 1_000
         verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
         proposer = node.cluster_proposer
         self.intake = Intake(
@@ -93,7 +97,7 @@ class Pkarr(Part):
             http.router, node.proposer, node.packets, node.settings, self._life, node.packet_clock
         )
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         node = self.node
         tombstones_ms = node.config.pkarr.tombstone_secs * 1_000
         cutoff_ms = node.cluster_clock.expiry_cutoff_ms
@@ -101,17 +105,17 @@ class Pkarr(Part):
         yield self._eviction
 
     def metrics(self) -> Iterator[Metric]:
-        yield counters("aspen_pkarr_puts", "PUTs of packets, by result.", "outcome", self.intake.outcomes)
-        meaning = "Time a PUT spends in each of its stages."
-        yield histograms("aspen_pkarr_put_stage_seconds", meaning, "stage", self.intake.stages)
-        meaning = "Requests refused by a rate limit."
-        yield counters("aspen_pkarr_rate_limited", meaning, "limit", self._policy.limited, LIMITS)
-        meaning = "Packets and tombstones that this node has evicted as the leader."
-        yield counter("aspen_pkarr_evicted", meaning, self._eviction.evicted)
-        meaning = "The setting `max_packets`; 0 means no limit."
-        yield gauge("aspen_pkarr_max_packets", meaning, self._capacity.max_packets)
-        meaning = "The setting `max_mib`, in bytes; 0 means no limit."
-        yield gauge("aspen_pkarr_max_bytes", meaning, self._capacity.max_bytes)
+        yield counters("aspen_pkarr_puts", "Packet PUT requests, by result.", "outcome", self.intake.outcomes)
+        help_text = "Time that a PUT spends in each stage."
+        yield histograms("aspen_pkarr_put_stage_seconds", help_text, "stage", self.intake.stages)
+        help_text = "Requests rejected by a rate limit."
+        yield counters("aspen_pkarr_rate_limited", help_text, "limit", self._policy.limited, LIMITS)
+        help_text = "Packets and tombstones that this node has evicted as the leader."
+        yield counter("aspen_pkarr_evicted", help_text, self._eviction.evicted)
+        help_text = "The setting `max_packets`; 0 means no limit."
+        yield gauge("aspen_pkarr_max_packets", help_text, self._capacity.max_packets)
+        help_text = "The setting `max_mib`, in bytes; 0 means no limit."
+        yield gauge("aspen_pkarr_max_bytes", help_text, self._capacity.max_bytes)
 
 
 def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
@@ -129,12 +133,14 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
 
 
 class Dht(Part):
-    """The DHT for the relay and for DNS, limited to what is switched on and to keys that may publish here."""
+    """DHT access for the pkarr relay and DNS, restricted to enabled features and to keys allowed here."""
 
     def __init__(self, node: NodeBase, pkarr: Pkarr) -> None:
         super().__init__(node)
-        config, dns = node.config, node.config.dns_server
-        self.asks, self.publishes = dns.enable_dht_fallback, config.publishes_to_dht
+        config = node.config
+        dns = config.dns_server
+        self.asks = dns.enable_dht_fallback
+        self.publishes = config.publishes_to_dht
         self._pkarr = pkarr
         self._overdue = OverduePackets(node.packets, node.clock.wall_ms)
         bootstrap = parse_bootstrap(dns.dht_bootstrap_nodes)
@@ -152,7 +158,7 @@ class Dht(Part):
         self._publisher.start()
         self.opened.push_async_callback(self._publisher.close)
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         if self.publishes:
             yield self._republish
 
@@ -165,8 +171,9 @@ class Dht(Part):
             yield Check("dht", HealthState.HEALTHY)
             return
         reason = (
-            f"republishing all packets takes {interval_s / 60:.0f} minutes or more, but the DHT keeps them "
-            f"for {life_s / 60:.0f}: check that it is reachable, or raise dns_server.dht_publish_per_sec"
+            f"republishing all packets takes at least {interval_s / 60:.0f} minutes, but they expire from "
+            f"the DHT after {life_s / 60:.0f}: check that the DHT is reachable, or raise "
+            "dns_server.dht_publish_per_sec"
         )
         yield Check("dht", HealthState.DEGRADED, reason)
 
@@ -174,19 +181,19 @@ class Dht(Part):
         return self._republish.interval_s(self.node.clock.wall_ms()) if self.publishes else 0.0
 
     def metrics(self) -> Iterator[Metric]:
-        yield counter("aspen_dht_lookups", "Look-ups in the BitTorrent DHT.", self._dht.lookups)
-        yield counter("aspen_dht_found", "Look-ups that found a packet.", self._dht.found)
+        yield counter("aspen_dht_lookups", "Lookups in the BitTorrent DHT.", self._dht.lookups)
+        yield counter("aspen_dht_found", "DHT lookups that found a packet.", self._dht.found)
         publisher = self._publisher
         yield counter("aspen_dht_published", "Packets published to the DHT.", publisher.published)
-        meaning = "Packets that no DHT node accepted."
-        yield counter("aspen_dht_publish_failures", meaning, publisher.failures)
-        meaning = "Publications that found a more recent item in the DHT."
-        yield counter("aspen_dht_publish_conflicts", meaning, publisher.conflicts)
-        meaning = "Packets not queued because the queue was full."
-        yield counter("aspen_dht_publish_dropped", meaning, publisher.dropped)
+        help_text = "Packets that no DHT node accepted."
+        yield counter("aspen_dht_publish_failures", help_text, publisher.failures)
+        help_text = "Publications that found a more recent item in the DHT."
+        yield counter("aspen_dht_publish_conflicts", help_text, publisher.conflicts)
+        help_text = "Packets not queued because the queue was full."
+        yield counter("aspen_dht_publish_dropped", help_text, publisher.dropped)
         yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", publisher.waiting)
-        meaning = "Longest time between two republications of a packet; 0 if publishing is off."
-        yield gauge("aspen_dht_republish_interval_seconds", meaning, self._republish_interval_s())
+        help_text = "Longest time between two republications of a packet; 0 if publishing is off."
+        yield gauge("aspen_dht_republish_interval_seconds", help_text, self._republish_interval_s())
 
     async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
         is_admitted = self._pkarr.intake.admits(public_key)
@@ -207,13 +214,13 @@ class Dht(Part):
             self._dht.look_again(public_key)
 
     async def _store(self, packet: SignedPacket) -> None:
-        """Replicate a packet from the DHT, if that is switched on or one of its key is served already."""
+        """Replicate a packet found in the DHT, if `store_dht_results` is set or its key is already served."""
         stored = self.node.packets.get(packet.public_key)
         if (stored is not None and not stored.tombstone) or self.node.config.dns_server.store_dht_results:
             await self._pkarr.intake.take_found(packet)
 
     async def _adopt(self, newer: SignedPacket) -> None:
-        """Replace a stored packet, even an empty one, by the more recent one that its publication found."""
+        """Replace a stored packet, even an empty one, with a newer one that was found while publishing it."""
         self._dht.remember(newer.public_key, newer)
         try:
             await self._pkarr.intake.take_found(newer)
@@ -222,23 +229,25 @@ class Dht(Part):
 
 
 def _dht_host(host: str) -> str:
-    """The address to bind for the DHT, which uses IPv4: the node's own, unless it is loopback."""
+    """Return the address to bind for the DHT: `host` if it is a non-loopback IPv4 address, else 0.0.0.0."""
     is_ipv4 = is_address(host) and ":" not in host
     return host if is_ipv4 and not is_loopback(host) else "0.0.0.0"  # noqa: S104
 
 
 class OwnPacket(Part):
-    """Publishes this node's address. `resolver` finds those of other nodes in the same places."""
+    """Publishes this node's address with pkarr. `resolver` looks up other nodes at the same destinations."""
 
     def __init__(self, node: NodeBase, dht: Dht | None) -> None:
         super().__init__(node)
         iroh = node.config.iroh
-        urls = (iroh.pkarr_relays or [DEFAULT_RELAY]) if iroh.enable_pkarr and iroh.enable_pkarr_relay else []
+        urls: Sequence[str] = ()
+        if iroh.enable_pkarr and iroh.enable_pkarr_relay:
+            urls = iroh.pkarr_relays or [DEFAULT_RELAY]
         self._relays = [PkarrRelayClient(url) for url in dict.fromkeys(urls)]
-        self._places: list[PkarrPlace] = [*self._relays]
+        self._destinations: list[PkarrPlace] = [*self._relays]
         if dht is not None and iroh.enable_pkarr and iroh.enable_pkarr_dht:
-            self._places.append(DhtSource(dht.client))
-        self.resolver = Resolver(self._places)
+            self._destinations.append(DhtSource(dht.client))
+        self.resolver = Resolver(self._destinations)
 
     async def start(self) -> None:
         node = self.node
@@ -248,7 +257,7 @@ class OwnPacket(Part):
             await self.opened.enter_async_context(relay)
         publisher = Publisher(
             node.identity,
-            self._places,
+            self._destinations,
             self._records,
             wall_us=lambda: node.clock.wall_ms() * 1_000,
             republish_ms=node.config.iroh.pkarr_republish_delay_secs * 1_000,
@@ -263,5 +272,5 @@ class OwnPacket(Part):
 
 
 def numeric(addresses: Sequence[Address]) -> list[Address]:
-    """The addresses that aren't host names, which records can't have."""
+    """Return only the IP addresses, because pkarr endpoint records can't contain host names."""
     return [address for address in addresses if parse_address(format_address(address)) is not None]

@@ -1,8 +1,8 @@
-"""Profiles of this node and of any other member, for `aspen cluster profile`.
+"""Profiles this node or any other member, for `aspen cluster profile`.
 
-A node's admin routes are often reachable only on its own machine. To profile another member, nodes therefore
-use a protocol of their own (`aspen-profile/1`): a stream with the number of seconds in one direction, and an
-answer and the profile in the other. Only members of the same cluster can use it.
+A node's admin routes are often reachable only from its own machine, so other members are profiled over a
+dedicated node-to-node protocol, `aspen-profile/1`. The client opens a stream and sends the duration. The
+server replies with a header, followed by the profile. Only members of the same cluster may connect.
 """
 
 from __future__ import annotations
@@ -31,29 +31,30 @@ from aspen.node.network import Network
 from aspen.telemetry.profiler import Profile, profile
 
 
-class _Wanted(msgspec.Struct, frozen=True, array_like=True):
+class _Request(msgspec.Struct, frozen=True, array_like=True):
     seconds: Annotated[float, msgspec.Meta(gt=0, le=PROFILE_MS / 1000)]
 
 
-class _Answer(msgspec.Struct, frozen=True, array_like=True):
-    """`size` bytes of a profile follow, unless there is a `refusal`."""
+class _ResponseHeader(msgspec.Struct, frozen=True, array_like=True):
+    """The response header. Unless `refusal` is set, it is followed by `size` bytes of profile data."""
 
     refusal: str = ""
     size: Annotated[int, msgspec.Meta(ge=0, le=PROFILE_BYTES)] = 0
 
 
-_TOO_LARGE: Final = "its profile is too large to be sent: ask for fewer seconds, or the node itself"
+_TOO_LARGE: Final = "the profile is too large to send: use fewer seconds, or query that node directly"
 
 
 class NodeProfiles(Part):
     def __init__(self, node: NodeBase, network: Network) -> None:
         super().__init__(node)
-        self._consensus, self._network = node.consensus, network
+        self._consensus = node.consensus
+        self._network = network
         service = Service(alpn=ALPN_PROFILE, hello=network.hello, admit=self.admit, on_stream=self._serve)
         network.endpoint.serve(service)
         self._busy = False
-        self._asking: Counter[bytes] = Counter()
-        """Present requests to other nodes, by endpoint id."""
+        self._outstanding: Counter[bytes] = Counter()
+        """The number of outstanding requests to each other node, by endpoint ID."""
 
     def routes(self, http: HttpServer) -> None:
         add_profile(http.router, self.profile)
@@ -62,46 +63,47 @@ class NodeProfiles(Part):
         self._network.endpoint.channel(ALPN_PROFILE).recheck(self.admit)
 
     async def profile(self, node_id: int | None, seconds: float) -> Profile:
-        """The profile of a member, by default of this node. Raises `HttpError` or `ControlPlaneError`."""
+        """Profile a member, by default this node. Raises `HttpError` or `ControlPlaneError`."""
         if node_id is None or node_id == self._consensus.node_id:
-            return await self._own(seconds)
+            return await self._profile_self(seconds)
         endpoint_id = self._consensus.endpoint_of(node_id)
         if endpoint_id is None or self._consensus.roster.member(node_id) is None:
             raise ControlPlaneError.UnknownNode(f"node {node_id} is not a member")
         channel = self._network.endpoint.channel(ALPN_PROFILE)
-        self._asking[endpoint_id] += 1
+        self._outstanding[endpoint_id] += 1
         try:
             async with asyncio.timeout(seconds + PROFILE_ASK_MS / 1000):
                 with closing(await channel.open_stream(endpoint_id)) as stream:
-                    return await _ask(stream, node_id, seconds)
+                    return await _request_profile(stream, node_id, seconds)
         except TimeoutError:
-            raise _unavailable("unavailable", node_id, "it did not answer in time") from None
+            raise _unavailable("unavailable", node_id, "it did not respond in time") from None
         except ConnectionError as error:
             raise _unavailable("unavailable", node_id, str(error)) from None
         finally:
-            self._asking[endpoint_id] -= 1
-            if not self._asking[endpoint_id]:
-                del self._asking[endpoint_id]
+            self._outstanding[endpoint_id] -= 1
+            if not self._outstanding[endpoint_id]:
+                del self._outstanding[endpoint_id]
                 channel.hang_up(endpoint_id)
 
-    async def _own(self, seconds: float) -> Profile:
+    async def _profile_self(self, seconds: float) -> Profile:
         if self._busy:
-            raise _unavailable("overloaded", self._consensus.node_id, "another profile is being made")
+            raise _unavailable("overloaded", self._consensus.node_id, "another profile is in progress")
         self._busy = True
         stop = threading.Event()
         try:
-            workers, pids = self.node.ground.workers, {"node": os.getpid()}
+            workers = self.node.early_start.workers
+            pids = {"node": os.getpid()}
             if workers is not None:
                 pids |= {f"worker {number}": pid for number, pid in enumerate(workers.pids, 1)}
             return await asyncio.to_thread(profile, seconds, stop, pids)
         finally:
-            stop.set()  # the node may be stopping
+            stop.set()  # End the sampling thread if we were cancelled, for example on shutdown.
             self._busy = False
 
-    # --- asked by another member --------------------------------------------------------------
+    # --- server side --------------------------------------------------------------------------
 
     def admit(self, peer: AuthenticatedPeer) -> str | None:
-        """Why a peer isn't told; None for a member."""
+        """Return None for a member, or the error code with which to reject the peer."""
         roster = self._consensus.roster
         member = roster.by_endpoint(peer.endpoint_id)
         if member is None or member.node_id != peer.node_id or peer.cluster_id != roster.cluster_id:
@@ -111,39 +113,42 @@ class NodeProfiles(Part):
     async def _serve(self, _peer: AuthenticatedPeer, stream: FrameStream) -> None:
         frame = await asyncio.wait_for(stream.receive(), NET_DIAL_MS / 1000)
         try:
-            wanted = msgpack.decode(frame or b"", type=_Wanted)
+            request = msgpack.decode(frame or b"", type=_Request)
         except UNDECODABLE:
-            raise ConnectionError("it asked for no profile") from None
+            raise ConnectionError("invalid profile request") from None
         try:
-            data = msgpack.encode(await self._own(wanted.seconds))
-            answer = _Answer(size=len(data)) if len(data) <= PROFILE_BYTES else _Answer(_TOO_LARGE)
+            data = msgpack.encode(await self._profile_self(request.seconds))
+            header = (
+                _ResponseHeader(size=len(data)) if len(data) <= PROFILE_BYTES else _ResponseHeader(_TOO_LARGE)
+            )
         except HttpError as error:
-            data, answer = b"", _Answer(str(error))
-        await stream.send(msgpack.encode(answer))
-        for start in range(0, answer.size, SNAPSHOT_CHUNK_BYTES):
+            data = b""
+            header = _ResponseHeader(str(error))
+        await stream.send(msgpack.encode(header))
+        for start in range(0, header.size, SNAPSHOT_CHUNK_BYTES):
             await stream.send(data[start : start + SNAPSHOT_CHUNK_BYTES])
 
 
-async def _ask(stream: FrameStream, node_id: int, seconds: float) -> Profile:
-    """Raises `ConnectionError` or `HttpError`."""
-    await stream.send(msgpack.encode(_Wanted(seconds)))
+async def _request_profile(stream: FrameStream, node_id: int, seconds: float) -> Profile:
+    """Request a profile over an open stream. Raises `ConnectionError` or `HttpError`."""
+    await stream.send(msgpack.encode(_Request(seconds)))
     try:
-        answer = msgpack.decode(await _next(stream), type=_Answer)
-        if answer.refusal:
-            raise _unavailable("overloaded", node_id, answer.refusal)
+        header = msgpack.decode(await _receive_frame(stream), type=_ResponseHeader)
+        if header.refusal:
+            raise _unavailable("overloaded", node_id, header.refusal)
         data = bytearray()
-        while len(data) < answer.size:
-            data += await _next(stream)
+        while len(data) < header.size:
+            data += await _receive_frame(stream)
         return msgpack.decode(data, type=Profile)
     except UNDECODABLE:
-        raise ConnectionError("it answered with something else than a profile") from None
+        raise ConnectionError("its response is not a valid profile") from None
 
 
-async def _next(stream: FrameStream) -> bytes:
+async def _receive_frame(stream: FrameStream) -> bytes:
     if not (frame := await stream.receive()):
         raise ConnectionError("it closed the stream")
     return frame
 
 
-def _unavailable(code: str, node_id: int, why: str) -> HttpError:
-    return HttpError(503, code, f"no profile of node {node_id}: {why}")
+def _unavailable(code: str, node_id: int, reason: str) -> HttpError:
+    return HttpError(503, code, f"can't profile node {node_id}: {reason}")

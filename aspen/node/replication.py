@@ -1,4 +1,4 @@
-"""Runs Raft, tells the other parts what it has changed, and runs their duties while this node leads."""
+"""Runs Raft, notifies the other parts of its progress, and runs their periodic leader tasks."""
 
 from __future__ import annotations
 
@@ -27,40 +27,43 @@ log = structlog.get_logger("aspen.node")
 
 
 class Replication(Part):
-    """Consensus, and what every member does beside it: it stores what others need to know of it, and reports
-    and compares hashes of the state."""
+    """Runs consensus, publishes this member's metadata, and takes part in state hash checks."""
 
     def __init__(self, node: NodeBase, network: Network, process: Process) -> None:
         super().__init__(node)
         self._network = network
         config = node.config
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
-        told = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
-        self._level = ClusterLevel(node.cluster_proposer, LEVEL, told)
+        published = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
+        self._level = ClusterLevel(node.cluster_proposer, LEVEL, published)
         self.divergence = Divergence(node.hashes, node.cluster_proposer)
         node.hashes.on_news = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
         self._roster: Roster | None = None
-        self._seen: tuple[object, ...] = ()
-        """The progress that all parts have been told of."""
+        self._notified_state: tuple[object, ...] = ()
+        """The Raft state of which the parts were last notified."""
 
     async def start(self) -> None:
-        node, consensus, transport = self.node, self.node.consensus, self._network.transport
+        node = self.node
+        consensus = node.consensus
+        transport = self._network.transport
         self.comparison = ClusterCheck(node.hashes, node.cluster_proposer, self._network.endpoint.reaches)
         slow = SlowLog(self.node.config.slow_operation_ms)
-        listeners = Listeners(self._dns_changed, self._tell_parts, self._failed, self._replaced, slow)
+        listeners = Listeners(
+            self._on_dns_changed, self._notify_parts, self._on_failure, self._on_state_replaced, slow
+        )
         consensus.start(transport, listeners, open_stream=transport.open_stream)
         self._roster = consensus.roster
         self.opened.push_async_callback(consensus.stop)
         self.run(self._level.keep_looking(), "cluster level")
         self.run(self.comparison.keep_reporting(), "reports of hashes")
-        if (initial_sync := node.ground.initial_sync).is_pending:
-            self.run(initial_sync.run(consensus.read_barrier, self._tell_parts), "initial sync")
+        if (initial_sync := node.early_start.initial_sync).is_pending:
+            self.run(initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync")
 
     def members_changed(self) -> None:
         self.divergence.members_changed()
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         node = self.node
         period_ms = node.config.hash_check_interval_secs * 1_000
         yield PeriodicHashCheck(node.cluster_proposer, node.hashes, self.divergence, period_ms)
@@ -68,12 +71,15 @@ class Replication(Part):
     def checks(self) -> Iterator[Check]:
         divergence = self.divergence
         if divergence.is_self_diverged:
-            reason = "this node's data differs from that of the majority: remove it and join it anew"
+            reason = "this node's data has diverged from the majority: remove it and join it as a new node"
             yield Check("state", HealthState.UNHEALTHY, reason)
         elif divergence.diverged:
-            names = {each: process_of(self.node.settings, each).name for each in sorted(divergence.diverged)}
-            who = ", ".join(f"node {node_id}" for node_id in names)
-            reason = with_names(f"the data of {who} differs from that of the majority", names)
+            names = {
+                node_id: process_of(self.node.settings, node_id).name
+                for node_id in sorted(divergence.diverged)
+            }
+            nodes = ", ".join(f"node {node_id}" for node_id in names)
+            reason = with_names(f"the data of {nodes} has diverged from the majority", names)
             yield Check("state", HealthState.DEGRADED, reason)
         elif divergence.is_split:
             reason = "the members' data differs, and no majority agrees: see `aspen cluster check`"
@@ -85,22 +91,26 @@ class Replication(Part):
         divergence = self.divergence
         members = [member.node_id for member in self.node.consensus.roster.members]
         diverged = {str(node_id): float(node_id in divergence.diverged) for node_id in members}
-        meaning = "1 if a member's state hash differs from that of the majority."
-        yield gauges("aspen_state_diverged", meaning, "member", diverged)
-        meaning = "1 if the members' state hashes differ and none has a majority."
-        yield gauge("aspen_state_split", meaning, divergence.is_split)
+        help_text = "1 if a member's state hash differs from the majority's."
+        yield gauges("aspen_state_diverged", help_text, "member", diverged)
+        help_text = "1 if the members' state hashes differ and none has a majority."
+        yield gauge("aspen_state_split", help_text, divergence.is_split)
 
     def _connected_keys(self) -> set[bytes]:
-        peers = {each.endpoint_id for each in self._network.endpoint.connections() if each.alpn == ALPN_RAFT}
+        peers = {
+            connection.endpoint_id
+            for connection in self._network.endpoint.connections()
+            if connection.alpn == ALPN_RAFT
+        }
         return peers | {self.node.identity.endpoint_id}
 
-    def _tell_parts(self) -> None:
+    def _notify_parts(self) -> None:
         driver = self.node.consensus.driver
-        is_syncing = self.node.ground.initial_sync.is_pending
-        now = driver.applied_index, driver.roster, driver.leader_id, driver.role, is_syncing
-        if now == self._seen:
-            return  # most of what the core does concerns the log only
-        self._seen = now
+        is_syncing = self.node.early_start.initial_sync.is_pending
+        state = driver.applied_index, driver.roster, driver.leader_id, driver.role, is_syncing
+        if state == self._notified_state:
+            return  # Most Raft activity affects only the log.
+        self._notified_state = state
         for part in self.node.parts.started:
             part.progressed()
         if driver.roster is not self._roster:
@@ -108,26 +118,28 @@ class Replication(Part):
             for part in self.node.parts.started:
                 part.members_changed()
 
-    def _dns_changed(self) -> None:
-        """Called by the writer thread, the only one that changes this value."""
+    def _on_dns_changed(self) -> None:
+        """Notify the DNS workers of changes. Only the writer thread calls this, so no lock is needed."""
         self.node.page.note_changes(self.node.machine.take_dns_changes())
 
-    def _replaced(self) -> None:
-        """A snapshot has replaced the state; the writer thread waits. Raises `StorageError`."""
+    def _on_state_replaced(self) -> None:
+        """Handle a snapshot replacing the state, while the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
         self.divergence.state_replaced()
-        # The epoch first: a worker that sees a new generation then also sees the new epoch.
+        # Increment the epoch first, so that a worker that sees the new generation also sees the new epoch.
         self.node.page.epoch += 1
         self.node.page.note_changes(None)
 
-    def _failed(self, error: Exception) -> None:
-        log.critical("node halts", error=str(error))
+    def _on_failure(self, error: Exception) -> None:
+        log.critical("node_halting", error=str(error))
         self.node.parts.close_soon()
 
 
 class Duties(Part):
+    """Runs the periodic leader tasks of all parts."""
+
     async def start(self) -> None:
-        self.node.housekeeper.start(duty for part in self.node.parts.listed for duty in part.duties())
+        self.node.housekeeper.start(duty for part in self.node.parts.listed for duty in part.leader_tasks())
 
     async def close(self) -> None:
         await self.node.housekeeper.stop()

@@ -1,4 +1,8 @@
-"""`GET /v1/search` reads the local replica without an index, until it has enough hits or its time is over."""
+"""`GET /v1/search`: a substring search across zones, keys, services and pkarr packets.
+
+There is no index. Each kind of data is scanned in the local replica until there are enough hits or its time
+limit is reached.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +32,11 @@ from aspen.zones.routes.search import ZoneSearch, readable_zones
 
 
 class Hit(msgspec.Struct, frozen=True):
-    """A `zone`, `record`, `service`, `key` or `packet`. It is `within` a zone, a service, a key (which is
-    percent-encoded) or a public key. The `type` of a service is `passing`, `failing` or `drained`."""
+    """One search result, whose `kind` is `zone`, `record`, `service`, `key` or `packet`.
+
+    `within` names the containing zone, service, key (percent-encoded) or public key. For a service, `type` is
+    `passing`, `failing` or `drained`.
+    """
 
     kind: str
     within: str
@@ -39,7 +46,11 @@ class Hit(msgspec.Struct, frozen=True):
 
 
 class SearchAnswer(msgspec.Struct, frozen=True):
-    """`searched` counts by kind. `stopped` has those of `zones`, `keys` and `packets` that may have more."""
+    """The results of a search.
+
+    `searched` counts the items scanned, by kind. `stopped` lists which of `zones`, `keys` and `packets` were
+    not scanned completely and may contain more hits.
+    """
 
     hits: list[Hit]
     searched: dict[str, int]
@@ -51,68 +62,112 @@ class Search:
         self, proposer: Proposer, in_zones: ZoneSearch, zones: LmdbZones, kv: LmdbKv, packets: LmdbPackets
     ) -> None:
         self._proposer = proposer
-        self._in_zones, self._zones, self._kv, self._packets = in_zones, zones, kv, packets
+        self._in_zones = in_zones
+        self._zones = zones
+        self._kv = kv
+        self._packets = packets
 
     async def get(self, call: Call) -> SearchAnswer:
         require_data(self._proposer)
-        wanted, most = _expression(call.query.get("q", "").strip().lower()), limits.SEARCH_HITS
-        found, timed_out = await self._in_zones.find(call.caller, wanted, most + 1, zones=True, records=True)
-        hits = [
-            Hit("record", zone, one.name, one.type, one.data[0]) if one else Hit("zone", zone, zone)
-            for zone, one in found[:most]
-        ]
+        pattern = _compile_query(call.query.get("q", "").strip().lower())
+        max_hits = limits.SEARCH_HITS
+        # Request one extra hit, to learn whether there are more.
+        matches, timed_out = await self._in_zones.find(
+            call.caller, pattern, max_hits + 1, zones=True, records=True
+        )
+        hits = []
+        for zone, record in matches[:max_hits]:
+            if record:
+                hits.append(Hit("record", zone, record.name, record.type, record.data[0]))
+            else:
+                hits.append(Hit("zone", zone, zone))
         searched = {"zone": len(await readable_zones(self._zones, call.caller))}
-        stopped = ["zones"] if timed_out or len(found) > most else []
-        for part, things in ("keys", self._keys(call.caller)), ("packets", self._published(call.caller)):
-            full = len(hits) + most
+        stopped = ["zones"] if timed_out or len(matches) > max_hits else []
+        scans = {"keys": self._scan_keys(call.caller), "packets": self._scan_packets(call.caller)}
+        for section, items in scans.items():
+            hit_limit = len(hits) + max_hits
             with suppress(TimeoutError):
                 async with asyncio.timeout(limits.SEARCH_PART_MS / 1_000), self._in_zones.one_at_a_time:
-                    async for [(kind, places)] in Pace().batches(things, 1):
+                    async for [(kind, candidates)] in Pace().batches(items, 1):
                         searched[kind] = searched.get(kind, 0) + 1
-                        hits += filter(None, (_matching(wanted, each) for each in places))
-                        if len(hits) >= full:
+                        hits += filter(None, (_match(pattern, candidate) for candidate in candidates))
+                        if len(hits) >= hit_limit:
                             break
-            stopped += [part] if next(things, None) else []
+            if next(items, None):
+                stopped.append(section)
         return SearchAnswer(hits, searched, stopped)
 
-    def _keys(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
-        rights = caller.rights.read + caller.rights.write if isinstance(caller, Access) else ("keys:",)
-        given = {each.removeprefix("keys:").encode() for each in rights if each.startswith("keys:")}
-        for prefix in sorted(each for each in given if not each.startswith(tuple(given - {each}))):
-            parts = self._kv.slices(under(prefix), sys.maxsize, sys.maxsize)
-            for key, value in ((entry.key, entry.value) for part in parts for entry in part.entries):
-                if not (instances := key.startswith(PREFIX) and read_instances([(key, value)])):
-                    name, text = key.decode(errors="replace"), value.decode(errors="replace")
-                    yield "key", [Hit("key", quote(key), name, "", text)]
-                    continue
-                [(instance, one)], service = instances, key.decode().split("/")[-2]
-                state = "drained" if self._kv.get(key + DRAINED) else "passing" if one.passing else "failing"
-                text = " ".join([*one.addresses, *[f"port {one.port}"] * bool(one.port), *one.tags])
-                yield "service", [Hit("service", service, f"{service} / {instance}", state, text)]
+    def _scan_keys(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
+        """Yield the kind and the candidate hit of each key that the caller may read."""
+        for prefix in _readable_prefixes(caller):
+            for batch in self._kv.slices(under(prefix), sys.maxsize, sys.maxsize):
+                for entry in batch.entries:
+                    hit = self._describe_key(entry.key, entry.value)
+                    yield hit.kind, [hit]
 
-    def _published(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
+    def _describe_key(self, key: bytes, value: bytes) -> Hit:
+        """Describe an entry as a service instance if it is one, and otherwise as a plain key."""
+        instances = key.startswith(PREFIX) and read_instances([(key, value)])
+        if not instances:
+            return Hit("key", quote(key), key.decode(errors="replace"), "", value.decode(errors="replace"))
+        [(instance_id, instance)] = instances
+        service = key.decode().split("/")[-2]
+        if self._kv.get(key + DRAINED):
+            state = "drained"
+        elif instance.passing:
+            state = "passing"
+        else:
+            state = "failing"
+        words = list(instance.addresses)
+        if instance.port:
+            words.append(f"port {instance.port}")
+        words += instance.tags
+        return Hit("service", service, f"{service} / {instance_id}", state, " ".join(words))
+
+    def _scan_packets(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
+        """Yield the kind and the candidate hits, one per record, of each pkarr packet."""
         key = b""
         while caller.may_read("packets") and (following := self._packets.payloads(key, 1)):
             [(key, payload)] = following
-            records = [each.value.split(" ", 4) for each in explain(payload, key) if "answer" in each.name]
+            # Each record is formatted as "owner TTL class type data".
+            records = [field.value.split(" ", 4) for field in explain(payload, key) if "answer" in field.name]
             yield "packet", [Hit("packet", encode_key(key), owner, *rest[2:]) for owner, *rest in records]
 
 
-def _expression(text: str) -> re.Pattern[str]:
-    """For texts in lower case: with IGNORECASE, a search in one long value can take seconds. An address
-    matches only whole, and also the name of its PTR record."""
+def _readable_prefixes(caller: Caller) -> list[bytes]:
+    """Return the sorted key prefixes that the caller may read, omitting any that a shorter one covers."""
+    resources = caller.rights.read + caller.rights.write if isinstance(caller, Access) else ("keys:",)
+    prefixes = {
+        resource.removeprefix("keys:").encode() for resource in resources if resource.startswith("keys:")
+    }
+    return sorted(prefix for prefix in prefixes if not prefix.startswith(tuple(prefixes - {prefix})))
+
+
+def _compile_query(text: str) -> re.Pattern[str]:
+    """Compile a lower-case query into a pattern for lower-cased text.
+
+    IGNORECASE is avoided because it can take seconds on one long value. An IP address matches only as a
+    whole, and also matches the name of its PTR record.
+    """
     if not 1 <= len(text) <= limits.ZONE_SEARCH_CHARS:
-        raise InputError(f"a search is for 1 to {limits.ZONE_SEARCH_CHARS} characters")
+        raise InputError(f"a search query must be 1 to {limits.ZONE_SEARCH_CHARS} characters")
     with suppress(ValueError):
         address = ipaddress.ip_address(text)
-        forms, digit = [text, str(address), address.reverse_pointer], r"\d" if "." in text else r"[\da-f]"
-        return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, forms))})(?!{digit})")
+        spellings = [text, str(address), address.reverse_pointer]
+        digit = r"\d" if "." in text else r"[\da-f]"
+        return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, spellings))})(?!{digit})")
     return re.compile(re.escape(text))
 
 
-def _matching(wanted: re.Pattern[str], hit: Hit) -> Hit | None:
-    if not (match := wanted.search(hit.value.lower())) and not wanted.search(hit.name.lower()):
+def _match(pattern: re.Pattern[str], hit: Hit) -> Hit | None:
+    """Return the hit if its value or name matches, with a long value shortened to an excerpt."""
+    match = pattern.search(hit.value.lower())
+    if not match and not pattern.search(hit.name.lower()):
         return None
-    most = limits.SEARCH_VALUE_CHARS
-    rest = "…" + hit.value[match.start() - most // 4 :] if match and match.start() > most // 2 else hit.value
-    return msgspec.structs.replace(hit, value=rest if len(rest) <= most else rest[:most] + "…")
+    max_chars = limits.SEARCH_VALUE_CHARS
+    excerpt = hit.value
+    if match and match.start() > max_chars // 2:
+        excerpt = "…" + excerpt[match.start() - max_chars // 4 :]
+    if len(excerpt) > max_chars:
+        excerpt = excerpt[:max_chars] + "…"
+    return msgspec.structs.replace(hit, value=excerpt)

@@ -1,4 +1,4 @@
-"""What operators see of the cluster, and what they do with it: status, changes of members, backups."""
+"""The operator's view of the cluster: status, member reachability, membership routes and backups."""
 
 from __future__ import annotations
 
@@ -49,12 +49,16 @@ class NodeView(Part):
         dns: NodeDns | None,
         divergence: Divergence,
     ) -> None:
-        """`process` is what this member stores in `PROCESS_SETTING`."""
+        """`process` is the description that this member publishes in `PROCESS_SETTING`."""
         super().__init__(node)
-        self._consensus, self._settings, self._local = node.consensus, node.settings, local
+        self._consensus = node.consensus
+        self._settings = node.settings
+        self._local = local
         self._backups = Backups(node.cluster_proposer, node.clock, divergence)
         self._divergence = divergence
-        self._network, self._process, self._dns = network, process, dns
+        self._network = network
+        self._process = process
+        self._dns = dns
         node.control.silent = lambda: self.reach().silent
 
     def routes(self, http: HttpServer) -> None:
@@ -64,24 +68,22 @@ class NodeView(Part):
 
     def metrics(self) -> Iterator[Metric]:
         backups = self._backups
-        yield counter("aspen_backups", "Backups that this node has sent completely.", backups.completed)
+        yield counter("aspen_backups", "Backups completed by this node.", backups.completed)
         yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.broken_off)
-        meaning = (
-            "When this node last sent one completely, in seconds since 1970; 0 if it hasn't since its start."
-        )
-        yield gauge("aspen_backup_last_timestamp_seconds", meaning, backups.last_s)
+        help_text = "Unix time of this node's last completed backup; 0 if there has been none since startup."
+        yield gauge("aspen_backup_last_timestamp_seconds", help_text, backups.last_s)
         yield from self._member_metrics()
 
     def _member_metrics(self) -> Iterator[Metric]:
         reach = self.reach()
-        meaning = "Voters that may still fail before writes stop; negative if that many are missing."
-        yield gauge("aspen_raft_failure_tolerance", meaning, reach.spare)
+        help_text = "Voters that may still fail before writes stop; negative if that many are missing."
+        yield gauge("aspen_raft_failure_tolerance", help_text, reach.spare)
         members = self._consensus.roster.members
         faults = {str(member.node_id): float(member.node_id in reach.disk_faults) for member in members}
-        meaning = "1 while a member reports that its disk is full or stalled."
-        yield gauges("aspen_raft_member_disk_fault", meaning, "peer", faults)
+        help_text = "1 while a member reports that its disk is full or stalled."
+        yield gauges("aspen_raft_member_disk_fault", help_text, "peer", faults)
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         after_ms = self.node.config.replace_after_secs * 1_000
         yield VoterReplacement(self.node.cluster_proposer, self.waiting, after_ms)
 
@@ -89,17 +91,19 @@ class NodeView(Part):
         yield check_members(Reach() if self._consensus.removed else self.reach())
 
     def reach(self) -> Reach:
-        roster, heard = self._consensus.roster, {key for key, _incarnation in self._heard()}
-        names = {each.node_id: self._process_of(each).name for each in roster.members}
-        heard_ids = {each.node_id for each in roster.members if each.endpoint_id in heard}
-        return reach_of(roster, heard_ids, names, self._consensus.shell.disk_faults.by_member)
+        """Return which members are reachable from this node, and what that means for the quorum."""
+        roster = self._consensus.roster
+        reachable = {key for key, _incarnation in self._reachable_nodes()}
+        names = {member.node_id: self._get_process(member).name for member in roster.members}
+        reachable_ids = {member.node_id for member in roster.members if member.endpoint_id in reachable}
+        return reach_of(roster, reachable_ids, names, self._consensus.shell.disk_faults.by_member)
 
-    def _process_of(self, member: Member) -> Process:
-        own = member.node_id == self.node.node_id
-        return self._process if own else process_of(self._settings, member.node_id)
+    def _get_process(self, member: Member) -> Process:
+        is_self = member.node_id == self.node.node_id
+        return self._process if is_self else process_of(self._settings, member.node_id)
 
-    def _heard(self) -> set[tuple[EndpointId, str]]:
-        """Endpoint id and incarnation of all nodes that this one hears, itself included."""
+    def _reachable_nodes(self) -> set[tuple[EndpointId, str]]:
+        """Return the endpoint ID and incarnation of every reachable node, including this one."""
         return {(self.node.identity.endpoint_id, self._process.incarnation)} | {
             (connection.endpoint_id, connection.incarnation.hex())
             for connection in self._network.endpoint.connections()
@@ -107,19 +111,24 @@ class NodeView(Part):
         }
 
     def waiting(self) -> list[int]:
-        """The learners that want a vote and are heard."""
-        heard, roster = self._heard(), self._consensus.roster
-        learners = [each for each in roster.members if each.node_id in roster.conf_state.learners]
-        about = [(each, self._process_of(each)) for each in learners]
-        return [
-            each.node_id
-            for each, process in about
-            if process.wants_vote and (each.endpoint_id, process.incarnation) in heard
-        ]
+        """Return the IDs of the reachable learners that are waiting for promotion."""
+        reachable = self._reachable_nodes()
+        roster = self._consensus.roster
+        spares = []
+        for member in roster.members:
+            if member.node_id in roster.conf_state.learners:
+                process = self._get_process(member)
+                if process.wants_vote and (member.endpoint_id, process.incarnation) in reachable:
+                    spares.append(member.node_id)
+        return spares
 
     def status(self) -> ClusterStatus:
-        consensus, dns = self._consensus, self._dns
-        driver, roster, reach, heard = consensus.driver, consensus.roster, self.reach(), self._heard()
+        consensus = self._consensus
+        dns = self._dns
+        driver = consensus.driver
+        roster = consensus.roster
+        reach = self.reach()
+        reachable = self._reachable_nodes()
         return ClusterStatus(
             node_id=self.node.node_id,
             endpoint_id=self.node.identity.z32,
@@ -131,7 +140,7 @@ class NodeView(Part):
             applied_index=driver.applied_index,
             last_contact_ms=consensus.since_contact_ms(),
             version=__version__,
-            members=tuple(self._member(member, reach, heard) for member in roster.members),
+            members=tuple(self._member_status(member, reach, reachable) for member in roster.members),
             dns=None if dns is None else DnsStatus(dns.settings.origins, dns.address[1], dns.address[0]),
             refusals=dict(sorted(self._network.endpoint.refusals.items())),
             voters_reachable=reach.voters_heard,
@@ -141,9 +150,13 @@ class NodeView(Part):
             old_data_dir=str(former_data(consensus.store.data_dir) or ""),
         )
 
-    def _member(self, member: Member, reach: Reach, heard: set[tuple[EndpointId, str]]) -> MemberStatus:
-        process, is_silent = self._process_of(member), member.node_id in reach.silent
-        is_current = is_silent or (member.endpoint_id, process.incarnation) in heard
+    def _member_status(
+        self, member: Member, reach: Reach, reachable: set[tuple[EndpointId, str]]
+    ) -> MemberStatus:
+        process = self._get_process(member)
+        is_unreachable = member.node_id in reach.silent
+        # A member that has restarted may not have published its new version yet.
+        is_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable
         conf_state = self._consensus.roster.conf_state
         voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
         listener = self._settings.get(DASHBOARD_SETTING.format(member.node_id))
@@ -152,7 +165,7 @@ class NodeView(Part):
             endpoint_id=encode_key(member.endpoint_id),
             role="voter" if voter else "learner",
             addresses=tuple(map(format_address, member.addresses)),
-            reachable=not is_silent,
+            reachable=not is_unreachable,
             dashboard=dashboard_url(listener, [host for host, _port in member.addresses]),
             name=process.name,
             version=process.version if is_current else "",
@@ -162,10 +175,10 @@ class NodeView(Part):
 
 
 def check_members(reach: Reach) -> Check:
-    """Whether this node hears all members, and all can persist.
+    """Check that all members are reachable and can write to disk.
 
-    If no majority is heard there is no leader either, and `check_leader` reports it. But voters with disk
-    faults answer heartbeats, so a leader can stay although nothing can be written.
+    If a majority is unreachable there is no leader either, which `check_leader` reports. Voters with disk
+    faults still answer heartbeats, however, so there can be a leader even though nothing can be written.
     """
     if reach.disk_faults and reach.spare < 0:
         return Check("members", HealthState.UNHEALTHY, str(reach))
@@ -175,9 +188,9 @@ def check_members(reach: Reach) -> Check:
 
 
 def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
-    """The URL of a member's dashboard for browsers on other machines; empty if they can't reach it.
+    """Return the URL of a member's dashboard, or "" if browsers on other machines can't reach it.
 
-    `listener` is the member's `DASHBOARD_SETTING`, `hosts` are those of its QUIC addresses.
+    `listener` is the member's `DASHBOARD_SETTING`, and `hosts` are the hosts of its QUIC addresses.
     """
     if not listener or not hosts:
         return ""
@@ -185,73 +198,77 @@ def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
     if host in ("0.0.0.0", "::"):  # noqa: S104  compared, not bound
         host = hosts[0]
     elif is_loopback(host) and not is_loopback(hosts[0]):
-        return ""  # only browsers on that machine reach it
+        return ""  # Only browsers on that machine can reach it.
     return f"http://{format_address((host, port))}/ui/"
 
 
 class Reach(NamedTuple):
-    """The members, as this node hears them."""
+    """The reachability of the members, as seen from this node."""
 
     silent: tuple[int, ...] = ()
-    """Members that this node doesn't hear."""
+    """The IDs of the unreachable members."""
     voters: int = 0
     voters_heard: int = 0
-    """Voters that this node hears, itself included."""
+    """The number of reachable voters, including this node."""
     spare: int = 0
-    """How many working voters can fail before writes stop. If it is negative, that many must come back
-    first."""
+    """Failure tolerance: how many more voters can fail before writes stop. If it is negative, that many
+    voters must recover before writes resume."""
     names: Mapping[int, str] = MappingProxyType({})
-    """Node id → name of members."""
+    """Member names by node ID."""
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({})
-    """Node id → fault of members that are heard but can't persist."""
+    """The faults of reachable members that can't write to disk, by node ID."""
     voters_working: int = 0
-    """Voters that this node hears and that have no disk fault."""
+    """The number of reachable voters without a disk fault."""
 
     def __str__(self) -> str:
-        """A text for people; empty if all members work."""
+        """Describe the failures and their consequences. The result is empty if all members are healthy."""
         failures = [f"node {node_id} has a {fault} disk" for node_id, fault in self.disk_faults.items()]
         if self.silent:
-            who = ", ".join(map(str, self.silent))
-            missed = f"node {who} is" if len(self.silent) == 1 else f"nodes {who} are"
-            failures.append(f"{missed} silent")
+            node_ids = ", ".join(map(str, self.silent))
+            subject = f"node {node_ids} is" if len(self.silent) == 1 else f"nodes {node_ids} are"
+            failures.append(f"{subject} unreachable")
         if not failures:
             return ""
         if self.disk_faults:
-            left = f"{self.voters_working} of {self.voters} voters can write"
+            summary = f"{self.voters_working} of {self.voters} voters can write"
         else:
             verb = "is" if self.voters_heard == 1 else "are"
-            left = f"{self.voters_heard} of {self.voters} voters {verb} heard"
-        return with_names(f"{', '.join(failures)}: {left}, {self.outlook}", self.names)
+            summary = f"{self.voters_heard} of {self.voters} voters {verb} reachable"
+        return with_names(f"{', '.join(failures)}: {summary}, {self.outlook}", self.names)
 
     @property
     def outlook(self) -> str:
-        """What the number of voters means for writes."""
+        """The failure tolerance as a sentence."""
         if self.spare < 0:
-            verb = "is" if self.spare == -1 else "are"
-            return f"nothing can be written until {-self.spare} more {verb} back"
+            voters_recover = "voter recovers" if self.spare == -1 else "voters recover"
+            return f"no quorum until {-self.spare} more {voters_recover}"
         if not self.spare:
-            return "the next loss stops all writes"
-        return f"writes continue after {self.spare} more {'loss' if self.spare == 1 else 'losses'}"
+            return "one more failure stops all writes"
+        failures = "failure" if self.spare == 1 else "failures"
+        return f"{self.spare} more {failures} can be tolerated"
 
 
 def reach_of(
     roster: Roster,
-    heard: Collection[int],
+    reachable: Collection[int],
     names: Mapping[int, str] = MappingProxyType({}),
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({}),
 ) -> Reach:
-    """`heard` are node ids, including this node's own."""
+    """Compute the cluster's reachability. `reachable` contains the IDs of reachable nodes, including this
+    one."""
     conf = roster.conf_state
     voters = {*conf.voters, *conf.voters_outgoing}
-    working = set(heard).difference(disk_faults)
-    # While voters are being changed, the old and the new ones must each have a majority (Raft §6).
+    working = set(reachable).difference(disk_faults)
+    # During joint consensus, the old and the new voters each need a majority (Raft §6).
     groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
     return Reach(
-        silent=tuple(member.node_id for member in roster.members if member.node_id not in heard),
+        silent=tuple(member.node_id for member in roster.members if member.node_id not in reachable),
         voters=len(voters),
-        voters_heard=len(voters.intersection(heard)),
+        voters_heard=len(voters.intersection(reachable)),
         spare=min((len(group & working) - (len(group) // 2 + 1) for group in groups), default=0),
         names=names,
-        disk_faults={node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in heard},
+        disk_faults={
+            node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in reachable
+        },
         voters_working=len(voters & working),
     )

@@ -1,4 +1,4 @@
-"""The certificate of HTTPS, DoT and DoQ, and the listeners of DNS over TLS and over QUIC."""
+"""The TLS certificate used by HTTPS, DoT and DoQ, and the DoT and DoQ listeners."""
 
 from __future__ import annotations
 
@@ -53,24 +53,25 @@ class Tls(Part):
 
     def _load(self, https: HttpsConfig) -> Certificates:
         if https.mode is CertMode.MANUAL:
-            assert https.cert_file is not None  # `validate` has seen to it
+            assert https.cert_file is not None  # Guaranteed by `validate`.
             assert https.key_file is not None
             return Certificates(Files(Path(https.cert_file), Path(https.key_file)))
         node = self.node
-        self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _own_names(node.config))
+        self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _default_names(node.config))
         if https.mode is CertMode.LETS_ENCRYPT:
-            self._shared = Shared(node.settings, Box(node.cookies), self_signed)
+            self._shared = Shared(node.settings, Box(node.cluster_secrets), self_signed)
             return Certificates(self._shared)
         return Certificates(self_signed)
 
     def https(self) -> Https | None:
-        """The settings of the HTTPS listener, if there is one."""
-        node, https = self.node, self.config
+        """Return the settings of the HTTPS listener, or None if it is disabled."""
+        node = self.node
+        https = self.config
         if https is None or self.certificates is None:
             return None
-        is_asked = https.mode is CertMode.LETS_ENCRYPT and https.acme_challenge == "tls-alpn-01"
-        challenged = AlpnAnswers(node.settings, node.proposer).context if is_asked else None
-        return Https((node.config.https_host, https.port), self.certificates.context, challenged)
+        uses_tls_alpn = https.mode is CertMode.LETS_ENCRYPT and https.acme_challenge == "tls-alpn-01"
+        challenge_context = AlpnAnswers(node.settings, node.proposer).context if uses_tls_alpn else None
+        return Https((node.config.https_host, https.port), self.certificates.context, challenge_context)
 
     async def start(self) -> None:
         node = self.node
@@ -80,7 +81,7 @@ class Tls(Part):
                 self.config,
                 node.proposer,
                 node.settings,
-                Box(node.cookies),
+                Box(node.cluster_secrets),
                 records,
                 lambda: list(self._requests().values()),
             )
@@ -91,7 +92,7 @@ class Tls(Part):
     def routes(self, http: HttpServer) -> None:
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)
 
-    def duties(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[Duty]:
         if self._acme is not None:
             yield self._acme
 
@@ -101,11 +102,11 @@ class Tls(Part):
         if (acme := self._acme) is None:
             return
         yield counter("aspen_acme_orders", "ACME orders that this node attempted as the leader.", acme.orders)
-        yield counter("aspen_acme_order_failures", "Those of them that failed.", acme.failures)
-        meaning = "1 if the cluster's last ACME order failed and its certificate is still needed."
-        yield gauge("aspen_acme_last_order_failed", meaning, acme.last_order_failed)
-        meaning = "Names in this node's domains for which it serves no certificate from the CA."
-        yield gauge("aspen_acme_uncovered_names", meaning, len(self._uncovered_names()))
+        yield counter("aspen_acme_order_failures", "ACME orders of this node that failed.", acme.failures)
+        help_text = "1 if the cluster's last ACME order failed and its certificate is still needed."
+        yield gauge("aspen_acme_last_order_failed", help_text, acme.last_order_failed)
+        help_text = "Names in this node's domains for which it serves no certificate from the CA."
+        yield gauge("aspen_acme_uncovered_names", help_text, len(self._uncovered_names()))
 
     def checks(self) -> Iterator[Check]:
         validity = check_certificate(self.certificates, self.node.now_s())
@@ -125,54 +126,63 @@ class Tls(Part):
         elif uncovered := self._uncovered_names():
             yield f"the certificate doesn't cover {', '.join(uncovered)}"
         if self._acme.last_order_failed:
-            yield "the last ACME order failed: search the leader's log for `no certificate`"
+            yield "the last ACME order failed: search the leader's log for `acme_order_failed`"
         requests = self._requests()
-        own = requests[self.node.node_id]
-        if others := [str(node_id) for node_id, each in requests.items() if each.issuer != own.issuer]:
-            yield f"the ACME CA or profile differs from that of node {', '.join(others)}"
+        own_request = requests[self.node.node_id]
+        if others := [
+            str(node_id) for node_id, request in requests.items() if request.issuer != own_request.issuer
+        ]:
+            yield f"the ACME CA or profile differs from the one configured on node {', '.join(others)}"
 
     def _uncovered_names(self) -> list[str]:
-        """The names in `domains` that the CA hasn't certified."""
+        """Return the names in `domains` that no CA-issued certificate covers."""
         if self._own_request is None or self._shared is None or self.certificates is None:
             return []
         certified = () if self._shared.is_fallback else self.certificates.bundle.names
         return [name for name in self._own_request.names if name not in certified]
 
     def _requests(self) -> dict[int, WantedCertificate]:
-        """The certificates that the members ask for, sorted by node id. Older versions don't publish one."""
+        """Return the members' certificate requests, sorted by node ID. Older versions don't publish one."""
         node = self.node
         node_ids = [member.node_id for member in node.consensus.roster.members]
         requests = {node_id: process_of(node.settings, node_id).certificate for node_id in node_ids}
-        requests[node.node_id] = self._own_request  # the published one may predate a restart
-        return {node_id: each for node_id, each in sorted(requests.items()) if each is not None}
+        requests[node.node_id] = self._own_request  # The published request may predate a restart.
+        return {node_id: request for node_id, request in sorted(requests.items()) if request is not None}
 
 
-def _own_names(config: ClusterBootstrapConfig) -> list[str]:
-    """Names for a self-signed certificate, if none are configured."""
-    given = [config.https_host, config.encrypted_dns_host]
-    return ["localhost", "127.0.0.1", "::1", *(host for host in given if host not in ("", "0.0.0.0", "::"))]  # noqa: S104
+def _default_names(config: ClusterBootstrapConfig) -> list[str]:
+    """Return the default names for a self-signed certificate."""
+    hosts = [config.https_host, config.encrypted_dns_host]
+    return ["localhost", "127.0.0.1", "::1", *(host for host in hosts if host not in ("", "0.0.0.0", "::"))]  # noqa: S104
 
 
 def check_certificate(certificates: Certificates | None, wall_s: float) -> Check:
-    """The certificate of HTTPS, DoT and DoQ. For short-lived ones the warning comes later."""
+    """Check the expiry of the TLS certificate. The warning threshold is lower for short-lived
+    certificates."""
     name = "certificate"
     if certificates is None:
         return Check(name)
     bundle = certificates.bundle
-    left_s = bundle.not_after_s - wall_s
-    if left_s <= 0:
-        return Check(name, HealthState.UNHEALTHY, f"the certificate expired {-left_s / 86_400:.1f} days ago")
-    life_s = bundle.not_after_s - bundle.not_before_s
-    if left_s < min(limits.CERTIFICATE_WARN_S, life_s * limits.CERTIFICATE_WARN_PART):
-        return Check(name, HealthState.DEGRADED, f"the certificate expires in {left_s / 86_400:.1f} days")
+    remaining_s = bundle.not_after_s - wall_s
+    if remaining_s <= 0:
+        return Check(
+            name, HealthState.UNHEALTHY, f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
+        )
+    lifetime_s = bundle.not_after_s - bundle.not_before_s
+    if remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_PART):
+        return Check(
+            name, HealthState.DEGRADED, f"the certificate expires in {remaining_s / 86_400:.1f} days"
+        )
     return Check(name)
 
 
 class AcmeRecords:
-    """Answers DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones: `acme.ChallengeRecords`."""
+    """Publishes DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones. See `acme.ChallengeRecords`."""
 
     def __init__(self, changes: PlainChanges, servers: ServersByDns) -> None:
-        self._author, self._zones, self._servers = ZoneAuthor(changes), changes.zones, servers
+        self._author = ZoneAuthor(changes)
+        self._zones = changes.zones
+        self._servers = servers
 
     async def add(self, name: str, text: str) -> None:
         await self._change("add", name, text)
@@ -181,7 +191,10 @@ class AcmeRecords:
         await self._change("delete", name, text)
 
     async def lacking(self, name: str, text: str) -> list[str]:
-        """Servers that can't be asked from here aren't waited for: the authority may reach them."""
+        """Return the zone's nameservers that don't serve the challenge record yet.
+
+        Servers that we can't query are not included, because the CA may still be able to reach them.
+        """
         owner = name_from_text(f"_acme-challenge.{name}.")
         if (apex := self._apex(owner)) is None:
             return []
@@ -189,8 +202,10 @@ class AcmeRecords:
             answers = await self._servers.texts(apex, owner)
         except NetworkError:
             return []
-        wanted = bytes((len(text),)) + text.encode()
-        return [each.server for each in answers if not each.failure and wanted not in each.rdatas]
+        expected_rdata = bytes((len(text),)) + text.encode()
+        return [
+            answer.server for answer in answers if not answer.failure and expected_rdata not in answer.rdatas
+        ]
 
     def _apex(self, owner: bytes) -> bytes | None:
         zone = self._zones.find(owner)
@@ -199,7 +214,9 @@ class AcmeRecords:
     async def _change(self, op: Literal["add", "delete"], name: str, text: str) -> None:
         owner = f"_acme-challenge.{name}."
         if (apex := self._apex(name_from_text(owner))) is None:
-            raise CertificateError(f"{name} is in none of the cluster's zones, so dns-01 can't prove it")
+            raise CertificateError(
+                f"{name} is not in any of the cluster's zones, so dns-01 can't validate it"
+            )
         try:
             await self._author.change(apex, [RecordChange(op, owner, "TXT", (text,), ttl=0)])
         except ZoneError as error:
@@ -207,14 +224,16 @@ class AcmeRecords:
 
 
 class EncryptedDns(Part):
-    """DNS over TLS and DNS over QUIC, if there is a certificate."""
+    """Serves DNS over TLS and DNS over QUIC, if a certificate is configured."""
 
     def __init__(self, node: NodeBase, dns: NodeDns, tls: Tls) -> None:
         super().__init__(node)
-        self._dns, self._tls = dns, tls
+        self._dns = dns
+        self._tls = tls
 
     async def start(self) -> None:
-        https, certificates = self._tls.config, self._tls.certificates
+        https = self._tls.config
+        certificates = self._tls.certificates
         if https is not None and certificates is not None:
             if https.enable_dot:
                 self._start_dot(https.dot_port, certificates)
@@ -222,7 +241,8 @@ class EncryptedDns(Part):
                 self._start_doq(https.doq_port, certificates)
 
     def _start_dot(self, port: int, certificates: Certificates) -> None:
-        host, dns = self.node.config.encrypted_dns_host, self._dns
+        host = self.node.config.encrypted_dns_host
+        dns = self._dns
         try:
             sock = self.node.sockets.stream("dot") or bind_tcp(host, port)
         except OSError as error:
@@ -230,7 +250,7 @@ class EncryptedDns(Part):
         dot = TcpServer(dns.view, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.opened.push_async_callback(dot.close)
-        # Clients of RFC 7858 need name no ALPN; DNS is all that is spoken here.
+        # RFC 7858 doesn't require clients to send ALPN, and this port serves nothing but DNS, so ignore it.
         listener = TlsListener(
             lambda: certificates.context(_DOT),
             lambda _alpn: dot.new_connection(),
@@ -240,16 +260,17 @@ class EncryptedDns(Part):
         listener.start(sock)
 
     def _start_doq(self, port: int, certificates: Certificates) -> None:
-        host, dns = self.node.config.encrypted_dns_host, self._dns
+        host = self.node.config.encrypted_dns_host
+        dns = self._dns
         try:
-            given = self.node.sockets.datagram("doq")
-            (sock,) = adopt_udp(given, 1) if given else bind_udp(host, port, 1)
+            inherited = self.node.sockets.datagram("doq")
+            (sock,) = adopt_udp(inherited, 1) if inherited else bind_udp(host, port, 1)
         except OSError as error:
             raise ConfigError(f"DoQ can't bind {host}:{port}: {error}") from None
         answers = MessageAnswers(dns.view, Padding.EDNS, defer=dns.defer)
         dns.add_transport("quic", answers)
-        # A key of its own: were it the endpoint's, this port could be asked for the tokens that end the
-        # connections between nodes (RFC 9000 §21.11).
+        # Derive a separate key. With the node's own key, this port could be used to obtain the stateless
+        # reset tokens of node-to-node connections (RFC 9000 §21.11).
         seed = blake3.blake3(self.node.identity.seed, derive_key_context=_RESET_CONTEXT).digest()
         doq = DoqServer(answers, certificates, Identity.from_seed(seed))
         self.opened.callback(doq.stop)

@@ -1,4 +1,5 @@
-"""Authored and followed zones, and the signing of zones and origins: routes, duties, metrics and checks."""
+"""Primary zones, secondary zones and DNSSEC: their routes, periodic leader tasks, metrics and health
+checks."""
 
 from __future__ import annotations
 
@@ -82,17 +83,20 @@ class Zones(Part):
         search = Search(node.proposer, powerdns.zone_search, node.zones, node.kv, node.packets)
         http.router.add({SEARCH: search.get})
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
-        add_dry_runs(http.router, self._begin_trial)
+        add_dry_runs(http.router, self._start_dry_run)
         clients = ClientAddress(node.config.proxy_networks)
         dyndns = DynDns(node.signing.changes, self._aliases, http.guard.find_limited, clients)
         http.router.add({UPDATE: dyndns.update})
 
-    def _begin_trial(self) -> tuple[Trial, Router]:
-        node, router = self.node, Router()
+    def _start_dry_run(self) -> tuple[Trial, Router]:
+        """Create a dry run, and a router whose zone routes operate on it instead of on the real store."""
+        node = self.node
+        router = Router()
         check = ProposalCheck(node.store).check
         trial = Trial(node.store, node.proposer, check, node.clock.wall_ms)
-        store, zones = trial.store, LmdbZones(trial.store)
-        changes = ZoneChanges(trial, zones, Box(node.cookies), node.now_s)
+        store = trial.store
+        zones = LmdbZones(store)
+        changes = ZoneChanges(trial, zones, Box(node.cluster_secrets), node.now_s)
         signing = ZoneSecurity(changes, {}, node.signing.others)
         aliases = Aliases(LmdbSettings(store), trial, self._aliases.view)
         ZoneRoutes(trial, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
@@ -100,13 +104,15 @@ class Zones(Part):
 
     def _notify(self, apex: bytes) -> None:
         if self._dns is None:
-            raise InputError("this node doesn't serve DNS: ask one that does")
+            raise InputError("this node doesn't serve DNS: send the request to one that does")
         self._dns.notifier.notify_now(apex)
 
-    def duties(self) -> Iterator[Duty]:
-        node, dns = self.node, self._dns
+    def leader_tasks(self) -> Iterator[Duty]:
+        node = self.node
+        dns = self._dns
         clock = node.cluster_clock
-        # Signatures made at a disputed time might not validate, and a jump must not shorten a rollover.
+        # Signatures created while the time is disputed might not validate, and a clock jump must not shorten
+        # a key rollover.
         yield ConditionalDuty(
             node.signing.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
         )
@@ -119,12 +125,12 @@ class Zones(Part):
         yield CatalogDuty(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
         yield AliasDuty(self._aliases, ZoneAuthor(node.zone_changes))
 
-    def _not_renewed(self) -> int:
+    def _renewal_failures(self) -> int:
         return self.node.signing.renewal.failed if self.node.consensus.is_leader else 0
 
     def checks(self) -> Iterator[Check]:
         without_keys = () if self._dns is None else self._dns.view.online.without_keys()
-        yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._not_renewed())
+        yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
         yield check_followed(self.node.zones, self.node.clock.wall_ms())
 
     def metrics(self) -> Iterator[Metric]:
@@ -132,81 +138,96 @@ class Zones(Part):
         presigned = node.zones.presigned(followed=False).values()
         origins = 0 if self._dns is None else len(self._dns.view.online.zones)
         signed = len(node.zones.signed()) + len(presigned) + origins
-        yield gauge("aspen_zones_signed", "Zones and origins signed with DNSSEC.", signed)
-        meaning = "When the first signature of a presigned zone expires, in seconds since 1970, or +Inf."
-        first_s = min((each.expires_s for each in presigned), default=math.inf)
-        yield gauge("aspen_zones_presigned_not_after_timestamp_seconds", meaning, first_s)
-        meaning = "Signed zones whose signatures the leader couldn't renew; 0 on other nodes."
-        yield gauge("aspen_zones_not_renewed", meaning, self._not_renewed())
+        yield gauge("aspen_zones_signed", "Zones and pkarr origins signed with DNSSEC.", signed)
+        help_text = "Unix time of the earliest signature expiry in a presigned zone, or +Inf."
+        first_s = min((zone.expires_s for zone in presigned), default=math.inf)
+        yield gauge("aspen_zones_presigned_not_after_timestamp_seconds", help_text, first_s)
+        help_text = "Signed zones whose signatures the leader couldn't renew; 0 on other nodes."
+        yield gauge("aspen_zones_not_renewed", help_text, self._renewal_failures())
         yield gauge(
             "aspen_zones_waiting_for_ds",
-            "Signed zones whose parent has to exchange or remove the DS, or has lost it; 0 on other nodes.",
+            "Signed zones waiting for the parent to replace, remove or restore the DS (leader only).",
             node.signing.rollovers.waiting if node.consensus.is_leader else 0,
         )
-        yield gauge("aspen_zones", "Authored zones, enabled or not.", node.zones.count())
-        yield from _followed(node.zones.followed(), node.now_s())
-        yield counters("aspen_zone_refreshes", "Refreshes by this node.", "result", self._refresher.results)
+        yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
+        yield from _secondary_zone_metrics(node.zones.followed(), node.now_s())
+        help_text = "Secondary zone refreshes by this node, by result."
+        yield counters("aspen_zone_refreshes", help_text, "result", self._refresher.results)
 
 
 def check_signatures(
     zones: LmdbZones, wall_s: float, without_keys: Sequence[bytes], not_renewed: int
 ) -> Check:
-    """Those of zones that another server has signed, which Aspen can't renew; of origins whose keys this node
-    can't open; and of as many zones as this node should have renewed and couldn't."""
+    """Check for DNSSEC signatures that can't be created or are about to expire.
+
+    `without_keys` lists the pkarr origins whose keys this node can't decrypt, and `not_renewed` counts the
+    zones that it failed to re-sign. Presigned zones are checked for expiry, because Aspen can't renew them.
+    """
     name = "signatures"
     if without_keys:
-        reason = f"this node can't open the keys of {name_to_text(without_keys[0])}, which sign its answers"
+        reason = f"this node can't decrypt the DNSSEC keys of {name_to_text(without_keys[0])}"
         return Check(name, HealthState.DEGRADED, reason)
     if not_renewed:
         zones_text = "a zone" if not_renewed == 1 else f"{not_renewed} zones"
-        reason = f"signatures of {zones_text} can't be renewed: this node's log says why"
+        reason = f"signatures of {zones_text} can't be renewed: see this node's log"
         return Check(name, HealthState.DEGRADED, reason)
     try:
         presigned = zones.presigned(followed=False)
     except (StorageError, lmdb.Error):
-        return Check(name)  # between two environments
+        return Check(name)  # The store is switching to a new LMDB environment.
     if not presigned:
         return Check(name)
-    apex, first = min(presigned.items(), key=lambda each: each[1].expires_s)
-    left_s = first.expires_s - wall_s
-    if left_s <= 0:
+    apex, first = min(presigned.items(), key=lambda item: item[1].expires_s)
+    remaining_s = first.expires_s - wall_s
+    if remaining_s <= 0:
         reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
         return Check(name, HealthState.UNHEALTHY, reason)
-    if left_s < limits.DNSSEC_WARN_S:
-        reason = f"signatures of {name_to_text(apex)} expire in {left_s / 86_400:.1f} days: import it again"
+    if remaining_s < limits.DNSSEC_WARN_S:
+        reason = (
+            f"signatures of {name_to_text(apex)} expire in {remaining_s / 86_400:.1f} days: import it again"
+        )
         return Check(name, HealthState.DEGRADED, reason)
     return Check(name)
 
 
 def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
-    """Zones of other servers whose last refresh failed, or is overdue because it doesn't end. Even an expired
-    one is no fault of this node, which serves all others."""
+    """Check for secondary zones whose last refresh failed or is overdue.
+
+    Even an expired zone only makes the node degraded: it isn't this node's fault, and other zones are served.
+    """
     name = "followed"
     try:
-        failed = [zone for zone in zones.followed() if zone.state.error or _late_at_ms(zone) < wall_ms]
+        failed = [zone for zone in zones.followed() if zone.state.error or _overdue_at_ms(zone) < wall_ms]
     except (StorageError, lmdb.Error):
-        return Check(name)  # between two environments
+        return Check(name)  # The store is switching to a new LMDB environment.
     if not failed:
         return Check(name)
-    failed.sort(key=lambda zone: not zone.expired)
-    shown = [name_to_text(each.apex) + " (expired)" * each.expired for each in failed[: limits.HEALTH_ZONES]]
-    if len(failed) > len(shown):
-        shown.append(f"and {len(failed) - len(shown)} more")
-    return Check(name, HealthState.DEGRADED, f"not refreshed, `aspen zone show` says why: {', '.join(shown)}")
+    failed.sort(key=lambda zone: not zone.expired)  # List expired zones first.
+    listed = []
+    for zone in failed[: limits.HEALTH_ZONES]:
+        suffix = " (expired)" if zone.expired else ""
+        listed.append(name_to_text(zone.apex) + suffix)
+    if len(failed) > len(listed):
+        listed.append(f"and {len(failed) - len(listed)} more")
+    reason = f"secondary zones not refreshed (see `aspen zone show`): {', '.join(listed)}"
+    return Check(name, HealthState.DEGRADED, reason)
 
 
-def _late_at_ms(zone: FollowedZone) -> int:
+def _overdue_at_ms(zone: FollowedZone) -> int:
     state = zone.state
     return state.refreshed_at_ms + 1_000 * (state.refresh_s + state.retry_s) + limits.ZONE_REFRESH_LATE_MS
 
 
-def _followed(zones: Sequence[FollowedZone], now_s: float) -> Iterator[Metric]:
+def _secondary_zone_metrics(zones: Sequence[FollowedZone], now_s: float) -> Iterator[Metric]:
     failing = sum(bool(zone.state.error) for zone in zones)
-    yield gauge("aspen_zones_followed", "Zones that follow other servers.", len(zones))
-    yield gauge("aspen_zones_followed_failing", "… whose last refresh failed.", failing)
-    yield gauge("aspen_zones_followed_expired", "… that aren't served.", sum(zone.expired for zone in zones))
-    meaning = "Time since a primary confirmed a copy."
-    ages = GaugeMetricFamily("aspen_zones_followed_age_seconds", meaning, labels=["zone", "primaries"])
+    expired = sum(zone.expired for zone in zones)
+    yield gauge("aspen_zones_followed", "Secondary zones.", len(zones))
+    yield gauge("aspen_zones_followed_failing", "Secondary zones whose last refresh failed.", failing)
+    yield gauge(
+        "aspen_zones_followed_expired", "Secondary zones that have expired and aren't served.", expired
+    )
+    help_text = "Time since the last successful refresh of a secondary zone."
+    ages = GaugeMetricFamily("aspen_zones_followed_age_seconds", help_text, labels=["zone", "primaries"])
     oldest = nsmallest(limits.METRICS_FOLLOWED_ZONES, zones, key=lambda zone: zone.state.refreshed_at_ms)
     for zone in oldest:
         age_s = max(0.0, now_s - zone.state.refreshed_at_ms / 1_000)

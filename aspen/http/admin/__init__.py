@@ -1,1 +1,1 @@
-"""Routes for operators: health, metrics, the cluster, backups, the dashboard."""
+"""Routes for operators: health, metrics, cluster administration, backups and the dashboard."""

@@ -1,8 +1,8 @@
-"""Admin routes that show the cluster and change it: `/v1/cluster/…`, `/v1/peers` and `/cluster-ticket`.
+"""Admin routes that inspect and change the cluster: `/v1/cluster/…`, `/v1/peers` and `/cluster-ticket`.
 
-Bodies are JSON objects. The answer to a change is the cluster's status after it, as this node sees it. Every
-member accepts changes, not only the leader. After the error `outcome_unknown` the change may have been made,
-after all others it was not.
+Request bodies are JSON objects. Any member accepts changes, not only the leader, and responds with its view
+of the cluster's status after the change. After an `outcome_unknown` error the change may have been applied;
+after any other error it has not.
 """
 
 from __future__ import annotations
@@ -34,29 +34,29 @@ Targets = list[TargetGroup]
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
 TimeoutMs = Annotated[int, msgspec.Meta(ge=0, le=limits.CONTROL_MAX_MS)]
 Founder = tuple[int, bytes, tuple[Address, ...]]
-"""Node id, endpoint id and addresses."""
+"""The node ID, endpoint ID and addresses of an initial member of a new cluster."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
     node_id: int
     endpoint_id: str
-    """z-base-32."""
+    """The member's public key, in z-base-32."""
     role: str
     """`voter` or `learner`."""
     addresses: tuple[str, ...]
-    """`host:port` of its QUIC endpoint."""
+    """The `host:port` addresses of the member's QUIC endpoint."""
     reachable: bool = True
-    """Whether the node asked receives messages from it."""
+    """Whether the responding node is receiving messages from this member."""
     dashboard: str = ""
-    """URL of its dashboard; empty if only its own machine can reach it."""
+    """The URL of the member's dashboard, or empty if it is reachable only locally."""
     name: str = ""
-    """The setting `node_name`, or its host's name. Empty if it has never run a version after 0.1.0."""
+    """The member's `node_name` or host name. Empty if it has never run a version later than 0.1.0."""
     version: str = ""
-    """The version it runs, or ran when it was last heard. Empty if that is 0.1.0, or not known yet."""
+    """The version that the member runs, or ran when last reachable. Empty for 0.1.0 or if not yet known."""
     disk_fault: str = ""
-    """`full` or `stalled` while it reports that it can't write to its disk; otherwise empty."""
+    """`full` or `stalled` while the member reports that it can't write to disk; otherwise empty."""
     diverged: bool = False
-    """Whether its data differed from that of the majority in the latest state hash check."""
+    """Whether the member's data differed from the majority's in the latest state hash check."""
     heard: Annotated[bool, DEPRECATED] = True
 
     def __post_init__(self) -> None:
@@ -64,7 +64,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 
 class DnsStatus(msgspec.Struct, frozen=True):
-    """Where this node answers DNS."""
+    """The pkarr origins and the address of this node's DNS server."""
 
     origins: tuple[str, ...]
     port: int
@@ -76,9 +76,9 @@ class Replacement(msgspec.Struct, frozen=True):
 
     node_id: int
     by: int
-    """The learner that gets its vote; 0 while none waits for one."""
+    """The ID of the learner that will replace it, or 0 if no spare is available."""
     at_s: int
-    """Unix time."""
+    """The Unix time at which the replacement is due."""
     says: Annotated[str, DEPRECATED] = ""
     # This struct is also stored in a setting, whose format has no `message`. UNSET is not encoded.
     message: str | msgspec.UnsetType = msgspec.UNSET
@@ -91,11 +91,11 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     node_id: int
     endpoint_id: str
     cluster_id: str
-    """Hexadecimal; empty before the node belongs to a cluster."""
+    """The cluster ID in hexadecimal, or empty if the node is not part of a cluster yet."""
     role: str
-    """`leader`, `follower`, `candidate`, `pre_candidate`; `removed` if it is no member any more."""
+    """`leader`, `follower`, `candidate` or `pre_candidate`, or `removed` if it is no longer a member."""
     leader_id: int
-    """0 if none is known."""
+    """The node ID of the leader, or 0 if none is known."""
     term: int
     commit_index: int
     applied_index: int
@@ -104,19 +104,19 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     version: str
     members: tuple[MemberStatus, ...]
     refusals: dict[str, int]
-    """Peers this node refused since it started, by reason."""
+    """The number of peers that this node has rejected since startup, by reason."""
     dns: DnsStatus | None = None
-    """None if DNS is switched off."""
+    """None if DNS is disabled."""
     voters_reachable: int = 0
-    """Voters that the node asked receives messages from, itself included."""
+    """The number of voters that are reachable from this node, including itself."""
     failure_tolerance: int = 0
-    """Failure tolerance: how many more voters may fail before writes stop; if negative, how many are missing
-    for writes. Voters with a disk fault count as failed."""
+    """How many more voters can fail before writes stop. If it is negative, that many must recover before
+    writes resume. Voters with a disk fault count as failed."""
     quorum_summary: str = ""
-    """The same in words."""
+    """The failure tolerance as a sentence."""
     replacement: Replacement | None = None
     old_data_dir: str = ""
-    """Folder with the data that this node had before it was removed and joined anew; empty without one."""
+    """The directory with this node's data from before it was removed and rejoined, or empty."""
     voters_heard: Annotated[int, DEPRECATED] = 0
     losses_borne: Annotated[int, DEPRECATED] = 0
     outlook: Annotated[str, DEPRECATED] = ""
@@ -137,11 +137,14 @@ def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
         return status()
 
     async def targets(call: Call) -> Targets:
-        now, groups = status(), []
-        for member in now.members:
-            # The dashboard and `/metrics` have the same listener.
-            own = host_of(call.request) if member.node_id == now.node_id else ""
-            if target := urlsplit(member.dashboard).netloc or own:
+        current = status()
+        groups = []
+        for member in current.members:
+            # `/metrics` is served by the same listener as the dashboard.
+            target = urlsplit(member.dashboard).netloc
+            if not target and member.node_id == current.node_id:
+                target = host_of(call.request)
+            if target:
                 labels = {"node_id": str(member.node_id), "name": member.name, "role": member.role}
                 groups.append(TargetGroup((target,), {f"__meta_aspen_{key}": labels[key] for key in labels}))
         return groups
@@ -155,11 +158,11 @@ def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
 class MemberCheck(msgspec.Struct, frozen=True):
     node_id: int
     state: str
-    """`alike`, `differs` or `silent`."""
+    """`alike` if the hash matches the most common one, `differs` if not, or `silent` if none was reported."""
     hash: str | None
-    """Hexadecimal; None if the member did not answer in time."""
+    """The hash in hexadecimal, or None if the member did not report in time."""
     reached: bool = True
-    """Whether the node asked has a connection with it."""
+    """Whether the responding node is connected to this member."""
 
 
 class CheckReport(msgspec.Struct, frozen=True):
@@ -167,7 +170,7 @@ class CheckReport(msgspec.Struct, frozen=True):
 
     index: int
     consistent: bool
-    """Whether all members answered with the same hash."""
+    """Whether all members reported the same hash."""
     members: tuple[MemberCheck, ...]
     alike: Annotated[bool, DEPRECATED] = False
 
@@ -176,7 +179,7 @@ class CheckReport(msgspec.Struct, frozen=True):
 
 
 class ClusterControl(Protocol):
-    """Makes changes. Each method raises a kind of `ControlPlaneError`."""
+    """Changes the membership. Each method raises a subclass of `ControlPlaneError` on failure."""
 
     async def found(self, members: Sequence[Founder]) -> None: ...
 
@@ -194,7 +197,7 @@ class ClusterControl(Protocol):
 
 
 class LocalNode(Protocol):
-    """Operations on the node asked."""
+    """Operations on the node that received the request."""
 
     def founder(self) -> Founder: ...
 
@@ -203,28 +206,28 @@ class LocalNode(Protocol):
         ...
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
-        """Compare the state of all members. An `index` continues an earlier comparison."""
+        """Run a state hash check. Pass an `index` to keep waiting for an earlier check."""
         ...
 
 
 class _Member(msgspec.Struct, forbid_unknown_fields=True):
     node_id: NodeId
     endpoint_id: str
-    """z-base-32 or hexadecimal."""
+    """The member's public key, in z-base-32 or hexadecimal."""
     addresses: list[str] = []
-    """`host:port`, of its QUIC endpoint."""
+    """The `host:port` addresses of the member's QUIC endpoint."""
 
     def read(self) -> Founder:
         try:
             endpoint_id = parse_endpoint_id(self.endpoint_id)
         except errors.IdentityError as error:
             raise errors.HttpError(400, "invalid_request", f"node {self.node_id}: {error}") from None
-        return self.node_id, endpoint_id, tuple(map(_address, self.addresses))
+        return self.node_id, endpoint_id, tuple(map(_parse_address, self.addresses))
 
 
 class _Init(msgspec.Struct, forbid_unknown_fields=True):
     members: list[_Member] = []
-    """The other founding members."""
+    """The other initial members."""
 
 
 class _AddLearner(_Member, forbid_unknown_fields=True):
@@ -247,7 +250,7 @@ class _Nothing(msgspec.Struct, forbid_unknown_fields=True):
 
 class _Check(_Nothing, forbid_unknown_fields=True):
     index: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
-    """From an earlier answer: wait for the members that hadn't sent their hash."""
+    """The index from an earlier response, to keep waiting for members that had not reported."""
 
 
 class _Cut(msgspec.Struct):
@@ -261,13 +264,13 @@ def add_control(
     router: Router, control: ClusterControl, node: LocalNode, status: Callable[[], ClusterStatus]
 ) -> None:
     async def init(call: Call, body: _Init) -> ClusterStatus:
-        """Found a cluster of this node and the `members` named."""
+        """Bootstrap a cluster that consists of this node and the listed `members`."""
         others = [member.read() for member in body.members]
-        own = node.founder()
+        this_node = node.founder()
         try:
-            await control.found([own, *(member for member in others if member[:2] != own[:2])])
+            await control.found([this_node, *(member for member in others if member[:2] != this_node[:2])])
         except errors.ControlPlaneError.Timeout as error:
-            raise errors.ControlPlaneError.OutcomeUnknown(str(error)) from None  # founding goes on
+            raise errors.ControlPlaneError.OutcomeUnknown(str(error)) from None  # The bootstrap continues.
         return status()
 
     async def add_learner(call: Call, body: _AddLearner) -> ClusterStatus:
@@ -292,8 +295,8 @@ def add_control(
 
     async def snapshot(call: Call, _body: _Nothing) -> _Cut:
         first_index = await node.compact()
-        now = status()
-        return _Cut(now.node_id, now.applied_index, first_index)
+        current = status()
+        return _Cut(current.node_id, current.applied_index, first_index)
 
     async def check(call: Call, body: _Check) -> CheckReport:
         return await node.check(body.timeout_ms, body.index)
@@ -305,7 +308,7 @@ def add_control(
     )
 
 
-def _address(text_untrusted: str) -> Address:
+def _parse_address(text_untrusted: str) -> Address:
     host, _, port = text_untrusted.rpartition(":")
     if not host or not (port.isascii() and port.isdigit()) or not 0 < int(port) < 65_536:
         raise errors.HttpError(400, "invalid_request", f"not a host:port address: {text_untrusted[:80]!r}")
@@ -313,11 +316,11 @@ def _address(text_untrusted: str) -> Address:
 
 
 class Rotated(msgspec.Struct, frozen=True):
-    """The members accept the node's next key. The node now restarts with it."""
+    """The members have accepted the node's new key, and the node is restarting with it."""
 
     node_id: int
     old_endpoint_id: str
-    """z-base-32."""
+    """The previous public key, in z-base-32."""
     new_endpoint_id: str
     was: Annotated[str, DEPRECATED] = ""
     becomes: Annotated[str, DEPRECATED] = ""
@@ -331,58 +334,58 @@ class _Rotate(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def add_rotation(router: Router, rotate: Callable[[int], Awaitable[Rotated]]) -> None:
-    """`rotate` has so many milliseconds. It raises a kind of `ControlPlaneError`."""
+    """Add the key rotation route. `rotate` takes a timeout in milliseconds and raises `ControlPlaneError`."""
 
-    async def post(call: Call, wanted: _Rotate) -> Rotated:
-        return await rotate(wanted.timeout_ms)
+    async def post(call: Call, body: _Rotate) -> Rotated:
+        return await rotate(body.timeout_ms)
 
     router.add({declared.ROTATE: post})
 
 
 class PeerAddress(msgspec.Struct, frozen=True):
     address: str
-    """`host:port`."""
+    """The address as `host:port`."""
     source: str
     """The most trusted of `sources`."""
     sources: tuple[str, ...]
-    """`connected`, `inbound`, `manual`, `membership`, `gossip`, …"""
+    """How the address was learned: `connected`, `inbound`, `manual`, `membership`, `gossip` and so on."""
     age_ms: int
-    """Since a source last named it."""
+    """The time since a source last reported the address."""
 
 
 class PeerConnection(msgspec.Struct, frozen=True):
     protocol: str
     dialled: bool
-    """By this node rather than by the peer."""
+    """Whether this node opened the connection, rather than the peer."""
     address: str
-    """`host:port`, or the URL of the relay."""
+    """The peer's `host:port`, or the URL of the NAT relay."""
     rtt_ms: float
     age_ms: int
     tcp: bool = False
-    """Whether this node's Raft messages go over a TCP connection beside it."""
+    """Whether this node sends its Raft messages over an accompanying TCP connection."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """A node other than this one."""
+    """The status of another node."""
 
     endpoint_id: str
-    """z-base-32."""
+    """The peer's public key, in z-base-32."""
     node_id: int
-    """0 if it is unknown, or the node has none yet."""
+    """The peer's node ID, or 0 if it is unknown or not yet assigned."""
     member: bool
     path: str
-    """`direct`; `relay` if all connections go through one; `none` without a connection."""
+    """`direct`, `relay` if all connections use a NAT relay, or `none` if there is no connection."""
     addresses: tuple[PeerAddress, ...]
     connections: tuple[PeerConnection, ...]
     announced_ms_ago: int
-    """Since its last announcement by gossip; -1 if there is none."""
+    """The time since the peer's last gossip announcement, or -1 if there has been none."""
 
 
 class PeersStatus(msgspec.Struct, frozen=True):
     endpoint_id: str
-    """This node's."""
+    """This node's public key."""
     neighbours: int
-    """Nodes that this one exchanges gossip with."""
+    """The number of this node's direct gossip peers."""
     refused: dict[str, int]
     """Rejected announcements by reason."""
     peers: tuple[PeerStatus, ...]
@@ -390,7 +393,7 @@ class PeersStatus(msgspec.Struct, frozen=True):
 
 class TicketAnswer(msgspec.Struct, frozen=True):
     ticket: str
-    """It names the cluster and some of its nodes. Only a signed one is secret."""
+    """Identifies the cluster and some of its nodes. Only a signed ticket must be kept secret."""
     expires_at_s: int | None = None
     """Unix time at which a signed ticket expires."""
 
@@ -399,19 +402,20 @@ class PeersView(Protocol):
     def peers(self) -> PeersStatus: ...
 
     def ticket(self) -> str:
-        """Raises `TicketError` if the node belongs to no cluster."""
+        """Return a plain ticket. Raises `TicketError` if the node is not part of a cluster."""
         ...
 
     def signed_ticket(self, life_s: int) -> tuple[str, int]:
-        """A ticket whose holder may join, and its expiry as Unix time. Raises `TicketError`."""
+        """Return a ticket that authorizes joining, and its expiry as a Unix time. Raises `TicketError`."""
         ...
 
 
 def add_peers(router: Router, view: PeersView) -> None:
     async def ticket(call: Call) -> TicketAnswer:
-        life_s, signed = call.query.get("ttl"), call.query.get("signed")
+        life_s = call.query.get("ttl")
+        signed = call.query.get("signed")
         if life_s is not None and not signed:
-            raise bad_query("ttl is for signed tickets; a plain one doesn't expire")
+            raise bad_query("ttl applies only to signed tickets; a plain ticket doesn't expire")
         try:
             if signed:
                 return TicketAnswer(*view.signed_ticket(life_s or limits.TICKET_LIFE_S))
@@ -430,51 +434,55 @@ class Wanted(msgspec.Struct, forbid_unknown_fields=True):
         limits.PROFILE_DEFAULT_MS / 1000
     )
     node_id: NodeId | None = None
-    """The member to profile; by default the node asked."""
+    """The member to profile. Defaults to the node that receives the request."""
 
 
 def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable[Profile]]) -> None:
-    """`profile` measures a member (None: the node asked) for so many seconds. It raises `HttpError` or
-    `ControlPlaneError`."""
+    """Add the profiling route.
 
-    async def post(call: Call, wanted: Wanted) -> Profile:
+    `profile` takes a node ID (None for this node) and a duration in seconds. It raises `HttpError` or
+    `ControlPlaneError`.
+    """
+
+    async def post(call: Call, body: Wanted) -> Profile:
         with streaming(call.request, StreamSignal()):
-            result = await profile(wanted.node_id, wanted.seconds)
+            result = await profile(body.node_id, body.seconds)
         return msgspec.structs.replace(result, sampling_rounds=result.looks)
 
     router.add({declared.PROFILE: post})
 
 
 def add_backup(router: Router, stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
-    """`stream` makes a backup. An error before its first bytes becomes the answer."""
+    """Add the backup route. If `stream` fails before yielding any data, the client gets an error response."""
 
     async def get(call: Call) -> web.StreamResponse:
         exchange = exchange_of(call.request)
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.answer_headers}
         if call.request.method == "HEAD":
             return web.Response(headers=headers)
-        pieces, signal = stream(), StreamSignal()
+        chunks = stream()
+        signal = StreamSignal()
         try:
-            first = await anext(pieces)
+            first = await anext(chunks)
             with streaming(call.request, signal):
                 response = web.StreamResponse(headers=headers)
                 try:
                     await response.prepare(call.request)
                     await response.write(first)
-                    async for piece in pieces:
+                    async for chunk in chunks:
                         if signal.ended:
                             exchange.abort()
                             break
-                        await response.write(piece)
+                        await response.write(chunk)
                 except ConnectionError:
-                    log.info("backup: the client is gone")
+                    log.info("backup_client_disconnected")
                 except errors.InvariantViolation:
                     raise
                 except errors.AspenError as error:
-                    log.warning("backup broken off", reason=str(error))
+                    log.warning("backup_aborted", reason=str(error))
                     exchange.abort()
                 return response
         finally:
-            await pieces.aclose()
+            await chunks.aclose()
 
     router.add({declared.BACKUP: get})

@@ -1,10 +1,12 @@
-"""Health of a node, for monitoring and load balancers, and its metrics.
+"""Health and metrics routes, for monitoring systems and load balancers.
 
-- `/healthz`: is this process alive? 503 means that it must be restarted.
-- `/readyz`: should it get requests now? 503 means that they should go to another node. `?for=dns` asks about
-  DNS only, which a node also answers without a connection to the others.
-- `/health`: must an operator act? 503 (`unhealthy`) means now, `degraded` soon. The answer lists all checks.
-- `/metrics`: Prometheus' text format. An admin route; the others are public, without details about data.
+- `/healthz` is the liveness probe. A 503 means that the process should be restarted.
+- `/readyz` is the readiness probe. A 503 means that requests should go to another node. With `?for=dns` it
+  considers only DNS, which a node keeps answering even when it is cut off from the cluster.
+- `/health` lists all checks. `unhealthy` (503) needs attention now, and `degraded` needs it soon.
+- `/metrics` serves the Prometheus text format.
+
+Only `/metrics` is an admin route. The others are public and reveal no details about stored data.
 """
 
 from __future__ import annotations
@@ -25,12 +27,12 @@ from aspen.operations import admin as declared
 class HealthState(StrEnum):
     HEALTHY = "healthy"
     DEGRADED = "degraded"
-    """It serves, but an operator should look."""
+    """The node is serving, but an operator should investigate."""
     UNHEALTHY = "unhealthy"
-    """Something doesn't work or soon won't."""
+    """Something has failed or is about to."""
 
 
-_ORDER: Final = tuple(HealthState)
+_SEVERITY_ORDER: Final = tuple(HealthState)
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -39,22 +41,24 @@ class Check(msgspec.Struct, frozen=True):
     name: str
     status: HealthState = HealthState.HEALTHY
     reason: str = ""
-    """What is wrong, with figures; empty if nothing is."""
+    """A description of the problem, or empty if the check passed."""
 
 
 class Health(msgspec.Struct, frozen=True):
     checks: tuple[Check, ...] = ()
     alive: bool = True
-    """Event loop, writer thread and DNS workers respond."""
+    """Whether the event loop, the writer thread and the DNS workers are responsive."""
     answers: bool = True
-    """DNS is answered, possibly from old data."""
+    """Whether DNS queries are answered, possibly from stale data."""
     ready: bool = True
-    """The node knows a leader and its data is up to date."""
+    """Whether the node knows a leader and its data is up to date."""
 
     @property
     def state(self) -> HealthState:
         """The worst state of all checks."""
-        return max((check.status for check in self.checks), key=_ORDER.index, default=HealthState.HEALTHY)
+        return max(
+            (check.status for check in self.checks), key=_SEVERITY_ORDER.index, default=HealthState.HEALTHY
+        )
 
     @property
     def reasons(self) -> tuple[str, ...]:
@@ -62,7 +66,7 @@ class Health(msgspec.Struct, frozen=True):
 
 
 class Well(msgspec.Struct):
-    """The answer of `/healthz` and `/readyz`. A 503 also has `error` and `reason`."""
+    """The response of `/healthz` and `/readyz`. A 503 also includes `error` and `reason`."""
 
     status: HealthState
     ready: bool
@@ -70,37 +74,38 @@ class Well(msgspec.Struct):
 
 
 class Checked(Well):
-    """The answer of `/health`. A 503 also has `error` and `reason`."""
+    """The response of `/health`. A 503 also includes `error` and `reason`."""
 
     checks: tuple[Check, ...]
 
 
-def add_health(router: Router, look: Callable[[], Health]) -> None:
+def add_health(router: Router, get_health: Callable[[], Health]) -> None:
     async def healthz(call: Call) -> web.StreamResponse:
-        health = look()
-        return _answer(health, health.alive, "unhealthy")
+        health = get_health()
+        return _health_response(health, health.alive, "unhealthy")
 
     async def readyz(call: Call) -> web.StreamResponse:
-        health = look()
-        well = health.answers if call.query.get("for") == "dns" else health.ready
-        return _answer(health, well, "not_ready")
+        health = get_health()
+        is_ok = health.answers if call.query.get("for") == "dns" else health.ready
+        return _health_response(health, is_ok, "not_ready")
 
     async def checks(call: Call) -> web.StreamResponse:
-        health = look()
-        well = health.state is not HealthState.UNHEALTHY
-        return _answer(health, well, "unhealthy", checks=health.checks)
+        health = get_health()
+        is_ok = health.state is not HealthState.UNHEALTHY
+        return _health_response(health, is_ok, "unhealthy", checks=health.checks)
 
-    healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")  # iroh-dns-server's
+    # iroh-dns-server serves its health check at this path.
+    healthcheck = msgspec.structs.replace(declared.HEALTHZ, route="GET /healthcheck")
     router.add(
         {declared.HEALTHZ: healthz, healthcheck: healthz, declared.READYZ: readyz, declared.HEALTH: checks}
     )
 
 
-def _answer(health: Health, well: bool, code: str, **more: object) -> web.Response:
-    answer = {"status": health.state, "ready": health.ready, "reasons": health.reasons, **more}
-    if not well:
-        answer |= {"error": code, "reason": "; ".join(health.reasons) or code.replace("_", " ")}
-    return json_response(answer, status=200 if well else 503, headers={"Cache-Control": "no-store"})
+def _health_response(health: Health, is_ok: bool, code: str, **extra_fields: object) -> web.Response:
+    body = {"status": health.state, "ready": health.ready, "reasons": health.reasons, **extra_fields}
+    if not is_ok:
+        body |= {"error": code, "reason": "; ".join(health.reasons) or code.replace("_", " ")}
+    return json_response(body, status=200 if is_ok else 503, headers={"Cache-Control": "no-store"})
 
 
 def add_metrics(router: Router, render: Callable[[], bytes]) -> None:

@@ -1,9 +1,9 @@
-"""The dashboard, `/ui`: static files.
+"""Serves the dashboard's static files under `/ui`.
 
-They are read once at the start, so a path can't reach any other file. They contain no secrets and are served
-without the admin token; the page asks for the token to get its data. The content security policy limits the
-page to its own origin and forbids inline scripts and styles, and Trusted Types keep text of records and keys
-from becoming markup.
+The files are read once at startup, so no request path can reach any other file. They contain no secrets and
+are served without authentication; the page prompts for a token to fetch its data. The content security policy
+restricts the page to its own origin and forbids inline scripts and styles, and Trusted Types prevent record
+and key contents from being interpreted as markup.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.operations import Operation, PathParameter, Right
 
 INDEX: Final = "index.html"
-_TYPES: Final = {
+_MEDIA_TYPES: Final = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -33,7 +33,7 @@ POLICY: Final = (
     "require-trusted-types-for 'script'; trusted-types 'none'"
 )
 _HEADERS: Final = {
-    # Browsers revalidate each time (304), because a node of another version has another page.
+    # Browsers must revalidate every time, because an upgrade changes the files.
     "Cache-Control": "no-cache",
     "Content-Security-Policy": POLICY,
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -43,25 +43,28 @@ _HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-_SHOWN: Final = {media_type.partition(";")[0]: {"type": "string"} for media_type in _TYPES.values()}
+_RESPONSE_SCHEMAS: Final = {
+    media_type.partition(";")[0]: {"type": "string"} for media_type in _MEDIA_TYPES.values()
+}
 
 
 def add_dashboard(router: Router) -> None:
-    found: dict[str, tuple[bytes, str, str]] = {}  # content, entity tag and media type
+    files: dict[str, tuple[bytes, str, str]] = {}  # Maps each name to its content, ETag and media type.
     folder = Path(__file__).parents[2] / "ui"
     for entry in folder.rglob("*"):
-        if media_type := _TYPES.get(entry.suffix):
-            name, body = entry.relative_to(folder).as_posix(), entry.read_bytes()
-            found[name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
+        if media_type := _MEDIA_TYPES.get(entry.suffix):
+            name = entry.relative_to(folder).as_posix()
+            body = entry.read_bytes()
+            files[name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
 
     async def redirect(call: Call) -> web.StreamResponse:
-        """The links in the page are relative to `/ui/`."""
+        """Add the trailing slash, because the page's links are relative to `/ui/`."""
         return web.Response(status=308, headers={**_HEADERS, "Location": "ui/"})
 
     async def get(call: Call, name_untrusted: str) -> web.StreamResponse:
-        if (name_untrusted or INDEX) not in found:
-            raise HttpError(404, "not_found", "the dashboard doesn't have this file")
-        body, etag, media_type = found[name_untrusted or INDEX]
+        if (name_untrusted or INDEX) not in files:
+            raise HttpError(404, "not_found", "no such dashboard file")
+        body, etag, media_type = files[name_untrusted or INDEX]
         headers = {**_HEADERS, "ETag": f'"{etag}"'}
         if any(tag.value in (etag, "*") for tag in call.request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
@@ -69,15 +72,21 @@ def add_dashboard(router: Router) -> None:
 
     page = partial(Operation, right=Right.PAGE, tag="ui")
     moved = page(
-        f"GET {PATH}", "The dashboard", "It is at `/ui/`.", status=308, headers={"Location": "Where."}
+        f"GET {PATH}",
+        "Open the dashboard",
+        "A redirect to `/ui/`.",
+        status=308,
+        headers={"Location": "The dashboard's relative URL."},
     )
     file = page(
         f"GET {PATH}/{{file}}",
-        "A file of the dashboard",
+        "Get a dashboard file",
         "The file.",
-        _SHOWN,
-        {304: "The client has it.", 404: "There is no such file."},
-        in_path=(PathParameter("file", "Its name; none is the page itself.", {"enum": sorted(found)}),),
-        headers={"ETag": "Of its content."},
+        _RESPONSE_SCHEMAS,
+        {304: "The client's cached copy is current.", 404: "There is no such file."},
+        in_path=(
+            PathParameter("file", "The file name, or empty for the index page.", {"enum": sorted(files)}),
+        ),
+        headers={"ETag": "A hash of the file's content."},
     )
     router.add({moved: redirect, file: get})

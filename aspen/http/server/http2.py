@@ -121,8 +121,9 @@ class Http2Connection(asyncio.Protocol):
     # --- receiving ----------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        # Data is delivered to streams only after all frames of this read are processed. That way a request that
-        # is cancelled or rejected in the same read never starts a handler, and a small PUT arrives whole.
+        # Data is delivered to streams only after all frames of this read are processed. That way a request
+        # that is cancelled or rejected in the same read never starts a handler, and a small PUT arrives
+        # whole.
         updated: dict[int, Http2Stream] = {}
         try:
             for event in self.framer.receive(data):
@@ -174,7 +175,8 @@ class Http2Connection(asyncio.Protocol):
         return stream
 
     def _reject(self, event: Headers | Data, stream: Http2Stream | None, reason: str) -> None:
-        """Send a 400 with the reason (RFC 9113 §8.2.1), then reset the malformed request's stream (§8.1.1)."""
+        """Send a 400 with the reason (RFC 9113 §8.2.1), then reset the malformed request's stream
+        (§8.1.1)."""
         stream_id = event.stream_id
         if stream is None or not stream.response.begun:
             if stream is None:

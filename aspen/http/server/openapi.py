@@ -1,8 +1,8 @@
-"""Builds the OpenAPI document (OpenAPI 3.1) from the declarations of operations.
+"""Builds the OpenAPI 3.1 document from the declared operations.
 
-This module adds what the server provides for all of them: HEAD, OPTIONS, and the errors of the parser and of
-access control. The JSON Schema of a body is derived from the msgspec type that decodes or encodes it. All
-errors have the same body, `Problem`, but for those of the PowerDNS API.
+It adds what the server provides for every operation: HEAD, OPTIONS, and the errors raised by request parsing
+and access control. The JSON Schema of a body is derived from its msgspec type. All errors have a `Problem`
+body, except in the PowerDNS API.
 """
 
 from __future__ import annotations
@@ -18,44 +18,44 @@ from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Paramet
 
 _COMPONENTS: Final = "#/components/schemas/{name}"
 _FLAG: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
-"""In a query both are the same text. Released documents had either."""
+"""Booleans and their string forms are identical in a query string, and released documents have used both."""
 
 
 class Problem(msgspec.Struct):
-    """Every error: `error` for programs, `reason` for people."""
+    """An error response: `error` is a stable code, and `reason` is a human-readable message."""
 
     error: str
     reason: str
 
 
 class PowerDnsProblem(msgspec.Struct):
-    """Every error below `/api`."""
+    """An error response of the PowerDNS API under `/api`."""
 
     error: str
 
 
-_COMMON: Final = {
+_COMMON_ERRORS: Final = {
     400: "The request is malformed.",
-    414: "The request's target is too long.",
-    431: "The request's head is too large.",
-    503: "The node or the cluster can't now; try again.",
+    414: "The request target is too long.",
+    431: "The request headers are too large.",
+    503: "The node or the cluster is temporarily unavailable; try again.",
 }
-_READS_BODY: Final = {
+_BODY_ERRORS: Final = {
     408: "The body did not arrive in time.",
     413: "The body is too large.",
-    415: "Bodies are taken as they are, without a Content-Encoding.",
+    415: "Content-Encoding is not supported in requests.",
 }
-_GUARDED: Final = {
+_AUTH_ERRORS: Final = {
     401: "The bearer token is missing or wrong.",
-    403: "Only for administrators, and not for pages of other origins.",
+    403: "The caller lacks permission, or the request is cross-origin.",
 }
 
 
 def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]:
-    """The whole document, to be encoded as JSON."""
+    """Return the OpenAPI document, ready to be encoded as JSON."""
     paths: dict[str, dict[str, Any]] = {}
     types: list[object] = [Problem, PowerDnsProblem]
-    for operation in sorted(operations, key=lambda each: each.path):
+    for operation in sorted(operations, key=lambda item: item.path):
         paths.setdefault(operation.path, {}).update(_path_item(operation))
         for media in _media(operation.answer), _media(operation.body and operation.body.kind):
             types += [kind for kind in media.values() if not isinstance(kind, Mapping)]
@@ -79,47 +79,52 @@ def _path_item(operation: Operation) -> dict[str, Any]:
     if operation.method == "GET":
         item["head"] = _without_bodies(item["get"])
     if operation.right is Right.PUBLIC:
-        answers = {"204": {"description": "In `Allow` and `Access-Control-Allow-*`."}, **_problems(_COMMON)}
-        item["options"] = {"summary": "What is allowed here (CORS)", "responses": answers}
+        description = "See the `Allow` and `Access-Control-Allow-*` headers."
+        responses = {"204": {"description": description}, **_problems(_COMMON_ERRORS)}
+        item["options"] = {"summary": "List the allowed methods (CORS preflight)", "responses": responses}
     if operation.in_path:
         item["parameters"] = [
             _parameter(
-                Parameter(each.name, each.description, where="path", required=True, schema=each.schema)
+                Parameter(param.name, param.description, where="path", required=True, schema=param.schema)
             )
-            for each in operation.in_path
+            for param in operation.in_path
         ]
     return item
 
 
 def _operation(operation: Operation) -> dict[str, Any]:
-    errors = dict(_COMMON)
+    errors = dict(_COMMON_ERRORS)
     if operation.body is not None:
-        errors |= _READS_BODY
+        errors |= _BODY_ERRORS
     if operation.right is not Right.PUBLIC:
-        errors |= _GUARDED
-    answers = {str(operation.status): _answer(operation.says, operation.answer, operation.headers)}
+        errors |= _AUTH_ERRORS
+    responses = {str(operation.status): _response(operation.says, operation.answer, operation.headers)}
     errors |= operation.errors
-    if 304 in errors:  # not an error: it has the headers of the answer, and no body
-        answers["304"] = _answer(errors.pop(304), None, operation.headers)
-    if operation.right is Right.PUBLIC and 401 in errors:  # it checks a token itself, by its own protocol
-        answers["401"] = _answer(errors.pop(401), operation.answer, {})
+    if 304 in errors:  # This isn't an error: it has the normal response headers and no body.
+        responses["304"] = _response(errors.pop(304), None, operation.headers)
+    if operation.right is Right.PUBLIC and 401 in errors:  # The route has its own authentication protocol.
+        responses["401"] = _response(errors.pop(401), operation.answer, {})
     powerdns = operation.right is Right.POWERDNS
-    answers |= _problems(errors, PowerDnsProblem if powerdns else Problem)
-    shown: dict[str, Any] = {"summary": operation.summary, "responses": answers}
+    responses |= _problems(errors, PowerDnsProblem if powerdns else Problem)
+    spec: dict[str, Any] = {"summary": operation.summary, "responses": responses}
     if operation.description:
-        shown["description"] = operation.description
+        spec["description"] = operation.description
     if operation.tag:
-        shown["tags"] = [operation.tag]
+        spec["tags"] = [operation.tag]
     if operation.parameters:
-        shown["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
+        spec["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
     if (body := operation.body) is not None:
-        required, kind = body.required, resolved(body.kind)
+        required = body.required
+        kind = resolved(body.kind)
         if required is None:
-            required = isinstance(kind, Mapping) or any(each.required for each in fields(kind))
-        shown["requestBody"] = {"required": required, "content": _content(body.kind)}
+            required = isinstance(kind, Mapping) or any(field.required for field in fields(kind))
+        spec["requestBody"] = {"required": required, "content": _content(body.kind)}
     if operation.right is not Right.PUBLIC:
-        shown["security"] = [{}, {"token": []}, *[{"key": []}] * powerdns]  # on loopback, no token is needed
-    return shown
+        # The empty requirement means that no token is needed on loopback.
+        spec["security"] = [{}, {"token": []}]
+        if powerdns:
+            spec["security"].append({"key": []})
+    return spec
 
 
 def _without_bodies(get: Mapping[str, Any]) -> dict[str, Any]:
@@ -127,33 +132,35 @@ def _without_bodies(get: Mapping[str, Any]) -> dict[str, Any]:
         status: {name: part for name, part in answer.items() if name != "content"}
         for status, answer in get["responses"].items()
     }
-    return {**get, "summary": get["summary"] + ": the headers only", "responses": responses}
+    return {**get, "summary": get["summary"] + " (headers only)", "responses": responses}
 
 
 def _problems(errors: Mapping[int, str], kind: type = Problem) -> dict[str, Any]:
     return {
-        str(status): {"description": when, "content": _content(kind)}
-        for status, when in sorted(errors.items())
+        str(status): {"description": description, "content": _content(kind)}
+        for status, description in sorted(errors.items())
     }
 
 
-def _answer(says: str, kind: object, headers: Mapping[str, str]) -> dict[str, Any]:
-    shown: dict[str, Any] = {"description": says}
+def _response(description: str, kind: object, headers: Mapping[str, str]) -> dict[str, Any]:
+    spec: dict[str, Any] = {"description": description}
     if kind is not None:
-        shown["content"] = _content(kind)
+        spec["content"] = _content(kind)
     if headers:
-        shown["headers"] = {name: {"description": text, "schema": TEXT} for name, text in headers.items()}
-    return shown
+        spec["headers"] = {name: {"description": text, "schema": TEXT} for name, text in headers.items()}
+    return spec
 
 
 def _media(kind: object) -> dict[str, object]:
-    """Media type → msgspec type or JSON Schema."""
-    media = kind if isinstance(kind, Mapping) else {} if kind is None else {JSON: kind}
-    return {media_type: resolved(each) for media_type, each in media.items()}
+    """Map each media type of a declared body to its msgspec type or JSON Schema."""
+    if kind is None:
+        return {}
+    media = kind if isinstance(kind, Mapping) else {JSON: kind}
+    return {media_type: resolved(declared) for media_type, declared in media.items()}
 
 
 def _content(kind: object) -> dict[str, Any]:
-    return {media_type: {"schema": _schema(each)} for media_type, each in _media(kind).items()}
+    return {media_type: {"schema": _schema(declared)} for media_type, declared in _media(kind).items()}
 
 
 def _schema(kind: object) -> object:

@@ -88,7 +88,8 @@ class OpenConnection(Evictable, Protocol):
     service: HttpService
 
     def sweep(self, now: float) -> None:
-        """Enforce deadlines. This is called several times per timeout period unless the connection is idle."""
+        """Enforce deadlines. This is called several times per timeout period unless the connection is
+        idle."""
         ...
 
     def stop(self) -> None:
