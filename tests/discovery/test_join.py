@@ -80,12 +80,12 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
     await nodes.says("new", "one of 2 voters")
     assert new.node_id == len(member.consensus.roster.members) == 2
     assert nodes.said["new"][0].endswith("with the ticket")
-    assert "let in as node 2" in nodes.said["new"]
+    assert "admitted as node 2" in nodes.said["new"]
     assert is_kept_out_of_logs(COOKIE)
     assert (tmp_path / "new" / JOINED_FILE).stat().st_mode & 0o777 == 0o600
 
     nodes.copy_key("new", "wiped")  # it may have voted in this term, and wouldn't know
-    await refused("node_id_taken", "a voter already, as node 2, whose data is not here", "wiped")
+    await refused("node_id_taken", "belongs to voter 2, whose data is missing", "wiped")
 
     for settings in ({}, {"ticket": reissued(member, member.identity, -10_000)}):  # it has all in writing
         await nodes.started[-1].shutdown()
@@ -103,7 +103,7 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
 
 async def test_with_the_cookie_a_plain_ticket_will_do(nodes, member, tmp_path):
     plain, folder = member.discovery.ticket(), tmp_path / "new"
-    with pytest.raises(ConfigError, match="plain ticket only tells where"):
+    with pytest.raises(ConfigError, match="plain ticket only locates"):
         await nodes.start("new", ticket=plain)
     async with await nodes.start("new", ticket=plain, cookie=COOKIE, node_id=7, learner=True):
         await nodes.says("new", "learner beside 1 voters")
@@ -113,7 +113,7 @@ async def test_with_the_cookie_a_plain_ticket_will_do(nodes, member, tmp_path):
     assert joined.cluster_id == member.consensus.cluster_id.hex()
 
     write_joined(folder, msgspec.structs.replace(joined, cluster_id="c0" * 16))
-    with pytest.raises(ConfigError, match=f"{JOINED_FILE}: it is of the cluster {'c0' * 16}, and the data"):
+    with pytest.raises(ConfigError, match=f"{JOINED_FILE} belongs to cluster {'c0' * 16}, but the data"):
         await nodes.start("new", cookie=COOKIE)
     write_joined(folder, msgspec.structs.replace(joined, cluster_id=""))  # as a founder has it
     await nodes.start("new", cookie=COOKIE)
@@ -143,7 +143,7 @@ async def test_a_learner_that_lost_its_data_comes_back_by_the_same_command(nodes
         nodes.copy_key(name, next_name)
         shutil.rmtree(tmp_path / name)
     assert member.consensus.driver.raw.term == term  # the same leader, who knew how far it had been
-    await refused("node_id_taken", "a member already, as node 2", "c", node_id=9)
+    await refused("node_id_taken", "already belongs to node 2", "c", node_id=9)
 
 
 async def test_a_member_that_can_not_say_may_have_let_it_in(nodes, member, monkeypatch):
@@ -209,14 +209,14 @@ async def test_who_is_turned_away_is_told_why(nodes, member, refused):
     await refused("forged", "is not a member of this cluster", ticket=reissued(member, STRANGER))
     await refused("expired", "s ago; request a new one", ticket=reissued(member, STRANGER, -4_000))
     await refused("not_yet", "check the clocks", ticket=reissued(member, STRANGER, 3_000))
-    await refused("node_id_taken", "another member's", node_id=1)
+    await refused("node_id_taken", "belongs to another member", node_id=1)
     plain = member.discovery.ticket()
-    await refused("foreign", "another secret", ticket=plain, cookie=OTHER_COOKIE)
+    await refused("foreign", "different cluster secret", ticket=plain, cookie=OTHER_COOKIE)
     tampered = replace(parse_ticket(plain), topic=ClusterSecret(OTHER_COOKIE).derive(TOPIC_CONTEXT))
     await refused("wrong_cookie", None, ticket=tampered.encode(), cookie=OTHER_COOKIE)
 
     await (await nodes.found("other")).shutdown()  # a node that belongs to a cluster stays with it
-    with pytest.raises(JoinError, match="and this node belongs to") as caught:
+    with pytest.raises(JoinError, match="but this node belongs to") as caught:
         await nodes.start("other", ticket=signed(member), node_id=1, cookie=COOKIE)
     assert caught.value.code == "foreign"
 
@@ -285,7 +285,7 @@ async def test_after_too_many_wrong_tickets_a_member_looks_at_none(strict, nodes
     async with aiohttp.request("GET", f"{url_of(member)}/metrics") as page:
         counted = re.findall(r'aspen_join_requests_total{result="(\w+)"} ([1-9]\d*)', await page.text())
     assert dict(counted) == {"malformed": "2", "unavailable": "1"}
-    await refused("unreachable", "too many invalid tickets lately")
+    await refused("unreachable", "too many invalid tickets")
     assert (await nodes.start("new", ticket=member.discovery.ticket(), cookie=COOKIE)).node_id == 2
 
 

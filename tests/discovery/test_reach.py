@@ -11,11 +11,15 @@ from tests.support.net.peers import soon, until
 from tests.support.state.real_node import url_of
 
 LOSSES = [
-    (2, "writes continue after 2 more losses", ""),
-    (1, "writes continue after 1 more loss", "node 5 (db-5) is silent: 4 of 5 voters are heard"),
-    (0, "the next loss stops all writes", "nodes 4 (db-4), 5 (db-5) are silent: 3 of 5 voters are heard"),
-    (-1, "nothing can be written until 1 more is back", "are silent: 2 of 5 voters are heard"),
-    (-2, "nothing can be written until 2 more are back", "are silent: 1 of 5 voters is heard"),
+    (2, "2 more failures can be tolerated", ""),
+    (1, "1 more failure can be tolerated", "node 5 (db-5) is unreachable: 4 of 5 voters are reachable"),
+    (
+        0,
+        "one more failure stops all writes",
+        "nodes 4 (db-4), 5 (db-5) are unreachable: 3 of 5 voters are reachable",
+    ),
+    (-1, "no quorum until 1 more voter recovers", "are unreachable: 2 of 5 voters are reachable"),
+    (-2, "no quorum until 2 more voters recover", "are unreachable: 1 of 5 voters is reachable"),
 ]
 
 
@@ -55,7 +59,7 @@ async def test_a_silent_learner_costs_no_majority(nodes):
     await add_absent_learner(node := await nodes.found("1"))
     status, reason = await status_when(node)
     assert (status["voters_heard"], status["losses_borne"]) == (1, 0)
-    assert reason == "node 2 is silent: 1 of 1 voters is heard, the next loss stops all writes"
+    assert reason == "node 2 is unreachable: 1 of 1 voters is reachable, one more failure stops all writes"
 
 
 async def test_a_node_without_a_cluster_misses_nobody(nodes):

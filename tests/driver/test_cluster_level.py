@@ -34,7 +34,7 @@ async def test_members_of_the_first_level_need_say_nothing(members, leader):
 
 async def test_nobody_proposes_what_not_all_can_apply(monkeypatch, lone):
     monkeypatch.setitem(LEVELS, KvSet, 2)
-    with pytest.raises(ProposalError, match="needs commands of level 2, and the cluster is at 1"):
+    with pytest.raises(ProposalError, match="needs feature level 2, but the cluster is at level 1"):
         await put(lone, b"k", b"v")
     await lone.announce(2)
     await put(lone, b"k", b"v")

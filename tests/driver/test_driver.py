@@ -292,7 +292,7 @@ async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(members
     forward = members[2].consensus.propose
     for unusable in UNUSABLE:
         members[2].consensus.propose = lambda _, unusable=unusable: forward(unusable)
-        with pytest.raises(errors.CommandError, match="the leader refused the command"):
+        with pytest.raises(errors.CommandError, match="the leader rejected the command"):
             await put(members[2], b"k", b"v")
     del members[2].consensus.propose
     assert not any(member.failures for member in members.values())

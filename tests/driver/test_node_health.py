@@ -19,20 +19,20 @@ SECOND_STANDS = [([second, 7], 0, second * 1000) for second in range(12)]
 """Heartbeats of the workers, the number of their restarts, and when both were seen."""
 RESTARTED = [([1], 0, 0), ([2], 1, 1_000)]
 SHOWN_MS = 1_000 + limits.DNS_WORKER_RESTART_SHOWN_MS
-SILENT = "UDP workers that don't respond: "
+SILENT = "UDP workers not responding: "
 NO_LEADER = "no leader is known"
 CASES = {
     "writer": [
         ({}, WELL),
         ({"busy_ms": limits.WRITER_STUCK_MS}, WELL),
-        ({"busy_ms": limits.WRITER_STUCK_MS + 1}, "unhealthy: * 60 s: the disk doesn't respond"),
-        ({"alive": False}, "unhealthy: * has ended"),
+        ({"busy_ms": limits.WRITER_STUCK_MS + 1}, "unhealthy: * 60 s: the disk is not responding"),
+        ({"alive": False}, "unhealthy: * has exited"),
         ({"failure": StorageError("fsync failed")}, "unhealthy: * fsync failed"),
     ],
     "workers": [
         ({"at_ms": 1_000_000}, WELL),
         ({"started": False}, "degraded: the UDP workers are starting"),
-        ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 of 2"),
+        ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 (of 2)"),
         ({"pulses": SECOND_STANDS, "at_ms": 11_001 + limits.DNS_WORKER_SILENT_MS}, f"unhealthy: {SILENT}*"),
         ({"pulses": [*SECOND_STANDS, ([12, 8], 0, 12_000)], "at_ms": 12_000}, WELL),
         ({"pulses": RESTARTED, "at_ms": 2_000}, "degraded: * restarted 1 s ago"),
@@ -48,11 +48,11 @@ CASES = {
         ({"heard": {1, 2, 3, 4, 5}}, WELL),
         (
             {"heard": {1, 2, 3, 4}},
-            "degraded: node 5 is silent: 4 of 5 voters are heard, the next loss stops *",
+            "degraded: node 5 is unreachable: 4 of 5 voters are reachable, one more failure stops *",
         ),
         (
             {"heard": {1, 2, 3}},
-            "degraded: * 3 of 5 voters are heard, nothing can be written until 1 more is back",
+            "degraded: * 3 of 5 voters are reachable, no quorum until 1 more voter recovers",
         ),
     ],
     "replica": [
@@ -74,13 +74,13 @@ CASES = {
         ({"presigned_days": {b"\1a\0": 9, b"\1b\0": 4}}, WELL),
         ({"presigned_days": {b"\1a\0": 9, b"\1b\0": 2}}, "degraded: signatures of b. *"),
         ({"presigned_days": {b"\1a\0": 9, b"\1b\0": -1}}, "unhealthy: signatures of b. *"),
-        ({"locked": [b"\4keys\4test\0"]}, "degraded: * keys of keys.test., *"),
-        ({"failed": 2}, "degraded: signatures of 2 zones can't be renewed: this node's log says why"),
+        ({"locked": [b"\4keys\4test\0"]}, "degraded: * keys of keys.test."),
+        ({"failed": 2}, "degraded: signatures of 2 zones can't be renewed: see this node's log"),
     ],
     "clock": [
         ({"ahead_ms": 0}, WELL),
         ({"ahead_ms": limits.CLOCK_DIFFERENCE_MS}, "degraded: * 5.0 s ahead of *"),
-        ({"ahead_ms": -3_600_000}, "degraded: this clock is 3600.0 s behind the other nodes'"),
+        ({"ahead_ms": -3_600_000}, "degraded: this node's clock is 3600.0 s behind the other nodes"),
     ],
 }
 

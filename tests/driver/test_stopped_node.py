@@ -116,7 +116,10 @@ def test_without_room_for_both_the_old_store_stays(large, monkeypatch):
     before = state(large)
     monkeypatch.setattr("aspen.limits.LMDB_MAP_BYTES", 1024**2)
     told = compact(large)
-    assert (told["error"], f"copy {large} to a disk that has it" in told["reason"]) == ("StorageFull", True)
+    assert (told["error"], f"copy {large} to a disk with enough space" in told["reason"]) == (
+        "StorageFull",
+        True,
+    )
     assert (folders(large), state(large)) == (["state-1"], before)
 
 
@@ -181,7 +184,7 @@ def test_what_is_no_stopped_node_is_left_as_it_is(act, survivor, tmp_path_factor
     assert not list(empty.iterdir())
     with opened(empty):
         pass
-    assert "belongs to no cluster" in recover(empty)["reason"]
+    assert "not part of a cluster" in recover(empty)["reason"]
     lock = DataDirectoryLock(survivor)
     told = act(survivor)
     assert (told["error"], "in use by process" in told["reason"]) == ("StorageError", True)

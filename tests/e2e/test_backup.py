@@ -26,7 +26,9 @@ def test_a_snapshot_and_a_backup_have_the_history_and_a_deleted_zone(tmp_path):
     path = "/v1/zones/kept.example"
     settings, limited = {"ASPEN_LOG_KEEP_ENTRIES": "20"}, with_limits(RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, workers=0, settings=settings, enter=limited) as cluster:
-        wait_until(lambda: any("can apply newer" in each.log() for each in cluster), "the level is raised")
+        wait_until(
+            lambda: any("feature_level_raised" in each.log() for each in cluster), "the level is raised"
+        )
         cluster.wait_caught_up()
         node, away = cluster.leader(), cluster.followers()[0]
         away.kill()
@@ -59,7 +61,9 @@ def old(tmp_path_factory):
         assert node.request("POST", "/v1/kv", {"pairs": pairs}).status == 200
         records = ["--ns", "ns", "--record", "ns 300 A 192.0.2.1", "--record", "www 300 A 192.0.2.7"]
         aspen("zone", "create", "made.test", *records, "--addr", node.addr)
-        wait_until(lambda: any("can apply newer" in each.log() for each in cluster), "the level is raised")
+        wait_until(
+            lambda: any("feature_level_raised" in each.log() for each in cluster), "the level is raised"
+        )
         wait_until(
             lambda: b"dns/cookie-secret" in node.tables()["settings"], "the leader has made its first writes"
         )
@@ -120,7 +124,7 @@ def test_a_backup_becomes_a_new_cluster(old, tmp_path):
         lost = f"/v1/watch?from={made['revision'] + 2}", f"/v1/packets/watch/all?from={made['index'] + 2}"
         assert [one.request("GET", path).status for path in lost] == [410, 410]
         backup = "cluster", "backup", tmp_path / "none", "--addr", two.addr
-        aspen(*backup, code=Exit.FAILED, says="belongs to no cluster")
+        aspen(*backup, code=Exit.FAILED, says="not part of a cluster")
         assert not list(tmp_path.glob("none*"))
         grow(new, two)
 

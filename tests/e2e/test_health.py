@@ -26,10 +26,10 @@ def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(tmp_path):
             wait_until(lambda: node.probe("/healthz").status == 503, "it isn't alive")
             answer = node.request("GET", "/health")
             assert answer.status == node.request("GET", "/readyz?for=dns").status == 503
-            assert "don't respond: 0 of 1" in answer.json["reason"]
+            assert "not responding: 0 (of 1)" in answer.json["reason"]
             told = run_aspen("health", "--addr", node.addr)
             assert told.returncode == 1
-            assert "don't respond" in told.stdout
+            assert "not responding" in told.stdout
         wait_until(lambda: node.probe("/healthz").status == 200, "it is alive again")
 
 

@@ -58,10 +58,10 @@ def ticket_of(home: Cluster, query: str = "?signed=true") -> str:
 def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp_path):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home))
     try:
-        for line in ("asking the cluster", "let in as node 2", "of 2 voters"):
+        for line in ("nodes of cluster", "admitted as node 2", "of 2 voters"):
             seen = len(newcomer.log())
             newcomer.start()
-            newcomer.says(line, seen if line == "asking the cluster" else 0)
+            newcomer.says(line, seen if line == "nodes of cluster" else 0)
             newcomer.kill()
             assert len(home.node(1).roles()) <= 2
         newcomer.start()
@@ -86,7 +86,7 @@ def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
     newcomer = Newcomer(tmp_path / "replica", ticket_of(home), "--learner", "--node-id", "9")
     newcomer.start()
     try:
-        newcomer.says("caught up: node 9 is a learner beside 1 voters")
+        newcomer.says("caught up: node 9 is a learner in a cluster of 1 voters")
         newcomer.wait_ready(60)
         packet = sign("read=replica")
         assert home.node(1).put(packet).status == 204
@@ -107,12 +107,15 @@ def test_turned_away_it_ends_with_a_message_and_a_code(home, tmp_path):
     newcomer.data_dir = tmp_path / "not there yet"
     newcomer.gives_up("copied whole")
     newcomer.ticket = ticket_of(home, "")
-    newcomer.gives_up("a plain ticket only tells where the cluster is")
+    newcomer.gives_up("a plain ticket only locates the cluster")
     assert not newcomer.data_dir.exists()  # nothing is left lying about
 
     stranger = NodeProcess(9, tmp_path / "stranger", cookie="e2e-another-cookie-entirely")
     environment = stranger.environment() | {"ASPEN_TICKET": newcomer.ticket}
-    assert "another secret" in run_aspen(*stranger.command()[len(ASPEN) :], environment=environment).stderr
+    assert (
+        "different cluster secret"
+        in run_aspen(*stranger.command()[len(ASPEN) :], environment=environment).stderr
+    )
 
 
 def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(home, tmp_path):

@@ -69,7 +69,7 @@ def test_any_member_is_looked_at_through_any_other(cluster):
         assert take(asked, seconds=0.1, node_id=2) == 503
         wait_until(lambda: b"aspen-profile/1" not in asked.request("GET", "/metrics").body, "it hangs up", 10)
         other.kill()
-    assert "no profile of node 2: " in profile(asked, "--node 2", code=4)
+    assert "can't profile node 2: " in profile(asked, "--node 2", code=4)
 
 
 async def test_who_is_no_member_or_no_longer_is_not_told(tmp_path):

@@ -115,7 +115,7 @@ def test_the_admin_token_is_changed_and_what_can_not_be_used_changes_nothing(tmp
         write(file, "")
         reload(node, "configuration not reloaded")
         toml.write_text("")  # without any token the admin routes would be open: no change for a running node
-        reload(node, "settled at the start")
+        reload(node, "cannot be added or removed while running")
         assert taken() == [short]
         assert (node.request("GET", "/v1/cluster/status").status, node.ready()) == (401, True)
 

@@ -69,4 +69,4 @@ def test_a_taken_port_and_a_member_without_tcp_are_reached_by_quic(tmp_path):
         cluster.wait_stored(packets)
         wait_until(lambda: reached_by_tcp(taken) == {one.node_id}, f"{taken} reaches {one} by TCP")
         assert reached_by_tcp(one) == reached_by_tcp(off) == set()
-        assert "members replicate to this node by QUIC" in taken.log()
+        assert "raft_tcp_unavailable" in taken.log()

@@ -78,7 +78,7 @@ def test_members_lead_fall_silent_leave_and_join(browser, tmp_path, request):
         lost = three.leader()
         own_name, lost_name = f"db-{own.node_id}", f"db-{lost.node_id}"
         zone(own, "served.example", ("@", "NS", f"{lost_name}.example."))
-        shows(page, "All 3 members work. Writes continue after 1 more loss.")
+        shows(page, "All 3 members work. 1 more failure can be tolerated.")
         expect(link(page, lost_name)).to_have_attribute("href", f"{lost.addr}/ui/#/cluster")
         assert {row[4] for row in cells(page, "Members")} == {own.status()["version"]}
         button(page, f"Change {own_name}").press("Enter")
@@ -89,7 +89,7 @@ def test_members_lead_fall_silent_leave_and_join(browser, tmp_path, request):
         expect(button(page, f"Change {own_name}")).to_be_focused()
 
         lost.kill()
-        shows(page, f"{lost_name} is silent. The other 2 members do all the work. The next loss stops")
+        shows(page, f"{lost_name} is silent. The other 2 members do all the work. One more failure stops")
         look_twice("members")
         choose(page, f"Change {lost_name}", "Remove")
         expect(page.locator(".compare td")).to_have_text(["3, 1 silent", "2", "0", "0"])

@@ -29,7 +29,7 @@ class Relay:
     def __init__(self, client: RelayNode) -> None:
         self.client = client
         self._numbers = count(1)
-        duties = (duty for part in client.node.parts.listed for duty in part.duties())
+        duties = (duty for part in client.node.parts.listed for duty in part.leader_tasks())
         self._duty = next(duty for duty in duties if duty.name == "packet eviction")
 
     def new_owner(self) -> Identity:

@@ -75,7 +75,7 @@ async def test_the_log_names_each_refused_user_once(node):
     with structlog.testing.capture_logs() as told:
         for uid in (OTHER, OTHER, 4_000):
             assert (await (await Client.of_user(uid, node.address)).get(ROUTES[0])).status == 403
-    refusals = [event for event in told if event["event"] == "an admin request without a token was refused"]
+    refusals = [event for event in told if event["event"] == "admin_request_denied"]
     assert [event["user"] for event in refusals] == ["www", "4000"]
 
 

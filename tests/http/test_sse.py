@@ -61,7 +61,7 @@ async def test_an_error_of_the_source_is_told_and_a_bug_breaks_the_stream_off(no
     node.inside.proposer.freshness = lambda: freshness
     with structlog.testing.capture_logs() as told:
         rest = await (await node.stream("/v1/watch?from=1")).line.reader.read()
-    assert "a stream failed" in [line["event"] for line in told]
+    assert "event_stream_failed" in [line["event"] for line in told]
     assert (rest.endswith(b"0\r\n\r\n"), b"secret" in rest) == (False, False)
     await within(30, lambda: node.connections == 0)
     for code, error in (("gone", HttpError(410, "gone", "o\nd\r")), ("bad_request", CommandError("o\nd\r"))):

@@ -27,7 +27,7 @@ async def test_strangers_can_not_have_everything_followed(node):
     with structlog.testing.capture_logs() as told:
         began_s, line = time.monotonic(), await node.sent(get("/") + b"".join(requests))
         ids = [(await line.answer()).headers["x-request-id"] for _ in range(1 + 3 * TRACES)]
-    followed = [entry["request_id"] for entry in told if entry["event"] == "request answered"]
+    followed = [entry["request_id"] for entry in told if entry["event"] == "request_answered"]
     assert followed[:TRACES] == ids[1 : 1 + TRACES] == [f"flood-{n}" for n in range(TRACES)]
     assert len(followed) <= TRACES + (time.monotonic() - began_s) * TRACES_PER_S
 
@@ -72,7 +72,7 @@ async def test_a_followed_or_slow_request_says_what_it_was(turn_clock, nodes):
         await slow
         await node.get("/")
     told = [line for line in told if "path" in line]
-    assert [line["event"] for line in told] == ["request answered", "slow_operation"]
+    assert [line["event"] for line in told] == ["request_answered", "slow_operation"]
     assert all(line["request_id"] == "one" and len(line["path"]) == 200 for line in told)
 
 

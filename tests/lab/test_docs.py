@@ -98,5 +98,5 @@ def test_five_machines_found_a_cluster(request, tmp_path):
     with on_one_lan(tmp_path, 5, **QUICKLY) as machines:
         script = filled_in(together, your_secret=shlex.quote(COOKIE))
         for each in machines:
-            each.start(script, "nodes are here")
+            each.start(script, " of 5 nodes")
         wait_until(lambda: len(voters(machines[0])) == 5, "the five are a cluster", 60, 0.2)

@@ -89,7 +89,7 @@ def test_a_relay_by_itself(request, alone):
 
 def test_a_machine_waits_for_the_others_of_its_lan(alone):
     script = "aspen node run --data-dir /var/lib/aspen --auto-cluster 3"
-    waiting = alone.start(script, "1 of 3 nodes are here", ASPEN_COOKIE=COOKIE)
+    waiting = alone.start(script, "found 1 of 3 nodes", ASPEN_COOKIE=COOKIE)
     waiting.stop()
     alone.run("rm -rf /var/lib/aspen")
 

@@ -84,7 +84,7 @@ async def test_files_of_a_node_that_are_not_utf8(tmp_path):
     (tmp_path / "dns-nodes").write_bytes(packed([[1, "", [[_MARK, 1]]]]))
     assert members_file.read_nodes(tmp_path) == ()
     (tmp_path / "founding.json").write_bytes(b'{"promised_to": "\xff"}')
-    with pytest.raises(errors.ConfigError, match="damaged or was edited|not what Aspen wrote there"):
+    with pytest.raises(errors.ConfigError, match=r"damaged or was edited|is damaged"):
         await real_node(tmp_path, init=False, auto_cluster=3).__aenter__()
 
 
