@@ -1,22 +1,24 @@
-"""Membership changes: how a node plans one, which ones a leader accepts, and how a refusal is reported.
+"""Membership changes: how a node plans them, how the leader validates them, and how rejections are reported.
 
-A refused proposal leaves nothing in the log, so the node that proposed it, if it isn't the leader, couldn't
-know. That is why each change is followed by a *marker*: a normal entry with the change's request id. If the
-change is applied, it was made. If only the marker is applied, it wasn't, and the leader has written the
-reason into the marker.
+A rejected proposal leaves nothing in the log, so a follower that proposed it would never find out. Each
+change is therefore followed by a *marker*, a normal entry with the change's request ID. If the change entry
+is applied, the change succeeded. If only the marker is applied, the change was rejected, and the leader has
+written the reason into the marker.
 
-The core accepts a change only if no other one is pending and it is valid. The driver of the leader checks
-more: node ids and keys must not collide, the membership must still be the one that the proposing node saw, a
-learner must have caught up before it gets a vote (otherwise writes would wait for it; thesis §4.2.1), and the
-new voters must include a quorum that is alive and can persist.
+The core accepts a change if it is valid and no other change is pending. The leader's driver also requires:
 
-A *plan* is a goal, not a step. For the current membership it returns the change that is left to make, or
-None. So it can be repeated after a refusal, and after an unknown outcome the membership shows whether the
-goal is reached.
+- Node IDs and keys don't collide.
+- The membership is still the one that the proposing node saw.
+- A learner has caught up before it is promoted. Otherwise writes would wait for it (thesis §4.2.1).
+- The new voters include a quorum that is reachable and has no disk faults.
 
-To add or remove one voter is a simple change (thesis §4.1). Others go through a joint configuration, which
-the leader leaves without a request (Raft §6, thesis §4.3). A voter that loses its vote here leaves the
-cluster.
+A *plan* describes a goal rather than a step. Given the current membership, it returns the change that is
+still needed, or None. That makes it safe to retry after a rejection, and after an unknown outcome the
+membership shows whether the goal was reached.
+
+Adding or removing a single voter is a simple change (thesis §4.1). Other changes use a joint configuration,
+which the leader leaves automatically (Raft §6, thesis §4.3). Voters are never demoted to learners: a voter
+that is dropped from the set of voters leaves the cluster.
 """
 
 from __future__ import annotations
@@ -47,57 +49,61 @@ from aspen.raft.core.roster import ChangeContext, Member, NextKey, Roster, decod
 from aspen.raft.core.state import RaftState, Role
 
 Founder = tuple[int, bytes, tuple[Address, ...]]
-"""Node id, endpoint id and addresses of an initial member."""
+"""The node ID, endpoint ID and addresses of an initial member."""
 
 
 class Plan(Protocol):
     def change(self, roster: Roster) -> ConfChangeV2 | None:
-        """The change that is left to make; None if the goal is reached.
+        """Return the change that is still needed, or None if the goal has been reached.
 
-        Raises `ControlPlaneError.InvalidRequest` if it can't be reached from this membership.
+        Raises `ControlPlaneError.InvalidRequest` if the goal is unreachable from this membership.
         """
         ...
 
 
 class AddLearner:
-    """The node is a member with these addresses: a learner, unless it is a voter already."""
+    """A plan to add a node as a learner. For an existing member, it only updates the addresses."""
 
     def __init__(self, node_id: int, endpoint_id: bytes, addresses: tuple[Address, ...]) -> None:
         if node_id <= 0:
-            raise ControlPlaneError.InvalidRequest("node ids start at 1")
-        self._node_id, self._endpoint_id, self._addresses = node_id, endpoint_id, addresses
+            raise ControlPlaneError.InvalidRequest("node IDs start at 1")
+        self._node_id = node_id
+        self._endpoint_id = endpoint_id
+        self._addresses = addresses
 
     def change(self, roster: Roster) -> ConfChangeV2 | None:
-        node_id, endpoint_id = self._node_id, self._endpoint_id
+        node_id = self._node_id
+        endpoint_id = self._endpoint_id
         member = Member(node_id, endpoint_id, self._addresses, roster.cluster_id)
-        present = roster.member(node_id)
-        if present is not None:
-            if present.endpoint_id != endpoint_id:
+        existing = roster.member(node_id)
+        if existing is not None:
+            if existing.endpoint_id != endpoint_id:
                 raise ControlPlaneError.InvalidRequest(
-                    f"node id {node_id} is bound to another key; remove that node first"
+                    f"node ID {node_id} is bound to another key; remove that node first"
                 )
-            if present == member or not self._addresses:
+            if existing == member or not self._addresses:
                 return None
             return _change(roster, [(ConfChangeType.UPDATE_NODE, node_id)], (member,))
-        holder = roster.by_endpoint(endpoint_id)
-        if holder is not None:
-            raise ControlPlaneError.InvalidRequest(f"that key is bound to node {holder.node_id}")
+        owner = roster.by_endpoint(endpoint_id)
+        if owner is not None:
+            raise ControlPlaneError.InvalidRequest(f"that key is bound to node {owner.node_id}")
         if len(roster.members) >= RAFT_MEMBERS:
             raise ControlPlaneError.InvalidRequest(f"a cluster has at most {RAFT_MEMBERS} members")
         return _change(roster, [(ConfChangeType.ADD_LEARNER_NODE, node_id)], (member,))
 
 
 class AnnounceKey:
-    """A member may connect with another key beside its own, which will replace it."""
+    """A plan to announce a member's next key. The member may then connect with either key."""
 
     def __init__(self, node_id: int, endpoint_id: bytes) -> None:
-        self._node_id, self._endpoint_id = node_id, endpoint_id
+        self._node_id = node_id
+        self._endpoint_id = endpoint_id
 
     def change(self, roster: Roster) -> ConfChangeV2 | None:
         member = _member(roster, self._node_id)
-        holder = roster.by_endpoint(self._endpoint_id)
-        if holder is not None and holder.node_id != self._node_id:
-            raise ControlPlaneError.InvalidRequest(f"that key is bound to node {holder.node_id}")
+        owner = roster.by_endpoint(self._endpoint_id)
+        if owner is not None and owner.node_id != self._node_id:
+            raise ControlPlaneError.InvalidRequest(f"that key is bound to node {owner.node_id}")
         if self._endpoint_id in (member.endpoint_id, roster.next_key(self._node_id)):
             return None
         next_keys = (NextKey(self._node_id, self._endpoint_id),)
@@ -105,43 +111,44 @@ class AnnounceKey:
 
 
 class AdoptKey:
-    """The key that a member announced has replaced its own."""
+    """A plan to replace a member's key with the key that it announced."""
 
     def __init__(self, node_id: int, endpoint_id: bytes) -> None:
-        self._node_id, self._endpoint_id = node_id, endpoint_id
+        self._node_id = node_id
+        self._endpoint_id = endpoint_id
 
     def change(self, roster: Roster) -> ConfChangeV2 | None:
         member = _member(roster, self._node_id)
         if member.endpoint_id == self._endpoint_id:
             return None
         if roster.next_key(self._node_id) != self._endpoint_id:
-            raise ControlPlaneError.InvalidRequest(f"node {self._node_id} has announced no such key")
+            raise ControlPlaneError.InvalidRequest(f"node {self._node_id} has not announced this key")
         changed = Member(self._node_id, self._endpoint_id, member.addresses, roster.cluster_id)
         return _change(roster, [(ConfChangeType.UPDATE_NODE, self._node_id)], (changed,))
 
 
 class ChangeVoters:
-    """The voters are exactly these nodes, which must be members already."""
+    """A plan to make exactly these nodes the voters. They must already be members."""
 
     def __init__(self, voters: Iterable[int]) -> None:
         self.voters = frozenset(voters)
         if not self.voters:
-            raise ControlPlaneError.InvalidRequest("a cluster needs a voter")
+            raise ControlPlaneError.InvalidRequest("a cluster needs at least one voter")
 
     def change(self, roster: Roster) -> ConfChangeV2 | None:
-        present = frozenset(roster.conf_state.voters)
-        strangers = [node_id for node_id in sorted(self.voters) if roster.member(node_id) is None]
-        if strangers:
+        current = frozenset(roster.conf_state.voters)
+        non_members = [node_id for node_id in sorted(self.voters) if roster.member(node_id) is None]
+        if non_members:
             raise ControlPlaneError.UnknownNode(
-                f"not a member: node {', '.join(map(str, strangers))}; add it as a learner first"
+                f"not a member: node {', '.join(map(str, non_members))}; add it as a learner first"
             )
-        singles = [(ConfChangeType.ADD_NODE, node_id) for node_id in sorted(self.voters - present)]
-        singles += [(ConfChangeType.REMOVE_NODE, node_id) for node_id in sorted(present - self.voters)]
+        singles = [(ConfChangeType.ADD_NODE, node_id) for node_id in sorted(self.voters - current)]
+        singles += [(ConfChangeType.REMOVE_NODE, node_id) for node_id in sorted(current - self.voters)]
         return _change(roster, singles) if singles else None
 
 
 class Promote:
-    """A learner has become a voter."""
+    """A plan to promote a learner to voter."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
@@ -151,7 +158,7 @@ class Promote:
 
 
 class Remove:
-    """The node is neither a voter nor a learner."""
+    """A plan to remove a voter or learner from the cluster."""
 
     def __init__(self, node_id: int) -> None:
         self.node_id = node_id
@@ -165,7 +172,7 @@ class Remove:
 
 
 def voters_after(roster: Roster, change: ConfChangeV2) -> frozenset[int]:
-    """The voters once `change` is made and a joint configuration is left."""
+    """Return the voters after `change` has been applied and any joint configuration has been left."""
     voters = set(roster.conf_state.voters)
     for single in change.changes:
         if single.type is ConfChangeType.ADD_NODE:
@@ -195,35 +202,36 @@ def _change(
 
 
 def check_founders(members: Sequence[Founder], node_id: int, endpoint_id: bytes) -> None:
-    """Raises `ControlPlaneError.InvalidRequest` unless the node may found a cluster of these."""
-    refuse = ControlPlaneError.InvalidRequest
+    """Raise `ControlPlaneError.InvalidRequest` unless this node can bootstrap a cluster of `members`."""
+    invalid = ControlPlaneError.InvalidRequest
+    identities = [(member_id, key) for member_id, key, _ in members]
     if not 1 <= len(members) <= RAFT_MEMBERS:
-        raise refuse(f"a cluster starts with 1 to {RAFT_MEMBERS} members, not {len(members)}")
-    if len({m[0] for m in members}) != len(members):
-        raise refuse("two of the initial members have the same node id")
-    if len({m[1] for m in members}) != len(members):
-        raise refuse("two of the initial members have the same endpoint id")
-    if any(m[0] <= 0 for m in members):
-        raise refuse("node ids start at 1")
-    if (node_id, endpoint_id) not in {(m[0], m[1]) for m in members}:
-        raise refuse(f"this node ({node_id}) must be one of the initial members")
+        raise invalid(f"a cluster starts with 1 to {RAFT_MEMBERS} members, not {len(members)}")
+    if len({member_id for member_id, _ in identities}) != len(members):
+        raise invalid("two of the initial members have the same node ID")
+    if len({key for _, key in identities}) != len(members):
+        raise invalid("two of the initial members have the same endpoint ID")
+    if any(member_id <= 0 for member_id, _ in identities):
+        raise invalid("node IDs start at 1")
+    if (node_id, endpoint_id) not in identities:
+        raise invalid(f"this node ({node_id}) must be one of the initial members")
 
 
 class RefusalCode(Enum):
     INVALID = b"invalid"
-    """The change can't be made, now or later."""
+    """The change is invalid, and retrying won't help."""
     BUSY = b"busy"
-    """Another change is under way, or leadership is being transferred."""
+    """Another change or a leadership transfer is in progress."""
     STALE = b"stale"
     """The membership has changed since the change was planned."""
     BEHIND = b"behind"
     """A new voter hasn't caught up."""
     UNSAFE = b"unsafe"
-    """The new voters would have no quorum that is alive and can persist."""
+    """The new voters would lack a quorum that is reachable and has no disk faults."""
 
 
 class ChangeRefusal(NamedTuple):
-    """Why a change was certainly not made."""
+    """The reason why a change was definitely not applied."""
 
     code: RefusalCode
     reason: str
@@ -232,17 +240,17 @@ class ChangeRefusal(NamedTuple):
         return MARKER + self.code.value + b":" + self.reason.encode()
 
 
-_VOIDED: Final = ChangeRefusal(RefusalCode.BUSY, "another membership change is under way")
+_CHANGE_IN_PROGRESS: Final = ChangeRefusal(RefusalCode.BUSY, "another membership change is in progress")
 _ADDS: Final = frozenset({ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE})
 
 
 def read_marker(command: bytes) -> ChangeRefusal:
-    """The refusal in a marker whose change wasn't applied before it."""
+    """Return the reason for the rejection from a marker that was applied without its change."""
     code, _, reason = command[len(MARKER) :].partition(b":")
-    for known in RefusalCode:
-        if known.value == code:
-            return ChangeRefusal(known, reason.decode("utf-8", "replace"))
-    return _VOIDED
+    for candidate in RefusalCode:
+        if candidate.value == code:
+            return ChangeRefusal(candidate, reason.decode("utf-8", "replace"))
+    return _CHANGE_IN_PROGRESS
 
 
 # --- proposals as entries ----------------------------------------------------------------------
@@ -251,7 +259,7 @@ def read_marker(command: bytes) -> ChangeRefusal:
 def sealed(
     batch: Sequence[tuple[bytes, bytes]], changes: Mapping[bytes, ConfChangeV2], now_ms: int
 ) -> tuple[Entry, ...]:
-    """The entries of a batch of (request id, command). A membership change precedes its marker."""
+    """Build the log entries for a batch of (request ID, command). A membership change precedes its marker."""
     entries: list[Entry] = []
     for request_id, command in batch:
         if (change := changes.get(request_id)) is not None:
@@ -261,8 +269,10 @@ def sealed(
 
 
 def admitted(raft: RaftState, roster: Roster, entries: tuple[Entry, ...], now_ms: int) -> tuple[Entry, ...]:
-    """A leader's proposals. Each refused change is replaced by an empty entry, and its marker gets the
-    reason."""
+    """Validate the membership changes among a leader's proposals, and return the entries to append.
+
+    A rejected change is replaced by an empty entry, and the reason is written into its marker.
+    """
     if raft.role is not Role.LEADER or all(entry.kind is EntryKind.NORMAL for entry in entries):
         return entries
     result = list(entries)
@@ -273,21 +283,23 @@ def admitted(raft: RaftState, roster: Roster, entries: tuple[Entry, ...], now_ms
         if refusal is None:
             continue
         result[position] = Entry()
-        behind = entries[position + 1] if position + 1 < len(entries) else Entry()
-        if behind.kind is EntryKind.NORMAL and behind.data:
-            envelope = open_envelope(behind.data)
+        following = entries[position + 1] if position + 1 < len(entries) else Entry()
+        if following.kind is EntryKind.NORMAL and following.data:
+            envelope = open_envelope(following.data)
             if envelope.command == MARKER:
                 result[position + 1] = Entry(data=seal(envelope.request_id, now_ms, refusal.marker()))
     return tuple(result)
 
 
-# --- who may take over ------------------------------------------------------------------------
+# --- leadership transfer ----------------------------------------------------------------------
 
 
 def may_take_over(raft: RaftState, node_id: int) -> bool:
-    """Whether a leader should hand over to a voter. It refuses proposals until that is done, so it must not
-    wait for a voter that can't persist, is away or is far behind. A node that doesn't lead knows only the
-    first of these."""
+    """Return True if `node_id` is a suitable target for a leadership transfer.
+
+    The leader drops proposals during a transfer, so it must not wait for a voter that has a disk fault, is
+    unreachable or lags far behind. A follower can check only for disk faults.
+    """
     if node_id in raft.disk_faults:
         return False
     if raft.role is not Role.LEADER or node_id == raft.node_id:
@@ -301,28 +313,30 @@ def may_take_over(raft: RaftState, node_id: int) -> bool:
     )
 
 
-# --- what may be changed -----------------------------------------------------------------------
+# --- validation --------------------------------------------------------------------------------
 
 
 def foreseen_refusal(
-    raft: RaftState, roster: Roster, change: ConfChangeV2, silent: Collection[int]
+    raft: RaftState, roster: Roster, change: ConfChangeV2, unreachable: Collection[int]
 ) -> ChangeRefusal | None:
-    """Why the leader would refuse this change now, as far as this node knows. It doesn't hear the `silent`
-    members."""
+    """Predict from this node's knowledge why the leader would reject `change`, or return None.
+
+    `unreachable` contains the members that this node can't reach.
+    """
     if raft.role is Role.LEADER:
         return refusal_of(raft, roster, Entry(kind=conf_change_kind(change), data=encode_conf_change(change)))
-    return _no_quorum(voters_after(roster, change), silent, raft.disk_faults)
+    return _no_quorum(voters_after(roster, change), unreachable, raft.disk_faults)
 
 
 def refusal_of(raft: RaftState, roster: Roster, entry: Entry) -> ChangeRefusal | None:
-    """Why a leader refuses this membership change now; None if it accepts it."""
+    """Return the reason why the leader must reject this membership change, or None if it is acceptable."""
     try:
         change = decode_conf_change(entry)
         context = decode_context(change.context)
     except RaftWireError as error:
         return ChangeRefusal(RefusalCode.INVALID, str(error))
     if raft.pending_conf_index > raft.log.applied or raft.configuration.joint:
-        return _VOIDED
+        return _CHANGE_IN_PROGRESS
     if raft.lead_transferee != NO_NODE:
         return ChangeRefusal(RefusalCode.BUSY, "leadership is being transferred")
     try:
@@ -338,42 +352,42 @@ def refusal_of(raft: RaftState, roster: Roster, entry: Entry) -> ChangeRefusal |
 
 
 def _identity_refusal(roster: Roster, change: ConfChangeV2, context: ChangeContext) -> ChangeRefusal | None:
-    """Each node id must have one key, and each key one node id."""
+    """Check that each node ID is bound to one key, and each key to one node ID."""
     added = {single.node_id for single in change.changes if single.type in _ADDS}
-    brought = {member.node_id: member for member in context.members}
+    described = {member.node_id: member for member in context.members}
     for node_id in sorted(added):
-        if node_id not in brought and roster.member(node_id) is None:
+        if node_id not in described and roster.member(node_id) is None:
             return ChangeRefusal(
-                RefusalCode.INVALID, f"node {node_id} is not a member, and comes without a key"
+                RefusalCode.INVALID, f"node {node_id} is not a member, and the change has no key for it"
             )
     for member in context.members:
-        holder = roster.member(member.node_id)
-        bound = () if holder is None else (holder.endpoint_id, roster.next_key(member.node_id))
+        owner = roster.member(member.node_id)
+        bound = () if owner is None else (owner.endpoint_id, roster.next_key(member.node_id))
         if bound and member.endpoint_id not in bound:
-            return ChangeRefusal(RefusalCode.INVALID, f"node id {member.node_id} is bound to another key")
-        holder = roster.by_endpoint(member.endpoint_id)
-        if holder is not None and holder.node_id != member.node_id:
-            return ChangeRefusal(RefusalCode.INVALID, f"that key is bound to node {holder.node_id}")
+            return ChangeRefusal(RefusalCode.INVALID, f"node ID {member.node_id} is bound to another key")
+        owner = roster.by_endpoint(member.endpoint_id)
+        if owner is not None and owner.node_id != member.node_id:
+            return ChangeRefusal(RefusalCode.INVALID, f"that key is bound to node {owner.node_id}")
         if member.cluster_id != roster.cluster_id:
             return ChangeRefusal(RefusalCode.INVALID, "the change was meant for another cluster")
     for key in context.next_keys:
-        holder = roster.by_endpoint(key.endpoint_id)
-        if holder is not None and holder.node_id != key.node_id:
-            return ChangeRefusal(RefusalCode.INVALID, f"that key is bound to node {holder.node_id}")
-    if len({*brought, *(member.node_id for member in roster.members)}) > RAFT_MEMBERS:
+        owner = roster.by_endpoint(key.endpoint_id)
+        if owner is not None and owner.node_id != key.node_id:
+            return ChangeRefusal(RefusalCode.INVALID, f"that key is bound to node {owner.node_id}")
+    if len({*described, *(member.node_id for member in roster.members)}) > RAFT_MEMBERS:
         return ChangeRefusal(RefusalCode.INVALID, f"a cluster has at most {RAFT_MEMBERS} members")
     return None
 
 
 def _stale_refusal(after: Configuration, context: ChangeContext) -> ChangeRefusal | None:
     if context.voters and after.voters != frozenset(context.voters):
-        return ChangeRefusal(RefusalCode.STALE, "the membership has changed meanwhile")
+        return ChangeRefusal(RefusalCode.STALE, "the membership was changed concurrently")
     return None
 
 
 def _behind_refusal(raft: RaftState, after: Configuration) -> ChangeRefusal | None:
-    """A new voter counts in the quorum at once, so writes could have to wait until it has caught up."""
-    behind = []
+    """Check that new voters have caught up. They count towards the quorum, so writes could wait for them."""
+    lagging = []
     for node_id in sorted(after.voters - raft.configuration.voters):
         if node_id in raft.disk_faults:
             return ChangeRefusal(RefusalCode.BEHIND, f"node {node_id} is unable to write to disk")
@@ -383,32 +397,32 @@ def _behind_refusal(raft: RaftState, after: Configuration) -> ChangeRefusal | No
             or progress.state is not ReplicationState.REPLICATE
             or progress.match + RAFT_CATCH_UP_ENTRIES < raft.log.last_index
         ):
-            behind.append(node_id)
-    if not behind:
+            lagging.append(node_id)
+    if not lagging:
         return None
-    if any(node_id not in raft.progress for node_id in behind):
+    if any(node_id not in raft.progress for node_id in lagging):
         return ChangeRefusal(RefusalCode.INVALID, "a node must be a learner before it can be a voter")
-    nodes = ", ".join(map(str, behind))
+    nodes = ", ".join(map(str, lagging))
     return ChangeRefusal(RefusalCode.BEHIND, f"not caught up yet: node {nodes}")
 
 
 def _quorum_refusal(raft: RaftState, after: Configuration) -> ChangeRefusal | None:
-    """The new voters must be able to commit. Changes of learners only aren't checked."""
+    """Check that the new voters can commit entries. Changes that affect only learners always pass."""
     if after.voters == raft.configuration.voters:
         return None
     others = after.voters - {raft.node_id}
-    silent = [node_id for node_id in others if not raft.progress[node_id].recent_active]
-    return _no_quorum(after.voters, silent, raft.disk_faults)
+    unreachable = [node_id for node_id in others if not raft.progress[node_id].recent_active]
+    return _no_quorum(after.voters, unreachable, raft.disk_faults)
 
 
 def _no_quorum(
-    voters: frozenset[int], silent: Collection[int], disk_faults: Collection[int]
+    voters: frozenset[int], unreachable: Collection[int], disk_faults: Collection[int]
 ) -> ChangeRefusal | None:
-    if len(voters.difference(silent, disk_faults)) > len(voters) // 2:
+    if len(voters.difference(unreachable, disk_faults)) > len(voters) // 2:
         return None
     causes = {
-        "silent": voters.intersection(silent),
-        "unable to write to disk": voters.intersection(disk_faults).difference(silent),
+        "unreachable": voters.intersection(unreachable),
+        "unable to write to disk": voters.intersection(disk_faults).difference(unreachable),
     }
     reason = ", ".join(f"{_nodes_are(sorted(nodes))} {cause}" for cause, nodes in causes.items() if nodes)
     return ChangeRefusal(RefusalCode.UNSAFE, f"the new voters would have no quorum: {reason}")

@@ -1,28 +1,29 @@
-"""Runs the Raft core of one member: passes messages, proposals and ticks to a `RawNode`, and carries out each
-`Ready` that it returns. Sans-IO.
+"""The sans-IO driver of one member's Raft core. It feeds messages, proposals and ticks to a `RawNode`, and
+processes each `Ready` that the `RawNode` returns.
 
-Nodes, members of a deterministic cluster and processes of the simulator use the same `Driver`. They differ in
-the `Shell`: clock, network, storage and state machine. So the simulator tests the rules that production
-follows:
+Real nodes, members of a deterministic cluster and simulated processes all use the same `Driver`. Only the
+`Shell` (clock, network, storage and state machine) differs, so the simulator tests the same rules that run in
+production:
 
-- **One turn.** Messages go to the core at once. `run` then proposes all waiting commands as one message and
-  carries out each `Ready`. So commands that arrive together share a write and a message.
-- **Order.** Most messages are sent at once, while this node writes to its disk (thesis §10.2.1). Votes and
-  acknowledgements must be durable first: they are the `responses` of a job, and are sent when the storage has
-  reported it (`stored`).
-- **Ticks.** After a delay, missed ticks aren't repeated, so that messages that have arrived are processed
-  before an election timeout ends. Only the lease counts them, by a clock.
-- **Membership.** A change takes effect when its entry is passed on to be applied. It is committed then, so it
-  can't be undone. After a crash it is applied again.
-- **Disk faults, removal, lease.** See `DiskGuard`, `removal` and `Lease`.
+- **Batching.** Incoming messages go to the core immediately. `run` then proposes all queued commands as one
+  message and processes each `Ready`, so commands that arrive together share a disk write and a message.
+- **Ordering.** Most messages are sent in parallel with this node's own disk write (thesis §10.2.1). Votes and
+  acknowledgements must be durable first. They are attached to a storage job as its `responses`, and are sent
+  when the storage reports the job as complete (`stored`).
+- **Ticks.** Ticks that were missed during a delay are not replayed, so that queued messages are processed
+  before the election timeout can fire. Only the leader lease counts missed ticks, using a clock.
+- **Membership.** A change takes effect when its entry is handed to the state machine. By then the entry is
+  committed and can't be undone. After a crash it is applied again.
+- **Disk faults, removal and the lease** are handled by `DiskGuard`, `RemovalStatus` and `Lease`.
 
-While its disk is full or stalled, a member *withdraws*: it promises nothing. A leader hands over to the voter
-whose log lacks least, and steps down if none takes over within an election timeout. After that the member
-starts no election, doesn't vote, and accepts no entries, as if those messages had been lost (§5.5). It still
-answers heartbeats, because they promise nothing durable: so it knows the leader and the commit index.
+While its disk is full or stalled, a member *withdraws* from everything that requires a durable write. A
+leader transfers leadership to the most up-to-date voter, and steps down if the transfer hasn't completed
+within an election timeout. After that, the member doesn't campaign, vote or accept entries, as if those
+messages had been lost (§5.5). It still responds to heartbeats, which need no disk write, so it keeps track of
+the leader and the commit index.
 
-A stalled disk may only be slow. So a leader with a stalled disk withdraws only when a quorum of the other
-voters has shown that it does better. A single node, or a cluster whose disks are all slow, keeps its leader.
+A stalled disk may merely be slow. A leader with a stalled disk therefore withdraws only once a quorum of the
+other voters has proved to be faster. A single node, or a cluster whose disks are all slow, keeps its leader.
 """
 
 from __future__ import annotations
@@ -78,14 +79,14 @@ from aspen.raft.core.roster import (
     Roster,
     decode_context,
     encode_context,
-    is_named,
+    has_valid_sender,
 )
 from aspen.raft.core.state import VoteRefusal
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.tracing import Trace
 
-_TAKEN: Final = frozenset({MessageType.HEARTBEAT, MessageType.READ_INDEX_RESP})
-"""A follower can process these without writing."""
+_NEEDS_NO_WRITE: Final = frozenset({MessageType.HEARTBEAT, MessageType.READ_INDEX_RESP})
+"""The message types that a follower can process without writing to disk."""
 
 
 class DiskGuard:
@@ -93,7 +94,7 @@ class DiskGuard:
 
     def __init__(self, raw: RawNode, election_seconds: float) -> None:
         self.full: StorageFull | None = None
-        """Why nothing can be stored; None while there is room."""
+        """The error that prevents writes, or None while there is disk space."""
         self.stalled = False
         """Whether a write or sync is overdue."""
         self._raw = raw
@@ -104,23 +105,24 @@ class DiskGuard:
 
     @property
     def withdrawn(self) -> bool:
-        """Whether this member accepts no writes, entries or vote requests."""
+        """True if this member currently rejects writes, entries and vote requests."""
         if self.full is not None:
             return True
         return self.stalled and (self._is_handing_over or self._raw.role is not Role.LEADER)
 
-    def fill(self, error: StorageFull, now: float) -> None:
-        """Nothing can be stored for now. A leader starts to hand over."""
+    def mark_full(self, error: StorageFull, now: float) -> None:
+        """Record that the disk is full. A leader starts a leadership transfer."""
         self.full = error
         self._hand_over(now)
 
     def stall(self) -> None:
-        """The disk doesn't respond. A leader hands over at a later tick, if the others do better."""
+        """Record that the disk has stalled. A leader hands over at a later tick if a quorum is faster."""
         self.stalled = True
         self._last_index_at_stall = self._raw.last_index
         self._is_handing_over = False
-        if self._raw.role is Role.LEADER and self._others_do_better():
-            # They may have persisted those entries long ago, and be as slow now. An empty entry tests them.
+        if self._raw.role is Role.LEADER and self._quorum_is_faster():
+            # The followers may have persisted those entries long ago and be just as slow now, so test them
+            # with an empty entry.
             with suppress(ProposalDropped):
                 self._raw.propose(b"")
             self._last_index_at_stall = self._raw.last_index
@@ -128,13 +130,13 @@ class DiskGuard:
     def _hand_over(self, now: float) -> None:
         self._is_handing_over = True
         self._lead_until = now
-        if able := self._able_voters():
-            successor = max((match, node_id) for node_id, match in able.items())[1]
+        if healthy := self._healthy_voters():
+            successor = max((match, node_id) for node_id, match in healthy.items())[1]
             self._raw.transfer_leader(successor)
             self._lead_until += self._election_seconds
 
-    def _able_voters(self) -> dict[int, int]:
-        """On the leader, the match index of each other voter that is active and can persist."""
+    def _healthy_voters(self) -> dict[int, int]:
+        """On the leader, return the match index of every other voter that is active and has no disk fault."""
         disk_faults = self._raw.raft.disk_faults
         return {
             node_id: member.match
@@ -142,38 +144,53 @@ class DiskGuard:
             if member.recent_active and not member.is_learner and node_id not in disk_faults
         }
 
-    def _others_do_better(self) -> bool:
-        """Whether a quorum without this node has persisted all entries that existed when the stall began."""
+    def _quorum_is_faster(self) -> bool:
+        """Return True if a quorum of other voters has persisted all entries from before the stall."""
         configuration = self._raw.raft.configuration
-        able = self._able_voters()
-        persisted = joint_committed_index(configuration.voters, configuration.voters_outgoing, able)
+        healthy = self._healthy_voters()
+        persisted = joint_committed_index(configuration.voters, configuration.voters_outgoing, healthy)
         return persisted >= self._last_index_at_stall
 
     def may_tick(self, now: float) -> bool:
-        """Whether the core gets a tick. A leader whose successor hasn't taken over in time steps down
-        here."""
+        """Return True if the core should be ticked.
+
+        This is also where a withdrawn leader steps down if its leadership transfer has timed out.
+        """
         if not self.withdrawn:
-            if self.stalled and self._others_do_better():
+            if self.stalled and self._quorum_is_faster():
                 self._hand_over(now)
             return True
         if now >= self._lead_until:
             self._raw.step_down()
         return self._raw.role is Role.LEADER
 
-    def takes(self, message: Message) -> bool:
-        """Whether to process this message. A member that has withdrawn drops the others."""
+    def accepts(self, message: Message) -> bool:
+        """Return True if the message should be processed, False if a withdrawn member must drop it."""
         if not self.withdrawn:
             return True
         if self._raw.role is Role.LEADER:
             return message.type is not MessageType.PROP
-        return message.type in _TAKEN
+        return message.type in _NEEDS_NO_WRITE
 
 
-_ELECTION_S: Final[Sequence[float]] = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
+_LEADERLESS_BUCKETS_S: Final[Sequence[float]] = (
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+    30.0,
+    60.0,
+)
 
 
 class LeaderTimes:
-    """How often this node learned of a new leader, and how long it knew none in between."""
+    """Metrics on leader changes: how many this node has seen, and how long it was without a leader."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
@@ -181,11 +198,11 @@ class LeaderTimes:
         self._lost_s: float | None = None
         self._started_s = now_s()
         self.changes = 0
-        self.without_seconds = Histogram(_ELECTION_S)
-        """From losing a leader to knowing the next one. The time before the first leader isn't counted."""
+        self.without_seconds = Histogram(_LEADERLESS_BUCKETS_S)
+        """The durations of leaderless periods, not counting the one before the first leader."""
 
     def note(self, leader_id: int) -> None:
-        """`leader_id` is the leader that this node knows now; 0 for none."""
+        """Record the current leader. `leader_id` is 0 if there is none."""
         if leader_id == self._leader_id:
             return
         if self._leader_id:
@@ -198,7 +215,7 @@ class LeaderTimes:
 
     @property
     def without_ms(self) -> float:
-        """For how long this node has known no leader; 0 while it knows one."""
+        """How long this node has been without a leader, or 0 if it has one."""
         if self._leader_id:
             return 0.0
         since_s = self._started_s if self._lost_s is None else self._lost_s
@@ -206,22 +223,22 @@ class LeaderTimes:
 
 
 class CommitTimes:
-    """On the leader: how long entries take from being appended to being committed."""
+    """The commit latency on the leader: the time from appending an entry to committing it."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._open: deque[tuple[int, int, float]] = deque(maxlen=RAFT_PENDING_PROPOSALS)
-        """(last index, number of entries, time) of appended batches that aren't committed yet."""
+        self._uncommitted: deque[tuple[int, int, float]] = deque(maxlen=RAFT_PENDING_PROPOSALS)
+        """(last index, number of entries, append time) for each batch that isn't committed yet."""
         self.seconds = Histogram()
 
     def note(self, appended: Sequence[Entry], leads: bool, commit_index: int) -> None:
-        """Called for each `Ready` with the entries that it appends."""
+        """Record the entries that a `Ready` appends, and the latency of those that are now committed."""
         if not leads:
-            self._open.clear()
+            self._uncommitted.clear()
         elif appended:
-            self._open.append((appended[-1].index, len(appended), self._now_s()))
-        while self._open and self._open[0][0] <= commit_index:
-            _, count, since_s = self._open.popleft()
+            self._uncommitted.append((appended[-1].index, len(appended), self._now_s()))
+        while self._uncommitted and self._uncommitted[0][0] <= commit_index:
+            _, count, since_s = self._uncommitted.popleft()
             self.seconds.note(self._now_s() - since_s, count)
 
 
@@ -230,7 +247,7 @@ _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
 
 def member_config(**settings: Any) -> RaftConfig:
-    """The core's settings for a member: those that all have, and its own."""
+    """Return a `RaftConfig` that combines `settings` with the options that every member uses."""
     return RaftConfig(
         async_storage_writes=True,
         apply_in_order=True,
@@ -243,11 +260,11 @@ def member_config(**settings: Any) -> RaftConfig:
 
 
 class Lease:
-    """The leader's lease, by a clock (thesis §6.4.1).
+    """Keeps the leader lease in step with the clock (thesis §6.4.1).
 
-    The core counts a lease in ticks (`RaftState.holds_lease`), but a late event loop drops some, and a
-    stopped process has none. So the core is told how many the clock has counted: with each tick, and before
-    each read under the lease.
+    The core measures the lease in ticks (`RaftState.holds_lease`), but an overloaded event loop drops ticks
+    and a suspended process gets none. This class therefore passes the number of ticks that have elapsed on
+    the clock to the core, with every tick and before every lease read.
     """
 
     def __init__(self, raw: RawNode, boot_s: Callable[[], float], tick_s: float) -> None:
@@ -257,25 +274,29 @@ class Lease:
         self._counted_until_s = boot_s()
 
     def ticks_passed(self) -> int:
-        """How many whole ticks have passed since the last call."""
+        """Return the number of whole ticks that have elapsed since the last call."""
         count = int((self._boot_s() - self._counted_until_s) // self._tick_s)
         self._counted_until_s += count * self._tick_s
         return count
 
     def read_index(self) -> int | None:
-        """The index that a read has to see; None without a lease."""
+        """Return the index that must be applied before a read is served, or None without a valid lease."""
         self._raw.skip_ticks(self.ticks_passed())
         return self._raw.lease_read_index()
 
 
-def _traces(batch: Batch) -> list[str]:
-    """The request ids that the batch announces."""
+def _traced_request_ids(batch: Batch) -> list[str]:
+    """Return the HTTP request IDs from the trace markers in `batch`."""
     announcements = [announced(command) for _, command in batch if command.startswith(MARKER)]
     return [trace.request_id for trace in announcements if trace is not None]
 
 
 class Driver:
-    """One node's. All calls come from one thread. Broken invariants raise: then the node must stop."""
+    """Drives the Raft core of one node.
+
+    All methods must be called from the same thread. A violated invariant raises an exception, after which the
+    node must stop.
+    """
 
     appends_in_flight_max = RAFT_BATCHES_IN_FLIGHT
 
@@ -289,8 +310,8 @@ class Driver:
         tick_s: float,
         incarnation: bytes,
     ) -> None:
-        """`raw` stores asynchronously. `roster` is the membership at its applied index. `incarnation` is one
-        that no other process of any member has had."""
+        """`raw` must use asynchronous storage writes, and `roster` is the membership at its applied index.
+        `incarnation` must be unique among all processes that any member has ever run."""
         self.raw = raw
         self.node_id = raw.node_id
         self.endpoint_id = endpoint_id
@@ -298,11 +319,11 @@ class Driver:
         self.applied_index = raw.raft.log.applied
         self.role: Role = Role.FOLLOWER
         self.last_contact_ms: int | None = None
-        """When this node last led or received a message of the leader, in monotonic time."""
+        """The monotonic time at which this node last was the leader or received a message from the leader."""
         self.stopped = False
-        """Set by the shell when the node begins to stop: it takes and sends nothing more."""
+        """Set by the shell at shutdown. From then on, the driver neither accepts nor sends anything."""
         self.election_timeout_s = raw.raft.config.timeout_bounds[1] * tick_s
-        """The longest."""
+        """The upper end of the randomized election timeout."""
         self._shell = shell
         self._tick_s = tick_s
         self._leader_id = 0
@@ -316,29 +337,33 @@ class Driver:
         )
         self.proposals = PendingProposals(incarnation)
         self.reads = PendingReads(incarnation)
-        self.commits, self.leaders = CommitTimes(shell.boot_s), LeaderTimes(shell.boot_s)
+        self.commits = CommitTimes(shell.boot_s)
+        self.leaders = LeaderTimes(shell.boot_s)
 
     @property
     def leader_id(self) -> int:
-        """0 if none is known. A removed node has none, though its core remembers one: to forget it would
-        free the node's vote, which could break the leader's lease."""
+        """The ID of the current leader, or 0 if there is none or this node was removed.
+
+        The core of a removed node still remembers the leader. If it forgot, the node would be free to vote,
+        which could violate the leader's lease.
+        """
         return 0 if self.removal.removed else self._leader_id
 
     @property
     def initialised(self) -> bool:
-        """Whether this node belongs to a cluster, or has a log of one."""
+        """True if this node belongs to a cluster or has a cluster's log."""
         return self.raw.term > 0 or self.raw.last_index > 0
 
     def now_ms(self) -> int:
-        """Monotonic time."""
+        """Return the monotonic time."""
         return int(self._shell.now_s() * 1000)
 
     # --- time ---------------------------------------------------------------------------------
 
     def tick(self, due_s: float) -> float:
-        """The tick that was due at `due_s`. Returns when the next one is due."""
+        """Process the tick that was due at `due_s`, and return the time at which the next tick is due."""
         now_s = self._shell.now_s()
-        # The removal comes first: a member that was replaced for a disk fault must learn of it.
+        # Check for removal first, so that a member that was replaced because of a disk fault notices it.
         if self.removal.may_tick(leads=self.role is Role.LEADER) and self.disk.may_tick(now_s):
             self.raw.tick(self.lease.ticks_passed())
         self.proposals.expire(now_s)
@@ -350,13 +375,13 @@ class Driver:
     # --- messages -----------------------------------------------------------------------------
 
     def receive(self, message: Message) -> None:
-        """A message of the member that it names as its sender."""
+        """Process a message from another member. The caller has authenticated `message.sender`."""
         if self._is_ignored(message):
             return
         kind = message.type
         if kind is MessageType.PROP:
-            self._take_forwarded(message)
-        elif kind is MessageType.SNAP and self._needs(message):
+            self._propose_forwarded(message)
+        elif kind is MessageType.SNAP and self._needs_snapshot(message):
             self._shell.fetch(message)
         else:
             self._step(message)
@@ -368,32 +393,37 @@ class Driver:
         self._shell.wake()
 
     def _log_refusal(self) -> None:
-        """Say once why a candidate doesn't get this node's vote. Its request may be repeated often."""
+        """Log why this node denied its vote, but only once, because candidates repeat their requests."""
         refusal = self.raw.raft.vote_refusal
         if refusal is not None and refusal != self._logged_refusal:
             self._logged_refusal = refusal
-            self._shell.log.info("vote refused", **refusal._asdict())
+            self._shell.log.info("vote_refused", **refusal._asdict())
 
     def _is_ignored(self, message: Message) -> bool:
-        if self.stopped or not is_named(message, self.roster, self._present_leader()):
+        if self.stopped or not has_valid_sender(message, self.roster, self._live_leader()):
             return True
-        if not self.removal.takes(message) or not self.disk.takes(message):
+        if not self.removal.accepts(message) or not self.disk.accepts(message):
             return True
         if self.disk.withdrawn and self._appends_in_flight >= self.appends_in_flight_max:
-            return True  # no answer could leave before the disk works again
+            return True  # No response could be sent until the disk recovers.
         is_transfer = message.type is MessageType.TRANSFER_LEADER
         return is_transfer and not may_take_over(self.raw.raft, message.sender)
 
-    def _present_leader(self) -> int:
-        """The leader, if it has spoken within an election timeout. A learner remembers one that is gone,
-        because it starts no election."""
-        last_ms = self.last_contact_ms
-        is_silent = last_ms is None or self.now_ms() - last_ms > 1_000 * self.election_timeout_s
-        return 0 if is_silent and self.role is not Role.LEADER else self.raw.leader_id
+    def _live_leader(self) -> int:
+        """Return the leader's ID if it was in contact within an election timeout, otherwise 0.
 
-    def _needs(self, message: Message) -> bool:
-        """Whether the core could use the snapshot. If not, it answers the leader at once, which may not know
-        how far this node is, for instance after a restart."""
+        The core's `leader_id` isn't enough: a learner never campaigns, so it keeps remembering a dead leader.
+        """
+        last_ms = self.last_contact_ms
+        is_unreachable = last_ms is None or self.now_ms() - last_ms > 1_000 * self.election_timeout_s
+        return 0 if is_unreachable and self.role is not Role.LEADER else self.raw.leader_id
+
+    def _needs_snapshot(self, message: Message) -> bool:
+        """Return True if the core needs the snapshot that a SNAP message offers.
+
+        Otherwise the core responds immediately, because the leader may not know this node's position, for
+        instance after a restart.
+        """
         if message.term < self.raw.term or message.snapshot is None:
             return False
         return message.snapshot.metadata.index > self.raw.commit_index
@@ -402,15 +432,15 @@ class Driver:
         try:
             self.raw.step(message)
         except ProposalDropped:
-            # The node that forwarded it isn't told: there the outcome becomes unknown.
-            self._shell.log.debug("a forwarded proposal was dropped", sender=message.sender)
+            # The forwarding node isn't notified. It will report the outcome as unknown.
+            self._shell.log.debug("forwarded_proposal_dropped", sender=message.sender)
 
     def fetched(self, message: Message) -> bool:
-        """The state that a SNAP message refers to is here. False if the core doesn't need it any more."""
+        """Report that the snapshot for a SNAP message has been fetched. Return False if it is obsolete."""
         raw = self.raw
         if message.term < raw.term and raw.leader_id:
-            # The leader has changed. What was fetched is committed, so the new leader has it, too: the core
-            # takes it as the new leader's.
+            # The leader has changed. The snapshot contains only committed state, which the new leader has
+            # too, so present it to the core as coming from the new leader.
             message = msgspec.structs.replace(message, term=raw.term, sender=raw.leader_id)
         self._step(message)
         is_needed = raw.pending_snapshot is not None
@@ -418,12 +448,12 @@ class Driver:
         return is_needed
 
     def unreachable(self, node_id: int) -> None:
-        """Messages to a member were lost."""
+        """Report that messages to a member were lost."""
         self.raw.report_unreachable(node_id)
         self._shell.wake()
 
     def snapshot_lost(self, node_id: int) -> None:
-        """A member will not fetch the snapshot that it was sent a message about."""
+        """Report that a member will not fetch the snapshot that it was offered."""
         self.raw.report_snapshot(node_id, failed=True)
         self._shell.wake()
 
@@ -437,12 +467,13 @@ class Driver:
         change: ConfChangeV2 | None = None,
         trace: Trace | None = None,
     ) -> None:
-        """Replicate a command, or with the marker as the command, a membership change.
+        """Propose a command, or a membership change. For a change, `command` must be `MARKER`.
 
-        `waiter` gets the state machine's result once the entry is applied on this node; for a change True,
-        or a marker that says why it wasn't made (`admission.read_marker`). It gets, and this raises,
-        `NoLeader`, `Overloaded` or `NoRoom` only if the command was certainly not proposed; else the error
-        is `OutcomeUnknown`.
+        Once the entry is applied on this node, `waiter` receives the state machine's result. The result of a
+        membership change is True, or a marker with the reason for its rejection (`admission.read_marker`).
+
+        `NoLeader`, `Overloaded` and `NoRoom`, whether raised here or passed to `waiter`, guarantee that the
+        command was not proposed. Every other failure is reported as `OutcomeUnknown`.
         """
         self._check_in_service()
         if self.disk.full is not None:
@@ -453,14 +484,16 @@ class Driver:
         self._shell.wake()
 
     def may_read_now(self) -> bool:
-        """Whether this node leads under a lease, and its state has all acknowledged writes."""
+        """Return True if this node holds the leader lease and has applied all acknowledged writes."""
         self._check_in_service()
         index = self.lease.read_index()
         return index is not None and index <= self.applied_index
 
     def read(self, waiter: Waiter) -> None:
-        """`waiter` gets None once this node's state has all writes acknowledged before this call (ReadIndex,
-        thesis §6.4). It gets, or this raises, `NoLeader` or `Overloaded`."""
+        """Resolve `waiter` once this node has applied all writes that were acknowledged before this call.
+
+        This uses ReadIndex (thesis §6.4). `NoLeader` or `Overloaded` may be raised or passed to `waiter`.
+        """
         self._check_in_service()
         self.reads.add(waiter, self._shell.now_s())
         self._shell.wake()
@@ -471,8 +504,10 @@ class Driver:
         self.removal.check()
 
     def transfer_leader(self, to: int) -> bool:
-        """Ask the leader to hand over to a voter, which may fail. False if that voter is away, is behind or
-        can't persist."""
+        """Request a leadership transfer to the voter `to`. The transfer itself may still fail.
+
+        Return False if that voter is unreachable, lags behind or has a disk fault.
+        """
         if not may_take_over(self.raw.raft, to):
             return False
         self.raw.transfer_leader(to)
@@ -480,10 +515,13 @@ class Driver:
         return True
 
     def found(self, members: Sequence[Founder], cluster_id: bytes) -> None:
-        """Found a cluster of these members, this node among them. Their entries are the first of the log; the
-        other members receive them by replication. Raises `ControlPlaneError.InvalidRequest`."""
+        """Bootstrap a cluster of `members`, which must include this node.
+
+        The log starts with one entry per member, and the other members receive these entries by replication.
+        Raises `ControlPlaneError.InvalidRequest`.
+        """
         if self.initialised:
-            raise ControlPlaneError.InvalidRequest("this node belongs to a cluster already")
+            raise ControlPlaneError.InvalidRequest("this node already belongs to a cluster")
         check_founders(members, self.node_id, self.endpoint_id)
         self.raw.bootstrap(
             [
@@ -491,13 +529,15 @@ class Driver:
                 for node_id, key, addresses in sorted(members)
             ]
         )
-        self._shell.log.info("cluster founded", members=sorted(member[0] for member in members))
+        self._shell.log.info("cluster_bootstrapped", members=sorted(member[0] for member in members))
         self.campaign_once_applied(len(members))
         self._shell.wake()
 
     def campaign_once_applied(self, index: int) -> None:
-        """Start an election once `index` is applied, without an election timeout: for a founder, and for a
-        cluster's only voter."""
+        """Start an election as soon as `index` is applied, without waiting for the election timeout.
+
+        This is used by the node that bootstraps a cluster, and by a cluster's only voter.
+        """
         self._campaign_from = index
         self._campaign_if_due()
 
@@ -511,10 +551,11 @@ class Driver:
     # --- proposals to the core ----------------------------------------------------------------
 
     def _propose_waiting(self) -> None:
-        """Propose what waits as one message: the core takes all of it or nothing."""
-        raw, proposals = self.raw, self.proposals
+        """Propose the queued commands as one message, which the core accepts or drops as a whole."""
+        raw = self.raw
+        proposals = self.proposals
         if raw.raft.lead_transferee:
-            return  # the next leader gets it
+            return  # The commands stay queued for the next leader.
         now_s = self._shell.now_s()
         batch = proposals.take(now_s)
         if not batch:
@@ -531,42 +572,49 @@ class Driver:
             proposals.refuse(batch, Overloaded(f"not proposed: {error}; try again"))
             return
         proposals.proposed(batch, raw.term, now_s)
-        for trace in _traces(batch):
-            self._shell.log.info("write proposed", request_id=trace, leader=raw.leader_id, term=raw.term)
+        for trace in _traced_request_ids(batch):
+            self._shell.log.info("write_proposed", request_id=trace, leader=raw.leader_id, term=raw.term)
 
-    def _take_forwarded(self, message: Message) -> None:
-        """Propose what another node has forwarded. The leader checks it first: a command that the state
-        machine can't apply would stop members, or stay in the log for nothing."""
+    def _propose_forwarded(self, message: Message) -> None:
+        """Propose the entries that another node has forwarded.
+
+        The leader validates them first, because a command that the state machine can't apply would either
+        stop the members or waste space in the log.
+        """
         log = self._shell.log
         if any(e.kind is EntryKind.NORMAL and len(e.data) < HEAD_BYTES for e in message.entries):
-            log.warning("a forwarded proposal without its envelope was dropped", sender=message.sender)
+            log.warning("forwarded_proposal_malformed", sender=message.sender, reason="no envelope")
             return
         leads = self.raw.role is Role.LEADER
         commands = [(b"", e.data[HEAD_BYTES:]) for e in message.entries if e.kind is EntryKind.NORMAL]
-        for trace in _traces(commands):
-            log.info("write forwarded", request_id=trace, sender=message.sender, leads=leads)
+        for trace in _traced_request_ids(commands):
+            log.info("write_forwarded", request_id=trace, sender=message.sender, leads=leads)
         if leads:
             now_ms = self._shell.wall_ms()
-            entries = tuple(self._checked(entry, message.sender, now_ms) for entry in message.entries)
+            entries = tuple(
+                self._validate_forwarded(entry, message.sender, now_ms) for entry in message.entries
+            )
             entries = admitted(self.raw.raft, self.roster, entries, now_ms)
             message = msgspec.structs.replace(message, entries=entries)
         self._step(message)
 
-    def _checked(self, entry: Entry, sender: int, now_ms: int) -> Entry:
-        """The entry with the leader's time. A marker replaces a command that is refused, and tells the node
-        that proposed it why."""
+    def _validate_forwarded(self, entry: Entry, sender: int, now_ms: int) -> Entry:
+        """Return the entry stamped with the leader's time.
+
+        An invalid command is replaced by a marker, which carries the reason back to the proposing node.
+        """
         if entry.kind is not EntryKind.NORMAL:
             return entry
         request_id, _, command = open_envelope(entry.data)
         if not command.startswith(MARKER) and (reason := self._shell.refuses(command)) is not None:
-            self._shell.log.warning("a forwarded command was refused", sender=sender, reason=reason)
+            self._shell.log.warning("forwarded_command_rejected", sender=sender, reason=reason)
             command = ChangeRefusal(RefusalCode.INVALID, reason).marker()
         return Entry(data=seal(request_id, now_ms, command))
 
-    # --- carrying out -------------------------------------------------------------------------
+    # --- processing Ready ---------------------------------------------------------------------
 
     def run(self) -> None:
-        """Propose the waiting commands, then carry out each `Ready`."""
+        """Propose the queued commands, then process each `Ready`."""
         if self.stopped:
             return
         raw = self.raw
@@ -575,21 +623,22 @@ class Driver:
                 self._propose_waiting()
             if self.reads.waiting and (context := self.reads.next_round(self._shell.now_s())) is not None:
                 raw.read_index(context)
-        # Only appends hold back the next `Ready`. The core itself limits what waits to be applied, and
-        # heartbeats and votes must go on meanwhile.
+        # Only pending appends delay the next `Ready`. The core already limits the entries that wait to be
+        # applied, and heartbeats and votes must keep flowing while they do.
         while self._appends_in_flight < self.appends_in_flight_max and raw.has_ready():
-            self._carry_out(raw.ready())
+            self._process_ready(raw.ready())
         if self.disk.stalled and self.role is Role.LEADER:
-            # The `Ready` that says that this node no longer leads may be held back for as long as the stall.
+            # The `Ready` that reports the loss of leadership may be delayed until the stall ends.
             self._role_changed(raw.leader_id, raw.role)
 
-    def _carry_out(self, ready: Ready) -> None:
+    def _process_ready(self, ready: Ready) -> None:
         if ready.soft_state is not None:
             self._role_changed(ready.soft_state.leader_id, ready.soft_state.role)
         for read in ready.read_states:
             self.reads.confirmed(read.context, read.index, self.applied_index)
         outgoing: list[Message] = []
-        append, apply = None, None
+        append = None
+        apply = None
         for message in ready.messages:
             if message.to == LOCAL_APPEND_THREAD:
                 append = message
@@ -603,7 +652,9 @@ class Driver:
         if append is not None:
             changed = append.term or append.vote or append.commit
             hard_state = HardState(append.term, append.vote, append.commit) if changed else None
-            responses = self._without_own(append.responses) if self._commits_alone else append.responses
+            responses = (
+                self._acknowledge_own_append(append.responses) if self._commits_alone else append.responses
+            )
             self.append(AppendJob(hard_state, append.entries, responses, append.snapshot))
         if apply is not None:
             self._shell.store(self._apply_job(apply))
@@ -611,13 +662,16 @@ class Driver:
 
     @property
     def _commits_alone(self) -> bool:
-        """Whether entries are committed as soon as this node has them on disk, and no other learns of it."""
+        """True if this node is the only member, so that an entry is committed as soon as it is on disk."""
         raft = self.raw.raft
         return len(raft.progress) == 1 and raft.pending_conf_index <= raft.log.applied
 
-    def _without_own(self, responses: Sequence[Message]) -> Sequence[Message]:
-        """Acknowledge this node's own append at once: the storage applies nothing before it is durable. So a
-        write is one job for the disk instead of two."""
+    def _acknowledge_own_append(self, responses: Sequence[Message]) -> Sequence[Message]:
+        """Deliver this node's acknowledgement of its own append early, and return the other responses.
+
+        This is safe because the storage never applies an entry before it is durable. It reduces a write from
+        two storage jobs to one.
+        """
         others: list[Message] = []
         for message in responses:
             if message.type is MessageType.APP_RESP and message.to == self.node_id:
@@ -647,23 +701,24 @@ class Driver:
         if (leader_id, role) == (self._leader_id, self.role):
             return
         self.leaders.note(leader_id)
-        led = self.role is Role.LEADER
-        self._leader_id, self.role = leader_id, role
+        was_leader = self.role is Role.LEADER
+        self._leader_id = leader_id
+        self.role = role
         self._shell.log.info(
             "leadership", role=role.name.lower(), leader=leader_id or None, term=self.raw.term
         )
         if leader_id:
             self.reads.retry()
-        if leader_id or led:  # a leader had contact until now
+        if leader_id or was_leader:  # Being the leader counts as contact.
             self.last_contact_ms = self.now_ms()
 
-    # --- back from the storage ----------------------------------------------------------------
+    # --- reports from the storage -------------------------------------------------------------
 
     def stored(self, jobs: Sequence[WriteJob]) -> None:
-        """These jobs are durable: send their responses, and answer the requests that waited for them."""
+        """Report that `jobs` are durable: send their responses and resolve the requests that waited."""
         if self.disk.full is not None:
             self.disk.full = None
-            self._shell.log.warning("there is room on disk again")
+            self._shell.log.warning("disk_space_recovered")
         outgoing: list[Message] = []
         for job in jobs:
             if isinstance(job, AppendJob):
@@ -698,21 +753,23 @@ class Driver:
         self.reads.applied(index)
 
     def installed(self, index: int, term: int, roster: Roster) -> None:
-        """A snapshot is this node's state now; the job that asked for it is yet to be reported."""
+        """Report that a snapshot has replaced this node's state. `stored` follows for the same job."""
         self.roster = roster
         self.removal.applied(roster)
         self._applied_to(index, term)
 
     def storage_full(self, error: StorageFull) -> None:
-        """The storage tries again until there is room: then it calls `stored`."""
-        self._shell.log.error("no room on disk: nothing is acknowledged until there is", error=str(error))
-        self.disk.fill(error, self._shell.now_s())
+        """Report a full disk. The storage retries until there is space, and then calls `stored`."""
+        self._shell.log.error(
+            "disk_full", error=str(error), hint="no writes are acknowledged until disk space is freed"
+        )
+        self.disk.mark_full(error, self._shell.now_s())
         self.proposals.refuse(self.proposals.take_all(), NoRoom("this node's disk is full"))
         self._shell.progressed()
         self._shell.wake()
 
     def storage_stalled(self) -> None:
-        """A write or sync is overdue. `storage_responds` is called when it has returned."""
+        """Report that a write or fsync is overdue. `storage_responds` is called when it completes."""
         self._shell.log.error("disk_stalled")
         self.disk.stall()
         self._shell.wake()
@@ -721,18 +778,18 @@ class Driver:
         self._shell.log.warning("disk_recovered")
         self.disk.stalled = False
 
-    # --- the end ------------------------------------------------------------------------------
+    # --- removal and shutdown -----------------------------------------------------------------
 
     def _removed(self) -> None:
         self._end_service()
         self._shell.progressed()
 
     def _end_service(self) -> None:
-        """End all requests of a removed node, once it has applied the entries that it received."""
+        """Fail the pending requests of a removed node, once it has applied all entries that it received."""
         if not self._appends_in_flight and self.applied_index >= self.raw.raft.log.applying:
             self.fail_requests()
 
     def fail_requests(self) -> None:
-        """End all requests that wait."""
+        """Fail all pending proposals and reads."""
         self.proposals.close()
         self.reads.close()

@@ -1,20 +1,20 @@
-"""Elections: when a node becomes a candidate, whom it votes for, and when a candidate has won.
+"""Leader election: when a node becomes a candidate, how nodes vote, and when a candidate has won.
 
-A node that has received nothing from a leader for its randomized timeout starts an election. With PreVote it
-first asks whether it would get the votes, in a term that it doesn't enter yet. A node grants one vote a
-term, to a candidate whose log is at least as complete as its own. A vote counts once it is on disk, the
-candidate's own included.
+A node starts an election when it has received nothing from a leader for its randomized election timeout. With
+PreVote, it first checks whether it could win the next term, without incrementing its own term. A node grants
+at most one vote per term, and only to a candidate whose log is at least as up-to-date as its own. A vote
+counts only once it is on disk. That includes the candidate's vote for itself.
 
     FOLLOWER ──timeout──► PRE_CANDIDATE ──quorum would vote──► CANDIDATE ──quorum voted──► LEADER
         ▲                      │                                  │                           │
         └──────────────────────┴── a leader, a higher term, or the election lost ─────────────┘
 
-Without PreVote a follower becomes a candidate at once. The role, the term and everything that belongs to a
-term change only here.
+Without PreVote, a follower becomes a candidate directly. This is the only module that changes the role, the
+term and the per-term state.
 
-**Why was a vote refused?** `ignores_vote_request` and `_refusal` have all reasons. Each ends in
-`RaftState.vote_refusal`, and the driver logs it as "vote refused". Requests that `Driver._is_ignored` drops
-never get here: with a full disk, or from a node that is no member.
+**Debugging a denied vote.** All reasons are in `ignores_vote_request` and `_refusal`. The reason is stored in
+`RaftState.vote_refusal`, and the driver logs it as `vote_refused`. Some requests never get here, because
+`Driver._is_ignored` drops them: all requests while the disk is full, and requests from non-members.
 
 Raft paper §5.2, §5.4.1; thesis §9.6 (PreVote), §3.10 (transfer), §6.2 (leader stickiness).
 """
@@ -34,9 +34,9 @@ from aspen.raft.core.state import RaftState, Role, VoteRefusal
 
 
 def reset(raft: RaftState, term: int) -> None:
-    """Reset everything that belongs to a term or to a role."""
+    """Reset all state that is specific to a term or a role."""
     if raft.term != term:
-        invariant(term > raft.term, "a term can't go back")
+        invariant(term > raft.term, "the term must not decrease")
         raft.term = term
         raft.vote = NO_NODE
         raft.timeout_now_sent = False
@@ -67,7 +67,7 @@ def become_follower(raft: RaftState, term: int, leader_id: int) -> None:
 
 
 def become_pre_candidate(raft: RaftState) -> None:
-    """Term and vote stay: an election that can't be won must not disturb the others (thesis §9.6)."""
+    """Keep the term and the vote, so that a node that can't win doesn't disrupt the cluster (thesis §9.6)."""
     invariant(raft.role is not Role.LEADER, "a leader can't become pre-candidate")
     raft.votes.clear()
     raft.leader_id = NO_NODE
@@ -82,22 +82,21 @@ def become_candidate(raft: RaftState) -> None:
 
 
 def become_leader(raft: RaftState) -> None:
-    """Append an empty entry of the new term: once it is committed, all entries before it are, too (§8)."""
+    """Become leader and append a no-op entry. Committing it commits all earlier entries too (§8)."""
     invariant(raft.role is Role.CANDIDATE, "only a candidate can become leader")
     reset(raft, raft.term)
     raft.leader_id = raft.node_id
     raft.role = Role.LEADER
-    own = raft.progress[raft.node_id]
-    own.become_replicate()
-    own.recent_active = True
-    # Entries that aren't committed yet may contain a membership change. Accept no other one before all of
-    # them are applied.
+    own_progress = raft.progress[raft.node_id]
+    own_progress.become_replicate()
+    own_progress.recent_active = True
+    # The uncommitted entries may contain a membership change, so accept no new change until they are applied.
     raft.pending_conf_index = raft.log.last_index
-    invariant(append_entries(raft, (Entry(),)), "the first entry of a term was refused")
+    invariant(append_entries(raft, (Entry(),)), "the first entry of a term was rejected")
 
 
 TRANSFER_CONTEXT: Final = b"CampaignTransfer"
-"""In a vote request: the leader asked for this election, so its lease is no reason to refuse."""
+"""Marks a vote request that the leader itself initiated, so that voters disregard the leader's lease."""
 
 _SCAN_BYTES: Final = 1_048_576
 
@@ -112,16 +111,16 @@ class Campaign(Enum):
 
 
 def start_election(raft: RaftState, campaign: Campaign) -> None:
-    """Become a candidate, if this node may lead."""
+    """Start a campaign, if this node is eligible to become leader."""
     if raft.role is Role.LEADER or not raft.promotable or _has_unapplied_change(raft):
         return
     _campaign(raft, campaign)
 
 
 def _has_unapplied_change(raft: RaftState) -> bool:
-    """Whether a membership change is committed and not applied: until it is, this node doesn't know the
-    voters."""
-    low, end = raft.log.applied + 1, raft.log.committed + 1
+    """Return True if a committed membership change isn't applied yet, so that the voters are uncertain."""
+    low = raft.log.applied + 1
+    end = raft.log.committed + 1
     while low < end:
         page = raft.log.slice(low, end, _SCAN_BYTES)
         if any(entry.kind is not EntryKind.NORMAL for entry in page):
@@ -133,16 +132,21 @@ def _has_unapplied_change(raft: RaftState) -> bool:
 def _campaign(raft: RaftState, campaign: Campaign) -> None:
     if campaign is Campaign.PRE_ELECTION:
         become_pre_candidate(raft)
-        request, response, term = MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP, raft.term + 1
+        request = MessageType.PRE_VOTE
+        response = MessageType.PRE_VOTE_RESP
+        term = raft.term + 1
     else:
         become_candidate(raft)
         raft.campaigns += 1
-        request, response, term = MessageType.VOTE, MessageType.VOTE_RESP, raft.term
-    last_index, last_term = raft.log.last_index, raft.log.last_term
+        request = MessageType.VOTE
+        response = MessageType.VOTE_RESP
+        term = raft.term
+    last_index = raft.log.last_index
+    last_term = raft.log.last_term
     context = TRANSFER_CONTEXT if campaign is Campaign.TRANSFER else b""
     for node_id in sorted(raft.configuration.all_voters):
         if node_id == raft.node_id:
-            # Its own vote is a message too, because it counts only once it is on disk.
+            # The candidate's own vote is sent as a message too, because it counts only once it is on disk.
             raft.emit(Message(response, to=node_id, sender=raft.node_id, term=term))
         else:
             raft.emit(
@@ -159,7 +163,7 @@ def _campaign(raft: RaftState, campaign: Campaign) -> None:
 
 
 def handle_vote_response(raft: RaftState, message: Message) -> None:
-    """An answer to a candidate or pre-candidate. The first answer of each voter counts."""
+    """Tally a response to a vote or pre-vote request. Only the first response from each voter counts."""
     raft.votes.setdefault(message.sender, not message.reject)
     configuration = raft.configuration
     result = joint_vote_result(configuration.voters, configuration.voters_outgoing, raft.votes)
@@ -167,17 +171,17 @@ def handle_vote_response(raft: RaftState, message: Message) -> None:
         if raft.role is Role.PRE_CANDIDATE:
             _campaign(raft, Campaign.ELECTION)
         elif raft.node_id in raft.votes:
-            # The others' votes aren't enough. A leader whose own vote isn't on disk could crash, win the same
-            # term again, and put other entries where its first ones are.
+            # The votes of the other nodes aren't enough. A leader whose own vote isn't on disk could crash,
+            # win the same term again, and write different entries at the same indexes.
             become_leader(raft)
             broadcast_append(raft)
     elif result is VoteResult.LOST:
-        # A refusal of a later term was handled before: `step` enters that term.
+        # A rejection with a higher term doesn't get here, because `step` has already moved to that term.
         become_follower(raft, raft.term, NO_NODE)
 
 
 def learn_commit(raft: RaftState, refusal: Message) -> None:
-    """Commit what a refusal says is committed, if this log has that very entry (Log Matching, §5.3)."""
+    """Adopt the commit index from a vote rejection, if this log has the same entry (Log Matching, §5.3)."""
     if refusal.commit and refusal.log_term:
         raft.log.maybe_commit(refusal.commit, refusal.log_term)
 
@@ -186,24 +190,26 @@ def learn_commit(raft: RaftState, refusal: Message) -> None:
 
 
 def ignores_vote_request(raft: RaftState, message: Message) -> bool:
-    """Whether a leader may still be alive, so that a vote request isn't even answered (thesis §6.2).
+    """Return True if a vote request must be ignored because the leader may still be alive (thesis §6.2).
 
-    Otherwise a node that was removed, or can't receive the leader's messages, could depose a leader that
-    all others follow. Leases depend on it, too (`RaftState.holds_lease`).
+    Otherwise a node that was removed, or that can't receive the leader's messages, could depose a healthy
+    leader. The leader lease also relies on this rule (`RaftState.holds_lease`).
     """
     if message.term < raft.term:
-        _note(raft, message, f"this node is already in term {raft.term}")
+        _record_refusal(raft, message, f"this node is already in term {raft.term}")
         return False
     if message.context == TRANSFER_CONTEXT:
         return False
     if raft.vote_hold_ticks:
-        return _note(raft, message, "this node may have confirmed the lease of a leader it doesn't know")
+        return _record_refusal(
+            raft, message, "a previous leader may still hold a lease that this node confirmed"
+        )
     if message.term > raft.term and raft.check_quorum and _follows_live_leader(raft):
-        return _note(raft, message, f"node {raft.leader_id} leads")
+        return _record_refusal(raft, message, f"node {raft.leader_id} is the leader")
     return False
 
 
-def _note(raft: RaftState, message: Message, reason: str) -> bool:
+def _record_refusal(raft: RaftState, message: Message, reason: str) -> bool:
     raft.vote_refusal = VoteRefusal(message.sender, message.term, reason)
     return True
 
@@ -213,28 +219,31 @@ def _follows_live_leader(raft: RaftState) -> bool:
 
 
 def hold_vote(raft: RaftState) -> None:
-    """Called before a follower enters a later term because of a late answer. It hasn't taken part in that
-    term's election, so the leader that it followed may still rely on the lease that it has confirmed."""
+    """Keep ignoring vote requests for the rest of the current leader's lease.
+
+    This is called before a delayed response moves a follower to a higher term. The follower didn't take part
+    in that term's election, so its previous leader may still rely on the lease that the follower confirmed.
+    """
     if raft.role is Role.FOLLOWER and _follows_live_leader(raft):
         left = raft.config.election_ticks - raft.election_elapsed
         raft.vote_hold_ticks = max(raft.vote_hold_ticks, left)
 
 
 def handle_vote_request(raft: RaftState, message: Message) -> None:
-    """VOTE and PRE_VOTE, in any role, of this term or a later one.
+    """Respond to a VOTE or PRE_VOTE request for the current or a higher term, in any role.
 
-    Learners vote, too. A learner that is asked may have been promoted without knowing: of voters 2 and 3 and
-    learner 1, nodes 2 and 3 alone can commit the promotion of 1. If 2 then fails, 3 needs the vote of 1 to
-    win, and 1 receives its promotion only from a leader. If 1 really is a learner, the candidate doesn't
-    count its vote.
+    Learners vote too, because a learner may have been promoted without knowing it. For example, with voters 2
+    and 3 and learner 1, nodes 2 and 3 alone can commit the promotion of 1. If 2 then fails, 3 needs the vote
+    of 1 to win, but 1 can learn of its promotion only from a leader. If 1 really is still a learner, the
+    candidate doesn't count its vote.
     """
     pre_vote = message.type is MessageType.PRE_VOTE
     response = MessageType.PRE_VOTE_RESP if pre_vote else MessageType.VOTE_RESP
     if (reason := _refusal(raft, message)) is not None:
-        _note(raft, message, reason)
+        _record_refusal(raft, message, reason)
         _refuse_vote(raft, response, message.sender)
         return
-    # The answer has the request's term: that of a pre-vote is one that no node is in yet.
+    # Respond with the request's term rather than the local one, because a pre-vote is for a future term.
     raft.emit(Message(response, to=message.sender, sender=raft.node_id, term=message.term))
     if not pre_vote:
         raft.election_elapsed = 0
@@ -242,25 +251,26 @@ def handle_vote_request(raft: RaftState, message: Message) -> None:
 
 
 def _refusal(raft: RaftState, message: Message) -> str | None:
-    """Why the sender doesn't get this node's vote; None if it does."""
-    # A pre-vote for a later term costs nothing: it is no vote, and this node's own is for its own term.
+    """Return the reason for denying the vote, or None if it is granted."""
+    # A pre-vote for a higher term isn't binding, and the vote that this node has cast is for an earlier term.
     if not (message.type is MessageType.PRE_VOTE and message.term > raft.term):
         if raft.vote not in (NO_NODE, message.sender):
             return f"this node voted for node {raft.vote} in term {raft.term}"
         if raft.vote == NO_NODE and raft.leader_id != NO_NODE:
-            return f"node {raft.leader_id} leads in term {raft.term}"
+            return f"node {raft.leader_id} is the leader in term {raft.term}"
     if not raft.log.is_up_to_date(message.log_term, message.index):
-        own = f"{raft.log.last_index} of term {raft.log.last_term}"
-        return f"its log ends at {message.index} of term {message.log_term}, this node's at {own}"
+        local = f"index {raft.log.last_index}, term {raft.log.last_term}"
+        remote = f"index {message.index}, term {message.log_term}"
+        return f"the candidate's log ({remote}) is behind this node's log ({local})"
     return None
 
 
 def _refuse_vote(raft: RaftState, response: MessageType, to: int) -> None:
-    """Refuse. If this node isn't a member, it also says what it knows to be committed.
+    """Deny the vote. A node that is no longer a member includes its commit index in the response.
 
     A removed leader may be the only node that knows that its removal is committed, and its log may be longer
-    than those of the nodes that still count on its vote. It can't be a candidate and they can't win, unless
-    they learn it from this answer.
+    than the logs of the nodes that still need its vote. It can't campaign itself, and they can't win, unless
+    this response tells them about the commit.
     """
     commit = raft.log.committed if raft.node_id not in raft.progress else 0
     raft.emit(

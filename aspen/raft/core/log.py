@@ -1,11 +1,11 @@
-"""The replicated log: entries in the storage, entries on their way there, and how far it is committed.
+"""The Raft log: stable entries in the storage, unstable entries in memory, and the commit index.
 
     storage: first .. last │ unstable: offset .. last_index
     applied <= applying <= committed <= last_index
 
-Entries up to `applying` were handed to the state machine, which has confirmed those up to `applied`. If two
-logs have an entry of the same index and term, they are equal up to it (Log Matching). So an append needs to
-check only the entry before it.
+Entries up to `applying` have been handed to the state machine, and entries up to `applied` have been applied.
+If two logs contain an entry with the same index and term, they are identical up to that entry (Log Matching).
+An append therefore needs to check only the entry that precedes it.
 
 Raft paper §5.3 (log matching, consistency check), §5.4.1 (up-to-date), §7 (compaction).
 """
@@ -21,21 +21,21 @@ from aspen.raft.core.progress import NO_LIMIT
 
 
 class Unstable:
-    """Entries and a snapshot on their way to the disk."""
+    """The entries and the snapshot that have not been persisted yet."""
 
     __slots__ = ("entries", "offset", "offset_in_progress", "snapshot", "snapshot_in_progress")
 
     def __init__(self, offset: int) -> None:
         self.offset = offset
-        """The index of `entries[0]`; one past the durable log when there are none."""
+        """The index of `entries[0]`. If `entries` is empty, the index after the last stable entry."""
         self.offset_in_progress = offset
-        """The index of the first entry that isn't handed to the storage yet."""
+        """The index of the first entry that hasn't been handed to the storage yet."""
         self.entries: list[Entry] = []
         self.snapshot: Snapshot | None = None
         self.snapshot_in_progress = False
 
     def term(self, index: int) -> int | None:
-        """The term of the entry at `index`; None if it isn't here."""
+        """Return the term of the entry at `index`, or None if it isn't in the unstable log."""
         if index < self.offset:
             if self.snapshot is not None and self.snapshot.metadata.index == index:
                 return self.snapshot.metadata.term
@@ -44,7 +44,7 @@ class Unstable:
         return self.entries[position].term if position < len(self.entries) else None
 
     def slice(self, low: int, high: int) -> list[Entry]:
-        """Entries [low, high), all of which are here."""
+        """Return the entries [low, high), which must all be unstable."""
         offset = self.offset
         invariant(offset <= low <= high <= offset + len(self.entries), "unstable entries out of range")
         return self.entries[low - offset : high - offset]
@@ -61,14 +61,14 @@ class Unstable:
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Everything here was handed to the storage."""
+        """Mark all unstable entries and the snapshot as handed to the storage."""
         self.offset_in_progress = self.offset + len(self.entries)
         self.snapshot_in_progress = self.snapshot is not None
 
     # --- from storage -------------------------------------------------------------------------
 
     def stable_to(self, index: int, term: int) -> None:
-        """The entry (index, term) and all before it are on disk. Ignored if it was replaced since."""
+        """Mark the log up to (index, term) as persisted, unless that entry has since been replaced."""
         if index < self.offset or self.term(index) != term:
             return
         del self.entries[: index + 1 - self.offset]
@@ -83,14 +83,14 @@ class Unstable:
     # --- from the core ------------------------------------------------------------------------
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace everything by `snapshot`."""
+        """Replace the unstable log with `snapshot`."""
         self.offset = self.offset_in_progress = snapshot.metadata.index + 1
         self.entries = []
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def truncate_and_append(self, entries: list[Entry]) -> None:
-        """Append `entries`, replacing those at their indexes and after."""
+        """Append `entries`, discarding any existing entries from their first index on."""
         first = entries[0].index
         if first == self.offset + len(self.entries):
             self.entries += entries
@@ -103,11 +103,11 @@ class Unstable:
 
 
 ENTRY_OVERHEAD_BYTES: Final = 16
-"""Counted for each entry besides its data, so that limits hold for empty entries, too."""
+"""A fixed size that is added for each entry, so that size limits also apply to empty entries."""
 
 
 class LogCompacted(AspenError):
-    """The entry is older than the log."""
+    """The entry has been removed from the log by compaction."""
 
     def __init__(self, index: int) -> None:
         super().__init__(f"entry {index} is no longer in the log")
@@ -115,7 +115,7 @@ class LogCompacted(AspenError):
 
 
 class LogUnavailable(AspenError):
-    """The entry or snapshot isn't there, or not yet."""
+    """The entry or snapshot doesn't exist, or doesn't exist yet."""
 
     def __init__(self, index: int) -> None:
         super().__init__(f"entry {index} is not in the log")
@@ -123,16 +123,16 @@ class LogUnavailable(AspenError):
 
 
 class LogStorage(Protocol):
-    """The durable log, as the core reads it. Methods raise `LogCompacted` or `LogUnavailable`."""
+    """The core's read-only view of the durable log. Methods raise `LogCompacted` or `LogUnavailable`."""
 
     def initial_state(self) -> tuple[HardState, ConfState]: ...
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Entries [low, high), cut short at `max_bytes` but never to nothing."""
+        """Return the entries [low, high), limited to `max_bytes` but at least one entry."""
         ...
 
     def term(self, index: int) -> int:
-        """The term of an entry from `first_index() - 1` on."""
+        """Return the term of the entry at `index`, which may be as low as `first_index() - 1`."""
         ...
 
     def first_index(self) -> int: ...
@@ -140,12 +140,12 @@ class LogStorage(Protocol):
     def last_index(self) -> int: ...
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot. Raises `LogUnavailable` if there is none now."""
+        """Return the newest snapshot. Raises `LogUnavailable` if none is currently available."""
         ...
 
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
-    """The size that counts for the limits on messages and on application."""
+    """Return the size of `entries` as counted by the limits on message size and on applying."""
     size = ENTRY_OVERHEAD_BYTES * len(entries)
     for entry in entries:
         size += len(entry.data)
@@ -153,7 +153,7 @@ def entries_bytes(entries: Sequence[Entry]) -> int:
 
 
 def limit_bytes(entries: list[Entry], max_bytes: int) -> list[Entry]:
-    """The longest prefix within `max_bytes`, but at least one entry."""
+    """Return the longest prefix of `entries` that fits into `max_bytes`, but at least one entry."""
     if max_bytes >= NO_LIMIT:
         return entries
     size = 0
@@ -165,6 +165,8 @@ def limit_bytes(entries: list[Entry], max_bytes: int) -> list[Entry]:
 
 
 class RaftLog:
+    """The stable and the unstable part of the log, presented as one sequence of entries."""
+
     __slots__ = (
         "_applying_bytes",
         "_applying_paused",
@@ -199,11 +201,11 @@ class RaftLog:
         return unstable.offset + len(unstable.entries) - 1
 
     def term(self, index: int) -> int:
-        """The term of the entry at `index`. Raises `LogCompacted` or `LogUnavailable`."""
+        """Return the term of the entry at `index`. Raises `LogCompacted` or `LogUnavailable`."""
         term = self.unstable.term(index)
         if term is not None:
             return term
-        # The term of the entry before the first is known, too: an append of the first is checked against it.
+        # The term of the last compacted entry is retained for the consistency check of the entry after it.
         if index + 1 < self.first_index:
             raise LogCompacted(index)
         if index > self.last_index:
@@ -221,17 +223,17 @@ class RaftLog:
             return False
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
-        """Whether a log with this last entry is at least as complete as this one (§5.4.1)."""
+        """Return True if a log with this last entry is at least as up-to-date as this log (§5.4.1)."""
         own_term = self.last_term
         return last_term > own_term or (last_term == own_term and last_index >= self.last_index)
 
     def slice(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Entries [low, high), cut at `max_bytes` but never to nothing. Raises `LogCompacted`."""
+        """Return entries [low, high), limited to `max_bytes` but at least one. Raises `LogCompacted`."""
         if low >= high:
             return []
         if low < self.first_index:
             raise LogCompacted(low)
-        invariant(high <= self.last_index + 1, "entries past the end of the log were asked for")
+        invariant(high <= self.last_index + 1, "entries past the end of the log were requested")
         offset = self.unstable.offset
         if low >= offset:
             return limit_bytes(self.unstable.slice(low, high), max_bytes)
@@ -239,11 +241,11 @@ class RaftLog:
         stable = limit_bytes(self._storage.entries(low, cut, max_bytes), max_bytes)
         if high <= offset or len(stable) < cut - low:
             return stable
-        room = max_bytes - entries_bytes(stable)
-        if room <= 0:
+        remaining_bytes = max_bytes - entries_bytes(stable)
+        if remaining_bytes <= 0:
             return stable
-        more = limit_bytes(self.unstable.slice(offset, high), room)
-        if entries_bytes(more) > room:  # one entry that alone is too large
+        more = limit_bytes(self.unstable.slice(offset, high), remaining_bytes)
+        if entries_bytes(more) > remaining_bytes:  # The first unstable entry alone exceeds the limit.
             return stable
         return stable + more
 
@@ -251,23 +253,24 @@ class RaftLog:
         return self.slice(index, self.last_index + 1, max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """Raises `LogUnavailable` if there is none now."""
+        """Return the newest snapshot. Raises `LogUnavailable` if none is currently available."""
         return self.unstable.snapshot or self._storage.snapshot()
 
     # --- appending ----------------------------------------------------------------------------
 
     def append(self, entries: list[Entry]) -> int:
-        """Append, replacing what conflicts; return the last index. Takes `entries` over."""
+        """Append `entries`, replacing any that conflict, and return the last index. The list isn't copied."""
         if entries:
             invariant(entries[0].index > self.committed, "a committed entry would be overwritten")
             self.unstable.truncate_and_append(entries)
         return self.last_index
 
     def maybe_append(self, index: int, log_term: int, entries: Sequence[Entry], commit: int) -> int | None:
-        """Process a leader's append after (index, log_term). Returns the last index that now matches the
-        leader's log; None if the entry before the append doesn't match.
+        """Append a leader's entries after the entry (index, log_term).
 
-        Only a conflict truncates the log: this may be an old append, and later ones may have arrived (§5.3).
+        Return the last index that now matches the leader's log, or None if the consistency check fails.
+
+        The log is truncated only on a conflict, because a delayed append may arrive after later ones (§5.3).
         """
         if not self.matches(index, log_term):
             return None
@@ -277,33 +280,35 @@ class RaftLog:
                 self.append(list(entries[position:]))
                 break
         last_new = index + len(entries)
-        # Entries after the append weren't checked and may conflict.
+        # Don't commit beyond this append: later entries weren't checked and may conflict.
         self.commit_to(min(commit, last_new))
         return last_new
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """The last entry up to `index` whose term is at most `term`, and its term.
+        """Return the index and term of the last entry up to `index` whose term is at most `term`.
 
-        Entries after it can't match a log whose entry at `index` has `term`, so one answer skips them all
-        (§5.3, last paragraph). If the term isn't known here, it is 0 and may match.
+        Later entries can't match a log whose entry at `index` has `term`, so one response can skip them all
+        (§5.3, last paragraph). If the entry's term is unknown, the returned term is 0 and it may match.
         """
         if index > self.last_index:
             return index, 0
-        # Terms never fall along the log, so bisect. `low` is the last index whose term is known to be low
-        # enough.
-        low, high = self.first_index - 1, index
+        # Terms never decrease along the log, so use binary search. `low` is the highest index whose term is
+        # known to be at most `term`.
+        low = self.first_index - 1
+        high = index
         if high < low:
             return index, 0
-        if (found := self._term_or_zero(low)) > term:
+        if (low_term := self._term_or_zero(low)) > term:
             return (low - 1, 0) if low > 0 else (0, 0)
         while low < high:
             middle = (low + high + 1) // 2
             middle_term = self.term(middle)
             if middle_term <= term:
-                low, found = middle, middle_term
+                low = middle
+                low_term = middle_term
             else:
                 high = middle - 1
-        return low, found
+        return low, low_term
 
     def _term_or_zero(self, index: int) -> int:
         try:
@@ -312,7 +317,7 @@ class RaftLog:
             return 0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the whole log by `snapshot`."""
+        """Replace the whole log with `snapshot`."""
         self.committed = snapshot.metadata.index
         self.unstable.restore(snapshot)
 
@@ -325,8 +330,10 @@ class RaftLog:
             self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:
-        """Commit up to `index` if its entry is of `term`: a leader commits only entries of its own term by
-        counting acknowledgements (§5.4.2)."""
+        """Commit up to `index` if that entry has `term`, and return True if the commit index advanced.
+
+        A leader may commit only entries of its own term by counting replicas (§5.4.2).
+        """
         if index > self.committed and term and self.matches(index, term):
             self.commit_to(index)
             return True
@@ -334,35 +341,36 @@ class RaftLog:
 
     # --- applying -----------------------------------------------------------------------------
 
-    def _appliable(self, allow_unstable: bool) -> int:
+    def _max_appliable_index(self, allow_unstable: bool) -> int:
         if allow_unstable:
             return self.committed
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed(self, allow_unstable: bool) -> bool:
         if self._applying_paused or self.unstable.snapshot is not None:
-            # Entries after a snapshot are applied once it is installed.
+            # Entries that follow a snapshot must wait until the snapshot is installed.
             return False
-        return self.applying < self._appliable(allow_unstable)
+        return self.applying < self._max_appliable_index(allow_unstable)
 
     def next_committed(self, allow_unstable: bool) -> list[Entry]:
-        """Entries to apply next, within the limit on those being applied."""
+        """Return the next committed entries to apply, within the size limit on entries being applied."""
         if not self.has_next_committed(allow_unstable):
             return []
-        room = self._max_applying_bytes - self._applying_bytes
-        invariant(room > 0, "application goes on although it is paused")
-        return self.slice(self.applying + 1, self._appliable(allow_unstable) + 1, room)
+        remaining_bytes = self._max_applying_bytes - self._applying_bytes
+        invariant(remaining_bytes > 0, "applying should have been paused")
+        return self.slice(self.applying + 1, self._max_appliable_index(allow_unstable) + 1, remaining_bytes)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
-        """Entries up to `index`, of `size` bytes, were handed to the state machine.
+        """Record that the entries up to `index`, `size` bytes in total, were handed to the state machine.
 
-        Pause if they reach the limit, or if the limit has cut them short.
+        Applying is paused if the entries reach the size limit or were truncated by it.
         """
         invariant(index <= self.committed, "an uncommitted entry would be applied")
         self.applying = index
         self._applying_bytes += size
-        self._applying_paused = self._applying_bytes >= self._max_applying_bytes or index < self._appliable(
-            allow_unstable
+        self._applying_paused = (
+            self._applying_bytes >= self._max_applying_bytes
+            or index < self._max_appliable_index(allow_unstable)
         )
 
     def applied_to(self, index: int, size: int) -> None:

@@ -1,12 +1,12 @@
-"""The members, and the safe ways from one configuration to another.
+"""Cluster configurations, and the safe transitions between them.
 
-A *simple* change adds or removes one voter, so every majority of the old set shares a node with every
-majority of the new one. All other changes go through a *joint* configuration, in which majorities of both
-sets must agree: `voters` is the new set, `voters_outgoing` the old one. A voter that becomes a learner stays
-in the old set until then, and is listed in `learners_next`.
+A *simple* change adds or removes one voter, so every majority of the old voters overlaps every majority of
+the new voters. All other changes go through a *joint* configuration, which requires a majority of both sets:
+`voters` is the new set and `voters_outgoing` is the old set. A voter that is being demoted stays in the old
+set, and is listed in `learners_next`, until the joint configuration is left.
 
-A change is made on copies. It returns a configuration and its progress map, which satisfy all invariants, or
-raises `ConfigurationRefused` and changes nothing.
+Changes operate on copies. They either return a new configuration and progress map that satisfy all
+invariants, or raise `ConfigurationRefused` and leave the originals untouched.
 
 Raft paper §6; thesis §4.1 (single-server changes), §4.2.1 (learners), §4.3 (joint consensus).
 """
@@ -22,7 +22,7 @@ from aspen.raft.core.progress import Inflights, Progress
 
 
 class ConfigurationRefused(AspenError):
-    """A configuration change that can't be made from this configuration."""
+    """The change is not valid for the current configuration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +52,12 @@ class Configuration:
 
 
 ProgressMap = dict[int, Progress]
-"""By node id, in ascending order: iteration is part of the core's determinism."""
+"""The progress of each member, sorted by node ID so that iteration order is deterministic."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProgressDefaults:
-    """The values that a new member's progress begins with."""
+    """The initial values for the progress of a new member."""
 
     last_index: int
     max_inflight_messages: int
@@ -65,9 +65,10 @@ class ProgressDefaults:
 
     def new(self, *, is_learner: bool) -> Progress:
         inflights = Inflights(self.max_inflight_messages, self.max_inflight_bytes)
-        # The first probe is after the leader's last entry. A member that lacks it answers with what it has.
+        # The first probe starts at the end of the leader's log. A member that lags rejects it with a hint.
         progress = Progress(max(self.last_index, 1), inflights, is_learner=is_learner)
-        # It counts as active until the next CheckQuorum: otherwise adding it could make the leader step down.
+        # Count the member as active until the next CheckQuorum. Otherwise adding it could cost the leader its
+        # quorum.
         progress.recent_active = True
         return progress
 
@@ -87,7 +88,7 @@ class _Draft:
 
     def apply(self, changes: Iterable[ConfChangeSingle]) -> None:
         for change in changes:
-            if not change.node_id:  # etcd-raft's way to cancel a change after it was proposed
+            if not change.node_id:  # etcd-raft cancels a proposed change by zeroing its node ID.
                 continue
             if change.type is ConfChangeType.ADD_NODE:
                 self._make_voter(change.node_id)
@@ -115,7 +116,7 @@ class _Draft:
         if member.is_learner:
             return
         self._remove(node_id)
-        self.progress[node_id] = member  # its log is still the same
+        self.progress[node_id] = member  # Demotion doesn't affect the member's log.
         if node_id in self.voters_outgoing:
             self.learners_next.add(node_id)
         else:
@@ -145,7 +146,7 @@ class _Draft:
 
 
 def check(configuration: Configuration, progress: Mapping[int, Progress]) -> None:
-    """The invariants of every configuration and its progress map."""
+    """Assert the invariants of a configuration and its progress map."""
     members = configuration.all_voters | configuration.learners | configuration.learners_next
     invariant(members == progress.keys(), "members and progress map differ")
     for node_id in configuration.learners_next:
@@ -153,7 +154,7 @@ def check(configuration: Configuration, progress: Mapping[int, Progress]) -> Non
         invariant(not progress[node_id].is_learner, "a voter of the outgoing set is already a learner")
     for node_id in configuration.learners:
         invariant(node_id not in configuration.all_voters, "a learner is also a voter")
-        invariant(progress[node_id].is_learner, "a learner's progress is a voter's")
+        invariant(progress[node_id].is_learner, "a learner's progress is not marked as a learner")
     if not configuration.joint:
         invariant(not configuration.learners_next, "voters wait to be demoted outside a joint configuration")
         invariant(not configuration.auto_leave, "auto-leave outside a joint configuration")
@@ -183,7 +184,7 @@ def enter_joint(
     *,
     auto_leave: bool,
 ) -> tuple[Configuration, ProgressMap]:
-    """Change any number of voters. The old set becomes the outgoing one."""
+    """Enter a joint configuration, which may change any number of voters."""
     if configuration.joint:
         raise ConfigurationRefused("config is already joint")
     if not configuration.voters:
@@ -196,7 +197,7 @@ def enter_joint(
 def leave_joint(
     configuration: Configuration, progress: Mapping[int, Progress], defaults: ProgressDefaults
 ) -> tuple[Configuration, ProgressMap]:
-    """Drop the outgoing set. Nodes in no other set are no longer members."""
+    """Leave a joint configuration. Nodes that were only in the outgoing set cease to be members."""
     if not configuration.joint:
         raise ConfigurationRefused("can't leave a non-joint config")
     draft = _Draft(configuration, progress, defaults)
@@ -216,7 +217,7 @@ def change(
     conf_change: ConfChangeV2,
     defaults: ProgressDefaults,
 ) -> tuple[Configuration, ProgressMap]:
-    """Make `conf_change` by one of the three functions above. Raises `ConfigurationRefused`."""
+    """Apply `conf_change` using one of the three functions above. Raises `ConfigurationRefused`."""
     if conf_change.leaves_joint:
         return leave_joint(configuration, progress, defaults)
     if conf_change.enters_joint:
@@ -226,7 +227,7 @@ def change(
 
 
 def restore(conf_state: ConfState, defaults: ProgressDefaults) -> tuple[Configuration, ProgressMap]:
-    """The configuration that `conf_state` describes, with new progress for all members."""
+    """Return the configuration that `conf_state` describes, with fresh progress for all members."""
     outgoing = frozenset(conf_state.voters_outgoing)
     configuration = Configuration(
         voters=frozenset(conf_state.voters),

@@ -1,11 +1,11 @@
 """Raft's data types: entries, messages, hard state, snapshots, membership changes.
 
-The values are frozen, so the core, the network and the storage share them. Numbers are those of etcd-raft.
-`sender` and `to` are node ids; 0 is none. Two local ids at the top of the range stand for the storage, which
-appends to the log and applies it (see "Asynchronous storage writes" in `rawnode`).
+The values are immutable, so the core, the network and the storage can share them. Enum values match
+etcd-raft. `sender` and `to` are node IDs, and 0 means no node. The two highest IDs are reserved for the local
+storage, which appends and applies entries (see "Asynchronous storage writes" in `rawnode`).
 
-Between nodes each message is one MessagePack array. Local types, local ids and nested responses are refused
-there, so that no peer can send messages in the name of this node's own storage.
+On the wire, each message is one MessagePack array. Local message types, local IDs and nested responses are
+rejected there, so that a peer can't impersonate this node's storage.
 
 Raft paper: figure 2. Configuration changes: §6 and thesis §4.
 """
@@ -45,7 +45,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MessageType(IntEnum):
-    """Names and numbers of etcd-raft. Those in `LOCAL_TYPES` are never sent to other nodes."""
+    """The message types of etcd-raft, with the same values. `LOCAL_TYPES` are never sent to other nodes."""
 
     HUP = 0
     BEAT = 1
@@ -87,7 +87,7 @@ LOCAL_TYPES: Final = frozenset(
         MessageType.FORGET_LEADER,
     }
 )
-"""A node sends them to itself only; from another one they are refused."""
+"""The message types that a node sends only to itself. They are rejected if they come from a peer."""
 
 RESPONSE_TYPES: Final = frozenset(
     {
@@ -101,11 +101,11 @@ RESPONSE_TYPES: Final = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     }
 )
-"""Processed only if their sender is a known member or a local id."""
+"""The message types that are processed only if the sender is a member or the local storage."""
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What must be on disk before a message that depends on it is sent (figure 2, §5.1)."""
+    """The state that must be on disk before any message that depends on it is sent (figure 2, §5.1)."""
 
     term: U64 = 0
     vote: U64 = 0
@@ -131,18 +131,18 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """The state machine at one index. The core doesn't read `data`: the state itself or a reference to it."""
+    """The state machine at one index. `data` is the state or a reference to it, and is opaque to the core."""
 
     data: bytes = b""
     metadata: SnapshotMetadata = SnapshotMetadata()
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """Any message. Which fields are used depends on `type`.
+    """A Raft message of any type. Which fields are used depends on `type`.
 
-    `term` is 0 in local and forwarded messages, which belong to no term. `index` and `log_term` are those of
-    the entry before `entries` in an append, of the last entry in a vote request, and of the acknowledged or
-    refused entry in a response.
+    `term` is 0 in local and forwarded messages. `index` and `log_term` identify a log entry: the entry that
+    precedes `entries` in an append, the candidate's last entry in a vote request, and the acknowledged or
+    rejected entry in a response.
     """
 
     type: MessageType
@@ -169,7 +169,7 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """How to change to the new configuration. AUTO uses a joint one only if it is needed."""
+    """How to move to the new configuration. AUTO uses a joint configuration only when necessary."""
 
     AUTO = 0
     JOINT_IMPLICIT = 1
@@ -182,7 +182,7 @@ class ConfChangeSingle(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConfChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The one-member change of thesis §4.1."""
+    """A single-server membership change (thesis §4.1)."""
 
     type: ConfChangeType
     node_id: U64
@@ -193,7 +193,7 @@ class ConfChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConfChangeV2(msgspec.Struct, frozen=True, array_like=True):
-    """Any number of changes at once. With no change and no transition it leaves a joint configuration."""
+    """Any number of membership changes, applied atomically. The empty change leaves a joint configuration."""
 
     changes: tuple[ConfChangeSingle, ...] = ()
     transition: ConfChangeTransition = ConfChangeTransition.AUTO
@@ -208,7 +208,7 @@ class ConfChangeV2(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def enters_joint(self) -> bool:
-        """Several changes are safe only through a joint configuration."""
+        """True if the change requests a joint configuration, or needs one because it has several parts."""
         return self.transition is not ConfChangeTransition.AUTO or len(self.changes) > 1
 
     @property
@@ -227,13 +227,15 @@ def conf_change_kind(change: ConfChange | ConfChangeV2) -> EntryKind:
 
 
 def encode_conf_change(change: ConfChange | ConfChangeV2) -> bytes:
-    """The entry data of a change. To leave a joint configuration it is empty, so that no size limit refuses
-    it."""
+    """Encode a change as entry data.
+
+    Leaving a joint configuration is encoded as empty data, so that no size limit can reject it.
+    """
     return b"" if change == _LEAVE_JOINT else _encode(change)
 
 
 def decode_conf_change(entry: Entry) -> ConfChangeV2:
-    """The change an entry holds. Raises `RaftWireError` if it holds none."""
+    """Decode the change in an entry. Raises `RaftWireError` if the entry doesn't contain one."""
     if entry.kind is EntryKind.NORMAL:
         raise RaftWireError("a normal entry holds no configuration change")
     try:
@@ -244,24 +246,25 @@ def decode_conf_change(entry: Entry) -> ConfChangeV2:
         raise RaftWireError(f"not a configuration change: {error}") from None
 
 
-# --- between nodes ----------------------------------------------------------------------------
+# --- wire format ------------------------------------------------------------------------------
 
 _decode: Final = msgspec.msgpack.Decoder(Message, strict=True).decode
 
 
 def encode_message(message: Message) -> bytes:
-    """The frame of a message. Raises `RaftWireError` if the message is local or too large."""
+    """Encode a message for the wire. Raises `RaftWireError` if the message is local or too large."""
     _check(message)
     frame = _encode(message)
     if len(frame) > RAFT_FRAME_BYTES:
-        raise RaftWireError(f"a message of {len(frame)} bytes, over {RAFT_FRAME_BYTES}")
+        raise RaftWireError(f"a message of {len(frame)} bytes exceeds the limit of {RAFT_FRAME_BYTES}")
     return frame
 
 
 def decode_message(frame_untrusted: bytes) -> Message:
-    """The message in a frame. Raises `RaftWireError`."""
+    """Decode and validate a message from a peer. Raises `RaftWireError`."""
     if len(frame_untrusted) > RAFT_FRAME_BYTES:
-        raise RaftWireError(f"a frame of {len(frame_untrusted)} bytes, over {RAFT_FRAME_BYTES}")
+        size = len(frame_untrusted)
+        raise RaftWireError(f"a frame of {size} bytes exceeds the limit of {RAFT_FRAME_BYTES}")
     try:
         message = _decode(frame_untrusted)
     except UNDECODABLE as error:

@@ -1,7 +1,7 @@
-"""Requests that wait: proposals until their entry is applied, reads until their index is confirmed.
+"""Pending requests: proposals that wait to be applied, and reads that wait for their ReadIndex.
 
-Both are limited in number, and every wait ends: with a result, with an error that says whether the write
-may have happened, or at a deadline.
+The number of pending requests is limited, and no request waits forever. Each one completes by its deadline,
+either with a result or with an error that says whether the write may have taken effect.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from aspen.telemetry.tracing import RequestClient, Trace, Written
 _COUNTER_BYTES: Final = 8
 
 Batch = Sequence[tuple[bytes, bytes]]
-"""(request id, command) of each proposal."""
+"""The (request ID, command) of each proposal."""
 
 
 @dataclass(slots=True)
@@ -32,34 +32,34 @@ class _Proposal:
     waiter: Waiter
     since_s: float
     trace: Trace | None = None
-    """Of the HTTP request that made it."""
+    """The trace of the HTTP request that caused the proposal."""
     client: RequestClient | None = None
-    """The proposal is dropped if this client is gone before it is proposed."""
+    """If this client disconnects while the proposal is still queued, the proposal is dropped."""
     announced: bytes = b""
-    """The request id of the entry before its own that carries the HTTP request's id, if there is one."""
+    """The request ID of the trace marker that precedes this proposal in the log, if there is one."""
     term: int = 0
-    """The term in which it was given to the core; 0 while it waits for a leader."""
+    """The term in which the proposal was passed to the core, or 0 while it waits for a leader."""
 
 
 class PendingProposals:
-    """Proposals of this node by request id: first they wait for a leader, then for their application."""
+    """This node's proposals by request ID. Each waits first for a leader, and then to be applied."""
 
     def __init__(self, incarnation: bytes) -> None:
-        """`incarnation` must be another one each time the node starts: request ids begin with it."""
+        """`incarnation` is the prefix of all request IDs. It must differ each time the node starts."""
         self._incarnation = incarnation
         self._counter = 0
         self._pending: dict[bytes, _Proposal] = {}
-        """Oldest first."""
+        """All pending proposals, oldest first."""
         self.waiting: dict[bytes, bytes] = {}
-        """Request id → command of what is not proposed yet."""
+        """The commands that have not been proposed yet, by request ID."""
         self.changes: dict[bytes, ConfChangeV2] = {}
         """Membership changes that are not proposed yet; each goes into the log before its marker."""
         self._newest_term = 0
         """The term of the last applied entry."""
         self.seconds = Histogram()
-        """From request to application on this node, of those that succeeded."""
+        """The latency of successful proposals, from the request until it is applied on this node."""
         self.failures: Counter[str] = Counter()
-        """The others, by error code."""
+        """The number of failed proposals, by error code."""
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -72,15 +72,16 @@ class PendingProposals:
         change: ConfChangeV2 | None = None,
         trace: Trace | None = None,
     ) -> None:
-        """Raises `Overloaded` if too many wait. With a `change`, `command` is its marker."""
+        """Queue a proposal. With a `change`, `command` is its marker. Raises `Overloaded` if full."""
         if len(self._pending) >= limits.RAFT_PENDING_PROPOSALS:
             self.failures[Overloaded.code] += 1
             raise Overloaded(f"{limits.RAFT_PENDING_PROPOSALS} writes are waiting on this node; try again")
         request_id = self._next_id()
         proposal = self._pending[request_id] = _Proposal(waiter, now_s)
         if trace is not None:
-            # Only before an HTTP request's first write does it matter whether its client is still there.
-            proposal.client, trace.client = trace.client, None
+            # A disconnected client cancels only the first write of its HTTP request, not the later ones.
+            proposal.client = trace.client
+            trace.client = None
             if change is None:
                 proposal.trace = trace
                 if trace.carried:
@@ -88,31 +89,31 @@ class PendingProposals:
                     self.waiting[proposal.announced] = announce(request_id, trace.request_id)
         self.waiting[request_id] = command
         if change is not None:
-            self.changes[request_id] = _tagged(change, request_id)
+            self.changes[request_id] = _with_request_id(change, request_id)
 
     def _next_id(self) -> bytes:
         self._counter += 1
         return self._incarnation + self._counter.to_bytes(_COUNTER_BYTES, "big")
 
     def take(self, now_s: float) -> Batch:
-        """What to propose now, oldest first, without what nobody waits for any more."""
+        """Dequeue the next batch to propose, oldest first. Abandoned proposals are failed and left out."""
         batch = self._oldest()
-        latest_s = now_s - limits.RAFT_ASKED_AGAIN_MS / 1000
-        unwanted = [request_id for request_id, _ in batch if self._is_unwanted(request_id, latest_s)]
-        if not unwanted:
+        cutoff_s = now_s - limits.RAFT_ASKED_AGAIN_MS / 1000
+        abandoned = [request_id for request_id, _ in batch if self._is_abandoned(request_id, cutoff_s)]
+        if not abandoned:
             return batch
-        left_out = {*unwanted, *(self._pending[request_id].announced for request_id in unwanted)}
-        for request_id in unwanted:
-            self._fail(request_id, NoLeader("the client is gone; the write was not proposed"))
+        left_out = {*abandoned, *(self._pending[request_id].announced for request_id in abandoned)}
+        for request_id in abandoned:
+            self._fail(request_id, NoLeader("the client disconnected; the write was not proposed"))
         return [pair for pair in batch if pair[0] not in left_out]
 
-    def _is_unwanted(self, request_id: bytes, latest_s: float) -> bool:
+    def _is_abandoned(self, request_id: bytes, cutoff_s: float) -> bool:
         proposal = self._pending.get(request_id)
         if proposal is None:
-            return False  # it announces another one
+            return False  # The entry is a trace marker.
         if proposal.waiter.cancelled():
             return True
-        return proposal.client is not None and proposal.since_s < latest_s and proposal.client.is_gone()
+        return proposal.client is not None and proposal.since_s < cutoff_s and proposal.client.is_gone()
 
     def _oldest(self) -> Batch:
         if len(self.waiting) <= limits.RAFT_MAX_PROPOSALS_PER_TURN:
@@ -124,13 +125,13 @@ class PendingProposals:
         return batch
 
     def take_all(self) -> Batch:
-        """Everything that is not proposed yet."""
+        """Dequeue everything that has not been proposed yet."""
         batch = list(self.waiting.items())
         self.waiting.clear()
         return batch
 
     def proposed(self, batch: Batch, term: int, now_s: float) -> None:
-        """The core has taken these. From now on they may be committed, whatever happens here."""
+        """Record that the core accepted `batch`. From now on it may be committed, even if this node fails."""
         for request_id, _ in batch:
             if (proposal := self._pending.get(request_id)) is not None:
                 proposal.term = term
@@ -140,7 +141,7 @@ class PendingProposals:
                 self.changes.pop(request_id, None)
 
     def refuse(self, batch: Batch, error: ProposalError) -> None:
-        """These were not proposed."""
+        """Fail the proposals in `batch`, which were not proposed."""
         for request_id, _ in batch:
             self._fail(request_id, error)
 
@@ -154,8 +155,11 @@ class PendingProposals:
                 proposal.waiter.set_result(result)
 
     def term_applied(self, term: int) -> None:
-        """An entry of `term` is applied. Proposals of earlier terms that still wait were probably lost with
-        their leader, but the new leader may yet receive a forwarded copy: their outcome is unknown."""
+        """Record that an entry of `term` was applied, and fail the pending proposals of earlier terms.
+
+        Those proposals were probably lost along with their leader. The new leader may still receive a
+        forwarded copy, though, so their outcome is unknown.
+        """
         if term <= self._newest_term:
             return
         self._newest_term = term
@@ -163,14 +167,14 @@ class PendingProposals:
             self._fail(request_id, OutcomeUnknown("the leader changed before the write was confirmed"))
 
     def expire(self, now_s: float) -> None:
-        """End those that have waited too long."""
-        limit_s = now_s - limits.RAFT_PROPOSE_MS / 1000
-        late = []
+        """Fail the proposals that have timed out."""
+        cutoff_s = now_s - limits.RAFT_PROPOSE_MS / 1000
+        expired = []
         for request_id, proposal in self._pending.items():
-            if proposal.since_s > limit_s:
+            if proposal.since_s > cutoff_s:
                 break
-            late.append(request_id)
-        for request_id in late:
+            expired.append(request_id)
+        for request_id in expired:
             self._give_up(request_id)
 
     def close(self) -> None:
@@ -189,35 +193,38 @@ class PendingProposals:
     def _fail(self, request_id: bytes, error: ProposalError) -> None:
         proposal = self._pending.pop(request_id, None)
         if proposal is None:
-            return  # it announces another one
+            return  # The entry is a trace marker.
         self.changes.pop(request_id, None)
         self.failures[error.code] += 1
         if not proposal.waiter.done():
             proposal.waiter.set_exception(error)
 
 
-def _tagged(change: ConfChangeV2, request_id: bytes) -> ConfChangeV2:
+def _with_request_id(change: ConfChangeV2, request_id: bytes) -> ConfChangeV2:
     context = msgspec.structs.replace(decode_context(change.context), request_id=request_id)
     return msgspec.structs.replace(change, context=encode_context(context))
 
 
 class PendingReads:
-    """Reads that wait for a ReadIndex round. Those that arrive during a round share the next one: a round
-    confirms only reads that were there before it began (thesis §6.4)."""
+    """Linearizable reads that wait for a ReadIndex round.
+
+    A round confirms only the reads that arrived before it started (thesis §6.4), so reads that arrive during
+    a round are batched into the next one.
+    """
 
     def __init__(self, incarnation: bytes) -> None:
         self._incarnation = incarnation
         self._counter = 0
         self._open: deque[tuple[float, Waiter]] = deque()
-        """(since when, who) of all reads, oldest first; those done leave when they are the oldest."""
+        """(arrival time, waiter) for all reads, oldest first. Finished reads are removed from the front."""
         self.waiting: list[Waiter] = []
         self._rounds: dict[bytes, tuple[float, list[Waiter]]] = {}
-        """By context: since when the round is under way, and its reads."""
+        """The start time and the reads of each round in progress, by context."""
         self._confirmed: list[tuple[int, list[Waiter]]] = []
-        """(index, reads) that wait until this node has applied that index."""
+        """(read index, reads) for confirmed rounds that wait for this node to apply the index."""
 
     def add(self, waiter: Waiter, now_s: float) -> None:
-        """Raises `Overloaded` if too many wait."""
+        """Queue a read. Raises `Overloaded` if too many are pending."""
         while self._open and self._open[0][1].done():
             self._open.popleft()
         if len(self._open) >= limits.RAFT_PENDING_READS:
@@ -226,7 +233,7 @@ class PendingReads:
         self.waiting.append(waiter)
 
     def next_round(self, now_s: float) -> bytes | None:
-        """The context of a round for the waiting reads; None if there are none, or a round is under way."""
+        """Start a round and return its context, or None if no reads are queued or a round is in progress."""
         if not self.waiting or self._rounds:
             return None
         context = self._next_context()
@@ -235,31 +242,31 @@ class PendingReads:
         return context
 
     def _next_context(self) -> bytes:
-        """Never used before: a late answer to an old round must not confirm a new one."""
+        """Return a unique context, so that a delayed response to an old round can't confirm a new one."""
         self._counter += 1
         return self._incarnation + self._counter.to_bytes(_COUNTER_BYTES, "big")
 
     def confirmed(self, context: bytes, index: int, applied_index: int) -> None:
-        """The leader confirmed this round: its reads may be served once `index` is applied."""
-        if (found := self._rounds.pop(context, None)) is not None:
-            self._confirmed.append((index, found[1]))
+        """Record that the leader confirmed a round. Its reads are served once `index` is applied."""
+        if (read_round := self._rounds.pop(context, None)) is not None:
+            self._confirmed.append((index, read_round[1]))
             self.applied(applied_index)
 
     def applied(self, index: int) -> None:
-        """This node has applied `index`."""
+        """Serve the confirmed reads whose read index is at most the applied `index`."""
         if not self._confirmed:
             return
         served = [reads for needed, reads in self._confirmed if needed <= index]
-        self._confirmed = [each for each in self._confirmed if each[0] > index]
+        self._confirmed = [(needed, reads) for needed, reads in self._confirmed if needed > index]
         for reads in served:
             for waiter in reads:
                 if not waiter.done():
                     waiter.set_result(None)
 
     def expire(self, now_s: float) -> None:
-        """End reads that have waited too long; repeat a round whose messages were probably lost."""
-        limit_s = now_s - limits.RAFT_READ_MS / 1000
-        while self._open and (self._open[0][0] <= limit_s or self._open[0][1].done()):
+        """Fail the reads that have timed out, and retry a round whose messages were probably lost."""
+        cutoff_s = now_s - limits.RAFT_READ_MS / 1000
+        while self._open and (self._open[0][0] <= cutoff_s or self._open[0][1].done()):
             _give_up(self._open.popleft()[1])
         if self.waiting and self.waiting[0].done():
             self.waiting = [waiter for waiter in self.waiting if not waiter.done()]
@@ -267,7 +274,7 @@ class PendingReads:
             self.retry()
 
     def retry(self) -> None:
-        """Have all reads that are not confirmed yet share the next round."""
+        """Move all unconfirmed reads into the next round."""
         for _, reads in self._rounds.values():
             self.waiting += [waiter for waiter in reads if not waiter.done()]
         self._rounds.clear()

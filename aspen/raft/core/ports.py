@@ -1,18 +1,20 @@
-"""The interfaces between the driver and its surroundings: the data of log entries, the jobs that it passes
-on, and the `Shell` that it uses.
+"""The driver's interfaces to its environment: the format of entry data, storage jobs, and the `Shell`.
 
-The data of a normal log entry is an *envelope*: a request id and a time stamp before the command::
+The data of a normal log entry is an *envelope*, which prefixes the command with a request ID and a
+timestamp::
 
-    request id (16) ‖ proposed_at ms u64 BE ‖ command
+    request ID (16) ‖ proposed_at ms u64 BE ‖ command
 
-The request id (8 random bytes for each process, then a counter) lets the node that proposed an entry
-recognise it when it is applied. The leader overwrites the time that a forwarding follower put there. An entry
-without data is a leader's no-op (Raft §8).
+The request ID consists of 8 random bytes per process and a counter. It lets the proposing node recognise its
+entry when the entry is applied. If a follower forwards the entry, the leader overwrites the timestamp with
+its own. An entry without data is a leader's no-op (Raft §8).
 
-A command that begins with `MARKER` is not for the state machine. It changes nothing and is returned to the
-node that proposed it. There are two kinds: one follows a membership change and says whether it was made
-(`admission`); the other precedes a command and has the id of the HTTP request that caused it, so that every
-member can log when it applied that.
+A command that starts with `MARKER` bypasses the state machine. It changes nothing and is returned to the node
+that proposed it. There are two kinds of marker:
+
+- A change marker follows a membership change and reports whether the change was rejected (see `admission`).
+- A trace marker precedes a command and carries the ID of the HTTP request that caused it, so that every
+  member can log when it applies the command.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from aspen.raft.core.messages import Entry, HardState, Message, Snapshot
 from aspen.raft.core.roster import Roster
 
 MARKER: Final = b"\xc1"
-"""The one byte that no MessagePack value begins with, so no command does."""
+"""The only byte that never starts a MessagePack value, and therefore never starts a command."""
 _TRACE: Final = MARKER + b"trace:"
 _ID_BYTES: Final = 16
 
@@ -45,7 +47,7 @@ def seal(request_id: bytes, proposed_at_ms: int, command: bytes) -> bytes:
 
 
 def open_envelope(data: bytes) -> Envelope:
-    """Split a committed entry's data. A member sealed it, so anything else is a bug or a corrupt log."""
+    """Parse the data of a committed entry. Malformed data means a bug or a corrupt log."""
     invariant(len(data) >= _HEAD.size, "a committed entry is shorter than its envelope")
     request_id, proposed_at_ms = _HEAD.unpack_from(data)
     return Envelope(request_id, proposed_at_ms, data[_HEAD.size :])
@@ -55,19 +57,19 @@ HEAD_BYTES: Final = _HEAD.size
 
 
 class AnnouncedRequest(NamedTuple):
-    """The id of an HTTP request, and the request id of the entry that it caused."""
+    """The content of a trace marker: the traced entry's request ID, and the ID of its HTTP request."""
 
     entry_id: bytes
     request_id: str
 
 
 def announce(entry_id: bytes, request_id: str) -> bytes:
-    """The marker that precedes that entry in the log."""
+    """Build the trace marker that precedes the entry `entry_id` in the log."""
     return _TRACE + entry_id + request_id.encode("ascii", "replace")
 
 
 def announced(command: bytes) -> AnnouncedRequest | None:
-    """The content of such a marker; None if the command is something else."""
+    """Parse a trace marker. Return None if `command` isn't one."""
     if not command.startswith(_TRACE):
         return None
     content = command[len(_TRACE) :]
@@ -75,7 +77,7 @@ def announced(command: bytes) -> AnnouncedRequest | None:
 
 
 class Waiter(Protocol):
-    """Receives a result: an `asyncio.Future`, or its replacement in a simulation."""
+    """The receiver of a result: an `asyncio.Future`, or a stand-in for one in a simulation."""
 
     def done(self) -> bool: ...
 
@@ -86,60 +88,60 @@ class Waiter(Protocol):
     def set_exception(self, exception: Any, /) -> None: ...
 
 
-# --- work for the storage ---------------------------------------------------------------------
+# --- storage jobs -----------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class AppendJob:
-    """What one `Ready` has for the log, all or nothing."""
+    """The log writes of one `Ready`. They are stored atomically."""
 
     hard_state: HardState | None = None
     entries: Sequence[Entry] = ()
     responses: Sequence[Message] = ()
-    """To be sent once this is durable."""
+    """The messages to send once the job is durable."""
     snapshot: Snapshot | None = None
-    """Replaces the state and the whole log, before this job's entries are appended."""
+    """A snapshot that replaces the state and the whole log before `entries` are appended."""
     install: Any = None
     """Data that the storage needs to install `snapshot`. The shell sets it."""
     compaction: Waiter | None = None
-    """Remove the applied entries from the log now. The result says whether there may be more to remove."""
+    """If set, applied entries are compacted. The waiter receives True if there may be more to compact."""
 
 
 @dataclass(slots=True)
 class ApplyJob:
-    """Committed entries that one `Ready` has for the state machine."""
+    """The committed entries of one `Ready`, to be applied to the state machine."""
 
     committed: Sequence[Entry]
     responses: Sequence[Message] = ()
-    """To be sent once all of them are applied."""
+    """The messages to send once all entries are applied."""
     rosters: list[tuple[int, Roster]] = field(default_factory=list)
-    """(index, membership from there on) of each membership change among `committed`."""
+    """(index, resulting membership) for each membership change in `committed`."""
     changes: list[tuple[int, bytes]] = field(default_factory=list)
-    """(index, request id) of the same changes."""
+    """(index, request ID) for each membership change in `committed`."""
     results: list[tuple[bytes, Any]] = field(default_factory=list)
-    """Set by the storage: (request id, result) of each command in log order; the result of a marker is
-    the marker."""
+    """(request ID, result) for each command, filled in by the storage. A marker is its own result."""
     handed_s: float = 0.0
-    """Monotonic times at which the job was handed over, begun, applied and durable."""
+    """This and the next three fields are the monotonic times at which the job was queued, started, applied
+    and made durable."""
     begun_s: float = 0.0
     applied_s: float = 0.0
     durable_s: float = 0.0
 
     def split(self, count: int) -> tuple[ApplyJob, ApplyJob]:
-        """The first `count` entries, and the rest."""
+        """Split the job into one for the first `count` entries and one for the remaining entries."""
         last = self.committed[count - 1].index
         first = replace(
             self,
             committed=self.committed[:count],
             responses=(),
-            rosters=[each for each in self.rosters if each[0] <= last],
-            changes=[each for each in self.changes if each[0] <= last],
+            rosters=[(index, roster) for index, roster in self.rosters if index <= last],
+            changes=[(index, request_id) for index, request_id in self.changes if index <= last],
         )
         rest = replace(
             self,
             committed=self.committed[count:],
-            rosters=[each for each in self.rosters if each[0] > last],
-            changes=[each for each in self.changes if each[0] > last],
+            rosters=[(index, roster) for index, roster in self.rosters if index > last],
+            changes=[(index, request_id) for index, request_id in self.changes if index > last],
             results=[],
         )
         return first, rest
@@ -148,11 +150,11 @@ class ApplyJob:
 WriteJob = AppendJob | ApplyJob
 
 
-# --- what the driver runs in ------------------------------------------------------------------
+# --- the driver's environment -----------------------------------------------------------------
 
 
 class NoLog:
-    """Discards everything, for simulations."""
+    """A logger that discards everything, for simulations."""
 
     def info(self, event: str, **values: Any) -> None: ...
 
@@ -163,59 +165,61 @@ NO_LOG: Final = NoLog()
 
 
 class Shell(Protocol):
-    """What a `Driver` runs in: a node, a deterministic cluster, or the simulator of the tests."""
+    """The environment that a `Driver` runs in: a real node, a deterministic cluster, or the simulator."""
 
     @property
     def log(self) -> Any:
         """A structlog logger, or `NO_LOG`."""
 
     def now_s(self) -> float:
-        """Monotonic time, for timeouts."""
+        """Return the monotonic time, for timeouts."""
         ...
 
     def boot_s(self) -> float:
-        """Monotonic time that includes the time the machine was suspended, for the lease."""
+        """Return a monotonic time that keeps running while the machine is suspended, for the lease."""
         ...
 
     def wall_ms(self) -> int:
-        """Time of day, which the leader stamps on commands."""
+        """Return the wall-clock time, which the leader stamps on commands."""
         ...
 
     def wake(self) -> None:
-        """Call `Driver.run` once whatever else has already arrived has been passed to the driver."""
+        """Schedule a call to `Driver.run`, after all input that has already arrived has been delivered."""
         ...
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send to other members: in order for each of them, never blocking. Messages may get lost."""
+        """Send messages without blocking. They stay in order for each member, but may be lost."""
         ...
 
     def store(self, job: WriteJob) -> None:
-        """Write or apply a job; then call `Driver.stored`. Each kind of job keeps its order, and entries are
-        applied only after the appends given before."""
+        """Execute a job, then call `Driver.stored`.
+
+        Jobs of the same type must stay in order, and an `ApplyJob` must wait for all earlier `AppendJob`s.
+        """
         ...
 
     def fetch(self, message: Message) -> None:
-        """Fetch the state that a SNAP message refers to; then call `Driver.fetched`."""
+        """Fetch the snapshot that a SNAP message offers, then call `Driver.fetched`."""
         ...
 
     def refuses(self, command: bytes) -> str | None:
-        """Why the state machine can't apply a command; None if it can."""
+        """Return the reason why the state machine can't apply `command`, or None if it can."""
         ...
 
     def progressed(self) -> None:
-        """Role, leader, members or an index may have changed."""
+        """Notify the shell that the role, the leader, the membership or an index may have changed."""
         ...
 
 
 class Transport(Protocol):
-    """Sends messages to other members: in order for each of them, never blocking. Messages may get lost."""
+    """Sends messages without blocking. They stay in order for each member, but may be lost."""
 
     def send(self, messages: Sequence[Message]) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Clock:
-    """Monotonic time and time of day."""
+    """The sources of monotonic and wall-clock time."""
 
     monotonic_ms: Callable[[], int]
     wall_ms: Callable[[], int]

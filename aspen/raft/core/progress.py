@@ -1,14 +1,14 @@
-"""What a leader knows of each follower's log, how much it may send, and what a quorum has agreed on.
+"""The leader's view of each follower's replication progress, flow control, and quorum calculations.
 
 | state | meaning | the leader sends |
 |---|---|---|
-| PROBE | unknown where the logs match | one append, then waits for the answer |
-| REPLICATE | the follower acknowledges appends | appends without waiting, as many as the window allows |
-| SNAPSHOT | the log no longer has what it needs | a snapshot, then nothing until that arrives |
+| PROBE | the last matching index is unknown | one append, then waits for the response |
+| REPLICATE | the follower acknowledges appends | pipelined appends, up to the in-flight window |
+| SNAPSHOT | the follower needs compacted entries | a snapshot, then nothing until it has arrived |
 
-A majority of n voters is n // 2 + 1 of them. In a joint configuration, majorities of both sets must agree
-(§6). An empty set agrees with everything, so a configuration that isn't joint is one whose second set is
-empty.
+A majority of n voters is n // 2 + 1. A joint configuration requires a majority of both sets of voters (§6).
+An empty set agrees to everything, so a simple configuration is treated as a joint configuration whose second
+set is empty.
 
 Raft paper §5.2 (votes), §5.3 (nextIndex, matchIndex, commitment), §6 (joint consensus); thesis §10.2.1
 (pipelining).
@@ -33,7 +33,7 @@ class ReplicationState(Enum):
 
 
 class Inflights:
-    """The window: the last index and the bytes of each append that was sent and isn't acknowledged."""
+    """The flow control window. It tracks the last index and the size of each unacknowledged append."""
 
     __slots__ = ("_bytes", "_sent", "max_bytes", "max_messages")
 
@@ -60,7 +60,7 @@ class Inflights:
         self._bytes += size
 
     def free_up_to(self, index: int) -> None:
-        """The follower has acknowledged `index`: appends that end there or before have arrived."""
+        """Release the appends that end at or before `index`, which the follower has acknowledged."""
         sent = self._sent
         while sent and sent[0][0] <= index:
             self._bytes -= sent.popleft()[1]
@@ -71,7 +71,7 @@ class Inflights:
 
 
 class Progress:
-    """One member's log as the leader knows it. `match < next` always holds."""
+    """The leader's view of one member's log. `match < next` always holds."""
 
     __slots__ = (
         "inflights",
@@ -87,29 +87,28 @@ class Progress:
 
     def __init__(self, next_index: int, inflights: Inflights, *, is_learner: bool, match: int = 0) -> None:
         self.match = match
-        """The highest index that the member has acknowledged. Never falls in a term, but for a learner that
-        has lost its log."""
+        """The highest index that the member has acknowledged. Within a term it never decreases, except for a
+        learner that has lost its log."""
         self.next = next_index
-        """The index of the next entry to send. PROBE: the leader's guess, lowered by each refusal. REPLICATE:
-        after the last entry sent. SNAPSHOT: `pending_snapshot + 1`."""
+        """The index of the next entry to send. In PROBE it is a guess that each rejection lowers, in
+        REPLICATE it follows the last entry sent, and in SNAPSHOT it is `pending_snapshot + 1`."""
         self.state = ReplicationState.PROBE
         self.pending_snapshot = 0
-        """SNAPSHOT: the index of the snapshot that was sent. Otherwise 0."""
+        """The index of the snapshot that was sent, or 0 outside the SNAPSHOT state."""
         self.sent_commit = 0
-        """The highest commit index that the member was sent, in a message that can't have been lost as far as
-        the leader knows."""
+        """The highest commit index sent to the member. It is lowered if that message may have been lost."""
         self.recent_active = False
-        """Whether the member has answered since the last CheckQuorum. Always true of the leader itself."""
+        """True if the member has responded since the last CheckQuorum. Always true for the leader itself."""
         self.probe_sent = False
-        """PROBE: an append was sent and isn't answered. REPLICATE: the window is full. In both cases only
-        heartbeats are sent; an answer resets it. SNAPSHOT: false."""
+        """True if appends are paused until the next response, because a probe is outstanding (PROBE) or the
+        window is full (REPLICATE). Heartbeats are still sent. Always false in SNAPSHOT."""
         self.inflights = inflights
-        """Empty unless in REPLICATE."""
+        """The appends in flight. Empty outside the REPLICATE state."""
         self.is_learner = is_learner
-        """Whether the member has no vote."""
+        """True for a non-voting member."""
 
     def clone(self) -> Progress:
-        """A copy on which a membership change is tried out. The window is shared."""
+        """Return a copy for trying out a membership change. The copy shares `inflights`."""
         copy = Progress(self.next, self.inflights, is_learner=self.is_learner, match=self.match)
         copy.state = self.state
         copy.pending_snapshot = self.pending_snapshot
@@ -131,13 +130,13 @@ class Progress:
         self.inflights.clear()
 
     def become_probe(self) -> None:
-        """Continue after `match`, or after the snapshot that has arrived."""
-        known = self.match
+        """Enter PROBE, starting after `match` or after the snapshot that was just delivered."""
+        matched = self.match
         if self.state is ReplicationState.SNAPSHOT:
-            known = max(known, self.pending_snapshot)
+            matched = max(matched, self.pending_snapshot)
         self._enter(ReplicationState.PROBE)
-        self.next = known + 1
-        self.sent_commit = min(self.sent_commit, known)
+        self.next = matched + 1
+        self.sent_commit = min(self.sent_commit, matched)
 
     def become_replicate(self) -> None:
         self._enter(ReplicationState.REPLICATE)
@@ -151,9 +150,11 @@ class Progress:
 
     @property
     def committable(self) -> int:
-        """The highest commit index that a heartbeat may tell the member, which commits without a check: as
-        far as its log is known to match. A learner outside REPLICATE may have lost its log
-        (`maybe_decrease`)."""
+        """The highest commit index that a heartbeat may carry to this member.
+
+        A member commits on a heartbeat without a consistency check, so its log must be known to match up to
+        that index. A learner outside REPLICATE may have lost its log (see `maybe_decrease`).
+        """
         if self.is_learner and self.state is not ReplicationState.REPLICATE:
             return 0
         return self.match
@@ -161,12 +162,12 @@ class Progress:
     # --- sending ------------------------------------------------------------------------------
 
     def sent_entries(self, count: int, size: int) -> None:
-        """An append with `count` entries of `size` bytes was sent."""
+        """Record that an append with `count` entries, `size` bytes in total, was sent."""
         if self.state is ReplicationState.REPLICATE:
             if count:
                 self.next += count
                 self.inflights.add(self.next - 1, size)
-            # A full window is like a probe: the next append waits for an answer.
+            # As with a probe, a full window pauses appends until the next response.
             self.probe_sent = self.inflights.full
         elif count:
             invariant(
@@ -175,13 +176,13 @@ class Progress:
             self.probe_sent = True
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Whether a message with `commit` could raise the member's commit index."""
+        """Return True if sending `commit` could advance the member's commit index."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
-    # --- answers ------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------
 
     def maybe_update(self, index: int) -> bool:
-        """The member acknowledged `index`. False if that was known."""
+        """Record that the member acknowledged `index`. Return False if the acknowledgement is stale."""
         if index <= self.match:
             return False
         self.match = index
@@ -191,13 +192,14 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """The member refused an append after `rejected`, and its log may match up to `hint`. False if the
-        refusal is an old one.
+        """Handle a rejection of the append after index `rejected`. The member's log may match up to `hint`.
 
-        Messages may arrive in another order, so `next` never falls to `match` or below, and in PROBE only the
-        answer to the last probe counts. The exception is a learner that refuses what it had acknowledged: it
-        has lost its log, and is sent everything again. That is safe, because no commit depended on a learner.
-        A voter's acknowledged entries must survive (§5.1), so a voter that lost them gets nothing.
+        Return False if the rejection is stale. Messages can be reordered, so `next` never drops to `match` or
+        below, and in PROBE only the response to the latest probe counts.
+
+        The exception is a learner that rejects entries that it had acknowledged. It has lost its log, so
+        replication starts over. That is safe because no commit depends on a learner. A voter must never lose
+        acknowledged entries (§5.1), so a voter that has lost them is not repaired.
         """
         if self.state is ReplicationState.REPLICATE:
             if rejected <= self.match:
@@ -219,13 +221,13 @@ INFINITE_INDEX: Final = 2**64 - 1
 
 
 class VoteResult(Enum):
-    PENDING = "pending"  # the missing votes decide
+    PENDING = "pending"  # The outstanding votes will decide.
     LOST = "lost"
     WON = "won"
 
 
 def committed_index(voters: Collection[int], acknowledged: Mapping[int, int]) -> int:
-    """The highest index that a majority of `voters` has acknowledged. Missing voters count as 0."""
+    """Return the highest index that a majority of `voters` has acknowledged. Missing voters count as 0."""
     count = len(voters)
     if not count:
         return INFINITE_INDEX
@@ -238,13 +240,13 @@ def committed_index(voters: Collection[int], acknowledged: Mapping[int, int]) ->
 def joint_committed_index(
     incoming: Collection[int], outgoing: Collection[int], acknowledged: Mapping[int, int]
 ) -> int:
-    """The highest index that both majorities have acknowledged."""
+    """Return the highest index that a majority of both sets of voters has acknowledged."""
     index = committed_index(incoming, acknowledged)
     return min(index, committed_index(outgoing, acknowledged)) if outgoing else index
 
 
 def vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """The result of an election by `voters`. Votes of other nodes don't count."""
+    """Return the result of an election among `voters`. Votes from other nodes are ignored."""
     if not voters:
         return VoteResult.WON
     granted = missing = 0
@@ -263,7 +265,7 @@ def vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResul
 def joint_vote_result(
     incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]
 ) -> VoteResult:
-    """Won if both sets have granted it, lost as soon as one of them can't."""
+    """Return the result of a joint election. It is won if both sets win, and lost if either set loses."""
     first = vote_result(incoming, votes)
     second = vote_result(outgoing, votes)
     if first is second:

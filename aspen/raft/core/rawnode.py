@@ -1,17 +1,21 @@
-"""The interface of the core: give it ticks, messages and proposals, and carry out each `Ready` that it
-returns.
+"""The public interface of the Raft core, modelled on etcd-raft's `RawNode`.
 
-**Asynchronous storage writes** (`driver` uses this mode): `Ready.messages` has everything. STORAGE_APPEND
-(hard state in its term, vote and commit; entries; a snapshot) and STORAGE_APPLY (committed entries) are for
-this node's storage. Each has `responses`, which must be delivered once that work is durable; some are for
-this node itself. The storage must keep the order of each kind. The next `Ready` may be taken while that work
-is under way. Committed entries are handed out only once they are on this node's own disk.
+The caller feeds in ticks, messages and proposals, and processes each `Ready` that comes out. The core never
+modifies a value that it has returned. There are two modes.
 
-**Synchronous mode**, as in etcd-raft's scripts: write `entries`, `hard_state` and `snapshot` to disk; send
-`messages` at any time and `messages_after_persist` after that; apply `committed_entries`; then call
-`advance`, and only then `ready` again.
+**Asynchronous storage writes** (used by `driver`). All work is in `Ready.messages`. Two message types are
+addressed to the local storage: STORAGE_APPEND carries the hard state, entries and a snapshot, and
+STORAGE_APPLY carries committed entries. Each has `responses`, some addressed to this node, which must be
+delivered once the work is durable. The storage must process messages of the same type in order. The next
+`Ready` may be taken while storage work is still in progress. Committed entries are returned only once they
+are on the local disk, unless `RaftConfig.apply_in_order` is set.
 
-The core never changes what it has handed out.
+**Synchronous mode** (used by etcd-raft's test scripts). For each `Ready`:
+
+1. Write `entries`, `hard_state` and `snapshot` to disk. `messages` may be sent at any time.
+2. Send `messages_after_persist`.
+3. Apply `committed_entries`.
+4. Call `advance` before calling `ready` again.
 """
 
 from __future__ import annotations
@@ -53,19 +57,19 @@ from aspen.raft.core.state import Role as Role
 from aspen.raft.core.step import apply_conf_change
 
 _LOCAL_THREADS = (LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD)
-_OUTSIDE_TERMS = frozenset({MessageType.PROP, MessageType.READ_INDEX})
+_TYPES_WITHOUT_TERM = frozenset({MessageType.PROP, MessageType.READ_INDEX})
 _EMPTY_HARD_STATE = HardState()
 
 
 class SoftState(NamedTuple):
-    """What needn't be durable: the leader and this node's role."""
+    """The volatile state that callers observe: the leader and this node's role."""
 
     leader_id: int
     role: Role
 
 
 class Ready(NamedTuple):
-    """What is to be done now; for the order see the module's docstring."""
+    """A batch of work for the caller. The module docstring describes the order in which to do it."""
 
     soft_state: SoftState | None
     hard_state: HardState | None
@@ -79,7 +83,7 @@ class Ready(NamedTuple):
 
 
 class RawNode:
-    """One member of one Raft group. Not thread-safe: one thread calls it."""
+    """One member of a Raft group. It is not thread-safe."""
 
     def __init__(self, config: RaftConfig) -> None:
         self.raft: RaftState = core.start(config)
@@ -88,7 +92,7 @@ class RawNode:
         self._soft_state = self._current_soft_state()
         self._hard_state = self.raft.hard_state
         self._steps_on_advance: list[Message] = []
-        self._ready_is_out = False
+        self._awaiting_advance = False
 
     # --- state --------------------------------------------------------------------------------
 
@@ -118,15 +122,17 @@ class RawNode:
 
     @property
     def pending_snapshot(self) -> Snapshot | None:
-        """A snapshot that the core has accepted and that isn't known to be durable yet."""
+        """The snapshot that the core has accepted but the storage hasn't persisted yet, if any."""
         return self.raft.log.unstable.snapshot
 
     @property
     def followers(self) -> Mapping[int, Progress]:
-        """On the leader, the progress of the other members; otherwise nothing."""
+        """The progress of the other members. Empty unless this node is the leader."""
         raft = self.raft
         return {
-            i: each for i, each in raft.progress.items() if i != raft.node_id and raft.role is Role.LEADER
+            node_id: progress
+            for node_id, progress in raft.progress.items()
+            if node_id != raft.node_id and raft.role is Role.LEADER
         }
 
     def _current_soft_state(self) -> SoftState:
@@ -135,66 +141,70 @@ class RawNode:
     # --- input --------------------------------------------------------------------------------
 
     def tick(self, passed: int = 1) -> None:
-        """To be called once a tick. `passed` is how many ticks the clock has counted since the core was last
-        told. Timeouts count one of them, the lease all."""
+        """Advance the timeouts by one tick, and the lease by the `passed` ticks that have really elapsed."""
         core.tick(self.raft, passed)
 
     def skip_ticks(self, count: int) -> None:
-        """Tell the core of ticks that only the lease counts (see `tick`), before it is relied on."""
+        """Advance only the lease by `count` ticks. Call this before relying on the lease."""
         self.raft.ticks += count
 
     def campaign(self) -> None:
-        """Start an election now, with PreVote if that is on."""
+        """Start an election immediately, with PreVote if it is enabled."""
         core.step(self.raft, Message(MessageType.HUP, sender=self.node_id))
 
     def propose(self, data: bytes) -> None:
         """Append `data` to the log, or forward it to the leader. Raises `ProposalDropped`."""
         self._propose((Entry(data=data),))
 
-    def propose_many(self, datas: Sequence[bytes]) -> None:
-        """Propose all of them or, if this raises `ProposalDropped`, none."""
-        if datas:
-            self._propose(tuple([Entry(0, 0, EntryKind.NORMAL, data) for data in datas]))
+    def propose_many(self, payloads: Sequence[bytes]) -> None:
+        """Propose several entries atomically. If this raises `ProposalDropped`, none was proposed."""
+        if payloads:
+            self._propose(tuple([Entry(0, 0, EntryKind.NORMAL, data) for data in payloads]))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
-        """Raises `ProposalDropped`. Instead of a change that can't be made now, an empty entry is
-        appended."""
+        """Propose a membership change. Raises `ProposalDropped`.
+
+        If the change isn't currently allowed, the leader appends an empty entry in its place.
+        """
         self._propose((Entry(kind=conf_change_kind(change), data=encode_conf_change(change)),))
 
     def _propose(self, entries: tuple[Entry, ...]) -> None:
         core.step(self.raft, Message(MessageType.PROP, sender=self.node_id, entries=entries))
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2) -> ConfState:
-        """Change the configuration. Raises `ConfigurationRefused` if that is impossible.
+        """Apply a membership change. Raises `ConfigurationRefused` if it is invalid.
 
-        Call it for each committed membership entry when it is handed out, in order, and before any other
-        input: a snapshot that came in between would replace the configuration.
+        Call this for each committed membership entry, in order, as soon as `ready` returns it. No other input
+        may come in between, because a snapshot would replace the configuration.
         """
         return apply_conf_change(self.raft, change.as_v2())
 
     def knows(self, message: Message) -> bool:
-        """Whether `step` processes this message: local types must come from the storage, responses from
-        members, and messages between members have a term unless they are forwarded."""
+        """Return True if `step` should process the message.
+
+        Local message types must come from the storage, and responses must come from members. Messages between
+        members must have a term, except for forwarded requests, which must not.
+        """
         if message.sender in _LOCAL_THREADS:
             return True
-        if message.type in LOCAL_TYPES or (message.term == 0) is not (message.type in _OUTSIDE_TERMS):
+        if message.type in LOCAL_TYPES or (message.term == 0) is not (message.type in _TYPES_WITHOUT_TERM):
             return False
         return message.type not in RESPONSE_TYPES or message.sender in self.raft.progress
 
     def step(self, message: Message) -> None:
-        """Process a message of a member or of the storage; ignore it unless `knows` accepts it.
+        """Process a message from a member or from the storage, unless `knows` rejects it.
 
-        Raises `ProposalDropped` for a forwarded proposal that is refused.
+        Raises `ProposalDropped` if a forwarded proposal is dropped.
         """
         if self.knows(message):
             core.step(self.raft, message)
 
     def read_index(self, context: bytes) -> None:
-        """Request an index to read at. It comes as a `ReadState` with the same context, or never."""
+        """Request a read index. It arrives as a `ReadState` with the same context, unless it is lost."""
         core.step(self.raft, Message(MessageType.READ_INDEX, sender=self.node_id, context=context))
 
     def lease_read_index(self) -> int | None:
-        """The index to read at if this node leads and has its lease now; otherwise None (thesis §6.4.1)."""
+        """Return the read index if this node holds the leader lease, otherwise None (thesis §6.4.1)."""
         raft = self.raft
         return raft.log.committed if raft.holds_lease and raft.committed_in_term else None
 
@@ -202,11 +212,11 @@ class RawNode:
         core.step(self.raft, Message(MessageType.TRANSFER_LEADER, sender=to))
 
     def forget_leader(self) -> None:
-        """Let a follower vote for another node although its leader seems alive."""
+        """Allow a follower to vote for another node even though its leader seems to be alive."""
         core.step(self.raft, Message(MessageType.FORGET_LEADER, sender=self.node_id))
 
     def step_down(self) -> None:
-        """Stop leading, as a leader does that has lost its quorum (thesis §6.2)."""
+        """Give up leadership, as a leader does when it loses its quorum (thesis §6.2)."""
         if self.raft.role is Role.LEADER:
             become_follower(self.raft, self.raft.term, NO_NODE)
 
@@ -217,14 +227,15 @@ class RawNode:
         core.step(self.raft, Message(MessageType.SNAP_STATUS, sender=node_id, reject=failed))
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
-        """Found a group of (node id, context): the log gets one committed ADD_NODE entry of term 1 for each.
+        """Bootstrap a group from (node ID, context) pairs, with one committed ADD_NODE entry for each.
 
-        The log must be empty. The other founders may do the same, or receive the entries by replication.
+        The log must be empty. The other initial members can either make the same call or receive the entries
+        by replication.
         """
         raft = self.raft
         invariant(peers, "a group needs a member")
         invariant(raft.log.last_index == 0 and raft.term == 0, "only an empty log can be bootstrapped")
-        # So that the first Ready has the whole hard state.
+        # Make the first Ready include the complete hard state.
         self._hard_state = _EMPTY_HARD_STATE
         become_follower(raft, 1, 0)
         changes = [ConfChange(ConfChangeType.ADD_NODE, node_id, context) for node_id, context in peers]
@@ -235,8 +246,8 @@ class RawNode:
             ]
         )
         raft.log.committed = len(changes)
-        # They take effect at once, so that the node may start an election. Applying them changes nothing
-        # more.
+        # The changes take effect immediately, so that the node can campaign. Applying their entries later is
+        # a no-op.
         for change in changes:
             single = ConfChangeSingle(change.type, change.node_id)
             apply_conf_change(raft, ConfChangeV2((single,)))
@@ -253,16 +264,17 @@ class RawNode:
             return True
         if unstable.snapshot is not None and not unstable.snapshot_in_progress:
             return True
-        soft, hard = self._soft_state, self._hard_state
+        soft = self._soft_state
+        hard = self._hard_state
         if raft.leader_id != soft.leader_id or raft.role is not soft.role:
             return True
         return raft.term != hard.term or raft.vote != hard.vote or log.committed != hard.commit
 
     def ready(self) -> Ready:
-        """What is to be done now. The caller must do it: it isn't returned again."""
+        """Return the outstanding work. The caller must do all of it, because it isn't returned again."""
         raft = self.raft
         log = raft.log
-        invariant(not self._ready_is_out, "the Ready before was not advanced")
+        invariant(not self._awaiting_advance, "the previous Ready was not advanced")
         soft_state = self._current_soft_state()
         hard_state = raft.hard_state
         entries = tuple(log.unstable.next_entries())
@@ -301,7 +313,8 @@ class RawNode:
 
     def _accept(self, soft_state: SoftState, hard_state: HardState, committed: tuple[Entry, ...]) -> None:
         raft = self.raft
-        self._soft_state, self._hard_state = soft_state, hard_state
+        self._soft_state = soft_state
+        self._hard_state = hard_state
         raft.read_states = []
         raft.messages = []
         raft.messages_after_append = []
@@ -312,7 +325,7 @@ class RawNode:
     def _append_message(
         self, entries: tuple[Entry, ...], hard_state: HardState | None, snapshot: Snapshot | None
     ) -> Message | None:
-        """The work for the log, with the messages that must wait for it; None if there is neither."""
+        """Build the STORAGE_APPEND message, or return None if nothing needs to be written or to wait."""
         raft = self.raft
         responses = raft.messages_after_append
         if not (entries or hard_state or snapshot or responses):
@@ -333,11 +346,11 @@ class RawNode:
         )
 
     def _append_response(self, snapshot: Snapshot | None) -> Message:
-        """The storage's answer: the log up to its last entry now is on disk.
+        """Build the response with which the storage will confirm that the current log is on disk.
 
-        It has the current term, even if that entry was handed over earlier. An answer of an earlier term is
-        dropped, because the entry may have been overwritten and then come back with the same index and term.
-        The newest answer confirms it then.
+        The response carries the current term, even if the last entry was handed to the storage in an earlier
+        term. Responses from earlier terms are dropped to avoid an ABA problem: the entry may have been
+        overwritten and then restored with the same index and term. The newest response confirms it instead.
         """
         log = self.raft.log
         has_entries = bool(log.unstable.entries)
@@ -369,17 +382,18 @@ class RawNode:
         )
 
     def _plan_advance(self, append: Message | None, committed: tuple[Entry, ...]) -> None:
-        """Synchronous mode: the messages to this node itself that `advance` delivers."""
+        """In synchronous mode, collect the self-addressed messages that `advance` will deliver."""
         steps = [m for m in append.responses if m.to == self.raft.node_id] if append is not None else []
         if committed:
             steps.append(self._apply_response(committed))
         self._steps_on_advance = steps
-        self._ready_is_out = True
+        self._awaiting_advance = True
 
     def advance(self) -> None:
-        """Synchronous mode: the last `Ready` was carried out."""
-        invariant(self._ready_is_out, "there is no Ready to advance from")
-        self._ready_is_out = False
-        steps, self._steps_on_advance = self._steps_on_advance, []
+        """In synchronous mode, report that the last `Ready` has been processed."""
+        invariant(self._awaiting_advance, "there is no Ready to advance from")
+        self._awaiting_advance = False
+        steps = self._steps_on_advance
+        self._steps_on_advance = []
         for message in steps:
             core.step(self.raft, message)

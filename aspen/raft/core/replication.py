@@ -1,9 +1,9 @@
-"""How a leader replicates its log, and when an entry is committed.
+"""Log replication and commitment on the leader.
 
-Appends are sent without waiting for answers; a follower that lacks entries which the log no longer has is
-sent a snapshot. The window (see `progress`) and the message size limit what is under way. An entry of the
-leader's own term is committed once a quorum has it on disk. The leader counts itself like the others: by an
-answer to itself, sent when its own disk has the entry.
+Appends are pipelined, limited by the in-flight window (see `progress`) and the maximum message size. A
+follower that needs compacted entries is sent a snapshot. An entry of the leader's own term is committed once
+a quorum has it on disk. The leader is counted like any other member: it sends itself an acknowledgement when
+the entry is on its own disk.
 
 Raft paper §5.3, §5.4.2 (figure 8); thesis §10.2.1 (writing to the leader's disk in parallel).
 """
@@ -19,17 +19,17 @@ from aspen.raft.core.progress import Progress, ReplicationState, joint_committed
 from aspen.raft.core.state import RaftState
 
 _Batch = tuple[int, tuple[Entry, ...], int]
-"""The term of the entry before, the entries, and their data's bytes."""
+"""The term of the preceding entry, the entries, and the total size of their data."""
 
 _Prepared = dict[int, _Batch]
-"""Batches by their first index: followers that need the same entries share one."""
+"""Batches by their first index, so that followers that need the same entries can share a batch."""
 
 
 def data_bytes(entries: Sequence[Entry]) -> int:
-    """The size that counts for the uncommitted limit and the window: that of the data alone.
+    """Return the total size of the entries' data, as counted by the uncommitted limit and the window.
 
-    So the empty entries with which a leader begins its term and leaves a joint configuration are never
-    refused.
+    There is no per-entry overhead, so the empty entries that start a term or leave a joint configuration are
+    never rejected.
     """
     size = 0
     for entry in entries:
@@ -38,27 +38,30 @@ def data_bytes(entries: Sequence[Entry]) -> int:
 
 
 def append_entries(raft: RaftState, proposed: Sequence[Entry]) -> bool:
-    """Append to the leader's own log; False if too much is uncommitted already."""
+    """Append to the leader's log. Return False if that would exceed the limit on uncommitted data."""
     size = data_bytes(proposed)
     pending = raft.uncommitted_bytes
-    # If nothing is pending, a proposal of any size is accepted: otherwise a large one never would be.
+    # With nothing pending, accept a proposal of any size. Otherwise a large one could never succeed.
     if pending and size and pending + size > raft.config.max_uncommitted_bytes:
         return False
     raft.uncommitted_bytes = pending + size
-    term, index = raft.term, raft.log.last_index + 1
-    entries = [Entry(term, at, entry.kind, entry.data) for at, entry in enumerate(proposed, index)]
-    # This answer to itself is sent once the entries are on the leader's disk.
+    term = raft.term
+    first_index = raft.log.last_index + 1
+    entries = [
+        Entry(term, index, entry.kind, entry.data) for index, entry in enumerate(proposed, first_index)
+    ]
+    # The leader's acknowledgement to itself is delivered once the entries are on its disk.
     raft.reply(MessageType.APP_RESP, raft.node_id, index=raft.log.append(entries))
     return True
 
 
 def reduce_uncommitted(raft: RaftState, applied: Sequence[Entry]) -> None:
-    """Entries were applied. Those of earlier terms weren't counted, so the result is at least 0."""
+    """Subtract applied entries from the uncommitted size. Entries of earlier terms were never added to it."""
     raft.uncommitted_bytes = max(0, raft.uncommitted_bytes - data_bytes(applied))
 
 
 def maybe_commit(raft: RaftState) -> bool:
-    """Commit what a quorum has acknowledged, if its last entry is of this term (§5.4.2)."""
+    """Commit the highest index that a quorum has acknowledged, if that entry is of this term (§5.4.2)."""
     configuration = raft.configuration
     acknowledged = {node_id: member.match for node_id, member in raft.progress.items()}
     index = joint_committed_index(configuration.voters, configuration.voters_outgoing, acknowledged)
@@ -66,7 +69,7 @@ def maybe_commit(raft: RaftState) -> bool:
 
 
 def broadcast_append(raft: RaftState) -> None:
-    """Send each follower what it lacks, or at least the commit index."""
+    """Send each follower its missing entries, or at least the commit index."""
     prepared: _Prepared = {}
     for node_id, progress in raft.progress.items():
         if node_id != raft.node_id:
@@ -74,12 +77,12 @@ def broadcast_append(raft: RaftState) -> None:
 
 
 def send_append(raft: RaftState, to: int) -> None:
-    """Send a follower what it lacks, or at least the commit index, unless it is paused."""
+    """Send a follower its missing entries, or at least the commit index, unless replication is paused."""
     _maybe_send_append(raft, to, raft.progress[to], {}, send_if_empty=True)
 
 
 def maybe_send_entries(raft: RaftState, to: int) -> bool:
-    """Send a follower a message of entries; False if there are none to send or it is paused."""
+    """Send a follower one append. Return False if there are no entries to send or replication is paused."""
     return _maybe_send_append(raft, to, raft.progress[to], {}, send_if_empty=False)
 
 
@@ -89,8 +92,8 @@ def _maybe_send_append(
     if progress.paused:
         return False
     if progress.state is ReplicationState.REPLICATE and progress.inflights.full:
-        # Only an empty append is sent. Its answer opens the window again, even if all appends in it were
-        # lost.
+        # The window is full, so send only an empty append. Its response reopens the window even if all
+        # appends in flight were lost.
         if not send_if_empty:
             return False
         try:
@@ -127,15 +130,17 @@ def _maybe_send_append(
 
 
 def _prepare(raft: RaftState, index: int) -> _Batch:
-    """The batch for a follower whose next entry is `index`. Raises `LogCompacted`."""
+    """Build the batch for a follower whose next entry is `index`. Raises `LogCompacted`."""
     previous_term = raft.log.term(index - 1)
     entries = tuple(raft.log.entries_from(index, raft.config.max_message_bytes))
     return previous_term, entries, data_bytes(entries)
 
 
 def _maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
-    """The log no longer has what the follower needs. A snapshot is large, so a follower that is inactive or
-    can't persist is sent nothing."""
+    """Send a snapshot to a follower that needs compacted entries, and return True if it was sent.
+
+    Snapshots are large, so none is sent to a follower that is inactive or has a disk fault.
+    """
     if not progress.recent_active or to in raft.disk_faults:
         return False
     try:
@@ -149,7 +154,7 @@ def _maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: RaftState) -> None:
-    """Start a round of heartbeats. The answers confirm waiting reads and renew the lease."""
+    """Start a round of heartbeats. The responses confirm pending reads and renew the lease."""
     context = raft.reads.begin_round(raft.node_id, raft.ticks)
     committed = raft.log.committed
     for node_id, progress in raft.progress.items():

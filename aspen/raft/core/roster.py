@@ -1,20 +1,19 @@
-"""The members with their keys (endpoint ids) and addresses, as the log says, and whether this node still is
-one.
+"""The roster, which maps members to their keys (endpoint IDs) and addresses, and the detection of removal.
 
-The Raft core knows only node ids. Each membership entry has a `ChangeContext`, and when the entry is applied,
-the node ids in it are bound to their members' keys. A peer may connect under a node id only with the key
-bound here. Removed keys are remembered for a while, so that a member that was cut off can be told. A member
-changes its key in two steps: the next key is announced and may be used beside the old one, then it replaces
-the old one.
+The Raft core deals only in node IDs. Each membership entry carries a `ChangeContext`, which binds those IDs
+to keys when the entry is applied. A peer can connect under a node ID only with the key that is bound to it.
+The keys of removed members are remembered for a while, so that a member that was partitioned can be notified.
+A member rotates its key in two steps: it announces the next key, after which both keys are valid, and then
+adopts it.
 
-A node learns of its removal by applying it (`RemovalStatus`). If it was cut off, its log never says so; then
-the other members refuse its connections and give the reason. It believes them if no leader speaks to it for
-an election timeout after that, and until one does: a member that lags may not know yet that the node was
-added again.
+A node normally learns of its removal by applying the entry (`RemovalStatus`). A partitioned node never
+receives that entry. Instead, the other members reject its connections and give the removal as the reason. The
+node accepts such a report only if no leader contacts it within an election timeout, and discards it as soon
+as one does, because a lagging member may not know that the node has been added again.
 
-A removed node doesn't campaign, takes no proposals, and after a while stops voting. Not at once: a candidate
-that has the entry of the removal, and doesn't know that it is committed, still counts the removed node in
-its quorum and may need that vote (thesis §4.2.2, §4.2.3).
+A removed node doesn't campaign or accept proposals, but it keeps voting for a while. A candidate that has the
+removal entry but doesn't know that it is committed still counts the removed node in its quorum, and may need
+its vote (thesis §4.2.2, §4.2.3).
 """
 
 from __future__ import annotations
@@ -35,8 +34,7 @@ _ROLES: Final = ("voters", "learners", "voters_outgoing", "learners_next")
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """One member. `addresses` are the (host, port) pairs that it was added with; discovery may know newer
-    ones."""
+    """A member. `addresses` are the (host, port) pairs it was added with; discovery may have newer ones."""
 
     node_id: int
     endpoint_id: bytes
@@ -45,30 +43,30 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FormerMember(msgspec.Struct, frozen=True, array_like=True):
-    """A removed member's key and node id."""
+    """The key and node ID of a removed member."""
 
     node_id: int
     endpoint_id: bytes
 
 
 class NextKey(msgspec.Struct, frozen=True, array_like=True):
-    """A key that will replace a member's own. Until then the member may use either."""
+    """A key that will replace a member's current key. Until then, the member may use either."""
 
     node_id: int
     endpoint_id: bytes
 
 
 class ChangeContext(msgspec.Struct, frozen=True, array_like=True):
-    """What a membership entry has besides the change."""
+    """The data that Aspen attaches to a membership change."""
 
     members: tuple[Member, ...] = ()
     """The members that the change adds, or whose key or addresses it updates."""
     request_id: bytes = b""
-    """By this the node that proposed the change recognises it when it is applied."""
+    """Lets the proposing node recognise the change when it is applied."""
     voters: tuple[int, ...] = ()
-    """The voters after the change, as intended by the node that proposed it; empty if it didn't say."""
+    """The voters that the proposing node expects after the change, or empty for no such check."""
     next_keys: tuple[NextKey, ...] = ()
-    """Keys that members announce."""
+    """The keys that the change announces."""
 
 
 class Roster(msgspec.Struct, frozen=True, array_like=True):
@@ -78,13 +76,13 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
     conf_state: ConfState = ConfState()
     members: tuple[Member, ...] = ()
     removed: tuple[FormerMember, ...] = ()
-    """The last removed keys, oldest first, without those that are members again."""
+    """The most recently removed members, oldest first, except those that have been added again."""
     version: int = 0
-    """The number of changes so far: of two rosters of a cluster, the newer one has the higher version."""
+    """The number of changes so far. It shows which of two rosters of the same cluster is newer."""
     former_clusters: tuple[bytes, ...] = ()
-    """Ids of clusters that had lost their majority, and from which this one was made (`recovered`)."""
+    """The IDs of this cluster's predecessors, which lost their quorum and were recovered (`recovered`)."""
     next_keys: tuple[NextKey, ...] = ()
-    """Keys that were announced and haven't replaced a member's own yet."""
+    """The keys that have been announced but not adopted yet."""
 
     @property
     def joint(self) -> bool:
@@ -93,7 +91,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def roles(self) -> dict[str, tuple[int, ...]]:
-        """Node ids by role, for the log: `voters`, and other roles if a member has them."""
+        """The node IDs by role, for logging. Empty roles other than `voters` are omitted."""
         roles = {name: getattr(self.conf_state, name) for name in _ROLES}
         return {name: node_ids for name, node_ids in roles.items() if node_ids or name == "voters"}
 
@@ -107,11 +105,11 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return None
 
     def next_key(self, node_id: int) -> bytes | None:
-        """The key that a member has announced."""
+        """Return the key that a member has announced, if any."""
         return next((key.endpoint_id for key in self.next_keys if key.node_id == node_id), None)
 
     def by_endpoint(self, endpoint_id: bytes) -> Member | None:
-        """The member with that key, its own or the announced one."""
+        """Return the member whose current or announced key is `endpoint_id`."""
         for member in self.members:
             if member.endpoint_id == endpoint_id:
                 return member
@@ -121,61 +119,63 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return None
 
     def changed(self, change: ConfChangeV2, conf_state: ConfState) -> Roster:
-        """The roster after a change was applied. `conf_state` is the core's configuration after it."""
+        """Return the roster after `change`. `conf_state` is the core's configuration after the change."""
         members = {member.node_id: member for member in self.members}
         context = decode_context(change.context)
-        contexts = {member.node_id: member for member in context.members}
+        updates = {member.node_id: member for member in context.members}
         next_keys = {key.node_id: key for key in (*self.next_keys, *context.next_keys)}
         cluster_id = self.cluster_id
         for single in change.changes:
             if single.type is ConfChangeType.REMOVE_NODE:
                 continue
-            if (member := contexts.get(single.node_id)) is not None:
+            if (member := updates.get(single.node_id)) is not None:
                 members[single.node_id] = member
                 if cluster_id == NO_CLUSTER:
                     cluster_id = member.cluster_id
-        # A removed voter stays in the outgoing half of a joint configuration until it is left.
-        present = {
+        # A removed voter remains a member until the joint configuration is left.
+        member_ids = {
             *conf_state.voters,
             *conf_state.learners,
             *conf_state.voters_outgoing,
             *conf_state.learners_next,
         }
-        kept = tuple(members[node_id] for node_id in sorted(members) if node_id in present)
-        removed, version = self._removed_after(kept), self.version + 1
-        own = {member.node_id: member.endpoint_id for member in kept}
-        waiting = tuple(
+        remaining = tuple(members[node_id] for node_id in sorted(members) if node_id in member_ids)
+        removed = self._removed_after(remaining)
+        version = self.version + 1
+        current_keys = {member.node_id: member.endpoint_id for member in remaining}
+        announced = tuple(
             key
             for node_id, key in sorted(next_keys.items())
-            if own.get(node_id) not in (None, key.endpoint_id)
+            if current_keys.get(node_id) not in (None, key.endpoint_id)
         )
-        return Roster(cluster_id, conf_state, kept, removed, version, self.former_clusters, waiting)
+        return Roster(cluster_id, conf_state, remaining, removed, version, self.former_clusters, announced)
 
     def recovered(self, node_id: int, endpoint_id: bytes, cluster_id: bytes) -> Roster:
-        """A new cluster of one member, made from this one that has lost its majority. All other members are
-        removed, and are told so if they connect, because they name the former cluster's id.
+        """Return the roster of a new single-member cluster, to recover from the loss of this one's quorum.
 
-        `endpoint_id` is the key that the member uses now. If it was changing its key, that may not be the key
-        here.
+        All other members are removed. If they connect, they are recognised by the former cluster ID and
+        notified. `endpoint_id` is the key that the surviving member uses now, which can differ from its key
+        in this roster if a key rotation was in progress.
         """
-        kept = tuple(
+        remaining = tuple(
             msgspec.structs.replace(member, endpoint_id=endpoint_id, cluster_id=cluster_id)
             for member in self.members
             if member.node_id == node_id
         )
         former = (*self.former_clusters, self.cluster_id)[-RAFT_REMOVED_MEMBERS:]
-        removed, version = self._removed_after(kept), self.version + 1
-        return Roster(cluster_id, ConfState(voters=(node_id,)), kept, removed, version, former)
+        removed = self._removed_after(remaining)
+        version = self.version + 1
+        return Roster(cluster_id, ConfState(voters=(node_id,)), remaining, removed, version, former)
 
-    def _removed_after(self, kept: tuple[Member, ...]) -> tuple[FormerMember, ...]:
-        here = {member.endpoint_id for member in kept}
-        gone = (FormerMember(member.node_id, member.endpoint_id) for member in self.members)
-        removed = [former for former in (*self.removed, *gone) if former.endpoint_id not in here]
+    def _removed_after(self, remaining: tuple[Member, ...]) -> tuple[FormerMember, ...]:
+        member_keys = {member.endpoint_id for member in remaining}
+        previous = (FormerMember(member.node_id, member.endpoint_id) for member in self.members)
+        removed = [former for former in (*self.removed, *previous) if former.endpoint_id not in member_keys]
         return tuple(removed[-RAFT_REMOVED_MEMBERS:])
 
 
 def roster_of_one(member: Member) -> Roster:
-    """The membership of a cluster with this voter only."""
+    """Return the roster of a cluster whose only member is the voter `member`."""
     return Roster(member.cluster_id, ConfState(voters=(member.node_id,)), (member,), version=1)
 
 
@@ -190,7 +190,7 @@ def encode_context(context: ChangeContext) -> bytes:
 
 
 def decode_context(data: bytes) -> ChangeContext:
-    """Raises `RaftWireError`."""
+    """Decode the context of a membership change. Raises `RaftWireError`."""
     if not data:
         return _NO_CONTEXT
     try:
@@ -204,7 +204,7 @@ def encode_roster(roster: Roster) -> bytes:
 
 
 def decode_roster(data: bytes) -> Roster:
-    """Raises `RaftWireError`."""
+    """Decode a roster. Raises `RaftWireError`."""
     try:
         return _ROSTER.decode(data)
     except UNDECODABLE as error:
@@ -214,11 +214,11 @@ def decode_roster(data: bytes) -> Roster:
 _VOTE_REQUESTS: Final = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
 
-def is_named(message: Message, roster: Roster, leader_id: int) -> bool:
-    """Whether to process a message: its sender is a member, as far as this node knows the membership.
+def has_valid_sender(message: Message, roster: Roster, leader_id: int) -> bool:
+    """Return True if the message's sender is a member, or could be a member that this node doesn't know yet.
 
-    A sender that isn't may have been added without this node knowing yet. But while another node leads, that
-    one would have said so; and such a sender never proposes.
+    An unknown sender may have been added recently. It is ignored while a different node is the leader, which
+    would have replicated that change, and its proposals are always ignored.
     """
     if not roster.members or roster.member(message.sender) is not None:
         return True
@@ -226,7 +226,7 @@ def is_named(message: Message, roster: Roster, leader_id: int) -> bool:
 
 
 class RemovalStatus:
-    """`removed` says whether this node was removed."""
+    """Tracks whether this node has been removed from the cluster."""
 
     def __init__(
         self,
@@ -237,7 +237,7 @@ class RemovalStatus:
         log: Any,
         on_removed: Callable[[], None],
     ) -> None:
-        """`election_timeout_s` is the longest: a leader may be silent for so long."""
+        """`election_timeout_s` is the maximum election timeout: the longest gap between leader messages."""
         self._endpoint_id = endpoint_id
         self._election_timeout_s = election_timeout_s
         self._now_s = now_s
@@ -245,9 +245,9 @@ class RemovalStatus:
         self._on_removed = on_removed
         self._in_log = roster.has_removed(endpoint_id)
         self._is_reported = False
-        """By other members, and no leader has contradicted them."""
+        """True if other members reported the removal and no leader has contradicted them."""
         self._report_s: float | None = None
-        """When the first report came since a leader last spoke to this node."""
+        """The time of the first report since the last contact with a leader."""
         self._since_s = now_s()
 
     @property
@@ -256,49 +256,52 @@ class RemovalStatus:
 
     @property
     def removed_ms(self) -> int:
-        """For how long this node has known; 0 if it is a member."""
+        """The time since this node learned of its removal, or 0 if it is a member."""
         return int((self._now_s() - self._since_s) * 1000) if self.removed else 0
 
-    def takes(self, message: Message) -> bool:
-        """Whether to process a message: a node removed a while ago ignores vote requests."""
+    def accepts(self, message: Message) -> bool:
+        """Return False for a vote request if this node was removed too long ago to keep voting."""
         if not self.removed or message.type not in _VOTE_REQUESTS:
             return True
         return self.removed_ms < RAFT_REMOVED_VOTES_MS
 
     def check(self) -> None:
-        """Raises `NoLeader`: a removed node can neither write nor read the current state."""
+        """Raise `NoLeader` if this node was removed, because it can't write or read linearizably."""
         if self.removed:
             raise NoLeader("this node was removed from the cluster")
 
     def applied(self, roster: Roster) -> None:
-        """This membership has taken effect here."""
+        """Record that a new membership has taken effect on this node."""
         was_removed = self.removed
         self._in_log = roster.has_removed(self._endpoint_id)
-        self._note(was_removed, "its own log")
+        self._report_if_removed(was_removed, "its own log")
 
     def reported(self) -> None:
-        """A member refuses connections of this node because it was removed."""
+        """Record that a member rejected this node's connection because this node was removed."""
         if self._report_s is None:
             self._report_s = self._now_s()
 
     def heard_leader(self) -> None:
-        """A leader sent a message to this node, as leaders do to members only."""
+        """Record a message from a leader. Leaders contact only members, so this voids any removal report."""
         self._is_reported = False
         self._report_s = None
 
     def may_tick(self, *, leads: bool) -> bool:
-        """Whether time passes for the core. For a removed node it doesn't, so that it starts no election; but
-        a leader that has lost its followers must be able to notice."""
+        """Return True if the core should be ticked.
+
+        A removed node gets no ticks, so that it never campaigns. A leader always does, so that it can notice
+        the loss of its quorum.
+        """
         if leads:
             return True
         if self._report_s is not None and self._now_s() - self._report_s >= self._election_timeout_s:
             was_removed = self.removed
             self._is_reported = True
-            self._note(was_removed, "another member")
+            self._report_if_removed(was_removed, "another member")
         return not self.removed
 
-    def _note(self, was_removed: bool, source: str) -> None:
+    def _report_if_removed(self, was_removed: bool, source: str) -> None:
         if self.removed and not was_removed:
             self._since_s = self._now_s()
-            self._log.warning("this node was removed from the cluster", source=source)
+            self._log.warning("node_removed", source=source)
             self._on_removed()

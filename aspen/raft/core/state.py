@@ -1,19 +1,19 @@
-"""One node's settings and state: the variables of figure 2, the members, waiting reads, and messages to send.
+"""The settings and state of one node: the variables of figure 2, the members, pending reads and the outbox.
 
-The other modules of the core are functions over `RaftState`: `elections` changes the role, `step` processes
-messages and membership changes, and `replication` sends entries.
+The other modules of the core are functions that operate on `RaftState`: `elections` changes the role, `step`
+processes messages and membership changes, and `replication` sends entries.
 
-Times are in ticks, because the core has no clock. Random election timeouts come from a generator that the
-caller passes, so that a seed reproduces a whole cluster's run (§5.2, §9.3).
+The core has no clock, so time is measured in ticks. Election timeouts are drawn from a random generator that
+the caller provides, so a seed reproduces the run of a whole cluster (§5.2, §9.3).
 
-Linearizable reads need no log entries (ReadIndex, thesis §6.4). The leader notes its commit index when a read
-arrives. The read may be served once a quorum has answered a heartbeat that was sent *after* that: then no
-newer leader had committed anything before the read. Each broadcast of heartbeats is a numbered round, and a
-quorum's answers to round n confirm all reads that arrived before it. The caller's contexts are only labels:
-two reads with the same context are still two reads.
+Linearizable reads use ReadIndex and need no log entries (thesis §6.4). When a read arrives, the leader
+records its commit index. The read can be served once a quorum has acknowledged a heartbeat that was sent
+*after* the read arrived, which proves that no newer leader had committed anything by then. Heartbeat
+broadcasts are numbered rounds, and a quorum for round n confirms all reads that arrived before that round.
+The caller's contexts are only labels, so two reads with the same context are still separate reads.
 
-The same answers renew the lease (thesis §6.4.1): a follower that answered a round grants no vote for an
-election timeout, so for a little less than that no other node can become leader.
+The same acknowledgements renew the leader lease (thesis §6.4.1). A follower that has acknowledged a round
+grants no vote for an election timeout, so for slightly less than that no other node can become leader.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class ReadState(msgspec.Struct, frozen=True, gc=False):
 
 
 class PendingRead(msgspec.Struct, frozen=True, gc=False):
-    """A read at the leader, of its own or of `sender`."""
+    """A read that waits on the leader for a heartbeat round. `sender` is the node that requested it."""
 
     round: int
     index: int
@@ -63,15 +63,17 @@ class ReadQueue:
         self._pending: deque[PendingRead] = deque()
         self._answered: dict[int, int] = {}
         self._sent_at: deque[tuple[int, int]] = deque(maxlen=_ROUNDS_REMEMBERED)
-        """(round, tick) of the first round in each tick."""
+        """(round, tick) for the first round of each tick."""
         self.confirmed_at: int | None = None
-        """The tick in which the newest round began that a quorum has answered."""
+        """The tick at which the newest quorum-acknowledged round started."""
         self.postponed: list[tuple[int, bytes]] = []
-        """(sender, context) of reads that arrived before an entry of this term was committed."""
+        """(sender, context) for reads that arrived before an entry of this term was committed."""
 
     def renewed(self) -> ReadQueue:
-        """An empty queue for a new term. Its numbers continue, so that no late answer confirms a new
-        round."""
+        """Return an empty queue for a new term.
+
+        Round numbers keep increasing, so that a delayed response can't confirm a new round.
+        """
         return ReadQueue(self._round)
 
     def __len__(self) -> int:
@@ -82,11 +84,11 @@ class ReadQueue:
         return len(self) >= limits.RAFT_PENDING_READS
 
     def add(self, index: int, sender: int, context: bytes) -> None:
-        """Add a read; the next round confirms it."""
+        """Add a read, to be confirmed by the next round."""
         self._pending.append(PendingRead(self._round + 1, index, sender, context))
 
     def begin_round(self, node_id: int, tick: int) -> bytes:
-        """Start a round, which the leader itself has answered. Returns the context of its heartbeats."""
+        """Start a round, count the leader's own acknowledgement, and return the heartbeat context."""
         self._round += 1
         self._answered[node_id] = self._round
         if not self._sent_at or self._sent_at[-1][1] != tick:
@@ -94,7 +96,7 @@ class ReadQueue:
         return self._round.to_bytes(_ROUND_BYTES, "big")
 
     def answer(self, node_id: int, context: bytes) -> None:
-        """A member answered the heartbeat that carried `context`."""
+        """Record a member's response to the heartbeat that carried `context`."""
         if len(context) != _ROUND_BYTES:
             return
         answered = int.from_bytes(context, "big")
@@ -102,7 +104,7 @@ class ReadQueue:
             self._answered[node_id] = answered
 
     def confirm(self, voters: Collection[int], voters_outgoing: Collection[int]) -> list[PendingRead]:
-        """The reads that the answers so far confirm, in order."""
+        """Remove and return the reads that a quorum has confirmed, oldest first."""
         confirmed = joint_committed_index(voters, voters_outgoing, self._answered)
         sent_at = self._sent_at
         while sent_at and sent_at[0][0] <= confirmed:
@@ -122,21 +124,21 @@ class Role(IntEnum):
 
 
 class ReadOnlyOption(Enum):
-    """How ReadIndex checks that the leader still leads (thesis §6.4)."""
+    """How ReadIndex verifies that this node is still the leader (thesis §6.4)."""
 
-    SAFE = "safe"  # by a round of heartbeats, which doesn't depend on clocks
-    LEASE_BASED = "lease"  # by its lease, without a round; clocks must run at about the same rate (§6.4.1)
+    SAFE = "safe"  # Use a round of heartbeats. This doesn't depend on clocks.
+    LEASE_BASED = "lease"  # Use the leader lease. Clocks must run at about the same rate (§6.4.1).
 
 
 class RandomSource(Protocol):
-    """What the core needs of `random.Random`."""
+    """The subset of `random.Random` that the core uses."""
 
     def randrange(self, start: int, stop: int, /) -> int: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig:
-    """Settings of one node. Raises `ConfigError` if they contradict each other."""
+    """The Raft settings of one node. Raises `ConfigError` if they are inconsistent."""
 
     node_id: int
     storage: LogStorage
@@ -144,45 +146,45 @@ class RaftConfig:
     election_ticks: int
     heartbeat_ticks: int
     election_ticks_max: int = 0
-    """Timeouts are drawn from [election_ticks, election_ticks_max); twice the former if 0."""
+    """Timeouts are drawn from [election_ticks, election_ticks_max). 0 means twice `election_ticks`."""
     applied: int = 0
-    """The index that the state machine has applied. Committed entries after it are handed out."""
+    """The index that the state machine has already applied. Only later entries are returned for applying."""
     async_storage_writes: bool = False
     apply_in_order: bool = False
-    """The storage applies entries only after the appends that it was given before. So committed entries are
-    handed out before they are known to be durable here."""
+    """Set this if the storage always completes earlier appends before it applies entries. Committed entries
+    can then be returned for applying before they are durable on this node."""
     max_message_bytes: int = limits.RAFT_MESSAGE_BYTES
     max_committed_bytes_per_ready: int = limits.RAFT_COMMITTED_BYTES_PER_READY
     max_uncommitted_bytes: int = limits.RAFT_UNCOMMITTED_BYTES
     max_inflight_messages: int = limits.RAFT_INFLIGHT_MESSAGES
     max_inflight_bytes: int = limits.RAFT_INFLIGHT_BYTES
     check_quorum: bool = False
-    """Step down if no quorum has answered for an election timeout, and ignore vote requests while a leader is
-    alive (thesis §6.2)."""
+    """Step down if no quorum has responded within an election timeout, and ignore vote requests while the
+    leader is alive (thesis §6.2)."""
     pre_vote: bool = False
-    """Ask whether an election could be won before starting one in a new term (thesis §9.6)."""
+    """Check that an election can be won before incrementing the term (thesis §9.6)."""
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     leader_lease: bool = False
-    """Keep a lease for `RawNode.lease_read_index`; on in any case when reads are lease-based."""
+    """Maintain a lease for `RawNode.lease_read_index`. Lease-based reads imply this."""
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False
     step_down_on_removal: bool = False
 
     def __post_init__(self) -> None:
         if not 0 < self.node_id < LOCAL_APPLY_THREAD:
-            raise ConfigError(f"node id {self.node_id} is not in 1..2^64-3")
+            raise ConfigError(f"node ID {self.node_id} is not in 1..2^64-3")
         if self.heartbeat_ticks < 1:
-            raise ConfigError("a heartbeat takes at least one tick")
+            raise ConfigError("the heartbeat interval must be at least one tick")
         if self.election_ticks <= self.heartbeat_ticks:
             raise ConfigError("the election timeout must be longer than the heartbeat interval")
         if self.election_ticks_max and self.election_ticks_max <= self.election_ticks:
-            raise ConfigError("the longest election timeout must exceed the shortest")
+            raise ConfigError("the maximum election timeout must exceed the minimum")
         if min(self.max_message_bytes, self.max_committed_bytes_per_ready, self.max_inflight_messages) < 1:
-            raise ConfigError("size limits are at least 1")
+            raise ConfigError("size limits must be at least 1")
         if self.max_inflight_bytes < self.max_message_bytes:
-            raise ConfigError("a window must have room for one message")
+            raise ConfigError("the in-flight window must be large enough for one message")
         if self.keeps_lease and not self.check_quorum:
-            raise ConfigError("a leader's lease needs check_quorum")
+            raise ConfigError("the leader lease requires check_quorum")
 
     @property
     def keeps_lease(self) -> bool:
@@ -194,11 +196,11 @@ class RaftConfig:
 
 
 class ProposalDropped(AspenError):
-    """A proposal was refused: there is no leader, it is handing over, or too much is uncommitted."""
+    """A proposal was dropped: there is no leader, a transfer is in progress, or too much is uncommitted."""
 
 
 class VoteRefusal(NamedTuple):
-    """A vote request that this node refused or ignored."""
+    """A vote request that this node denied or ignored."""
 
     candidate: int
     term: int
@@ -208,11 +210,11 @@ class VoteRefusal(NamedTuple):
 _AFTER_APPEND: Final = frozenset(
     {MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP},
 )
-"""They promise something durable, so they are sent once everything before them is on disk (§5.1)."""
+"""These messages promise durability, so they are sent only after all earlier writes are on disk (§5.1)."""
 
 
 class RaftState:
-    """Only the modules of the core change it, except for `disk_faults`."""
+    """The mutable state of one node. Except for `disk_faults`, only the core's modules modify it."""
 
     __slots__ = (
         "campaigns",
@@ -250,67 +252,67 @@ class RaftState:
         self.check_quorum = config.check_quorum
         self.log = RaftLog(config.storage, config.max_committed_bytes_per_ready)
         self.term = 0
-        """Never falls."""
+        """The current term. It never decreases."""
         self.vote = NO_NODE
-        """Whom this node voted for in `term`. Changes only with the term, or from NO_NODE."""
+        """The candidate that this node voted for in `term`. Once set, it is fixed for the term."""
         self.leader_id = NO_NODE
-        """The leader of `term`, if this node knows it; its own id exactly while `role` is LEADER."""
+        """The leader of `term`, or NO_NODE if unknown. It equals `node_id` exactly when `role` is LEADER."""
         self.role = Role.FOLLOWER
-        """Only `elections` changes it."""
+        """The current role. Only `elections` changes it."""
         self.configuration = Configuration()
-        """That of the last applied membership change, not of the last in the log."""
+        """The configuration after the last applied membership change. The log may contain a later one."""
         self.progress: ProgressMap = {}
-        """Of all members of `configuration`. Only a leader keeps it up to date."""
+        """The progress of every member of `configuration`. Only a leader keeps it up to date."""
         self.disk_faults: frozenset[int] = frozenset()
-        """The members that report that they can't persist, although they answer heartbeats. The shell sets
-        it. It decides who is offered leadership, a vote or a snapshot; safety doesn't depend on it."""
+        """The members that report a disk fault, as set by the shell. They still respond to heartbeats, but
+        aren't promoted, sent snapshots or offered leadership. Safety doesn't depend on this set."""
         self.votes: dict[int, bool] = {}
-        """Answers in the current election: whether each voter granted its vote. Empty on a follower."""
+        """For each voter that has responded in this election, whether it granted its vote."""
         self.vote_refusal: VoteRefusal | None = None
-        """The last one, for the log."""
+        """The most recent denied vote request, for logging."""
         self.campaigns = 0
-        """Elections in which this node was a candidate; rounds of PreVote don't count."""
+        """The number of elections in which this node was a candidate, not counting PreVote rounds."""
 
         self.ticks = 0
         self.election_elapsed = 0
-        """Ticks since the last message of the leader, the last vote granted or the last election started; on
-        a leader, since the last CheckQuorum or the start of a transfer."""
+        """The ticks since this node last heard from the leader, granted a vote or started an election. On a
+        leader, the ticks since the last CheckQuorum or the start of a leadership transfer."""
         self.heartbeat_elapsed = 0
-        """On a leader, ticks since the last heartbeats."""
+        """On a leader, the ticks since the last heartbeat broadcast."""
         self.randomized_timeout = config.election_ticks
-        """A follower starts an election after so many ticks. `elections.reset` draws it anew."""
+        """The current election timeout in ticks. `elections.reset` draws a new one."""
         self.vote_hold_ticks = 0
-        """This node ignores vote requests for so many ticks: it may have confirmed the lease of a leader that
-        it no longer knows."""
+        """The remaining ticks during which this node ignores vote requests, because a previous leader may
+        still hold a lease that this node confirmed."""
 
         self.lead_transferee = NO_NODE
-        """The member that this leader is handing over to. Proposals are refused meanwhile."""
+        """The target of the leadership transfer in progress. Proposals are dropped during a transfer."""
         self.timeout_now_sent = False
-        """Whether this node told another one in this term to start an election at once. Voters don't wait for
-        the lease then, so it is void."""
+        """True if this node has sent TIMEOUT_NOW in this term. Voters disregard the lease in the resulting
+        election, so the lease is no longer valid."""
         self.pending_conf_index = 0
-        """A leader accepts no membership change until it has applied this index (thesis §4.1: one at a
-        time)."""
+        """The leader accepts no membership change until it has applied this index, so that only one change
+        is in progress at a time (thesis §4.1)."""
         self.uncommitted_bytes = 0
-        """On a leader, data of entries that it appended and has not applied, at most `max_uncommitted_bytes`
-        unless one proposal is larger."""
+        """On a leader, the data size of the entries that it has appended but not applied. It exceeds
+        `max_uncommitted_bytes` only if a single proposal does."""
         self.reads = ReadQueue()
 
         self.messages: list[Message] = []
-        """To be sent at once."""
+        """The messages to send immediately."""
         self.messages_after_append: list[Message] = []
-        """To be sent once all entries, the term and the vote as they are now are on disk."""
+        """The messages to send once the current entries, term and vote are on disk."""
         self.read_states: list[ReadState] = []
-        """Confirmed reads, to be handed out."""
+        """The confirmed reads for the next `Ready`."""
 
     # --- sending ------------------------------------------------------------------------------
 
     def emit(self, message: Message) -> None:
-        """Queue a message in `messages` or `messages_after_append`, by its type."""
+        """Queue a message in `messages` or `messages_after_append`, depending on its type."""
         if message.type in _AFTER_APPEND:
             self.messages_after_append.append(message)
         else:
-            invariant(message.to != self.node_id, "a message to itself would never be durable")
+            invariant(message.to != self.node_id, "a self-addressed message must wait for the disk")
             self.messages.append(message)
 
     def reply(
@@ -321,7 +323,7 @@ class RaftState:
         index: int = 0,
         context: bytes = b"",
     ) -> None:
-        """Queue a message of this term that has only an index or a context."""
+        """Queue a message for the current term that carries only an index or a context."""
         self.emit(
             Message(kind, to=to, sender=self.node_id, term=self.term, index=index, context=context),
         )
@@ -334,14 +336,17 @@ class RaftState:
 
     @property
     def promotable(self) -> bool:
-        """Whether this node may become leader: it is a voter, and no snapshot is about to replace its log."""
+        """True if this node can become leader: it is a voter and has no snapshot waiting to be installed."""
         member = self.progress.get(self.node_id)
         return member is not None and not member.is_learner and self.log.unstable.snapshot is None
 
     @property
     def committed_in_term(self) -> bool:
-        """Whether an entry of this term is committed. Only then does a leader know that its commit index
-        covers everything that earlier leaders committed (§5.4.2; thesis §6.4)."""
+        """True if an entry of the current term is committed.
+
+        Only then does a leader know that its commit index covers everything that earlier leaders committed
+        (§5.4.2; thesis §6.4).
+        """
         try:
             return self.log.term(self.log.committed) == self.term
         except (LogCompacted, LogUnavailable):
@@ -353,11 +358,11 @@ class RaftState:
 
     @property
     def holds_lease(self) -> bool:
-        """Whether no other node can be leader yet, if the clocks' rates are within 0.9 and 1.1 of each other.
+        """True if no other node can be leader yet, provided that clock rates differ by at most 10%.
 
-        A follower that answered a heartbeat grants no vote for `election_ticks` after it. The lease lasts two
-        thirds of them. The rest is for the drift, and because ticks are whole: a follower's first tick may
-        come right after the heartbeat, and a late tick is followed by the next one at once.
+        A follower that has acknowledged a heartbeat grants no vote for the next `election_ticks`. The lease
+        lasts two thirds of that time. The margin covers clock drift and tick granularity: a follower's first
+        tick may come right after the heartbeat, and a late tick is immediately followed by the next one.
         """
         if self.role is not Role.LEADER or not self.config.keeps_lease or self.timeout_now_sent:
             return False

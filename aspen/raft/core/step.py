@@ -1,17 +1,18 @@
-"""What a node does with each message and tick: it changes its state and produces messages. No I/O, no clock.
+"""The transition function of the Raft core. Each message or tick updates the state and may emit messages.
 
-Every event is a message, ticks included. Safety depends on the order here: first a message's term is compared
-with this node's (§5.1), then vote requests are handled, which all roles answer, then the rest by role.
+There is no I/O and no clock here. Every event, including a timeout, is handled as a message. Safety depends
+on the order of processing: first the message's term is compared with the local term (§5.1), then vote
+requests are handled in any role, and finally all other messages are dispatched by role.
 
-- **Followers** accept an append if the entry before it is in this log, too (§5.3); otherwise the answer hints
-  at the last index where both logs could match, skipping whole terms. A snapshot replaces log, commit index
-  and membership in one step (§7).
-- **Leaders** have tables with the handler of each type of message. Handlers in `_ABOUT_MEMBER` also get the
-  progress of the member that the message is about; if there is no such member, the message is ignored.
-- **A membership change** takes effect when its entry is applied, not when it is appended. That is why a
-  leader accepts no second change before it has applied the first. A leader that was removed steps down if so
-  configured. A leader in a joint configuration with auto-leave proposes to leave it as soon as the entry that
-  entered it is applied (§6; thesis §4.2.2, §4.3).
+- **Followers** accept an append if their log contains the entry that precedes it (§5.3). Otherwise they
+  reject it with a hint, the last index at which the logs could match, which lets the leader skip whole terms.
+  A snapshot replaces the log, the commit index and the membership in one step (§7).
+- **Leaders** dispatch through two tables of handlers. The handlers in `_MEMBER_HANDLERS` also receive the
+  progress of the member concerned. If there is no such member, the message is ignored.
+- **A membership change** takes effect when its entry is applied, not when it is appended, so a leader accepts
+  no new change until it has applied the previous one. A removed leader steps down if it is configured to.
+  With auto-leave, the leader proposes leaving a joint configuration as soon as it has applied the entry that
+  entered it (§6; thesis §4.2.2, §4.3).
 
 Raft paper, figure 2 and §8; thesis §3.10 (transfer), §6.2 (CheckQuorum), §6.4 (reads).
 """
@@ -63,7 +64,7 @@ _FORWARDED: Final = frozenset({MessageType.PROP, MessageType.READ_INDEX, Message
 
 
 def step_follower(raft: RaftState, message: Message) -> None:
-    """A message of this term (or outside terms) to a follower."""
+    """Handle a message on a follower. The message has the current term or no term."""
     kind = message.type
     if kind in _FROM_LEADER:
         raft.election_elapsed = 0
@@ -74,24 +75,24 @@ def step_follower(raft: RaftState, message: Message) -> None:
     elif kind is MessageType.READ_INDEX_RESP:
         raft.read_states.append(ReadState(message.index, message.context))
     elif kind is MessageType.TIMEOUT_NOW:
-        # Without PreVote: the leader itself asked for this election.
+        # Skip PreVote, because the leader itself requested this election.
         start_election(raft, Campaign.TRANSFER)
     elif kind is MessageType.FORGET_LEADER and not raft.config.keeps_lease:
-        # Not with leases: this node could then vote although it has confirmed the leader's lease.
+        # With leases, forgetting the leader would let this node vote during a lease that it has confirmed.
         raft.leader_id = NO_NODE
 
 
 def step_candidate(raft: RaftState, message: Message) -> None:
-    """A message of this term (or outside terms) to a candidate or pre-candidate."""
+    """Handle a message on a candidate or pre-candidate. The message has the current term or no term."""
     kind = message.type
     if kind in _FROM_LEADER:
-        # There is a leader in this term: the election is lost (§5.2).
+        # Another node has won this term's election (§5.2).
         become_follower(raft, message.term, message.sender)
         _FROM_LEADER[kind](raft, message)
     elif kind is MessageType.PROP:
-        raise ProposalDropped("an election is under way")
+        raise ProposalDropped("an election is in progress")
     elif kind is MessageType.PRE_VOTE_RESP:
-        # A candidate may still get late answers to its pre-votes; they don't count.
+        # A candidate may still receive delayed pre-vote responses. They don't count.
         if raft.role is Role.PRE_CANDIDATE:
             handle_vote_response(raft, message)
     elif kind is MessageType.VOTE_RESP and raft.role is Role.CANDIDATE:
@@ -99,7 +100,7 @@ def step_candidate(raft: RaftState, message: Message) -> None:
 
 
 def _forward(raft: RaftState, message: Message) -> None:
-    """Forward a request to the leader. Its sender stays the node that made it."""
+    """Forward a request to the leader, keeping its original sender."""
     if message.type is MessageType.PROP:
         if raft.leader_id == NO_NODE:
             raise ProposalDropped("there is no leader")
@@ -124,9 +125,9 @@ def _handle_append(raft: RaftState, message: Message) -> None:
     log = raft.log
     entries = message.entries
     if entries and (entries[0].index, entries[-1].index) != (message.index + 1, message.index + len(entries)):
-        return  # no leader sends this: it would leave a gap
+        return  # The append is malformed and would leave a gap in the log.
     if message.index < log.committed:
-        # An old message. Committed entries match, so the leader can continue after them.
+        # The append is stale. Committed entries always match, so the leader can continue after them.
         raft.reply(MessageType.APP_RESP, message.sender, index=log.committed)
         return
     last_new = log.maybe_append(message.index, message.log_term, entries, message.commit)
@@ -162,24 +163,26 @@ def _handle_snapshot(raft: RaftState, message: Message) -> None:
 
 
 def _restore(raft: RaftState, snapshot: Snapshot) -> bool:
-    """Replace log and members by those of `snapshot`. False if the log has them, or this node isn't a
-    member."""
+    """Replace the log and the membership with `snapshot`.
+
+    Return False if the log already covers the snapshot, or if this node isn't a member in the snapshot.
+    """
     metadata = snapshot.metadata
-    if metadata.index <= raft.log.committed or not _names(metadata, raft.node_id):
+    if metadata.index <= raft.log.committed or not _includes_node(metadata, raft.node_id):
         return False
     if raft.log.matches(metadata.index, metadata.term):
-        # The log has all entries; this node only didn't know that they are committed (§7).
+        # The log already has all the entries, so only the commit index needs to advance (§7).
         raft.log.commit_to(metadata.index)
         return False
     raft.log.restore(snapshot)
-    # The members are those of the snapshot; nothing of the old configuration is kept.
+    # The snapshot's membership completely replaces the old configuration.
     switch_configuration(raft, *membership.restore(metadata.conf_state, raft.progress_defaults()))
-    own = raft.progress[raft.node_id]
-    own.maybe_update(own.next - 1)
+    own_progress = raft.progress[raft.node_id]
+    own_progress.maybe_update(own_progress.next - 1)
     return True
 
 
-def _names(metadata: SnapshotMetadata, node_id: int) -> bool:
+def _includes_node(metadata: SnapshotMetadata, node_id: int) -> bool:
     members = metadata.conf_state
     return node_id in members.voters or node_id in members.learners or node_id in members.voters_outgoing
 
@@ -192,11 +195,11 @@ _FROM_LEADER: Final[dict[MessageType, Callable[[RaftState, Message], None]]] = {
 
 
 def step_leader(raft: RaftState, message: Message) -> None:
-    """A message of this term (or outside terms) to the leader."""
-    if (about_member := _ABOUT_MEMBER.get(message.type)) is not None:
+    """Handle a message on the leader. The message has the current term or no term."""
+    if (member_handler := _MEMBER_HANDLERS.get(message.type)) is not None:
         progress = raft.progress.get(message.sender)
         if progress is not None:
-            about_member(raft, message, progress)
+            member_handler(raft, message, progress)
     elif (handler := _HANDLERS.get(message.type)) is not None:
         handler(raft, message)
 
@@ -213,7 +216,7 @@ def _handle_proposal(raft: RaftState, message: Message) -> None:
     pending_conf_index = raft.pending_conf_index
     if not append_entries(raft, admit_conf_changes(raft, message.entries)):
         raft.pending_conf_index = pending_conf_index
-        raise ProposalDropped("too much is uncommitted")
+        raise ProposalDropped("too many uncommitted entries")
     broadcast_append(raft)
 
 
@@ -225,7 +228,7 @@ def _handle_append_response(raft: RaftState, message: Message, progress: Progres
     if message.reject:
         _step_back(raft, message, progress)
         return
-    # In PROBE a repeated answer matters: it shows that the follower is alive.
+    # In PROBE, even a duplicate acknowledgement is useful, because it shows that the follower is alive.
     answers_probe = progress.state is ReplicationState.PROBE and progress.match == message.index
     if not progress.maybe_update(message.index) and not answers_probe:
         return
@@ -234,7 +237,7 @@ def _handle_append_response(raft: RaftState, message: Message, progress: Progres
     elif progress.state is ReplicationState.REPLICATE:
         progress.inflights.free_up_to(message.index)
     elif progress.match + 1 >= raft.log.first_index:
-        # Whichever snapshot the follower installed, the log has the entries after its last one.
+        # In SNAPSHOT, resume as soon as the log can continue from `match`, whichever snapshot was installed.
         progress.become_replicate()
 
     peer = message.sender
@@ -251,10 +254,11 @@ def _handle_append_response(raft: RaftState, message: Message, progress: Progres
 
 
 def _step_back(raft: RaftState, message: Message, progress: Progress) -> None:
-    """A follower refused an append: try again at the last index where both logs could match.
+    """Handle a rejected append by retrying from the last index at which the two logs could match.
 
-    The follower's hint is its last entry whose term is not later than that of the entry before the append.
-    Entries of this log with a later term than the hint's can't match either (§5.3, last paragraph).
+    The follower's hint is its last entry whose term is at most the term of the entry that preceded the
+    append. Entries in the leader's log with a higher term than the hint can't match either (§5.3, last
+    paragraph).
     """
     hint = message.reject_hint
     if message.log_term:
@@ -268,8 +272,8 @@ def _step_back(raft: RaftState, message: Message, progress: Progress) -> None:
 def _handle_heartbeat_response(raft: RaftState, message: Message, progress: Progress) -> None:
     progress.recent_active = True
     progress.probe_sent = False
-    # If messages were lost, the answer to this append resumes replication: in REPLICATE with a full window an
-    # empty one is sent, in PROBE the next probe.
+    # If messages were lost, the response to this append resumes replication. In PROBE the append is the next
+    # probe, and in REPLICATE with a full window it is empty.
     if progress.match < raft.log.last_index or progress.state is ReplicationState.PROBE:
         send_append(raft, message.sender)
     if message.context:
@@ -278,7 +282,7 @@ def _handle_heartbeat_response(raft: RaftState, message: Message, progress: Prog
 
 
 def _handle_snapshot_status(raft: RaftState, message: Message, progress: Progress) -> None:
-    """A snapshot has arrived or was lost. Whether the follower installed it, its next answer says."""
+    """Handle a report that a snapshot was delivered or lost. The follower's next response shows its state."""
     if progress.state is not ReplicationState.SNAPSHOT:
         return
     if message.reject:
@@ -288,7 +292,7 @@ def _handle_snapshot_status(raft: RaftState, message: Message, progress: Progres
 
 
 def _handle_unreachable(_raft: RaftState, _message: Message, progress: Progress) -> None:
-    # Appends that weren't acknowledged are probably lost.
+    # The unacknowledged appends were probably lost.
     if progress.state is ReplicationState.REPLICATE:
         progress.become_probe()
 
@@ -302,7 +306,7 @@ def _handle_beat(raft: RaftState, _message: Message) -> None:
 
 
 def _handle_check_quorum(raft: RaftState, _message: Message) -> None:
-    """Step down if no quorum has answered since the last check (thesis §6.2)."""
+    """Step down if no quorum has responded since the last check (thesis §6.2)."""
     active = {
         node_id: node_id == raft.node_id or member.recent_active
         for node_id, member in raft.progress.items()
@@ -318,7 +322,7 @@ def _handle_check_quorum(raft: RaftState, _message: Message) -> None:
 
 
 def _handle_transfer(raft: RaftState, message: Message, progress: Progress) -> None:
-    """Hand over to `message.sender`: send it all entries, then have it start an election at once (thesis
+    """Transfer leadership to `message.sender`: bring its log up to date, then send it TIMEOUT_NOW (thesis
     §3.10)."""
     transferee = message.sender
     if progress.is_learner or raft.lead_transferee == transferee:
@@ -326,7 +330,7 @@ def _handle_transfer(raft: RaftState, message: Message, progress: Progress) -> N
     raft.lead_transferee = NO_NODE
     if transferee == raft.node_id:
         return
-    # If it doesn't take over within an election timeout, this leader continues.
+    # The transfer is aborted if it doesn't complete within an election timeout.
     raft.election_elapsed = 0
     raft.lead_transferee = transferee
     if progress.match == raft.log.last_index:
@@ -345,9 +349,9 @@ def _send_timeout_now(raft: RaftState, to: int) -> None:
 
 def _handle_read_index(raft: RaftState, message: Message) -> None:
     if raft.reads.full:
-        return  # the node that asked repeats it
+        return  # The requesting node will retry.
     if not raft.committed_in_term:
-        # An earlier leader may have committed more than this one knows (thesis §6.4, step 1).
+        # An earlier leader may have committed entries beyond the local commit index (thesis §6.4, step 1).
         raft.reads.postponed.append((message.sender, message.context))
     elif raft.config.read_only_option is ReadOnlyOption.LEASE_BASED and raft.holds_lease:
         _answer_read(raft, message.sender, raft.log.committed, message.context)
@@ -358,7 +362,7 @@ def _handle_read_index(raft: RaftState, message: Message) -> None:
 
 
 def _release_postponed_reads(raft: RaftState) -> None:
-    """Once an entry of this term is committed, one round serves all reads that waited for that."""
+    """Once an entry of this term is committed, start one heartbeat round for all postponed reads."""
     postponed = raft.reads.postponed
     if not postponed or not raft.committed_in_term:
         return
@@ -389,7 +393,7 @@ _HANDLERS: Final[dict[MessageType, Callable[[RaftState, Message], None]]] = {
     MessageType.READ_INDEX: _handle_read_index,
 }
 
-_ABOUT_MEMBER: Final[dict[MessageType, Callable[[RaftState, Message, Progress], None]]] = {
+_MEMBER_HANDLERS: Final[dict[MessageType, Callable[[RaftState, Message, Progress], None]]] = {
     MessageType.APP_RESP: _handle_append_response,
     MessageType.HEARTBEAT_RESP: _handle_heartbeat_response,
     MessageType.SNAP_STATUS: _handle_snapshot_status,
@@ -410,14 +414,15 @@ _STEP: Final = {
 
 
 def start(config: RaftConfig) -> RaftState:
-    """The state after a start: what is in the storage, as a follower without a leader."""
+    """Load the state from the storage, and start as a follower without a leader."""
     raft = RaftState(config)
     hard_state, conf_state = config.storage.initial_state()
     switch_configuration(raft, *membership.restore(conf_state, raft.progress_defaults()))
-    # What was applied was committed, even if the node crashed before it wrote the commit index.
+    # Applied entries are committed, even if the node crashed before it persisted the commit index.
     commit = max(hard_state.commit, config.applied, raft.log.committed)
     raft.log.commit_to(commit)
-    raft.term, raft.vote = hard_state.term, hard_state.vote
+    raft.term = hard_state.term
+    raft.vote = hard_state.vote
     if hard_state.term and config.keeps_lease:
         raft.vote_hold_ticks = config.election_ticks
     if config.applied:
@@ -430,8 +435,7 @@ def start(config: RaftConfig) -> RaftState:
 
 
 def tick(raft: RaftState, passed: int = 1) -> None:
-    """One tick for the timeouts. `passed` is how many the clock has counted since the last call: the lease
-    counts them all."""
+    """Advance the timeouts by one tick, and the lease by the `passed` ticks that have really elapsed."""
     raft.ticks += passed
     raft.election_elapsed += 1
     if raft.role is Role.LEADER:
@@ -450,7 +454,7 @@ def _tick_leader(raft: RaftState) -> None:
         raft.election_elapsed = 0
         if raft.check_quorum:
             step(raft, Message(MessageType.CHECK_QUORUM, sender=raft.node_id))
-        # A transfer that took this long has failed.
+        # Abort a leadership transfer that has taken a whole election timeout.
         raft.lead_transferee = NO_NODE
     if raft.role is Role.LEADER and raft.heartbeat_elapsed >= raft.config.heartbeat_ticks:
         raft.heartbeat_elapsed = 0
@@ -491,13 +495,12 @@ def step(raft: RaftState, message: Message) -> None:
 
 
 def _enter_higher_term(raft: RaftState, message: Message) -> None:
-    """Enter the message's term (§5.1), unless it is that of a pre-vote, which no node may be in (thesis
-    §9.6)."""
+    """Move to the message's term (§5.1), unless it is the future term of a pre-vote (thesis §9.6)."""
     kind = message.type
     if kind is MessageType.PRE_VOTE:
         return
     if kind is MessageType.PRE_VOTE_RESP and not message.reject:
-        # The term of this node's own request. It enters that term once a quorum has agreed.
+        # The response echoes the term of this node's request. The node enters it once a quorum has agreed.
         return
     if raft.config.keeps_lease and kind not in _VOTE_REQUESTS and kind not in _FROM_LEADER:
         hold_vote(raft)
@@ -505,16 +508,16 @@ def _enter_higher_term(raft: RaftState, message: Message) -> None:
 
 
 def _answer_lower_term(raft: RaftState, message: Message) -> None:
-    """Answer a message of an earlier term only if its sender would otherwise stay in that term."""
+    """Ignore a message from an earlier term, unless its sender would otherwise be stuck in that term."""
     kind = message.type
     if kind in (MessageType.HEARTBEAT, MessageType.APP) and (raft.check_quorum or raft.config.pre_vote):
-        # An old leader. Take node 3, which was cut off and has a later term than its leader 1: its vote
-        # requests are ignored, because the others follow 1, and it can't accept the entries of 1. This answer
-        # makes 1 step down, and the next leader has a term that 3 accepts.
+        # The sender is a stale leader. Suppose node 3 was partitioned and has a higher term than leader 1.
+        # The other nodes ignore its vote requests because they follow 1, and it can't accept entries from 1.
+        # This response makes 1 step down, and the next leader will have a term that 3 accepts.
         raft.reply(MessageType.APP_RESP, message.sender)
     elif kind is MessageType.PRE_VOTE:
-        # Without an answer, two nodes could block each other: the one with the later term and the shorter log
-        # can't win, and the other one would never learn of that term.
+        # Without a response, two nodes could deadlock: the node with the higher term and the shorter log
+        # can't win, and the other node would never learn of the higher term.
         raft.emit(
             Message(
                 MessageType.PRE_VOTE_RESP,
@@ -525,7 +528,7 @@ def _answer_lower_term(raft: RaftState, message: Message) -> None:
             )
         )
     elif kind is MessageType.STORAGE_APPEND_RESP and message.snapshot is not None:
-        # Entries may have been overwritten since then, but a snapshot is committed in any term.
+        # The entries may have been overwritten since, but a snapshot stays committed in every term.
         _snapshot_stored(raft, message.snapshot)
 
 
@@ -536,7 +539,7 @@ def _snapshot_stored(raft: RaftState, snapshot: Snapshot) -> None:
 
 
 def apply_conf_change(raft: RaftState, change: ConfChangeV2) -> ConfState:
-    """A committed change takes effect. Raises `ConfigurationRefused` if it can't be made."""
+    """Apply a committed membership change. Raises `ConfigurationRefused` if it is invalid."""
     return switch_configuration(
         raft, *membership.change(raft.configuration, raft.progress, change, raft.progress_defaults())
     )
@@ -545,13 +548,13 @@ def apply_conf_change(raft: RaftState, change: ConfChangeV2) -> ConfState:
 def switch_configuration(raft: RaftState, configuration: Configuration, progress: ProgressMap) -> ConfState:
     raft.configuration = configuration
     raft.progress = progress
-    # A quorum of the old members confirmed the lease; it may not meet every quorum of the new ones.
+    # The lease was confirmed by a quorum of the old members, which may not overlap every new quorum.
     raft.reads.confirmed_at = None
     conf_state = configuration.conf_state()
     if raft.role is not Role.LEADER:
         return conf_state
-    own = progress.get(raft.node_id)
-    if own is None or own.is_learner:
+    own_progress = progress.get(raft.node_id)
+    if own_progress is None or own_progress.is_learner:
         if raft.config.step_down_on_removal:
             become_follower(raft, raft.term, NO_NODE)
         return conf_state
@@ -559,7 +562,7 @@ def switch_configuration(raft: RaftState, configuration: Configuration, progress
         # A smaller quorum may have acknowledged more entries.
         broadcast_append(raft)
     else:
-        # Otherwise new members would get nothing before the next heartbeat or proposal.
+        # Probe new members now rather than at the next heartbeat or proposal.
         for node_id in progress:
             if node_id != raft.node_id:
                 maybe_send_entries(raft, node_id)
@@ -569,22 +572,24 @@ def switch_configuration(raft: RaftState, configuration: Configuration, progress
 
 
 def admit_conf_changes(raft: RaftState, proposed: Sequence[Entry]) -> Sequence[Entry]:
-    """A leader's proposals. An empty entry replaces each membership change that can't be made now, so that
-    the other entries keep their positions."""
+    """Return a leader's proposals without the membership changes that aren't currently allowed.
+
+    Each such change is replaced by an empty entry, so that the other entries keep their positions.
+    """
     if all(entry.kind is EntryKind.NORMAL for entry in proposed):
         return proposed
     admitted = list(proposed)
     for position, entry in enumerate(proposed):
         if entry.kind is EntryKind.NORMAL:
             continue
-        if _acceptable(raft, entry):
+        if _is_change_allowed(raft, entry):
             raft.pending_conf_index = raft.log.last_index + position + 1
         else:
             admitted[position] = Entry()
     return admitted
 
 
-def _acceptable(raft: RaftState, entry: Entry) -> bool:
+def _is_change_allowed(raft: RaftState, entry: Entry) -> bool:
     try:
         change = decode_conf_change(entry)
     except RaftWireError:
@@ -595,7 +600,7 @@ def _acceptable(raft: RaftState, entry: Entry) -> bool:
         return False
     if raft.configuration.joint == bool(change.changes):
         return False
-    # Every member would have to apply it: a change that can't take effect must not be committed.
+    # Every member would have to apply the change, so an invalid one must never be committed.
     try:
         membership.change(raft.configuration, raft.progress, change, raft.progress_defaults())
     except ConfigurationRefused:
@@ -604,12 +609,12 @@ def _acceptable(raft: RaftState, entry: Entry) -> bool:
 
 
 def applied_to(raft: RaftState, index: int, size: int) -> None:
-    """The state machine has applied `index`. Leave a joint configuration if that is due."""
+    """Record that the state machine has applied `index`, and auto-leave a joint configuration when due."""
     applied = max(index, raft.log.applied)
     raft.log.applied_to(applied, size)
-    leaves = raft.configuration.auto_leave and raft.role is Role.LEADER
-    # During a transfer nothing is proposed: the next leader does it, or this one later.
-    if leaves and applied >= raft.pending_conf_index and raft.lead_transferee == NO_NODE:
+    auto_leaves = raft.configuration.auto_leave and raft.role is Role.LEADER
+    # Nothing is proposed during a transfer. The next leader will leave instead, or this one after an abort.
+    if auto_leaves and applied >= raft.pending_conf_index and raft.lead_transferee == NO_NODE:
         raft.pending_conf_index = raft.log.last_index + 1
         append_entries(raft, (Entry(kind=EntryKind.CONF_CHANGE_V2),))
         broadcast_append(raft)
