@@ -1,1 +1,4 @@
-"""What runs the Raft core on one member: driver, storage, transport, snapshots."""
+"""The I/O around the sans-IO core on a real node: event loop, log files, writer thread, transport, snapshots.
+
+The rest of the node uses Raft through `cluster.Consensus`.
+"""

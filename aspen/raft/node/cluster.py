@@ -1,6 +1,6 @@
-"""This node as a member of its cluster: what the rest of the node uses of Raft.
+"""The interface between Raft and the rest of the node.
 
-`Consensus` proposes commands, waits for read barriers, says who leads and who the members are, and decides
+`Consensus` proposes commands, provides read barriers, reports the leader and the membership, and decides
 which peers may connect.
 """
 
@@ -37,7 +37,7 @@ TICKS_PER_HEARTBEAT: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Heartbeat interval and the range election timeouts are drawn from, in milliseconds."""
+    """The heartbeat interval and the range of the randomized election timeout, in milliseconds."""
 
     heartbeat_ms: int
     election_min_ms: int
@@ -52,7 +52,7 @@ class Timing:
 
 
 class Consensus(ClusterMember):
-    """`start` must be called before anything else."""
+    """This node's membership in its Raft cluster. Call `start` before any other method."""
 
     shell: NodeShell
 
@@ -69,10 +69,12 @@ class Consensus(ClusterMember):
         retention: Retention,
         joining: bytes = NO_CLUSTER,
     ) -> None:
-        """`known_peers` (node id → endpoint id) and `joining`, the id of the cluster that has admitted this
-        node, are used until this node knows the membership.
+        """Open the Raft storage and bind the data directory to this node.
 
-        Raises `StorageError` if the data directory belongs to another node, or its content is damaged.
+        `known_peers` maps node IDs to endpoint IDs, and `joining` is the ID of the cluster that has admitted
+        this node. Both are used only until the node has received the membership.
+
+        Raises `StorageError` if the data directory belongs to another node or is damaged.
         """
         super().__init__(node_id, endpoint_id)
         self.store = store
@@ -81,13 +83,13 @@ class Consensus(ClusterMember):
         self._clock = clock
         self._retention = retention
         self.known_peers = known_peers
-        self._met: dict[int, bytes] = {}
-        """Node id → key of admitted peers that aren't members as far as this node knows."""
+        self._unlisted_peers: dict[int, bytes] = {}
+        """The keys of admitted peers that aren't in this node's roster, by node ID."""
         self._last_key: dict[int, bytes] = {}
-        """Node id → key of its last connection. Used while a member changes its key."""
+        """The key that each member last connected with, by node ID. It matters during a key rotation."""
         self._joining = joining
         self.connected_keys: Callable[[], Collection[bytes]] = tuple
-        """Returns the keys of all connected members, including this node. The node sets it."""
+        """A callback, set by the node, that returns the keys of all connected members including this one."""
         self._recovery = RecoveryClaim()
         self.control = MembershipControl(self)
         self.log_storage = RaftStorage(store)
@@ -106,7 +108,7 @@ class Consensus(ClusterMember):
         *,
         open_stream: OpenStream,
     ) -> None:
-        """Start with what is on disk. Call it on the running loop."""
+        """Start Raft from the state on disk. This must be called on the running event loop."""
         timing = self._timing
         config = member_config(
             node_id=self.node_id,
@@ -114,8 +116,8 @@ class Consensus(ClusterMember):
             election_ticks_max=timing.ticks(timing.election_max_ms),
             heartbeat_ticks=TICKS_PER_HEARTBEAT,
             storage=self.log_storage,
-            # Election timeouts must differ between nodes, so each draws its own seed.
-            rng=random.Random(secrets.randbits(64)),  # noqa: S311 (spread, not secrecy)
+            # Election timeouts must differ between nodes, so each node draws its own seed.
+            rng=random.Random(secrets.randbits(64)),  # noqa: S311 (used for jitter, not for secrets)
             applied=self.log_storage.applied_index,
         )
         self.shell = NodeShell(
@@ -146,11 +148,11 @@ class Consensus(ClusterMember):
 
     @property
     def first_index(self) -> int:
-        """The oldest entry still in the log."""
+        """The index of the oldest entry that is still in the log."""
         return self.log_storage.first_index()
 
     async def compact(self) -> int:
-        """Remove applied entries from the log now, except the newest ones. Returns the first index left."""
+        """Compact the log now, keeping only the newest entries, and return the new first index."""
         async with asyncio.timeout(CONTROL_MS / 1000):
             more = True
             while more:
@@ -160,78 +162,83 @@ class Consensus(ClusterMember):
         return self.first_index
 
     def admit(self, peer_node_id: int, peer_endpoint_id: bytes, peer_cluster_id: bytes) -> str | None:
-        """Why a peer with a proven key may not connect under this node id; None if it may.
+        """Decide whether an authenticated peer may connect. Return None if so, or else a rejection code.
 
-        Only the member's own key may use its node id: two nodes with one id could vote twice. A node id that
-        this node doesn't know is admitted if the peer has proven the cluster secret and names this cluster:
-        this node may not know the newest member yet, and may learn of it only from that member. A node that
-        belongs to no cluster accepts the first one that connects, and then no other; but under the node ids
-        of `known_peers` only their keys.
+        A member's node ID may be used only with that member's key, because two nodes with the same ID could
+        vote twice.
+
+        An unknown node ID is admitted if the peer has proved that it has the cluster secret and presents this
+        cluster's ID. The peer may be a new member that this node can learn about only from the peer itself.
+
+        A node that doesn't belong to a cluster yet commits to the first cluster that connects. The node IDs
+        in `known_peers` still require their configured keys.
         """
         roster = self.driver.roster
-        own = roster.cluster_id if roster.members else self._joining
-        if NO_CLUSTER not in (own, peer_cluster_id) and own != peer_cluster_id:
-            # It belongs to the cluster that this one was recovered from, and must join again without data.
+        cluster_id = roster.cluster_id if roster.members else self._joining
+        if NO_CLUSTER not in (cluster_id, peer_cluster_id) and cluster_id != peer_cluster_id:
+            # A peer from the cluster that this one was recovered from must rejoin without its data.
             left_behind = peer_cluster_id in roster.former_clusters and roster.has_removed(peer_endpoint_id)
             return "removed" if left_behind else "foreign_cluster"
-        holder = roster.by_endpoint(peer_endpoint_id)
-        if holder is not None:
-            return None if holder.node_id == peer_node_id else "node_id_claimed"
-        bound = self._bound_to(peer_node_id)
+        owner = roster.by_endpoint(peer_endpoint_id)
+        if owner is not None:
+            return None if owner.node_id == peer_node_id else "node_id_claimed"
+        bound_key = self._bound_key(peer_node_id)
         # Without a leader, this node may not know yet that the peer was added again.
-        if roster.has_removed(peer_endpoint_id) and (bound is not None or self.leader_id):
+        if roster.has_removed(peer_endpoint_id) and (bound_key is not None or self.leader_id):
             return "removed"
-        if peer_node_id == self.node_id or bound not in (None, peer_endpoint_id):
+        if peer_node_id == self.node_id or bound_key not in (None, peer_endpoint_id):
             return "node_id_claimed"
-        if bound is None and peer_cluster_id == NO_CLUSTER:
-            return "not_admitted"  # it belongs to no cluster, and nobody has added it to this one
+        if bound_key is None and peer_cluster_id == NO_CLUSTER:
+            return "not_admitted"  # The peer has no cluster and hasn't been added to this one.
         if not roster.members and peer_cluster_id != NO_CLUSTER:
             self._joining = peer_cluster_id
-        if bound is None and (peer_node_id in self._met or len(self._met) < ADDRESS_BOOK_PEERS):
-            self._met[peer_node_id] = peer_endpoint_id  # to answer it
+        if bound_key is None and (
+            peer_node_id in self._unlisted_peers or len(self._unlisted_peers) < ADDRESS_BOOK_PEERS
+        ):
+            self._unlisted_peers[peer_node_id] = peer_endpoint_id  # The key is needed to send responses.
         return None
 
     def connected(self, peer_node_id: int, peer_endpoint_id: bytes) -> None:
-        """A member has connected to this node with that key."""
+        """Record that a member has connected with the given key."""
         if self.driver.roster.member(peer_node_id) is not None:
             self._last_key[peer_node_id] = peer_endpoint_id
         self._recovery.connections_changed(self.driver, self.connected_keys())
 
     def refused_by(self, peer_endpoint_id: bytes, reason: str) -> None:
-        """A peer with a proven key has refused this node's connection."""
-        if not self._knows(peer_endpoint_id):
+        """Handle the rejection of this node's connection by an authenticated peer."""
+        if not self._is_known_peer(peer_endpoint_id):
             return
         if reason == "removed" and not self.is_leader:
             self._recovery.is_believed = False
             self.driver.removal.reported()
         elif reason == "recovered":
-            self._recovery.heard(self.driver, peer_endpoint_id, self.connected_keys())
+            self._recovery.receive(self.driver, peer_endpoint_id, self.connected_keys())
         elif reason == "duplicate" and self.driver.last_contact_ms is None:
-            # A process that has had a leader is the established one, whatever a single peer has seen.
+            # A process that has had contact with a leader is the original, whatever a single peer claims.
             self.shell.halt(DuplicateNodeError())
 
     @property
     def is_removal_provisional(self) -> bool:
-        """Whether only a recovered node says that this one was removed. It must then keep its data."""
+        """True if the removal was reported only by a recovered node. This node must then keep its data."""
         return self._recovery.is_believed and not self.roster.has_removed(self.endpoint_id)
 
-    def _knows(self, endpoint_id: bytes) -> bool:
+    def _is_known_peer(self, endpoint_id: bytes) -> bool:
         roster = self.driver.roster
         if roster.members:
             return roster.by_endpoint(endpoint_id) is not None
-        return endpoint_id in (*self.known_peers.values(), *self._met.values())
+        return endpoint_id in (*self.known_peers.values(), *self._unlisted_peers.values())
 
     def endpoint_of(self, node_id: int) -> bytes | None:
-        """The key of the endpoint to send a node's messages to; None if it isn't known."""
+        """Return the endpoint ID to which a node's messages are sent, or None if it is unknown."""
         roster = self.driver.roster
         if (member := roster.member(node_id)) is not None:
             next_key = roster.next_key(node_id)
-            changing = next_key is not None and self._last_key.get(node_id) == next_key
-            return next_key if changing else member.endpoint_id
-        return self._met.get(node_id) or self.known_peers.get(node_id)
+            uses_next_key = next_key is not None and self._last_key.get(node_id) == next_key
+            return next_key if uses_next_key else member.endpoint_id
+        return self._unlisted_peers.get(node_id) or self.known_peers.get(node_id)
 
-    def _bound_to(self, node_id: int) -> bytes | None:
-        """The only key that may use this node id; None if there is none."""
+    def _bound_key(self, node_id: int) -> bytes | None:
+        """Return the key that a node ID is bound to, or None if it is unbound."""
         if not self.driver.roster.members:
             return self.known_peers.get(node_id)
         member = self.driver.roster.member(node_id)

@@ -1,11 +1,12 @@
-"""Delays the messages by which a leader only tells a follower the commit index.
+"""Delays commit notices: empty appends whose only purpose is to send a follower the commit index.
 
-The next append tells it, too. A client that writes one value after the other sends the next one within
-milliseconds, so followers get one message for each write instead of two, and answer one. Otherwise the leader
-and its followers would handle the second message while the client waits for its next write.
+The next regular append carries the commit index too. A client that writes sequentially sends its next write
+within milliseconds, so with a short delay each follower handles one message per write instead of two. Without
+it, the leader and the followers would be busy with the notice while the client waits for its next write.
 
-A follower that has asked for something is told at once: its own client waits until it has applied a command.
-So are all while a membership change is under way: a removed member can't be reached any more afterwards.
+There are two exceptions. A follower that has recently forwarded a request is notified immediately, because
+its client is waiting for it to apply the entry. During a membership change all followers are, because a
+removed member can't be reached afterwards.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from typing import Final
 from aspen.limits import RAFT_COMMIT_ASKED_MS, RAFT_COMMIT_NOTICE_MS
 from aspen.raft.core.messages import Message, MessageType
 
-_QUESTIONS: Final = (MessageType.PROP, MessageType.READ_INDEX)
+_FORWARDED_REQUESTS: Final = (MessageType.PROP, MessageType.READ_INDEX)
 
 
 class CommitNotices:
-    """Those of one node, the last one for each follower."""
+    """Filters a node's outgoing messages, holding back the latest commit notice for each follower."""
 
     def __init__(
         self,
@@ -30,54 +31,58 @@ class CommitNotices:
         now_s: Callable[[], float],
         is_changing: Callable[[], bool],
     ) -> None:
-        """`is_changing` tells whether a membership change is under way."""
+        """`is_changing` returns True while a membership change is in progress."""
         self._send = send
         self._call_later = call_later
         self._now_s = now_s
         self._is_changing = is_changing
-        self._held: dict[int, Message] = {}
+        self._delayed: dict[int, Message] = {}
         self._timer: TimerHandle | None = None
-        self._asked_s: dict[int, float] = {}
-        """Node id → when it last asked for something."""
+        self._last_request_s: dict[int, float] = {}
+        """The time of each follower's last forwarded request, by node ID."""
 
     def pass_on(self, messages: Sequence[Message]) -> None:
-        """Send messages, except for notices that can wait."""
-        now: list[Message] = []
+        """Send `messages`, except for commit notices that can be delayed."""
+        immediate: list[Message] = []
         for message in messages:
             if message.type is MessageType.APP:
-                if not message.entries and not self._has_asked(message.to) and not self._is_changing():
-                    self._held[message.to] = message
+                if (
+                    not message.entries
+                    and not self._has_recent_request(message.to)
+                    and not self._is_changing()
+                ):
+                    self._delayed[message.to] = message
                     continue
-                self._held.pop(message.to, None)  # this message has the same commit index, or a later one
-            now.append(message)
-        if now:
-            self._send(now)
-        if self._held and self._timer is None:
+                self._delayed.pop(message.to, None)  # This append supersedes the delayed notice.
+            immediate.append(message)
+        if immediate:
+            self._send(immediate)
+        if self._delayed and self._timer is None:
             self._timer = self._call_later(RAFT_COMMIT_NOTICE_MS / 1000, self.flush)
-        elif not self._held:
+        elif not self._delayed:
             self.cancel()
 
     def received(self, message: Message) -> None:
-        """A message has arrived from another member."""
-        if message.type in _QUESTIONS:
-            self._asked_s[message.sender] = self._now_s()
-            if (notice := self._held.pop(message.sender, None)) is not None:
+        """Inspect an incoming message. A forwarded request releases the sender's delayed notice."""
+        if message.type in _FORWARDED_REQUESTS:
+            self._last_request_s[message.sender] = self._now_s()
+            if (notice := self._delayed.pop(message.sender, None)) is not None:
                 self._send([notice])
 
     def flush(self) -> None:
-        """Send what was held back."""
-        held = list(self._held.values())
+        """Send all delayed notices."""
+        notices = list(self._delayed.values())
         self.cancel()
-        if held:
-            self._send(held)
+        if notices:
+            self._send(notices)
 
     def cancel(self) -> None:
-        """Drop what was held back."""
-        self._held.clear()
+        """Drop all delayed notices."""
+        self._delayed.clear()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _has_asked(self, node_id: int) -> bool:
-        asked_s = self._asked_s.get(node_id)
-        return asked_s is not None and self._now_s() - asked_s < RAFT_COMMIT_ASKED_MS / 1000
+    def _has_recent_request(self, node_id: int) -> bool:
+        last_request_s = self._last_request_s.get(node_id)
+        return last_request_s is not None and self._now_s() - last_request_s < RAFT_COMMIT_ASKED_MS / 1000

@@ -1,11 +1,11 @@
-"""Detects that this node's disk has stalled, and tracks which members can't persist.
+"""Detects stalls of the local disk, and tracks which members have a disk fault.
 
-A member whose disk is full or stalled still answers heartbeats, so the others can't tell by themselves. It
-therefore reports its fault to every member, not only to the leader, and repeats the report while the fault
-lasts. A report that isn't repeated expires.
+A member whose disk is full or stalled still responds to heartbeats, so the other members can't detect the
+fault themselves. The member therefore reports it to all members, not only to the leader, and repeats the
+report for as long as the fault lasts. A report expires unless it is repeated.
 
-A report is a HEARTBEAT_RESP of term 0 with the fault in `reject_hint`. No Raft core sends such a message, and
-the cores of all released versions ignore it, so it is safe in a cluster of mixed versions.
+A report is a HEARTBEAT_RESP with term 0 and the fault in `reject_hint`. The Raft core never sends such a
+message, and all released versions ignore it, so it is safe in a mixed-version cluster.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ def is_disk_report(message: Message) -> bool:
 
 
 class StallDetector:
-    """Tells the driver when the writer thread's wait for the disk is overdue, and when it has ended.
+    """Notifies the driver when the writer thread has waited too long for the disk, and when the wait ends.
 
-    It counts ticks instead of reading a clock, so that a pause of the whole process is not taken for a stall.
+    It counts ticks instead of reading a clock, so that a pause of the whole process isn't mistaken for a
+    stall.
     """
 
     def __init__(self, driver: Driver, writer: StoreWriter, tick_ms: float) -> None:
@@ -50,17 +51,17 @@ class StallDetector:
         election_ms = driver.raw.raft.config.election_ticks * tick_ms
         stall_ms = max(limits.DISK_STALL_ELECTIONS * election_ms, limits.DISK_STALL_MIN_MS)
         self._stall_ticks = stall_ms / tick_ms
-        self._wait = 0
+        self._wait_id = 0
         self._waited_ticks = 0
 
     def tick(self) -> None:
-        wait = self._writer.disk_wait.current
-        if wait and wait == self._wait:
+        wait_id = self._writer.disk_wait.current
+        if wait_id and wait_id == self._wait_id:
             self._waited_ticks += 1
         else:
-            self._wait = wait
+            self._wait_id = wait_id
             self._waited_ticks = 0
-        # The disk can also block the thread where it doesn't expect to wait, as in a page fault.
+        # The disk can also block the thread outside a declared wait, for example in a page fault.
         is_stuck = self._writer.busy_ms > limits.WRITER_STUCK_MS
         is_stalled = self._waited_ticks >= self._stall_ticks or is_stuck
         if is_stalled == self._driver.disk.stalled:
@@ -72,18 +73,18 @@ class StallDetector:
 
 
 class DiskFaults:
-    """The disk faults of all members, as far as this node knows them."""
+    """Reports this node's disk fault, and collects the reports of the other members."""
 
     def __init__(
         self, driver: Driver, intake: SnapshotIntake, send: Callable[[Sequence[Message]], None]
     ) -> None:
         self.by_member: dict[int, DiskFault] = {}
-        """Node id → fault of each member that can't persist, this node included."""
+        """The current fault of each affected member, including this node, by node ID."""
         self._driver = driver
         self._intake = intake
         self._send = send
         self._reported_ms: dict[int, int] = {}
-        """Node id → when each fault in `by_member` was last reported."""
+        """The time at which each fault in `by_member` was last reported."""
 
     def tick(self) -> None:
         """Report this node's fault when it changes and while it lasts, and expire old reports."""
@@ -92,23 +93,23 @@ class DiskFaults:
         fault = self._own_fault()
         is_due = now_ms - self._reported_ms.get(own_id, now_ms) >= limits.DISK_REPORT_MS
         if is_due or fault is not self.by_member.get(own_id):
-            self._note(own_id, fault)
+            self._set_fault(own_id, fault)
             self._report(fault)
         for node_id, reported_ms in list(self._reported_ms.items()):
             if now_ms - reported_ms > limits.NET_SILENT_MS:
-                self._note(node_id, None)
+                self._set_fault(node_id, None)
 
     def received(self, report: Message) -> None:
         if self._driver.roster.member(report.sender) is None:
             return
-        # A later version may report kinds of faults that this one doesn't know.
+        # A newer version may report a fault that this version doesn't know. Treat it as a stall.
         fault = _FAULTS.get(report.reject_hint, DiskFault.STALLED)
         if fault is not self.by_member.get(report.sender):
             if fault is None:
                 log.info("member_disk_recovered", node_id=report.sender)
             else:
                 log.warning("member_disk_fault", node_id=report.sender, fault=fault.value)
-        self._note(report.sender, fault)
+        self._set_fault(report.sender, fault)
 
     def _own_fault(self) -> DiskFault | None:
         if self._driver.disk.full is not None or self._intake.lacks_room:
@@ -126,7 +127,7 @@ class DiskFaults:
             ]
         )
 
-    def _note(self, node_id: int, fault: DiskFault | None) -> None:
+    def _set_fault(self, node_id: int, fault: DiskFault | None) -> None:
         if fault is None:
             self.by_member.pop(node_id, None)
             self._reported_ms.pop(node_id, None)

@@ -1,8 +1,8 @@
-"""The Raft log on disk: hard state and entries, appended to files, with one sync for each write.
+"""The on-disk Raft log: a write-ahead log of hard state and entries, with one fsync per write.
 
-The files are called *segments*, `log-<number>`, and are in the folder of the state's LMDB file. A write
-appends one record to the last segment. Space for further records is filled with zeros in advance, so that
-most writes don't change metadata of the file system.
+The log consists of *segment* files named `log-<number>`, in the same directory as the LMDB file. Each write
+appends one record to the last segment. Segments are preallocated with zeros, so that most writes don't change
+any file system metadata.
 
 ::
 
@@ -10,14 +10,14 @@ most writes don't change metadata of the file system.
     record:  head ‖ length u32 of each entry ‖ entries ‖ zeros ‖ mark     (whole sectors)
     entry:   term u64 ‖ kind u8 ‖ CRC-32 u32 ‖ data                       (the checksum covers its index, too)
 
-An entry replaces the one with its index, and all later ones (Raft §5.3). If the replaced one is in an earlier
-segment, a new segment begins, whose header says where the previous one ends. The log is compacted by deleting
-the oldest segments.
+An entry replaces the existing entry with the same index and all later entries (Raft §5.3). If the replaced
+entry is in an earlier segment, a new segment is started, and its header records where the previous segment
+now ends. The log is compacted by deleting the oldest segments.
 
-After a power cut, the last record may be incomplete. It was never acknowledged, and is dropped. A record is
-damaged, not incomplete, if a later one follows or none of its sectors is missing: then the node stops.
-Checksums and marks depend on a random number in the header, so that the data of an entry can't look like a
-record.
+A power cut can leave the last record torn (partly written). Such a record was never acknowledged, so it is
+dropped. An invalid record counts as damaged rather than torn if a later record follows it or if none of its
+sectors is missing, and then the node stops. Checksums and end marks are salted with a random number from the
+header, so that entry data can't be mistaken for a record.
 """
 
 from __future__ import annotations
@@ -46,39 +46,45 @@ from aspen.state.store.environment import FULL, allocate, private_opener
 _MAGIC: Final = b"ASPENLOG"
 _VERSION: Final = 1
 _SECTOR: Final = 512
-"""The unit that a disk writes completely or not at all."""
+"""The unit that a disk writes atomically."""
 _HEADER: Final = struct.Struct(">8sIIQQQQQQ")
-"""Magic, version, salt; number of the first record; index and term before the first entry; hard state."""
+"""The segment header: magic, version, salt, number of the first record, index and term of the entry that
+precedes the segment, and hard state."""
 _HEAD: Final = struct.Struct(">IIIIQQQQQ")
-"""Checksums of head and body, sectors, entries; number of the record; hard state; index of the first."""
+"""The record head: checksums of head and body, sector count, entry count, record number, hard state, and
+index of the first entry."""
 _CHECKSUM: Final = struct.Struct(">I")
 _INDEX: Final = struct.Struct(">Q")
 _MARK: Final = struct.Struct(">II")
 _NO_MARK: Final = bytes(_MARK.size)
+_LENGTH_BYTES: Final = 4
+_SEGMENT_PREFIX: Final = "log-"
 ENTRY_HEAD: Final = struct.Struct(">QBI")
-_CHECKED: Final = struct.Struct(">QQB")
+_CHECKSUMMED_FIELDS: Final = struct.Struct(">QQB")
 
 COMMIT_FILE: Final = "commit"
-"""The file with the commit index, which is written without a sync."""
+"""The name of the file that stores the commit index. It is written without fsync."""
 _ADVICE: Final = (
-    "Writes that this node had acknowledged may be lost. Remove it from its cluster, delete its data "
-    "directory with identity.key, and join anew; if it was the only member, restore a backup"
+    "Writes that this node had acknowledged may be lost. Remove the node from its cluster, delete its data "
+    "directory including identity.key, and join again. If it was the only member, restore a backup"
 )
 
 
 def encode_entry(entry: Entry) -> bytes:
-    checksum = zlib.crc32(entry.data, zlib.crc32(_CHECKED.pack(entry.index, entry.term, entry.kind)))
+    checksum = zlib.crc32(
+        entry.data, zlib.crc32(_CHECKSUMMED_FIELDS.pack(entry.index, entry.term, entry.kind))
+    )
     return ENTRY_HEAD.pack(entry.term, entry.kind, checksum) + entry.data
 
 
 def decode_entry(index: int, value: bytes) -> Entry:
-    """Raises `StorageError`."""
+    """Decode an entry and verify its checksum. Raises `StorageError`."""
     try:
         term, kind, checksum = ENTRY_HEAD.unpack_from(value)
     except struct.error:
-        raise StorageError(f"log entry {index} is cut short") from None
+        raise StorageError(f"log entry {index} is truncated") from None
     data = value[ENTRY_HEAD.size :]
-    if zlib.crc32(data, zlib.crc32(_CHECKED.pack(index, term, kind))) != checksum:
+    if zlib.crc32(data, zlib.crc32(_CHECKSUMMED_FIELDS.pack(index, term, kind))) != checksum:
         raise StorageError(f"log entry {index} is corrupt: its checksum does not match")
     return Entry(term, index, EntryKind(kind), data)
 
@@ -103,128 +109,138 @@ class _End(NamedTuple):
     last_index: int
     record: int
     """The number of the next record."""
-    is_cut_short: bool
-    """Whether there is an incomplete record at the place of the next one."""
+    is_torn: bool
+    """True if a torn record occupies the position of the next record."""
 
 
 @dataclass(slots=True)
 class _Segment:
-    """One file of the log. It holds the entries after `index`, up to `last`."""
+    """One file of the log. It contains the entries from `index + 1` to `last`."""
 
     path: Path
     number: int
     salt: int
     record: int
-    """The number of its first record."""
+    """The number of the segment's first record."""
     index: int
     term: int
     """The term of the entry at `index`."""
     hard_state: HardState
-    """The hard state when the segment began."""
+    """The hard state at the start of the segment."""
     last: int = 0
     records: list[tuple[int, int]] = field(default_factory=list)
-    """(index of the first entry, offset) of each record that has entries."""
+    """(index of the first entry, offset) for each record that contains entries."""
     end: int = 0
-    """The offset of the next record; 0 if the records haven't been read yet."""
+    """The offset of the next record, or 0 if the segment hasn't been scanned yet."""
     size: int = 0
     """The size of the file."""
 
-    def add(self, first: int, at: int) -> None:
-        """Add a record at offset `at`, whose first entry has the index `first`."""
+    def add(self, first: int, offset: int) -> None:
+        """Register the record at `offset`, whose first entry has the index `first`."""
         while self.records and self.records[-1][0] >= first:
             self.records.pop()
-        self.records.append((first, at))
+        self.records.append((first, offset))
 
     def mark(self, number: int) -> bytes:
-        """The last bytes of a record."""
+        """Return the mark that ends the record with this number."""
         return _MARK.pack(self.salt, number & 0xFFFFFFFF)
 
-    def head_at(self, data: bytes, at: int) -> _Head | None:
-        """The head of the record at `at`, if there is a valid one."""
-        if len(data) < at + _HEAD.size:
+    def head_at(self, data: bytes, offset: int) -> _Head | None:
+        """Parse the record head at `offset`. Return None if there is no valid head."""
+        if len(data) < offset + _HEAD.size:
             return None
-        checksum, body, sectors, entries, number, term, vote, commit, first = _HEAD.unpack_from(data, at)
-        if zlib.crc32(data[at + _CHECKSUM.size : at + _HEAD.size], self.salt) != checksum:
+        checksum, body, sectors, entries, number, term, vote, commit, first = _HEAD.unpack_from(data, offset)
+        if zlib.crc32(data[offset + _CHECKSUM.size : offset + _HEAD.size], self.salt) != checksum:
             return None
         return _Head(body, sectors * _SECTOR, entries, number, HardState(term, vote, commit), first)
 
     def find_records(self, following: int | None = None) -> _End:
-        """Find all records. `following` is the number of the next segment's first record, if there is a next
-        segment.
+        """Scan the segment and register its records.
+
+        `following` is the number of the next segment's first record, or None for the newest segment.
 
         Raises `StorageError` if a record is damaged.
         """
         data = _read_file(self.path)
-        hard_state, last, number, at = self.hard_state, self.index, self.record, _SECTOR
+        hard_state = self.hard_state
+        last = self.index
+        number = self.record
+        offset = _SECTOR  # The header occupies the first sector.
         while number != following:
-            head = self.head_at(data, at)
+            head = self.head_at(data, offset)
             if head is None or head.number != number:
                 break
-            end = at + head.size
-            body = data[at + _HEAD.size : end - _MARK.size]
+            end = offset + head.size
+            body = data[offset + _HEAD.size : end - _MARK.size]
             if (
                 data[end - _MARK.size : end] != self.mark(number)
                 or zlib.crc32(body, self.salt) != head.checksum
             ):
                 break
             if head.entries:
-                self.add(head.first, at)
+                self.add(head.first, offset)
                 last = head.first + head.entries - 1
-            hard_state, number, at = head.hard_state, number + 1, end
+            hard_state = head.hard_state
+            number += 1
+            offset = end
         if following not in (None, number):
-            self.damaged(at)
-        self.end = at
-        return _End(hard_state, last, number, following is None and self._is_cut_short(data, at, number))
+            self.raise_damaged(offset)
+        self.end = offset
+        return _End(hard_state, last, number, following is None and self._is_torn(data, offset, number))
 
-    def _is_cut_short(self, data: bytes, at: int, number: int) -> bool:
-        """Whether there is an incomplete record at `at`. Raises `StorageError` if it was complete, and is
-        damaged."""
-        if data.count(0, at) == len(data) - at:
+    def _is_torn(self, data: bytes, offset: int, number: int) -> bool:
+        """Return True if there is a torn record at `offset`, and False if only zeros follow.
+
+        Raises `StorageError` if the record was written completely and has been damaged since.
+        """
+        if data.count(0, offset) == len(data) - offset:
             return False
-        for later in range(at + _SECTOR, len(data), _SECTOR):
+        for later in range(offset + _SECTOR, len(data), _SECTOR):
             head = self.head_at(data, later)
             if head is not None and head.number > number:
-                self.damaged(at)
-        for end in range(at + _SECTOR, len(data) + 1, _SECTOR):
+                self.raise_damaged(offset)
+        for end in range(offset + _SECTOR, len(data) + 1, _SECTOR):
             mark = data[end - _MARK.size : end]
             if mark == self.mark(number):
-                self.damaged(at)
+                self.raise_damaged(offset)
             if mark == _NO_MARK:
                 break
         return True
 
     def entries(self, first: int, end: int) -> Iterator[Entry]:
-        """Entries [first, end), which must all be in this segment. Raises `StorageError`."""
+        """Yield the entries [first, end), which must all be in this segment. Raises `StorageError`."""
         records = [*self.records]
         position = bisect_right(records, first, key=itemgetter(0)) - 1
+        # Pair each record with its successor, which supersedes all entries from its own first index on.
         with open(self.path, "rb") as file:
-            for (start, at), (following, _) in zip(
+            for (start, offset), (following, _) in zip(
                 records[position:], [*records[position + 1 :], (end, 0)], strict=True
             ):
                 if start >= end:
                     return
-                file.seek(at)
+                file.seek(offset)
                 head = self.head_at(file.read(_HEAD.size), 0)
                 if head is None:
-                    self.damaged(at)
+                    self.raise_damaged(offset)
                 body = file.read(head.size - _HEAD.size)
-                offset = 4 * head.entries
+                entry_offset = _LENGTH_BYTES * head.entries
                 for index, length in enumerate(struct.unpack_from(f">{head.entries}I", body), start):
                     if first <= index < min(end, following):
                         try:
-                            yield decode_entry(index, body[offset : offset + length])
+                            yield decode_entry(index, body[entry_offset : entry_offset + length])
                         except StorageError as error:
-                            self.damaged(at, str(error))
-                    offset += length
+                            self.raise_damaged(offset, str(error))
+                    entry_offset += length
 
-    def damaged(self, at: int, what: str = "the log is damaged there") -> NoReturn:
-        raise StorageError(f"{self.path}, byte {at}: {what}. {_ADVICE}")
+    def raise_damaged(self, offset: int, problem: str = "the log is damaged") -> NoReturn:
+        raise StorageError(f"{self.path}, byte {offset}: {problem}. {_ADVICE}")
 
 
 def _open_segment(path: Path, *, is_newest: bool) -> _Segment | None:
-    """Returns None if a power cut has left its header incomplete."""
+    """Read a segment's header. Return None if a power cut has left the header incomplete."""
     data = _read_file(path, _SECTOR)
-    header, checksum = data[: _HEADER.size], data[_HEADER.size : _HEADER.size + _CHECKSUM.size]
+    header = data[: _HEADER.size]
+    checksum = data[_HEADER.size : _HEADER.size + _CHECKSUM.size]
     if _CHECKSUM.pack(zlib.crc32(header)) != checksum:
         data = _read_file(path)
         if is_newest and data.count(0, _SECTOR) == max(0, len(data) - _SECTOR):
@@ -234,7 +250,8 @@ def _open_segment(path: Path, *, is_newest: bool) -> _Segment | None:
     if (magic, version) != (_MAGIC, _VERSION):
         raise StorageError(f"{path} has format {version}; this version of Aspen reads {_VERSION}")
     size = path.stat().st_size
-    return _Segment(path, int(path.name[4:]), salt, record, index, term, HardState(*hard_state), size=size)
+    number = int(path.name.removeprefix(_SEGMENT_PREFIX))
+    return _Segment(path, number, salt, record, index, term, HardState(*hard_state), size=size)
 
 
 def _read_file(path: Path, size: int = -1) -> bytes:
@@ -245,17 +262,18 @@ def _read_file(path: Path, size: int = -1) -> bytes:
         raise StorageError(f"can't read {path}: {error.strerror}") from None
 
 
-def _noted_commit(path: Path) -> int:
+def _read_commit_file(path: Path) -> int:
+    """Return the index in the commit file, or 0 if the file is missing or its checksum is wrong."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return 0
-    note = data[: _INDEX.size]
-    return _INDEX.unpack(note)[0] if data[_INDEX.size :] == _CHECKSUM.pack(zlib.crc32(note)) else 0
+    encoded = data[: _INDEX.size]
+    return _INDEX.unpack(encoded)[0] if data[_INDEX.size :] == _CHECKSUM.pack(zlib.crc32(encoded)) else 0
 
 
-def _map_note(path: Path) -> mmap:
-    """Map the file. The kernel writes the memory to disk at some time, also if this process is killed."""
+def _map_commit_file(path: Path) -> mmap:
+    """Memory-map the commit file. The kernel eventually writes it back, even if this process is killed."""
     size = _INDEX.size + _CHECKSUM.size
     try:
         with open(path, "ab", opener=private_opener) as file:
@@ -263,71 +281,73 @@ def _map_note(path: Path) -> mmap:
         with open(path, "r+b") as file:
             return mmap(file.fileno(), size)
     except OSError as error:
-        raise _failure(path, error) from None
+        raise _write_error(path, error) from None
 
 
-def _write(descriptor: int, data: bytes, at: int) -> None:
+def _write(descriptor: int, data: bytes, offset: int) -> None:
     while data:
-        written = os.pwrite(descriptor, data, at)
-        data, at = data[written:], at + written
+        written = os.pwrite(descriptor, data, offset)
+        data = data[written:]
+        offset += written
 
 
-def _failure(path: Path, error: OSError) -> StorageError:
-    kind = StorageFull if error.errno in FULL else StorageError
-    return kind(f"can't write the log to {path}: {error.strerror}")
+def _write_error(path: Path, error: OSError) -> StorageError:
+    error_type = StorageFull if error.errno in FULL else StorageError
+    return error_type(f"can't write the log to {path}: {error.strerror}")
 
 
-def _in_records(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
-    """Split entries into parts for one record each. Without entries, there is one empty part."""
+def _split_into_records(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+    """Split entries into one batch per record. If there are no entries, yield one empty batch."""
     begin = size = 0
     for position, entry in enumerate(entries):
         if size and size + len(entry.data) > limits.RAFT_LOG_RECORD_BYTES:
             yield entries[begin:position]
-            begin, size = position, 0
+            begin = position
+            size = 0
         size += len(entry.data)
     yield entries[begin:]
 
 
 class LogFiles:
-    """The log in one folder. Opening it changes nothing.
+    """The segment files in one directory. Opening the log doesn't modify any file.
 
-    One thread writes. Another one may read entries that were reported as durable.
+    One thread writes. Another thread may read the entries that have been reported as durable.
     """
 
     def __init__(self, folder: Path) -> None:
         """Raises `StorageError` if a file can't be read or is damaged."""
         self._folder = folder
         self._descriptor = -1
-        self._note: mmap | None = None
+        self._commit_map: mmap | None = None
         self._record = 1
         """The number of the next record."""
         self._unsynced: tuple[bytes, int] | None = None
-        """The newest record and its place, until it is durable."""
-        self._is_lost = False
-        """Whether a sync has failed, so that the kernel may have dropped that record."""
-        self._is_cut_short = False
-        """Whether there is an incomplete record at the place of the next one."""
+        """The newest record and its offset, until it is durable."""
+        self._sync_failed = False
+        """True if an fsync has failed, in which case the kernel may have discarded the unsynced record."""
+        self._is_torn = False
+        """True if a torn record occupies the position of the next record."""
         self.hard_state = HardState()
         self._segments: list[_Segment] = []
-        paths = sorted(folder.glob("log-*"))
+        paths = sorted(folder.glob(f"{_SEGMENT_PREFIX}*"))
         for path in paths:
             segment = _open_segment(path, is_newest=path is paths[-1])
             if segment is not None:
                 if self._segments and segment.number != self._segments[-1].number + 1:
-                    self._segments.clear()  # remains of a log whose head was cut off
+                    self._segments.clear()  # Segments before a gap are leftovers of a compaction.
                 self._segments.append(segment)
         if self._segments:
-            self.hard_state, last, self._record, self._is_cut_short = self._segments[-1].find_records()
+            self.hard_state, last, self._record, self._is_torn = self._segments[-1].find_records()
             for segment in reversed(self._segments):
                 segment.last = last
                 last = min(last, segment.index)
-        noted = _noted_commit(folder / COMMIT_FILE)
-        if self.hard_state.commit < noted <= self.last_index:
-            self.hard_state = msgspec.structs.replace(self.hard_state, commit=noted)
+        stored_commit = _read_commit_file(folder / COMMIT_FILE)
+        if self.hard_state.commit < stored_commit <= self.last_index:
+            self.hard_state = msgspec.structs.replace(self.hard_state, commit=stored_commit)
 
     @property
     def start(self) -> tuple[int, int]:
-        """Index and term of the entry before the first one."""
+        """The index and term of the entry that precedes the first entry in the log."""
         return (self._segments[0].index, self._segments[0].term) if self._segments else (0, 0)
 
     @property
@@ -337,10 +357,11 @@ class LogFiles:
     # --- reading ------------------------------------------------------------------------------
 
     def entries(self, low: int, high: int) -> Iterator[Entry]:
-        """The entries of [low, high) that are in the log. Raises `StorageError`."""
+        """Yield the entries in [low, high) that the log contains. Raises `StorageError`."""
         segments = [*self._segments]
         for position, segment in enumerate(segments):
-            first, end = max(low, segment.index + 1), min(high, segment.last + 1)
+            first = max(low, segment.index + 1)
+            end = min(high, segment.last + 1)
             if first < end:
                 if not segment.end:
                     segment.find_records(segments[position + 1].record)
@@ -349,16 +370,15 @@ class LogFiles:
     # --- writing ------------------------------------------------------------------------------
 
     def begin(self, index: int, term: int, hard_state: HardState) -> None:
-        """Begin a new segment after the entry at (`index`, `term`). Later entries are dropped.
+        """Start a new segment after the entry (`index`, `term`), discarding any later entries.
 
-        Raises the same as `write`.
+        Raises the same errors as `write`.
         """
         self.sync()
         number = self._segments[-1].number + 1 if self._segments else 1
         salt = int.from_bytes(os.urandom(4), "big") | 1
-        segment = _Segment(
-            self._folder / f"log-{number:010}", number, salt, self._record, index, term, hard_state, index
-        )
+        path = self._folder / f"{_SEGMENT_PREFIX}{number:010}"
+        segment = _Segment(path, number, salt, self._record, index, term, hard_state, last=index)
         header = _HEADER.pack(
             _MAGIC, _VERSION, salt, self._record, index, term, *msgspec.structs.astuple(hard_state)
         )
@@ -373,52 +393,55 @@ class LogFiles:
                 os.close(descriptor)
                 raise
         except OSError as error:
-            raise _failure(segment.path, error) from None
-        segment.end, segment.size = _SECTOR, limits.RAFT_LOG_ALLOCATE_BYTES
+            raise _write_error(segment.path, error) from None
+        segment.end = _SECTOR
+        segment.size = limits.RAFT_LOG_ALLOCATE_BYTES
         self.close()
         self._descriptor = descriptor
         for earlier in self._segments:
             earlier.last = min(earlier.last, index)
         self._segments.append(segment)
-        self.hard_state, self._is_cut_short = hard_state, False
+        self.hard_state = hard_state
+        self._is_torn = False
 
     def write(self, hard_state: HardState, entries: Sequence[Entry], *, sync: bool = True) -> None:
-        """Append to the log. The entries are durable when this returns; without `sync`, when `sync` has.
+        """Append entries and make them durable. With `sync=False`, the caller must call `sync` later.
 
-        Raises `StorageFull` if there is no room: then the same call may be repeated. Raises `StorageError` if
-        the disk has failed: then it isn't known what was written.
+        Raises `StorageFull` if the disk is full, in which case the call can be retried. Raises `StorageError`
+        if the disk has failed, in which case it is unknown what was written.
         """
         if not self._segments:
             self.begin(0, 0, self.hard_state)
         if entries and entries[0].index <= self._segments[-1].index:
             before = entries[0].index - 1
             self.begin(before, self._term(before), self.hard_state)
-        for some in _in_records(entries):
+        for batch in _split_into_records(entries):
             self.sync()
-            # The hard state is never ahead of the entries that it speaks of.
-            last = some[-1].index if some else self.last_index
-            self._append(HardState(hard_state.term, hard_state.vote, min(hard_state.commit, last)), some)
+            # The stored commit index must never be ahead of the stored entries.
+            last = batch[-1].index if batch else self.last_index
+            self._append(HardState(hard_state.term, hard_state.vote, min(hard_state.commit, last)), batch)
         if sync:
             self.sync()
 
     def sync(self) -> None:
-        """Make durable what `write` has left to this. Raises as `write` does."""
+        """Make the last record durable. Raises the same errors as `write`."""
         if self._unsynced is None:
             return
-        record, at = self._unsynced
+        record, offset = self._unsynced
         try:
-            if self._is_lost:
-                _write(self._descriptor, record, at)
+            if self._sync_failed:
+                _write(self._descriptor, record, offset)
             os.fdatasync(self._descriptor)
         except OSError as error:
-            self._is_lost = True
-            raise _failure(self._segments[-1].path, error) from None
-        self._unsynced, self._is_lost = None, False
+            self._sync_failed = True
+            raise _write_error(self._segments[-1].path, error) from None
+        self._unsynced = None
+        self._sync_failed = False
 
     def probe(self) -> None:
-        """Test the disk without changing the log: write and sync a sector of the zeros after the last record.
+        """Test the disk without changing the log, by rewriting and syncing a sector of the zero padding.
 
-        Raises the same as `write`.
+        Raises the same errors as `write`.
         """
         if not self._segments:
             return
@@ -430,7 +453,7 @@ class LogFiles:
                 self._open_newest(segment)
             _write(self._descriptor, zeros, segment.end)
         except OSError as error:
-            raise _failure(segment.path, error) from None
+            raise _write_error(segment.path, error) from None
         self._unsynced = zeros, segment.end
         self.sync()
 
@@ -438,15 +461,16 @@ class LogFiles:
         start, term = self.start
         if index == start:
             return term
-        invariant(index > start, "an entry would replace one that was cut off")
+        invariant(index > start, "an entry would replace a compacted entry")
         return next(self.entries(index, index + 1)).term
 
     def _append(self, hard_state: HardState, entries: Sequence[Entry]) -> None:
-        segment, number = self._segments[-1], self._record
+        segment = self._segments[-1]
+        number = self._record
         invariant(not entries or entries[0].index <= segment.last + 1, "the log would have a gap")
         encoded = [encode_entry(entry) for entry in entries]
         body = b"".join((struct.pack(f">{len(encoded)}I", *map(len, encoded)), *encoded))
-        sectors = -(-(_HEAD.size + len(body) + _MARK.size) // _SECTOR)
+        sectors = (_HEAD.size + len(body) + _MARK.size + _SECTOR - 1) // _SECTOR
         size = sectors * _SECTOR
         body = body.ljust(size - _HEAD.size - _MARK.size, b"\0")
         first = entries[0].index if entries else 0
@@ -460,10 +484,10 @@ class LogFiles:
             if end > segment.size:
                 record = record.ljust(size + limits.RAFT_LOG_ALLOCATE_BYTES, b"\0")
             _write(self._descriptor, record, segment.end)
-            if sys.platform == "linux":  # there this advice begins to write to disk, without waiting for it
+            if sys.platform == "linux":  # On Linux, this advice starts writeback without waiting for it.
                 os.posix_fadvise(self._descriptor, segment.end, len(record), os.POSIX_FADV_DONTNEED)
         except OSError as error:
-            raise _failure(segment.path, error) from None
+            raise _write_error(segment.path, error) from None
         self._unsynced = record, segment.end
         segment.size = max(segment.size, segment.end + len(record))
         if entries:
@@ -474,40 +498,44 @@ class LogFiles:
         self.hard_state = hard_state
 
     def _open_newest(self, segment: _Segment) -> None:
-        """Open the last segment of an earlier process for writing."""
+        """Reopen the newest segment for writing after a restart, and truncate a torn record."""
         self._descriptor = os.open(segment.path, os.O_WRONLY | os.O_CLOEXEC)
-        if self._is_cut_short:
+        if self._is_torn:
             os.ftruncate(self._descriptor, segment.end)
-            segment.size, self._is_cut_short = segment.end, False
+            segment.size = segment.end
+            self._is_torn = False
 
     def note_commit(self, index: int) -> None:
-        """Store the commit index. A power cut may undo this. Raises `StorageFull` or `StorageError`."""
-        if self._note is None:
-            self._note = _map_note(self._folder / COMMIT_FILE)
-        note = _INDEX.pack(index)
-        self._note[:] = note + _CHECKSUM.pack(zlib.crc32(note))
+        """Store the commit index without fsync. Raises `StorageFull` or `StorageError`."""
+        if self._commit_map is None:
+            self._commit_map = _map_commit_file(self._folder / COMMIT_FILE)
+        encoded = _INDEX.pack(index)
+        self._commit_map[:] = encoded + _CHECKSUM.pack(zlib.crc32(encoded))
 
     # --- compaction ---------------------------------------------------------------------------
 
     def compact(
         self, applied: int, keep_entries: int, keep_bytes: int, before_removal: Callable[[], None]
     ) -> bool:
-        """Delete the oldest segments if the log has more than is to be kept. Returns whether any was deleted.
+        """Delete the oldest segments that exceed the retention limits, and return True if there were any.
 
-        Only entries up to `applied` are deleted. `before_removal` is called first, to make the state of
+        Only entries up to `applied` are deleted. `before_removal` is called first, and must make the state at
         `applied` durable.
         """
         if not self._segments:
             return False
         newest = self._segments[-1]
-        if newest.last - newest.index >= max(
-            limits.RAFT_COMPACT_ENTRIES // 2, keep_entries // 8
-        ) or newest.end >= min(limits.RAFT_LOG_SEGMENT_BYTES, keep_bytes // 4):
-            with suppress(StorageFull):  # the segment grows until there is room for another
+        # Only whole segments can be deleted, so keep each segment to a fraction of the retention limits.
+        max_entries = max(limits.RAFT_COMPACT_ENTRIES // 2, keep_entries // 8)
+        max_bytes = min(limits.RAFT_LOG_SEGMENT_BYTES, keep_bytes // 4)
+        if newest.last - newest.index >= max_entries or newest.end >= max_bytes:
+            with suppress(StorageFull):  # The segment keeps growing until there is space for a new one.
                 self.begin(newest.last, self._term(newest.last), self.hard_state)
-        size, count = sum(segment.size for segment in self._segments), 0
+        size = sum(segment.size for segment in self._segments)
+        count = 0
         for segment in self._segments[:-1]:
-            if segment.last > (applied if size > keep_bytes else applied - keep_entries):
+            last_removable = applied if size > keep_bytes else applied - keep_entries
+            if segment.last > last_removable:
                 break
             size -= segment.size
             count += 1
@@ -521,9 +549,11 @@ class LogFiles:
         return True
 
     def close(self) -> None:
-        descriptor, self._descriptor = self._descriptor, -1
+        descriptor = self._descriptor
+        self._descriptor = -1
         if descriptor >= 0:
             os.close(descriptor)
-        note, self._note = self._note, None
-        if note is not None:
-            note.close()
+        commit_map = self._commit_map
+        self._commit_map = None
+        if commit_map is not None:
+            commit_map.close()

@@ -1,6 +1,7 @@
-"""A member of the cluster that runs in this process, for callers that can wait for a result.
+"""An async interface to the `Driver` of a cluster member that runs in this process.
 
-`Consensus` waits on an event loop, a member of a `DeterministicCluster` lets simulated time pass.
+This is the base class of `Consensus`, which waits on a real event loop, and of the members of a
+`DeterministicCluster`, which wait by advancing simulated time.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from aspen.telemetry.tracing import CURRENT, check_client
 
 
 class ClusterMember:
-    """`driver` is there once the member has started."""
+    """A local member of the cluster. `driver` is available once the member has started."""
 
     driver: Driver
 
@@ -45,12 +46,12 @@ class ClusterMember:
         return self.driver.role is Role.LEADER
 
     def leading_term(self) -> int | None:
-        """The term in which this node leads; None if it doesn't."""
+        """Return the current term if this node is the leader, otherwise None."""
         return self.term if self.is_leader else None
 
     @property
     def removed(self) -> bool:
-        """Whether this node was a member and no longer is."""
+        """True if this node has been removed from the cluster."""
         return self.driver.removal.removed
 
     @property
@@ -58,7 +59,7 @@ class ClusterMember:
         return self.driver.initialised
 
     def since_contact_ms(self) -> int:
-        """Milliseconds since the last message of a leader: 0 on the leader, -1 if there was none."""
+        """Return the time since the last message from a leader: 0 on the leader, -1 if there was none."""
         if self.is_leader:
             return 0
         last_ms = self.driver.last_contact_ms
@@ -67,12 +68,14 @@ class ClusterMember:
     # --- requests -----------------------------------------------------------------------------
 
     def initialise(self, members: Sequence[Founder]) -> None:
-        """Found a new cluster of these members. Raises `ControlPlaneError.InvalidRequest`."""
+        """Bootstrap a new cluster of `members`. Raises `ControlPlaneError.InvalidRequest`."""
         self.driver.found(members, secrets.token_bytes(CLUSTER_ID_BYTES))
 
     async def propose(self, command: bytes, change: ConfChangeV2 | None = None) -> Any:
-        """Replicate a command, or with its marker a membership change. Returns or raises what
-        `Driver.propose` describes, once it is applied on this node."""
+        """Propose a command and return its result once it is applied on this node.
+
+        See `Driver.propose` for the errors and for the `change` argument.
+        """
         await check_client()
         result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.driver.propose(command, result, change=change, trace=CURRENT.get())
@@ -80,18 +83,19 @@ class ClusterMember:
         return await result
 
     async def propose_change(self, change: ConfChangeV2) -> ChangeRefusal | None:
-        """Replicate a membership change; None once it is in effect on this node, or why it never will be.
+        """Propose a membership change. Return None once it is applied here, or the reason for its rejection.
 
-        Raises as `propose` does. A joint configuration that the change enters is left later, without a call.
+        Raises the same errors as `propose`. If the change enters a joint configuration, the leader leaves
+        that configuration automatically later.
         """
         result = await self.propose(MARKER, change)
         return None if result is True else read_marker(result)
 
     async def read_barrier(self, *, leased: bool = False) -> None:
-        """Return once this node's state has all writes that were acknowledged before this call.
+        """Wait until this node has applied all writes that were acknowledged before this call.
 
-        With `leased`, a leader returns at once while it has its lease (thesis §6.4.1). Raises `NoLeader`
-        or `Overloaded`.
+        With `leased`, a leader that holds its lease returns immediately (thesis §6.4.1). Raises `NoLeader` or
+        `Overloaded`.
         """
         if not (leased and self.driver.may_read_now()):
             confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -100,7 +104,7 @@ class ClusterMember:
             await confirmed
 
     def _pass_time(self, until: asyncio.Future[Any]) -> None:
-        """Where time is simulated, let it pass until that future is done."""
+        """A hook for simulations, which advance time here until the future is done."""
 
     async def sleep_ms(self, duration_ms: int) -> None:
         await asyncio.sleep(duration_ms / 1000)

@@ -1,12 +1,12 @@
-"""What a member does when it learns that another member was recovered into a new cluster.
+"""How a member reacts when it learns that another member was force-recovered into a new cluster.
 
-A recovered node tells all former members that they were removed. No majority has decided that, and the
-recovery may have been a mistake, so the claim is weaker than a removal:
+A recovered node tells all former members that they were removed. No quorum has decided that, and the recovery
+may have been a mistake, so this claim carries less weight than a real removal:
 
-- A process that had a leader before it heard the claim ignores it: its majority was alive, and may only be
-  between two leaders.
-- Any other process counts as removed only while it is not connected to a majority of the voters. It keeps
-  running and keeps its data, so the cluster resumes when a majority returns.
+- A process that had contact with a leader before it received the claim ignores it. Its quorum was alive, and
+  may just be between two leaders.
+- Any other process counts as removed only while it isn't connected to a majority of the voters. It keeps
+  running and keeps its data, so the original cluster resumes if a majority returns.
 """
 
 from __future__ import annotations
@@ -23,16 +23,18 @@ log = structlog.get_logger("aspen.raft")
 
 
 class RecoveryClaim:
+    """Tracks whether this node accepts a recovered node's claim that it was removed."""
+
     def __init__(self) -> None:
         self.is_believed = False
-        """Whether the claim is the only reason for which this node may count as removed."""
-        self._is_heard = False
+        """True if the claim is the only reason why this node may count as removed."""
+        self._is_received = False
         self._is_ignored = False
 
-    def heard(self, driver: Driver, claimant: bytes, connected: Collection[bytes]) -> None:
-        """The node with the key `claimant` has made the claim. `connected` are the keys of live members."""
-        if not self._is_heard:
-            self._is_heard = True
+    def receive(self, driver: Driver, claimant: bytes, connected: Collection[bytes]) -> None:
+        """Handle a claim from the node with the key `claimant`. `connected` has the keys of live members."""
+        if not self._is_received:
+            self._is_received = True
             self._is_ignored = driver.last_contact_ms is not None
             log.warning(
                 "member_recovered_elsewhere", endpoint_id=encode_key(claimant), ignored=self._is_ignored
@@ -45,11 +47,11 @@ class RecoveryClaim:
     def connections_changed(self, driver: Driver, connected: Collection[bytes]) -> None:
         if self.is_believed and has_majority(driver.roster, connected):
             self.is_believed = False
-            driver.removal.heard_leader()  # like a leader, a majority contradicts the report
+            driver.removal.heard_leader()  # A connected majority refutes the claim, just as a leader would.
 
 
 def has_majority(roster: Roster, keys: Collection[bytes]) -> bool:
-    """Whether the members with these keys can elect a leader. A joint configuration needs both majorities."""
-    present = {member.node_id for key in keys if (member := roster.by_endpoint(key)) is not None}
+    """Return True if the members with these keys can elect a leader, even in a joint configuration."""
+    node_ids = {member.node_id for key in keys if (member := roster.by_endpoint(key)) is not None}
     groups = [group for group in (roster.conf_state.voters, roster.conf_state.voters_outgoing) if group]
-    return all(2 * len(present.intersection(group)) > len(group) for group in groups)
+    return all(2 * len(node_ids.intersection(group)) > len(group) for group in groups)

@@ -1,8 +1,8 @@
-"""Runs this node's `Driver` on an event loop, with the writer thread, the snapshots, the network and real
-clocks.
+"""Runs this node's `Driver` on an event loop, with the writer thread, snapshots, the network and real clocks.
 
-All calls of the driver are made on the loop's thread. If one raises, because an invariant is broken or the
-log can't be read, the node falls silent at once: a leader that can't go on must not keep others from leading.
+The driver is called only on the event loop's thread. If a call raises an exception, because an invariant is
+violated or the log is unreadable, the node immediately stops all Raft traffic. A broken leader must not
+prevent the election of a new one.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ class Listeners:
     """Callbacks for the rest of the node. They are called on the event loop unless stated otherwise."""
 
     dns_changed: Callable[[], None]
-    """On the writer thread, right after a commit that changed what DNS can see."""
+    """Called on the writer thread, right after a commit that changed data visible to DNS."""
     progressed: Callable[[], None]
-    """Role, leader, members or an index may have changed."""
+    """Called when the role, the leader, the membership or an index may have changed."""
     failed: Callable[[Exception], None]
-    """Once, when the node can't go on."""
+    """Called once, after a fatal error."""
     replaced: Callable[[], None]
-    """A snapshot has replaced the state; the writer thread waits until this returns."""
+    """Called when a snapshot has replaced the state. The writer thread waits until this returns."""
     slow: SlowLog = field(default_factory=SlowLog)
-    """Of the writer thread's transactions."""
+    """The log for slow transactions of the writer thread."""
 
 
 class NodeShell:
-    """Implements `aspen.raft.core.ports.Shell`. Create it on the loop it is to run on."""
+    """Implements `aspen.raft.core.ports.Shell`. It must be created on the event loop that will run it."""
 
     log = structlog.get_logger("aspen.raft")
 
@@ -70,15 +70,15 @@ class NodeShell:
         open_stream: OpenStream,
     ) -> None:
         self.failure: Exception | None = None
-        """Why the node has stopped by itself."""
+        """The fatal error that stopped the node, if any."""
         self._loop = asyncio.get_running_loop()
         self._log_storage = log_storage
         self._listeners = listeners
         self._wake_scheduled = False
         self._tick_timer: asyncio.TimerHandle | None = None
         self.heard_ms: dict[int, int] = {}
-        """Node id → time of its last message, on the driver's clock."""
-        self.now_s = time.monotonic  # uvloop's own clock has milliseconds only
+        """The time of each peer's last message on the driver's clock, by node ID."""
+        self.now_s = time.monotonic  # uvloop's clock has only millisecond resolution.
         self.boot_s = seconds_since_boot
         self.wall_ms = clock.wall_ms
         self.refuses = machine.refuses
@@ -114,7 +114,7 @@ class NodeShell:
         self.disk_faults = DiskFaults(self.driver, self.intake, transport.send)
         log_storage.offer_snapshot = self.offers.offer
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     def start(self) -> None:
         self.writer.start()
@@ -122,15 +122,15 @@ class NodeShell:
         self.wake()
 
     async def stop(self) -> None:
-        """Stop ticking, make durable what is queued, and fail what still waits."""
-        self._fall_silent()
+        """Stop ticking, flush the queued jobs to disk, and fail the pending requests."""
+        self._stop_traffic()
         await self.intake.close()
         if self.failure is None:
             await asyncio.to_thread(self.writer.stop)
         self.offers.close()
         self.driver.fail_requests()
 
-    def _fall_silent(self) -> None:
+    def _stop_traffic(self) -> None:
         self.driver.stopped = True
         self._notices.cancel()
         if self._tick_timer is not None:
@@ -145,45 +145,45 @@ class NodeShell:
         self._arm_tick(self.driver.tick(due_s))
         self.offers.expire()
 
-    def _guard(self, act: Callable[..., Any], *arguments: Any) -> None:
-        """Call the driver. The loop would only log an exception, and go on with a core left half way."""
+    def _guard(self, function: Callable[..., Any], *arguments: Any) -> None:
+        """Call `function`, and halt if it raises. The loop would just continue with an inconsistent core."""
         try:
-            act(*arguments)
+            function(*arguments)
         except Exception as error:
             self.halt(error)
 
     def halt(self, error: Exception) -> None:
-        """Fall silent at once, and have the node stop with this error."""
+        """Stop all Raft traffic immediately, and make the node shut down with `error`."""
         if self.failure is not None:
             return
         self.failure = error
-        self._fall_silent()
+        self._stop_traffic()
         self.writer.stop_soon()
         bug = None if isinstance(error, StorageError | DuplicateNodeError) else error
-        self.log.critical("this node stops", error=str(error), exc_info=bug)
+        self.log.critical("node_halted", error=str(error), exc_info=bug)
         self.driver.fail_requests()
         self._listeners.failed(error)
 
     # --- network ------------------------------------------------------------------------------
 
     def receive(self, message: Message) -> None:
-        """A message of the member that it names as its sender, proven by the connection."""
+        """Process a message from another member. The connection has authenticated `message.sender`."""
         self.heard_ms[message.sender] = self.driver.now_ms()
         if is_disk_report(message):
-            self._guard(self._take_disk_report, message)
+            self._guard(self._handle_disk_report, message)
             return
         self._notices.received(message)
         self._guard(self.driver.receive, message)
         if message.type is MessageType.APP_RESP and not message.reject:
             self._guard(self.offers.acknowledged, message.sender, message.index)
 
-    def _take_disk_report(self, report: Message) -> None:
+    def _handle_disk_report(self, report: Message) -> None:
         self.disk_faults.received(report)
         if report.sender in self.disk_faults.by_member:
             self.offers.cannot_persist(report.sender)
 
     def unreachable(self, node_id: int) -> None:
-        """Messages to a member were lost."""
+        """Report that messages to a member were lost."""
         if not self.driver.stopped:
             self._guard(self.driver.unreachable, node_id)
             self.offers.unreachable(node_id)
@@ -199,7 +199,7 @@ class NodeShell:
 
     def _fetched(self, incoming: Incoming) -> None:
         if not self.driver.fetched(incoming.message):
-            self.log.info("the snapshot is not needed any more")
+            self.log.info("snapshot_obsolete")
             self.intake.discard()
 
     # --- event loop ---------------------------------------------------------------------------
@@ -217,48 +217,50 @@ class NodeShell:
 
     def store(self, job: WriteJob) -> None:
         if isinstance(job, AppendJob) and job.snapshot is not None:
-            incoming, metadata = self.intake.incoming, job.snapshot.metadata
+            incoming = self.intake.incoming
+            metadata = job.snapshot.metadata
             if incoming is None:
-                raise InvariantViolation("the core took in a snapshot that was not received")
-            own = Installed(
+                raise InvariantViolation("the core accepted a snapshot that was not received")
+            local_state = Installed(
                 metadata.index, metadata.term, job.hard_state or HardState(), incoming.reference.roster
             )
-            job.install = Install(incoming.environment, incoming.tables, incoming.folder, own)
+            job.install = Install(incoming.environment, incoming.tables, incoming.folder, local_state)
         self.writer.submit(job)
 
-    def _from_writer(self, act: Callable[..., None], *arguments: Any) -> None:
-        self._loop.call_soon_threadsafe(self._guard, act, *arguments)
+    def _from_writer(self, function: Callable[..., None], *arguments: Any) -> None:
+        self._loop.call_soon_threadsafe(self._guard, function, *arguments)
 
-    def _written(self, jobs: Sequence[WriteJob], dns_changed: bool, cut: tuple[int, int] | None) -> None:
-        """On the writer thread, after the commit."""
+    def _written(
+        self, jobs: Sequence[WriteJob], dns_changed: bool, compacted_to: tuple[int, int] | None
+    ) -> None:
+        """Pass finished jobs to the event loop. This runs on the writer thread, after the commit."""
         if dns_changed:
             self._listeners.dns_changed()
-        self._from_writer(self._durable, jobs, cut)
+        self._from_writer(self._durable, jobs, compacted_to)
 
-    def _durable(self, jobs: Sequence[WriteJob], cut: tuple[int, int] | None) -> None:
+    def _durable(self, jobs: Sequence[WriteJob], compacted_to: tuple[int, int] | None) -> None:
         for job in jobs:
             if isinstance(job, AppendJob):
                 self._log_storage.durable(job.entries)
                 if job.compaction is not None and not job.compaction.done():
-                    job.compaction.set_result(cut is not None)
+                    job.compaction.set_result(compacted_to is not None)
         self.driver.stored(jobs)
-        if not self.writer.report_taken.is_set():
-            self.writer.report_taken.set()
-        if cut is not None:
-            self._log_storage.compacted(*cut)
+        if not self.writer.report_processed.is_set():
+            self.writer.report_processed.set()
+        if compacted_to is not None:
+            self._log_storage.compacted(*compacted_to)
 
     def _switch(self, install: Install, switched: threading.Event) -> None:
-        """Read from the environment that a snapshot was installed in. The writer waits meanwhile."""
-        own = install.own
+        """Switch the store to the environment of an installed snapshot, while the writer thread waits."""
+        local_state = install.local_state
         try:
-            self.offers.close()  # no transaction of the old environment may be open
+            self.offers.close()  # No transaction may remain open on the old environment.
             self._log_storage.store.switch(install.folder)
-            self._log_storage.open_log(own.index)
+            self._log_storage.open_log(local_state.index)
             self.intake.incoming = None
-            self.log.info(
-                "snapshot installed", index=own.index, members=[m.node_id for m in own.roster.members]
-            )
+            members = [member.node_id for member in local_state.roster.members]
+            self.log.info("snapshot_installed", index=local_state.index, members=members)
             self._listeners.replaced()
         finally:
             switched.set()
-        self.driver.installed(own.index, own.term, own.roster)
+        self.driver.installed(local_state.index, local_state.term, local_state.roster)

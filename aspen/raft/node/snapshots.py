@@ -1,15 +1,15 @@
-"""Transfers snapshots: the leader offers one, and the member that is behind fetches it.
+"""Snapshot transfer (Raft paper §7): the leader offers a snapshot, and the lagging member fetches it.
 
-The leader's core sends a SNAP message with a position in the log. It contains the name of an *offer*: an open
-read transaction, which keeps the state of exactly that position available. The member fetches it chunk by
-chunk, over a stream beside the Raft messages, into a new environment. Its core receives the SNAP message only
-when everything has arrived. After an interruption, the transfer continues behind the last chunk that was
-written. If an offer ends without success, the core is informed and offers another one.
+The leader's SNAP message doesn't contain the state. It carries a log position and the ID of an *offer*, an
+open LMDB read transaction that pins the state at exactly that position. The member fetches the state chunk by
+chunk, on a stream separate from the Raft messages, and writes it into a new LMDB environment. Its core sees
+the SNAP message only after the transfer is complete. Each side holds only one chunk in memory at a time.
 
-A transfer outlives a change of the leader as long as it makes progress, because the state is committed. If it
-makes none, a newer offer replaces it.
+An interrupted transfer resumes after the last chunk that was written. If an offer is withdrawn before the
+transfer succeeds, the leader's core is notified and makes a new one.
 
-Both sides have only one chunk in memory. Raft paper §7.
+A snapshot contains only committed state, so a transfer continues across a leader change as long as it makes
+progress. If it stalls, a newer offer replaces it.
 """
 
 from __future__ import annotations
@@ -48,25 +48,25 @@ member_log = structlog.get_logger("aspen.raft")
 
 
 class SnapshotStream(Protocol):
-    """A stream of frames to or from one member, in order, with back-pressure."""
+    """An ordered stream of frames to and from one member, with backpressure."""
 
     async def send(self, frame: bytes) -> None:
-        """Raises `ConnectionError` if the stream is interrupted."""
+        """Send a frame. Raises `ConnectionError` if the stream is interrupted."""
         ...
 
     async def receive(self) -> bytes | None:
-        """The next frame; None at the end. Raises `ConnectionError` if the stream is interrupted."""
+        """Return the next frame, or None at the end. Raises `ConnectionError` if interrupted."""
         ...
 
     def close(self) -> None: ...
 
 
 OpenStream = Callable[[int], Awaitable[SnapshotStream]]
-"""Opens a stream to a member by node id; raises `ConnectionError`."""
+"""A function that opens a stream to the member with a given node ID, or raises `ConnectionError`."""
 
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
-    """The content of a SNAP message: it refers to an offer."""
+    """The snapshot data in a SNAP message, which identifies an offer."""
 
     offer_id: bytes
     node_id: int
@@ -81,7 +81,7 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame of the answer. If `known` is false, the offer has ended and no chunks follow."""
+    """The first frame of the response. If `known` is false, the offer has expired and no chunks follow."""
 
     known: bool
     pairs: int = 0
@@ -96,14 +96,14 @@ _END: Final = b""
 
 
 def decode_reference(message: Message) -> Reference:
-    """Raises `RaftWireError`."""
+    """Decode the reference in a SNAP message. Raises `RaftWireError`."""
     try:
         return _REFERENCE.decode(message.snapshot.data if message.snapshot is not None else b"")
     except UNDECODABLE as error:
         raise RaftWireError(f"not a snapshot reference: {error}") from None
 
 
-# --- the side that has it ----------------------------------------------------------------------
+# --- the sender --------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
@@ -112,28 +112,30 @@ class _Offer:
     tables: dict[str, Any]
     snapshot: Snapshot
     used_at: float
-    """When it was made, or last sent a chunk."""
+    """The time at which the offer was created or last sent a chunk."""
     streams: int = 0
     node_id: int = 0
-    """The member that it is for; 0 until the SNAP message is sent."""
-    asked_for: bool = False
+    """The member that the offer is for, or 0 until the SNAP message is sent."""
+    requested: bool = False
     complete: bool = False
-    """Whether all of it was sent once."""
+    """True once the whole snapshot has been sent."""
 
     @property
     def idle_limit_ms(self) -> int:
         if self.streams:
             return limits.SNAPSHOT_STREAM_IDLE_MS
-        return limits.SNAPSHOT_OFFER_MS if self.asked_for else limits.SNAPSHOT_ASK_MS
+        return limits.SNAPSHOT_OFFER_MS if self.requested else limits.SNAPSHOT_ASK_MS
 
 
 class SnapshotOffers:
-    """The snapshots that members can fetch from this node, each an open read transaction. Their number and
-    time are limited, because LMDB can't reuse the pages that they see."""
+    """The snapshots that members can fetch from this node.
+
+    Each offer is an open read transaction, which prevents LMDB from reusing the pages that it can see. Offers
+    are therefore limited in number and lifetime.
+    """
 
     def __init__(self, log_storage: RaftStorage, node_id: int, on_withdrawn: Callable[[int], None]) -> None:
-        """`on_withdrawn` is called with the node id of a member whose offer has ended, and that may need
-        another one."""
+        """`on_withdrawn` is called with the ID of a member whose offer has ended, so it can get a new one."""
         self._on_withdrawn = on_withdrawn
         self._store = log_storage.store
         self._log_storage = log_storage
@@ -142,8 +144,7 @@ class SnapshotOffers:
         self._offers: dict[bytes, _Offer] = {}
 
     def offer(self) -> Snapshot:
-        """Offer the current state. Raises `LogUnavailable` if there are too many offers, or there is no
-        state."""
+        """Offer the current state. Raises `LogUnavailable` if there are too many offers or no state yet."""
         self.expire()
         if len(self._offers) >= limits.SNAPSHOT_OFFERS:
             raise LogUnavailable(0)
@@ -159,10 +160,10 @@ class SnapshotOffers:
         return snapshot
 
     def expire(self) -> None:
-        """End offers that nobody has asked for, or whose transfer has stopped.
+        """Withdraw the offers that were never requested or whose transfer has stalled.
 
-        The SNAP message may have been lost or ignored, and the core sends nothing to that member until the
-        offer ends. A member with a stalled disk keeps its stream open, but takes no more chunks.
+        The SNAP message may have been lost or ignored, and the core sends nothing more to that member until
+        the offer ends. A member with a stalled disk keeps its stream open but stops reading from it.
         """
         now = self._clock()
         for offer_id, offer in list(self._offers.items()):
@@ -170,54 +171,58 @@ class SnapshotOffers:
                 self._withdraw(offer_id, "not fetched in time")
 
     def acknowledged(self, node_id: int, index: int) -> None:
-        """A member has the log up to `index`. End its offer if that includes the snapshot, so that another
-        member needn't wait for the place."""
+        """Withdraw a member's offer if its log, acknowledged up to `index`, now covers the snapshot.
+
+        This frees the slot for another member.
+        """
         for offer_id, offer in list(self._offers.items()):
             if offer.node_id == node_id and offer.snapshot.metadata.index <= index:
                 self._withdraw(offer_id, "the member has caught up")
 
     def restarted(self, node_id: int) -> None:
-        """A member has restarted. It has lost what it had fetched, and doesn't know the offer's name."""
+        """Withdraw the offer of a member that restarted, and thereby lost the offer's ID and its progress."""
         for offer_id, offer in list(self._offers.items()):
             if offer.node_id == node_id:
                 self._withdraw(offer_id, "the member restarted")
 
     def unreachable(self, node_id: int) -> None:
-        """A member could not be reached, so it may not know of its offer."""
+        """Withdraw an unreachable member's offer if it wasn't requested, since the SNAP may be lost."""
         for offer_id, offer in list(self._offers.items()):
-            if offer.node_id == node_id and not offer.asked_for:
+            if offer.node_id == node_id and not offer.requested:
                 self._withdraw(offer_id, "the member can't be reached")
 
     def cannot_persist(self, node_id: int) -> None:
-        """A member reports a disk fault. If it isn't fetching its snapshot, it has given up or ignored the
-        offer, and gets a new one when it has recovered."""
+        """Withdraw the offer of a member that reports a disk fault, unless its transfer is running.
+
+        The member has abandoned or ignored the offer, and will get a new one when it has recovered.
+        """
         for offer_id, offer in list(self._offers.items()):
             if offer.node_id == node_id and not offer.streams:
                 self._withdraw(offer_id, "the member can't write to its disk")
 
     def _withdraw(self, offer_id: bytes, reason: str) -> None:
-        """End the offer. Its streams are interrupted."""
+        """Withdraw an offer, interrupting its streams."""
         offer = self._offers.pop(offer_id)
         offer.txn.abort()
         if offer.node_id:
             if not offer.complete:
-                log.info("snapshot offer withdrawn", to=offer.node_id, reason=reason)
+                log.info("snapshot_offer_withdrawn", to=offer.node_id, reason=reason)
             self._on_withdrawn(offer.node_id)
 
     def assign(self, message: Message) -> None:
-        """Assign the offer in a SNAP message to the member that the message is for."""
+        """Assign the offer in a SNAP message to the message's recipient."""
         offer = self._offers.get(decode_reference(message).offer_id)
         if offer is not None:
             offer.node_id = message.to
 
     def close(self) -> None:
-        """End all offers. Their streams are interrupted."""
+        """Withdraw all offers, interrupting their streams."""
         for offer in self._offers.values():
             offer.txn.abort()
         self._offers.clear()
 
     async def serve(self, node_id: int, stream: SnapshotStream) -> None:
-        """Answer a member's request for chunks."""
+        """Serve a member's request for chunks."""
         try:
             request = await stream.receive()
             fetch = _FETCH.decode(request or b"")
@@ -226,18 +231,18 @@ class SnapshotOffers:
                 await stream.send(_ENCODER.encode(Manifest(False)))
                 return
             offer.streams += 1
-            offer.asked_for = True
+            offer.requested = True
             offer.used_at = self._clock()
-            log.info("snapshot transfer", to=node_id, chunk=fetch.position.sequence)
+            log.info("snapshot_sending", to=node_id, chunk=fetch.position.sequence)
             try:
                 await self._send(fetch.offer_id, offer, fetch.position, stream)
             finally:
                 offer.streams -= 1
                 offer.used_at = self._clock()
         except UNDECODABLE:
-            log.warning("a snapshot request made no sense", to=node_id)
+            log.warning("snapshot_request_malformed", to=node_id)
         except ConnectionError as error:
-            log.info("snapshot transfer cut", to=node_id, reason=str(error))
+            log.info("snapshot_transfer_interrupted", to=node_id, reason=str(error))
         finally:
             stream.close()
 
@@ -250,19 +255,19 @@ class SnapshotOffers:
                 await asyncio.sleep(0)
             else:
                 await stream.send(encode_chunk(chunk))
-            if offer_id not in self._offers:  # Its transaction has ended.
+            if offer_id not in self._offers:  # The offer was withdrawn, and its transaction is closed.
                 return
             offer.used_at = self._clock()
         await stream.send(_END)
         offer.complete = True
 
 
-# --- the side that needs it --------------------------------------------------------------------
+# --- the receiver ------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class Incoming:
-    """A snapshot that is being received, or is complete."""
+    """A snapshot that is being received, or that has been received and awaits installation."""
 
     message: Message
     reference: Reference
@@ -273,12 +278,11 @@ class Incoming:
     pairs: int = 0
     pairs_total: int = 0
     writing: threading.Lock = field(default_factory=threading.Lock)
-    """Held while a thread writes a chunk. Cancelling a task doesn't end its thread."""
+    """Held while a thread writes a chunk, because cancelling the task doesn't stop the thread."""
 
 
 class SnapshotIntake:
-    """Fetches the snapshots that SNAP messages refer to, one at a time, and reports those that are
-    complete."""
+    """Fetches offered snapshots, one at a time, and calls `on_complete` for each complete one."""
 
     def __init__(
         self, store: Store, open_stream: OpenStream, on_complete: Callable[[Incoming], None]
@@ -288,13 +292,13 @@ class SnapshotIntake:
         self._on_complete = on_complete
         self._task: asyncio.Task[None] | None = None
         self._next: Message | None = None
-        """The last SNAP message that arrived during the transfer."""
+        """The latest SNAP message that arrived during the current transfer."""
         self.incoming: Incoming | None = None
         self._no_room_until_s = 0.0
 
     @property
     def lacks_room(self) -> bool:
-        """Whether a snapshot has recently failed to fit on the disk. The log may still take writes."""
+        """True if a snapshot recently didn't fit on the disk. Log writes may still succeed."""
         return time.monotonic() < self._no_room_until_s
 
     def _note_failure(self, error: AspenError) -> None:
@@ -302,8 +306,11 @@ class SnapshotIntake:
             self._no_room_until_s = time.monotonic() + limits.SNAPSHOT_NO_ROOM_MS / 1000
 
     def begin(self, message: Message) -> None:
-        """Start a transfer. If one is running, this one starts when that has failed or makes no progress:
-        the earlier offer may be withdrawn, or come from a leader that is gone."""
+        """Start fetching the snapshot that a SNAP message offers.
+
+        If a transfer is already running, the new one starts only when that transfer fails or stalls. This
+        happens if the earlier offer was withdrawn or came from a leader that has failed.
+        """
         if self.incoming is not None:
             self._next = message
             return
@@ -319,12 +326,13 @@ class SnapshotIntake:
             )
             self._task = asyncio.ensure_future(self._transfer(self.incoming))
         except AspenError as error:
-            member_log.warning("a snapshot can't be fetched", sender=message.sender, reason=str(error))
+            member_log.warning("snapshot_fetch_failed", sender=message.sender, reason=str(error))
             self._note_failure(error)
 
     def discard(self) -> None:
         """Discard the received snapshot and its files."""
-        incoming, self.incoming = self.incoming, None
+        incoming = self.incoming
+        self.incoming = None
         if incoming is not None:
             with incoming.writing:
                 incoming.environment.close()
@@ -338,11 +346,11 @@ class SnapshotIntake:
 
     async def _transfer(self, incoming: Incoming) -> None:
         metadata = incoming.message.snapshot.metadata if incoming.message.snapshot else SnapshotMetadata()
-        log.info("snapshot transfer begins", source=incoming.reference.node_id, index=metadata.index)
+        log.info("snapshot_fetch_started", source=incoming.reference.node_id, index=metadata.index)
         started = time.monotonic()
         if await self._fetch_unless_superseded(incoming):
             seconds = round(time.monotonic() - started, 2)
-            log.info("snapshot received", index=metadata.index, pairs=incoming.pairs, seconds=seconds)
+            log.info("snapshot_received", index=metadata.index, pairs=incoming.pairs, seconds=seconds)
             self._on_complete(incoming)
             return
         self.discard()
@@ -350,7 +358,7 @@ class SnapshotIntake:
             self.begin(self._next)
 
     async def _fetch_unless_superseded(self, incoming: Incoming) -> bool:
-        """As `_fetch`, but give up if no chunk arrives while a newer offer waits."""
+        """Like `_fetch`, but give up if the transfer stalls while a newer offer is waiting."""
         fetching = asyncio.ensure_future(self._fetch(incoming))
         try:
             while True:
@@ -366,40 +374,40 @@ class SnapshotIntake:
             await asyncio.gather(fetching, return_exceptions=True)
 
     async def _fetch(self, incoming: Incoming) -> bool:
-        """Fetch all chunks, and resume after interruptions. Returns whether the snapshot is complete."""
+        """Fetch all chunks, resuming after interruptions. Return True if the snapshot is complete."""
         tries = 0
         while tries < limits.SNAPSHOT_TRIES:
             before = incoming.position
             try:
-                return await self._fetch_some(incoming)
+                return await self._fetch_remaining(incoming)
             except ConnectionError as error:
-                log.info("snapshot transfer cut", reason=str(error), pairs=incoming.pairs)
+                log.info("snapshot_transfer_interrupted", reason=str(error), pairs=incoming.pairs)
             except AspenError as error:
-                log.warning("snapshot transfer failed", reason=str(error))
+                log.warning("snapshot_transfer_failed", reason=str(error))
                 self._note_failure(error)
                 return False
             tries = 0 if incoming.position != before else tries + 1
             await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
         return False
 
-    async def _fetch_some(self, incoming: Incoming) -> bool:
-        """Fetch the remaining chunks. Returns False if the offer has ended.
+    async def _fetch_remaining(self, incoming: Incoming) -> bool:
+        """Fetch the remaining chunks over one stream. Return False if the offer has expired.
 
-        Raises `ConnectionError` if the stream is interrupted, `StorageError` if a chunk is invalid or can't
-        be written.
+        Raises `ConnectionError` if the stream is interrupted, and `StorageError` if a chunk is invalid or
+        can't be written.
         """
         stream = await self._open_stream(incoming.reference.node_id)
         try:
             await stream.send(_ENCODER.encode(Fetch(incoming.reference.offer_id, incoming.position)))
-            answer = await stream.receive()
-            if answer is None:
-                raise ConnectionError("the stream ended before it began")
+            first_frame = await stream.receive()
+            if first_frame is None:
+                raise ConnectionError("the stream ended before the manifest arrived")
             try:
-                manifest = _MANIFEST.decode(answer)
+                manifest = _MANIFEST.decode(first_frame)
             except UNDECODABLE as error:
                 raise StorageError(f"not a snapshot manifest: {error}") from None
             if not manifest.known:
-                log.info("the snapshot on offer is gone", source=incoming.reference.node_id)
+                log.info("snapshot_offer_expired", source=incoming.reference.node_id)
                 return False
             incoming.pairs_total = manifest.pairs
             await self._receive_chunks(incoming, stream)
@@ -408,20 +416,19 @@ class SnapshotIntake:
         return True
 
     async def _receive_chunks(self, incoming: Incoming, stream: SnapshotStream) -> None:
-        shown = time.monotonic()
+        logged_at = time.monotonic()
         while (frame := await stream.receive()) != _END:
             if frame is None:
-                raise ConnectionError("the stream ended before the snapshot did")
-            await _finished(asyncio.to_thread(_store_chunk, incoming, frame))
-            if time.monotonic() - shown >= limits.SNAPSHOT_PROGRESS_MS / 1000:
-                shown = time.monotonic()
+                raise ConnectionError("the stream ended before the snapshot was complete")
+            await _run_to_completion(asyncio.to_thread(_store_chunk, incoming, frame))
+            if time.monotonic() - logged_at >= limits.SNAPSHOT_PROGRESS_MS / 1000:
+                logged_at = time.monotonic()
                 percent = 100 * incoming.pairs // max(1, incoming.pairs_total)
-                log.info("snapshot progress", percent=percent, pairs=incoming.pairs, of=incoming.pairs_total)
+                log.info("snapshot_progress", percent=percent, pairs=incoming.pairs, of=incoming.pairs_total)
 
 
-async def _finished(work: Coroutine[Any, Any, None]) -> None:
-    """Wait for the end of `work`, even if cancelled: an environment can't be closed while a thread writes to
-    it."""
+async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:
+    """Wait for `work` to finish even if cancelled, so that its environment isn't closed during a write."""
     task = asyncio.ensure_future(work)
     try:
         await asyncio.shield(task)

@@ -1,16 +1,16 @@
-"""This node's own data on disk: its Raft log, and how far its replica has applied it.
+"""This node's local Raft state on disk: its log, and how much of the log its replica has applied.
 
-The log and the hard state are in files of their own (`log_files`). LMDB has, beside the replicated state and
-changed by the same transactions, the applied index, the membership at that index, and the node's identity. A
-power cut or `kill -9` may undo the last of these transactions, and their entries are applied again. So the
-state is synced before the log is compacted.
+The log and the hard state are stored in segment files (`log_files`). The applied index, the membership at
+that index and the node's identity are stored in LMDB, and are updated in the same transactions as the
+replicated state. A power cut or `kill -9` may roll back the most recent transactions, whose entries are then
+replayed from the log. The state must therefore be synced before the log is compacted.
 
-Two threads use this module. The writer thread writes. The core's thread reads by the methods of `LogStorage`,
-which return only durable entries: `durable` says which ones are. The newest entries stay in memory, because
-the core reads them most.
+Two threads use this module. The writer thread writes. The core's thread reads through the `LogStorage`
+methods, which return only entries that have been reported through `durable`. The newest entries are cached in
+memory, because the core reads them most often.
 
-The log may also be in LMDB: version 0.1.0 has it there, and so has an environment that was made from a
-snapshot or backup (`put_own_part`). It is moved to files when the storage is opened.
+The log can also be stored in LMDB. That is the case for version 0.1.0, and for an environment that was just
+created from a snapshot or backup (`put_own_part`). Such a log is moved to files when the storage is opened.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Installed:
-    """The node's own data beside the state of a snapshot at (`index`, `term`)."""
+    """The local Raft state that accompanies the replicated state of a snapshot at (`index`, `term`)."""
 
     index: int
     term: int
@@ -62,10 +62,10 @@ class Installed:
 
 
 class RaftStorage:
-    """Implements `aspen.raft.core.rawnode.LogStorage`, and the methods for the writer thread."""
+    """Implements `aspen.raft.core.rawnode.LogStorage`, and adds the methods that the writer thread uses."""
 
     def __init__(self, store: Store) -> None:
-        """Read the durable data. Raises `StorageError` if it is damaged or incomplete."""
+        """Load the state from disk. Raises `StorageError` if it is damaged or incomplete."""
         self.store = store
         self.offer_snapshot: Callable[[], Snapshot] = _no_snapshot
         with store.read() as txn:
@@ -78,7 +78,7 @@ class RaftStorage:
         store.before_leaving.append(lambda: self._files.close())
 
     def open_log(self, applied: int) -> None:
-        """Open the log beside the state of index `applied`: at the start, and after a snapshot."""
+        """Open the log for a state that is at index `applied`. This runs at startup and after a snapshot."""
         self._applied = applied
         self._files = files = LogFiles(self.store.path)
         self._start, self._start_term = files.start
@@ -88,15 +88,15 @@ class RaftStorage:
         self._tail_bytes = 0
         if not self._start <= applied <= self._last:
             raise StorageError(
-                f"the state in {self.store.path} is that of index {applied}, and the log beside it has the "
-                f"entries from {self._start + 1} to {self._last}: files of it are missing"
+                f"the state in {self.store.path} is at index {applied}, but its log contains the entries "
+                f"from {self._start + 1} to {self._last}: log files are missing"
             )
-        # What is applied is committed, though the log may not say so yet.
+        # Applied entries are committed, even if the stored commit index lags behind.
         hard_state = files.hard_state
         self.hard_state = HardState(hard_state.term, hard_state.vote, max(hard_state.commit, applied))
 
     def read_applied(self, txn: Txn) -> tuple[int, int, Roster]:
-        """The applied index, its term and the roster, as a transaction sees them."""
+        """Return the applied index, its term and the roster, as seen by `txn`."""
         index, term = _read_position(txn, self.store.tables["meta"], META_APPLIED)
         roster = txn.get(_META_ROSTER, db=self.store.tables["meta"])
         return index, term, Roster() if roster is None else decode_roster(roster)
@@ -113,7 +113,7 @@ class RaftStorage:
         return self._last
 
     def term(self, index: int) -> int:
-        """Raises `LogCompacted` or `LogUnavailable` outside the log; index 0 has term 0."""
+        """Return the term at `index` (0 for index 0). Raises `LogCompacted` or `LogUnavailable`."""
         if (entry := self._tail.get(index)) is not None:
             return entry.term
         if index == self._start:
@@ -125,27 +125,27 @@ class RaftStorage:
         return next(self._read(index, index + 1)).term
 
     def entries(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """The first entries of [low, high), with at most `max_bytes` of data, but at least one."""
+        """Return the entries [low, high), limited to `max_bytes` of data but at least one entry."""
         if low <= self._start:
             raise LogCompacted(low)
-        invariant(high <= self._last + 1, "entries past the durable log were asked for")
+        invariant(high <= self._last + 1, "entries past the durable log were requested")
         is_cached = low >= self._tail_first
-        found: list[Entry] = []
+        source = map(self._tail.__getitem__, range(low, high)) if is_cached else self._read(low, high)
+        entries: list[Entry] = []
         size = 0
-        for entry in map(self._tail.__getitem__, range(low, high)) if is_cached else self._read(low, high):
+        for entry in source:
             size += len(entry.data)
-            if found and size > max_bytes:
+            if entries and size > max_bytes:
                 break
-            found.append(entry)
-        return found
+            entries.append(entry)
+        return entries
 
     def snapshot(self) -> Snapshot:
-        """Offer the state as a snapshot that a member can fetch. Raises `LogUnavailable` if this isn't
-        possible now."""
+        """Offer the state as a snapshot. Raises `LogUnavailable` if that isn't currently possible."""
         return self.offer_snapshot()
 
     def _read(self, low: int, high: int) -> Iterator[Entry]:
-        """Read entries [low, high) from disk. The writer may already have deleted them."""
+        """Read the entries [low, high) from disk. The writer thread may already have compacted them."""
         expected = low
         try:
             for entry in self._files.entries(low, high):
@@ -177,18 +177,19 @@ class RaftStorage:
 
     def compacted(self, index: int, term: int) -> None:
         """Report that the log was compacted up to `index`."""
-        for gone in range(self._tail_first, min(index, self._last) + 1):
-            self._tail_bytes -= len(self._tail.pop(gone).data)
+        for removed_index in range(self._tail_first, min(index, self._last) + 1):
+            self._tail_bytes -= len(self._tail.pop(removed_index).data)
         self._tail_first = max(self._tail_first, index + 1)
-        self._start, self._start_term = index, term
+        self._start = index
+        self._start_term = term
 
     # --- the writer thread --------------------------------------------------------------------
 
     def write(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool = True) -> None:
-        """Append entries, which replace those at their indexes and all after them. They are durable when this
-        returns; without `sync`, when `sync` has.
+        """Append entries, replacing any existing entries from their first index on, and make them durable.
 
-        Raises `StorageFull` if there is no room, and the same may be tried again, else `StorageError`.
+        With `sync=False`, the caller must call `sync` later. Raises `StorageFull` if the disk is full, in
+        which case the call can be retried, and `StorageError` for other failures.
         """
         files = self._files
         before = files.hard_state
@@ -196,32 +197,35 @@ class RaftStorage:
         if entries or (after.term, after.vote) != (before.term, before.vote):
             files.write(after, entries, sync=sync)
         else:
-            files.hard_state = after  # a commit index may be forgotten (figure 2): the next write has it
+            # The commit index needn't be durable (figure 2), so it can wait for the next write.
+            files.hard_state = after
 
     def sync(self) -> None:
-        """Make durable what `write` has left to this. Raises as `write` does."""
+        """Make the last `write` durable. Raises the same errors as `write`."""
         self._files.sync()
 
     def probe(self) -> None:
-        """Test whether the disk takes a write and a sync. Raises as `write` does."""
+        """Test that the disk completes a write and an fsync. Raises the same errors as `write`."""
         self._files.probe()
 
     def applied(self, index: int) -> None:
-        """Report that the state of `index` is committed in LMDB."""
+        """Report that the state at `index` has been committed to LMDB."""
         self._applied = index
         self._files.note_commit(index)
 
     def compact(self, keep_entries: int, keep_bytes: int) -> tuple[int, int] | None:
-        """Delete the oldest applied entries if the log has more than is to be kept. Returns the (index, term)
-        of the last deleted one, or None."""
-        is_cut = self._files.compact(self._applied, keep_entries, keep_bytes, self.store.sync)
-        return self._files.start if is_cut else None
+        """Delete the oldest applied entries that exceed the retention limits.
+
+        Return the (index, term) of the last deleted entry, or None if nothing was deleted.
+        """
+        is_compacted = self._files.compact(self._applied, keep_entries, keep_bytes, self.store.sync)
+        return self._files.start if is_compacted else None
 
     def put_installed(self, txn: Txn, tables: dict[str, Any], install: Installed) -> None:
-        """Write this node's own data to an environment that was made from a snapshot."""
+        """Write this node's local state to an environment that was created from a snapshot."""
         node = self.node
         if node is None:
-            raise InvariantViolation("a node without identity installs a snapshot")
+            raise InvariantViolation("a node without an identity can't install a snapshot")
         put_own_part(txn, tables, node, install)
 
     def put_applied(self, txn: Txn, index: int, term: int) -> None:
@@ -231,7 +235,8 @@ class RaftStorage:
         txn.put(_META_ROSTER, encode_roster(roster), db=self.store.tables["meta"])
 
     def claim(self, node_id: int, endpoint_id: bytes) -> None:
-        """Bind the data directory to this node on first use; refuse another node's directory."""
+        """Bind the data directory to this node on first use. Raises `StorageError` if it has another
+        owner."""
         record = NodeRecord(node_id, endpoint_id)
         if self.node is None:
             with self.store.write() as txn:
@@ -241,11 +246,11 @@ class RaftStorage:
         elif self.node != record:
             raise StorageError(
                 f"the data directory {self.store.data_dir} belongs to node {self.node.node_id} "
-                "with another node id or key"
+                "with another node ID or key"
             )
 
     def change_key(self, node_id: int, endpoint_id: bytes) -> None:
-        """Bind the data directory to another key of the same node; durable when this returns."""
+        """Durably bind the data directory to a new key of the same node."""
         if self.node is not None and self.node.node_id != node_id:
             raise StorageError(f"the data directory {self.store.data_dir} belongs to another node")
         self.node = None
@@ -253,8 +258,10 @@ class RaftStorage:
 
 
 def put_own_part(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: Installed) -> None:
-    """Write a node's own data beside a state that includes all entries so far. Both are written by one
-    transaction, so the empty log is in LMDB until the storage is opened."""
+    """Write a node's local state, with an empty log, to an environment whose state is fully applied.
+
+    Everything must be written in one transaction, so the empty log stays in LMDB until the storage is opened.
+    """
     meta = tables["meta"]
     position = _POSITION.pack(install.index, install.term)
     put_schema(txn, meta, SCHEMA_WITH_LOG)
@@ -266,8 +273,7 @@ def put_own_part(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: In
 
 
 def copy_own_part(log: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
-    """Copy the node's own data to an environment with the same state. Of the log, only entries that aren't
-    applied yet are copied."""
+    """Copy the node's local state, including unapplied log entries, to a copy of its replicated state."""
     store = log.store
     with store.read() as source:
         for name, value in source.cursor(db=store.tables["meta"]):
@@ -283,11 +289,12 @@ def copy_own_part(log: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
 
 
 def move_log(environment: Any, tables: dict[str, Any], folder: Path) -> None:
-    """If the log is in LMDB, move it to files in `folder`, which replace existing ones.
+    """If the log is stored in LMDB, move it to segment files in `folder`, replacing any existing segments.
 
-    Until this is complete, the log in LMDB is valid. So after an interruption it starts again.
+    The log in LMDB stays valid until the move is complete, so an interrupted move simply starts over.
     """
-    meta, table = tables["meta"], tables["log"]
+    meta = tables["meta"]
+    table = tables["log"]
     with environment.begin() as txn:
         if read_schema(txn, meta) != SCHEMA_WITH_LOG:
             return
@@ -305,7 +312,8 @@ def move_log(environment: Any, tables: dict[str, Any], folder: Path) -> None:
             size += len(value)
             if size >= RAFT_LOG_RECORD_BYTES:
                 files.write(hard_state, entries)
-                entries, size = [], 0
+                entries = []
+                size = 0
         files.write(hard_state, entries)
         files.close()
     if files.last_index < hard_state.commit:

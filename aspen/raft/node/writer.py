@@ -1,19 +1,19 @@
-"""The writer thread: while a node runs, only it writes to the Raft log and to the store.
+"""The writer thread, which performs all writes to the Raft log and the store while a node is running.
 
-The driver passes it two kinds of jobs, each in order: entries to append to the log (`AppendJob`), and
-committed entries to apply (`ApplyJob`). In each turn, all waiting appends are written with one sync and
-reported to the driver. Then one LMDB transaction applies as many commands as it can in `WRITER_APPLY_MS`, and
-is reported, too. Jobs that arrive while the thread waits for the disk share the next sync: group commit
-without a timer.
+The driver submits two ordered streams of jobs: entries to append to the log (`AppendJob`) and committed
+entries to apply (`ApplyJob`). In each iteration, the thread first writes all queued appends with one fsync
+and reports them to the driver. It then applies as many commands as fit into `WRITER_APPLY_MS` in one LMDB
+transaction, and reports those too. Jobs that arrive while the thread waits for the disk share the next fsync,
+which gives group commit without a timer.
 
-Appends come first, and each transaction is short. So a node with many entries to apply still acknowledges new
-ones in time, as follower and as leader.
+Appends have priority and transactions are short, so a node with a large backlog to apply still acknowledges
+new entries in time, whether it is a follower or the leader.
 
-After a failed sync the node stops, because it can't know which data the kernel has dropped. If only the disk
-is full, nothing was written, and the thread tries again. Nothing is reported until there is room.
+After a failed fsync the node stops, because it can't know which data the kernel has discarded. A full disk is
+different: nothing was written, so the thread retries, and reports no jobs until there is space again.
 
-A disk that hangs reports no error, so the thread shows when it waits for the disk (`DiskWait`), and the event
-loop watches that. An idle thread probes the disk, so that a fault is known before a write depends on it.
+A hung disk returns no error. The thread therefore publishes when it is waiting for the disk (`DiskWait`), and
+the event loop monitors that. When idle, the thread probes the disk to detect faults before a write hits them.
 """
 
 from __future__ import annotations
@@ -52,49 +52,52 @@ log = structlog.get_logger("aspen.raft")
 
 
 class StateMachine(Protocol):
-    """The replicated state. The writer thread calls it within its transaction; any thread may call
-    `refuses`."""
+    """The replicated state machine.
+
+    The writer thread calls its methods within a write transaction. Only `refuses` may be called from any
+    thread.
+    """
 
     def refuses(self, data: bytes) -> str | None:
-        """Why this command may not be proposed, or None. This depends on the command alone."""
+        """Return the reason why a command is invalid, or None. The result must depend only on `data`."""
         ...
 
     def begin(self, txn: Txn) -> None: ...
 
     def apply(self, txn: Txn, index: int, proposed_at_ms: int, data: bytes) -> Any:
-        """Apply one committed command, deterministically. Returns the result for its proposer."""
+        """Apply one committed command deterministically, and return the result for its proposer."""
         ...
 
     @property
     def checkpoint_command(self) -> bytes:
-        """The transaction ends after this command, so that `checkpoint` can hash the state."""
+        """The command for a state hash check. It ends the transaction, so `checkpoint` can hash the state."""
         ...
 
     def checkpoint(self, index: int) -> None:
-        """Called when the checkpoint at `index` is the last applied entry."""
+        """Start a state hash check. This is called while `index` is the last applied entry."""
         ...
 
     def end(self, txn: Txn) -> bool:
-        """Whether the transaction has changed anything that DNS answers depend on."""
+        """Finish the transaction, and return True if it changed anything that DNS answers depend on."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Install:
-    """A received snapshot in an environment of its own, and this node's own data for it."""
+    """A received snapshot in a separate LMDB environment, and the local Raft state to store with it."""
 
     environment: Any
     tables: dict[str, Any]
     folder: str
-    own: Installed
+    local_state: Installed
 
 
 class Retention(NamedTuple):
-    """How much of the applied log is kept for members that are behind."""
+    """How much of the applied log is retained for members that lag."""
 
     entries: int
     size_bytes: int
-    """On disk. If the log is larger, fewer `entries` are kept."""
+    """The maximum size on disk. If the log is larger, fewer than `entries` entries are retained."""
 
 
 _STOP: Final = None
@@ -103,18 +106,20 @@ R = TypeVar("R")
 
 
 class _StoppedWaiting(Exception):
-    """The node stops while the disk is full. The queued jobs were not acknowledged, so they can be
-    dropped."""
+    """The node is stopping while the disk is full. Queued jobs are unacknowledged and can be dropped."""
 
 
 class DiskWait:
-    """The writer thread enters this context while it waits for the disk. Applying commands and installing a
-    snapshot don't count: they take long on a healthy node, too."""
+    """A context manager that the writer thread enters while it waits for the disk.
+
+    Applying commands and installing a snapshot don't count as waiting, because they can take a long time on a
+    healthy node too.
+    """
 
     def __init__(self) -> None:
         self._count = 0
         self.current = 0
-        """The number of the wait that is under way; 0 if there is none. Any thread may read it."""
+        """The sequence number of the current wait, or 0 if there is none. Any thread may read it."""
 
     def __enter__(self) -> None:
         self._count += 1
@@ -125,12 +130,14 @@ class DiskWait:
 
 
 class StoreWriter:
-    """Owns the thread, which calls `on_durable`, `on_installed`, `on_no_room` and `on_failure`.
+    """Owns the writer thread, which reports through these callbacks:
 
-    `on_durable` receives the finished jobs, whether DNS answers may have changed, and the (index, term) up to
-    which the log was compacted, if it was. A job that took several transactions is reported in as many parts.
-    `on_installed` must make the store use the new environment, and then set the event. The first `on_durable`
-    after `on_no_room` means that there is room again.
+    - `on_durable` receives the finished jobs, a flag that says whether DNS answers may have changed, and the
+      (index, term) up to which the log was compacted, if it was. A job that spans several transactions is
+      split and reported in parts.
+    - `on_installed` must switch the store to the new environment and then set the event.
+    - `on_no_room` reports a full disk. The next `on_durable` means that there is space again.
+    - `on_failure` reports a fatal error.
     """
 
     def __init__(
@@ -158,59 +165,59 @@ class StoreWriter:
         self._traces = AppliedTraces()
         self._stopping = threading.Event()
         self._jobs: queue.SimpleQueue[WriteJob | None] = queue.SimpleQueue()
-        # Taken from the queue, and not finished yet.
+        # These jobs have been dequeued but aren't finished yet.
         self._appends: list[AppendJob] = []
         self._applies: deque[ApplyJob] = deque()
         self._installing: AppendJob | None = None
-        """A snapshot to install once all earlier jobs are finished. No jobs are taken from the queue
-        meanwhile."""
-        self._ending = False
-        self._own_thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
+        """A snapshot to install once all earlier jobs are finished. Until then, no more jobs are dequeued."""
+        self._stop_dequeued = False
+        self._thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
         self._busy_since: float | None = None
         self.disk_wait = DiskWait()
-        self.report_taken = threading.Event()
-        """Set by the event loop's thread when it has processed a report."""
+        self.report_processed = threading.Event()
+        """Set by the event loop when it has processed an `on_durable` report."""
         self.apply_seconds = Histogram()
-        """Time to apply the commands of one transaction."""
+        """The time spent applying the commands of each transaction."""
         self.commit_seconds = Histogram()
-        """Time to commit a transaction, or to write to the log."""
+        """The time spent committing each transaction or writing to the log."""
 
     def start(self) -> None:
-        self._own_thread.start()
+        self._thread.start()
 
     @property
     def alive(self) -> bool:
-        return self._own_thread.is_alive()
+        return self._thread.is_alive()
 
     @property
     def busy_ms(self) -> float:
-        """How long the current transaction has taken so far; 0 if there is none, or the disk is full."""
+        """The duration of the current disk operation so far, or 0 if there is none or the disk is full."""
         since = self._busy_since
         return 0.0 if since is None else (time.monotonic() - since) * 1000
 
     def submit(self, job: WriteJob) -> None:
-        """Queue a job. The driver bounds how many are in flight (RAFT_BATCHES_IN_FLIGHT)."""
+        """Queue a job. The driver limits the number of jobs in flight (`RAFT_BATCHES_IN_FLIGHT`)."""
         if isinstance(job, ApplyJob):
             job.handed_s = time.monotonic()
         self._jobs.put(job)
 
     def stop_soon(self) -> None:
-        """Have the thread finish the queued jobs, if the disk has room, and then end."""
+        """Make the thread exit after it has finished the queued jobs, or dropped them if the disk is full."""
         self._stopping.set()
         self._jobs.put(_STOP)
 
     def stop(self) -> None:
-        """As `stop_soon`, and wait for the end."""
+        """Call `stop_soon` and wait for the thread to exit."""
         self.stop_soon()
-        self._own_thread.join()
+        self._thread.join()
 
     def _run(self) -> None:
         try:
-            while self._take_over():
+            while self._dequeue_jobs():
                 if self._installing is not None and not (self._appends or self._applies):
-                    job, self._installing = self._installing, None
+                    job = self._installing
+                    self._installing = None
                     if job.install is not None:
-                        self._when_there_is_room(partial(self._make_current, job.install))
+                        self._retry_while_full(partial(self._make_current, job.install))
                         job.install.environment.close()
                         switched = threading.Event()
                         self._on_installed(job.install, switched)
@@ -219,42 +226,44 @@ class StoreWriter:
                 elif self._appends or self._applies:
                     self._write()
                 else:
-                    self._when_there_is_room(self._probe)
+                    self._retry_while_full(self._probe)
                     self._on_durable([], False, None)
         except _StoppedWaiting:
             pass
         except Exception as error:
             self._on_failure(error)
 
-    def _take_over(self) -> bool:
-        """Take the waiting jobs from the queue, or wait for one until a probe is due. False if all are
-        finished and the thread is to end."""
-        while self._installing is None and not self._ending:
+    def _dequeue_jobs(self) -> bool:
+        """Dequeue all waiting jobs. If there is no work, block until a job arrives or a disk probe is due.
+
+        Return False if all jobs are finished and the thread should exit.
+        """
+        while self._installing is None and not self._stop_dequeued:
             try:
                 job = self._jobs.get(block=not (self._appends or self._applies), timeout=DISK_PROBE_MS / 1000)
             except queue.Empty:
                 break
             if job is _STOP:
-                self._ending = True
+                self._stop_dequeued = True
             elif isinstance(job, ApplyJob):
                 self._applies.append(job)
             elif job.install is not None:
                 self._installing = job
             else:
                 self._appends.append(job)
-        return bool(self._appends or self._applies or self._installing) or not self._ending
+        return bool(self._appends or self._applies or self._installing) or not self._stop_dequeued
 
-    def _when_there_is_room(self, act: Callable[[], R]) -> R:
-        """Call `act` and return its result. While the disk is full, try again. Raises `_StoppedWaiting`."""
-        told = False
+    def _retry_while_full(self, operation: Callable[[], R]) -> R:
+        """Return the result of `operation`, retrying while the disk is full. Raises `_StoppedWaiting`."""
+        is_reported = False
         while True:
             try:
                 self._busy_since = time.monotonic()
-                return act()
+                return operation()
             except StorageFull as error:
-                if not told:
+                if not is_reported:
                     self._on_no_room(error)
-                    told = True
+                    is_reported = True
                 if self._stopping.wait(RAFT_ROOM_RETRY_MS / 1000):
                     raise _StoppedWaiting from None
             finally:
@@ -269,46 +278,47 @@ class StoreWriter:
             self._store.sync()
 
     def _make_current(self, install: Install) -> None:
-        """Make a received snapshot durable, then make its environment the current one by a rename."""
+        """Make a received snapshot durable, then atomically make its environment the current one."""
         with write_to(install.environment) as txn:
-            self._log.put_installed(txn, install.tables, install.own)
+            self._log.put_installed(txn, install.tables, install.local_state)
         folder = self._store.data_dir / install.folder
         move_log(install.environment, install.tables, folder)
         install.environment.sync(True)
         make_current(self._store.data_dir, install.folder)
 
     def _write(self) -> None:
-        """Write all waiting appends, then one transaction. Report each when it is done."""
+        """Write all queued appends, then apply one transaction. Report each step when it is done."""
         compactions: list[AppendJob] = []
-        noted: list[AppendJob] = []
+        unreported: list[AppendJob] = []
         if self._appends:
-            # Nobody waits for most appends of a cluster's only member. Its disk writes them while their
-            # commands are applied, and `_commit` waits for it.
+            # In a single-member cluster, no response depends on most appends. Their fsync is deferred to
+            # `_commit`, so that the disk writes them while their commands are being applied.
             awaited = not self._applies or any(map(_is_awaited, self._appends))
-            self._when_there_is_room(partial(self._append, sync=awaited))
+            self._retry_while_full(partial(self._append, sync=awaited))
             compactions = [job for job in self._appends if job.compaction is not None]
-            noted = [job for job in self._appends if job.compaction is None]
+            unreported = [job for job in self._appends if job.compaction is None]
             self._appends.clear()
             if awaited:
-                # Otherwise this thread would keep the interpreter's lock, and the leader would get the
-                # acknowledgement when the commands are applied.
-                if yields := bool(self._applies) and any(map(_is_awaited_by_others, noted)):
-                    self.report_taken.clear()
-                self._on_durable(noted, False, None)
+                # Let the event loop send the acknowledgements now. Otherwise this thread would hold the GIL,
+                # and the leader would get them only after the commands are applied.
+                yields = bool(self._applies) and any(map(_is_awaited_by_others, unreported))
                 if yields:
-                    self.report_taken.wait(WRITER_YIELD_MS / 1000)
-                noted = []
+                    self.report_processed.clear()
+                self._on_durable(unreported, False, None)
+                if yields:
+                    self.report_processed.wait(WRITER_YIELD_MS / 1000)
+                unreported = []
         if self._applies:
-            # Nobody waits for the others: they are reported with the entries up to there.
-            self._apply_some(noted)
+            # Appends that no response depends on are reported together with the applied entries.
+            self._apply_batch(unreported)
         keep_entries = 0 if compactions else self._retention.entries
         with self.disk_wait:
-            cut = self._log.compact(keep_entries, self._retention.size_bytes)
-        if cut or compactions:
-            self._on_durable(compactions, False, cut)
+            compacted_to = self._log.compact(keep_entries, self._retention.size_bytes)
+        if compacted_to or compactions:
+            self._on_durable(compactions, False, compacted_to)
 
     def _append(self, *, sync: bool) -> None:
-        """Write all appends to the log. Where they overlap, the later one replaces the earlier one."""
+        """Write all queued appends to the log. Where they overlap, the later append wins."""
         began_s = time.monotonic()
         hard_state: HardState | None = None
         entries: list[Entry] = []
@@ -319,49 +329,54 @@ class StoreWriter:
             entries += job.entries
         with self.disk_wait:
             self._log.write(hard_state, entries, sync=sync)
-        self._measured(0.0, time.monotonic() - began_s, entries=len(entries))
+        self._record_timing(0.0, time.monotonic() - began_s, entries=len(entries))
 
-    def _apply_some(self, noted: Sequence[AppendJob]) -> None:
-        """Carry out one transaction, and report it together with the jobs in `noted`."""
-        done = self._when_there_is_room(self._commit)
+    def _apply_batch(self, unreported: Sequence[AppendJob]) -> None:
+        """Apply one transaction, and report it together with the appends in `unreported`."""
+        transaction = self._retry_while_full(self._commit)
         jobs: list[ApplyJob] = []
-        for part in done.parts:
+        for part in transaction.parts:
             job = self._applies.popleft()
             if len(part.entries) < len(job.committed):
                 job, rest = job.split(len(part.entries))
                 self._applies.appendleft(rest)
             job.results += part.results
-            job.begun_s, job.applied_s, job.durable_s = done.begun_s, done.applied_s, done.durable_s
+            job.begun_s = transaction.begun_s
+            job.applied_s = transaction.applied_s
+            job.durable_s = transaction.durable_s
             jobs.append(job)
         if any(job.rosters for job in jobs):
-            # At a start, `take_identity` reads the membership before the log is applied again.
-            self._when_there_is_room(self._sync_store)
-        self._when_there_is_room(partial(self._log.applied, done.parts[-1].entries[-1].index))
-        if done.checkpoint:
-            self._machine.checkpoint(done.checkpoint)
-        self._on_durable([*noted, *jobs], done.dns_changed, None)
+            # Sync membership changes now: at startup, `take_identity` reads them before the log is replayed.
+            self._retry_while_full(self._sync_store)
+        self._retry_while_full(partial(self._log.applied, transaction.parts[-1].entries[-1].index))
+        if transaction.checkpoint:
+            self._machine.checkpoint(transaction.checkpoint)
+        self._on_durable([*unreported, *jobs], transaction.dns_changed, None)
 
     def _commit(self) -> _Transaction:
         machine = self._machine
         self._traces.begin()
-        began = time.monotonic()
+        began_s = time.monotonic()
         with ExitStack() as until_committed, self._store.write() as txn:
             machine.begin(txn)
-            parts, checkpoint = self._apply(txn, began + WRITER_APPLY_MS / 1000)
+            parts, checkpoint = self._apply(txn, began_s + WRITER_APPLY_MS / 1000)
             dns_changed = machine.end(txn)
-            whole = time.monotonic()
+            applied_s = time.monotonic()
             until_committed.enter_context(self.disk_wait)
             self._log.sync()
-        done = _Transaction(parts, checkpoint, dns_changed, began, whole, time.monotonic())
-        apply_s, sync_s = done.applied_s - done.begun_s, done.durable_s - done.applied_s
+        transaction = _Transaction(parts, checkpoint, dns_changed, began_s, applied_s, time.monotonic())
+        apply_s = transaction.applied_s - transaction.begun_s
+        sync_s = transaction.durable_s - transaction.applied_s
         self.apply_seconds.note(apply_s)
         self._traces.durable(apply_s, sync_s)
-        self._measured(apply_s, sync_s, commands=sum(len(part.entries) for part in parts))
-        return done
+        self._record_timing(apply_s, sync_s, commands=sum(len(part.entries) for part in parts))
+        return transaction
 
     def _apply(self, txn: Txn, until_s: float) -> tuple[list[_Part], int]:
-        """Apply committed entries, at least one, until `until_s` or up to a checkpoint. Returns the applied
-        parts of the jobs, and the index of the checkpoint or 0."""
+        """Apply at least one committed entry, and continue until `until_s` or a state hash check.
+
+        Return the applied part of each job, and the index of the state hash check or 0.
+        """
         parts: list[_Part] = []
         for job in self._applies:
             part = _Part([], [])
@@ -392,7 +407,7 @@ class StoreWriter:
         self._traces.saw_command(entry, request_id, result)
         return request_id, result
 
-    def _measured(self, apply_s: float, sync_s: float, *, entries: int = 0, commands: int = 0) -> None:
+    def _record_timing(self, apply_s: float, sync_s: float, *, entries: int = 0, commands: int = 0) -> None:
         self.commit_seconds.note(sync_s)
         if apply_s + sync_s >= self._slow.threshold_s:
             self._slow.note(
@@ -412,13 +427,13 @@ class StoreWriter:
 
 
 def _is_awaited(job: AppendJob) -> bool:
-    """Whether a vote or an acknowledgement of entries depends on this append."""
+    """Return True if a vote or an acknowledgement of entries depends on this append."""
     unawaited = (MessageType.STORAGE_APPEND_RESP, None if job.entries else MessageType.APP_RESP)
     return any(message.type not in unawaited for message in job.responses)
 
 
 def _is_awaited_by_others(job: AppendJob) -> bool:
-    """Whether another member waits for this append."""
+    """Return True if another member is waiting for this append."""
     return any(
         message.type is not MessageType.STORAGE_APPEND_RESP and message.to != message.sender
         for message in job.responses
@@ -436,9 +451,9 @@ class _Transaction(NamedTuple):
     """A committed transaction. Times are those of `time.monotonic`."""
 
     parts: list[_Part]
-    """Of the first waiting jobs, in order."""
+    """One part for each of the first queued jobs, in order."""
     checkpoint: int
-    """The index of the checkpoint at its end, or 0."""
+    """The index of the state hash check that ended the transaction, or 0."""
     dns_changed: bool
     begun_s: float
     applied_s: float
@@ -446,31 +461,31 @@ class _Transaction(NamedTuple):
 
 
 class AppliedTraces:
-    """Remembers the announced request ids until their entries are applied and durable."""
+    """Logs when traced writes are applied. It keeps each HTTP request ID until its entry is durable."""
 
     def __init__(self) -> None:
-        self._coming: dict[bytes, str] = {}
+        self._request_ids: dict[bytes, str] = {}
         self._applied: list[tuple[bytes, Entry, str]] = []
 
     def begin(self) -> None:
-        """A transaction begins, perhaps once more after it failed."""
+        """Start a transaction, discarding what a failed attempt has recorded."""
         self._applied.clear()
 
     def saw_marker(self, command: bytes) -> None:
         if (trace := announced(command)) is not None:
-            # The entry may never come.
-            keep_latest(self._coming, trace.entry_id, trace.request_id, TRACES_WAITING)
+            # The traced entry may never arrive, so the map must be bounded.
+            keep_latest(self._request_ids, trace.entry_id, trace.request_id, TRACES_WAITING)
 
     def saw_command(self, entry: Entry, entry_id: bytes, result: Any) -> None:
-        if self._coming and entry_id in self._coming:
+        if self._request_ids and entry_id in self._request_ids:
             self._applied.append((entry_id, entry, type(result).__name__))
 
     def durable(self, apply_s: float, sync_s: float) -> None:
-        """The transaction is on disk."""
+        """Log the traced writes of the transaction, which is now durable."""
         for entry_id, entry, result in self._applied:
             log.info(
-                "write applied",
-                request_id=self._coming.pop(entry_id, ""),
+                "write_applied",
+                request_id=self._request_ids.pop(entry_id, ""),
                 index=entry.index,
                 term=entry.term,
                 result=result,
