@@ -34,7 +34,7 @@ from bench.nodes import NodeProcess, Published, running, sign, wait_until
 
 KEEP_ENTRIES = 20
 ENTRIES = 1_100  # enough for the log to be cut
-BEGIN, END = "snapshot transfer begins", "snapshot installed"
+BEGIN, END = "snapshot_fetch_started", "snapshot_installed"
 SAMPLE_S = 0.01
 COMMIT_PACKETS = 20_000
 

@@ -75,7 +75,7 @@ def is_waiting(frame: FrameType) -> bool:
     if name in _WAITING and "/lib/python" in file:
         return True
     # The Raft writer thread blocks in this function while its queue is empty.
-    return name == "_take_over" and file.endswith("/aspen/raft/node/writer.py")
+    return name == "_dequeue_jobs" and file.endswith("/aspen/raft/node/writer.py")
 
 
 def part_of(frame: FrameType | None) -> str:

@@ -63,7 +63,7 @@ async def test_three_found_a_cluster_and_later_ones_take_what_places_there_are(n
     await late[0].control.remove(2)
     await until(lambda: len({*voters(late[0])} - {2}) == 3, "a late one takes the place of the one removed")
     (waiting,) = (node for node in late if node.node_id not in voters(late[0]))
-    with pytest.raises(ControlPlaneError.InvalidRequest, match="has 3 voters already"):
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="already has 3 voters"):
         await waiting.control.take_vote(waiting.node_id, 3)  # which it asked for at the same time
 
 

@@ -190,11 +190,11 @@ async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path):
 async def test_no_change_may_leave_a_quorum_of_the_dead(members, leader):
     alive = members[2]
     await miss(members, 3)
-    with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
+    with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
         await leader.control.remove(2, timeout_ms=0)
     alive.control.silent = lambda: {3}
     for through in (leader, alive):  # the leadership isn't moved for nothing
-        with pytest.raises(ControlPlaneError.Failed, match="node 3 is silent"):
+        with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
             await through.control.remove(1, timeout_ms=0)
         assert leader.consensus.is_leader
     with pytest.raises(ControlPlaneError.Timeout, match="node 1 leads"):

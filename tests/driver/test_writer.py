@@ -148,7 +148,7 @@ def test_acknowledgements_leave_before_commands_are_applied(bench, monkeypatch):
 
     def take() -> None:
         sent_after.append(len(bench.machine.applied))
-        bench.writer.report_taken.set()
+        bench.writer.report_processed.set()
 
     # Late enough for a writer that doesn't wait to have gone on.
     bench.on_report = lambda jobs: isinstance(jobs[0], AppendJob) and threading.Timer(0.02, take).start()

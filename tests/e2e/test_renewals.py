@@ -90,7 +90,7 @@ def test_members_with_different_journals_agree(tmp_path):
             behind = leader.says("commit_index") + 80
             wait_until(lambda: leader.says("commit_index") > behind, "the log has moved on", 60)
             away.start()
-            wait_until(lambda: '"snapshot installed"' in away.log(), "the snapshot is installed", 60)
+            wait_until(lambda: '"snapshot_installed"' in away.log(), "the snapshot is installed", 60)
             killed.kill()
             renewer.wait_for(30)
             cluster.restore()

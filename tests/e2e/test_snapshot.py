@@ -76,7 +76,7 @@ def test_a_node_that_was_down_too_long_is_sent_a_snapshot(forgetful):
     assert away.node.stop() == 0
     away.miss()
     away.start()
-    away.wait_logged("snapshot installed")
+    away.wait_logged("snapshot_installed")
     away.check_whole()
     assert away.node.put(sign("from=snapshot")).status == 204
 
@@ -89,7 +89,7 @@ def test_dns_does_not_notice_that_the_state_is_replaced(forgetful):
     with meanwhile(lambda: answers.append(tuple(texts(away.node.dig(away.before.name())))), pause_s=0.01):
         with away.node.paused():
             away.miss(MEGABYTES_IN_FLIGHT)
-        away.wait_logged("snapshot installed")
+        away.wait_logged("snapshot_installed")
         away.check_whole()
         wait_until(lambda: answers.count(away.after.texts) > 50, "the worker answers from the new state")
     assert [answer for answer, _ in itertools.groupby(answers)] == [away.before.texts, away.after.texts]

@@ -130,7 +130,7 @@ def test_only_a_leader_measures_how_long_a_commit_takes():
 def test_the_reason_for_a_refused_vote_is_logged_once():
     node = follower()
     node.hears(M.PRE_VOTE, 3, 3, term=2)
-    assert node.log["vote refused"] == [{"candidate": 3, "term": 2, "reason": "node 2 leads"}]
+    assert node.log["vote_refused"] == [{"candidate": 3, "term": 2, "reason": "node 2 is the leader"}]
 
 
 def test_a_stranger_is_followed_only_when_the_leader_is_silent():
@@ -176,7 +176,7 @@ def test_an_append_is_acknowledged_once_it_is_durable(voters):
     assert node.outbox == []
     node.write()
     assert node.sent_to(M.APP_RESP) == [2]
-    assert "there is room on disk again" not in node.log
+    assert "disk_space_recovered" not in node.log
 
 
 def test_a_leader_counts_itself_only_for_what_is_on_its_disk():
@@ -263,7 +263,7 @@ def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing()
     node.write()
     assert node.sent(M.HEARTBEAT_RESP) == []
     node.is_sent(command())
-    assert (node.raw.last_index, len(node.log["there is room on disk again"])) == (2, 1)
+    assert (node.raw.last_index, len(node.log["disk_space_recovered"])) == (2, 1)
 
 
 def stalled_leader(members: Roster | None = None) -> Node:
@@ -422,7 +422,7 @@ def test_a_write_waits_for_a_leader_and_its_trace_follows_it():
     assert outcome(write) == WAITS
     node.heartbeat(2)
     (forwarded,) = node.sent(M.PROP)
-    assert node.log["write proposed"] == [{"request_id": "r1", "leader": 2, "term": 1}]
+    assert node.log["write_proposed"] == [{"request_id": "r1", "leader": 2, "term": 1}]
     node.is_sent(*forwarded.entries, commit=2)
     assert (outcome(write), trace.queued_s) == (b"command", node.time_s)
     assert isinstance(trace.written, ApplyJob)
@@ -434,7 +434,7 @@ def test_a_change_is_made_or_its_marker_says_why_not():
     made = node.propose(MARKER, change=add, trace=Trace("r1", carried=True, began_s=0))
     refused = node.propose(MARKER, change=add)
     node.acknowledged(2)
-    busy = ChangeRefusal(RefusalCode.BUSY, "another membership change is under way").marker()
+    busy = ChangeRefusal(RefusalCode.BUSY, "another membership change is in progress").marker()
     assert (outcome(made), outcome(refused)) == (True, busy)
     assert node.commands() == [EntryKind.CONF_CHANGE_V2, MARKER, b"", busy]
     assert node.log["membership"] == [{"voters": (1, 2, 3), "learners": (4,)}]
@@ -462,7 +462,7 @@ def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it():
     node.is_forwarded(removal := change(Remove(3).change(roster())), command(MARKER))
     assert len(removal.data) < len(command(b"").data)  # a change has no envelope
     assert node.commands()[3:] == [b"", EntryKind.CONF_CHANGE_V2, MARKER]
-    assert node.log["write forwarded"] == [{"request_id": "r1", "sender": 2, "leads": True}]
+    assert node.log["write_forwarded"] == [{"request_id": "r1", "sender": 2, "leads": True}]
 
 
 def test_a_follower_passes_on_unchanged_what_is_forwarded():

@@ -4,7 +4,14 @@ import pytest
 
 from aspen.raft.core import messages
 from aspen.raft.core.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Message
-from aspen.raft.core.roster import ChangeContext, FormerMember, NextKey, Roster, encode_context, is_named
+from aspen.raft.core.roster import (
+    ChangeContext,
+    FormerMember,
+    NextKey,
+    Roster,
+    encode_context,
+    has_valid_sender,
+)
 from tests.support.raft.raft_driven import CLUSTER, Node, member, roster
 
 ALL = ConfState((1, 2, 3))
@@ -57,7 +64,9 @@ def test_a_recovered_cluster_has_the_survivor_alone():
     ],
 )
 def test_whose_message_counts(voters, kind, leader_id, counts):
-    assert is_named(Message(messages.MessageType[kind], sender=9), roster(voters), leader_id) is counts
+    assert (
+        has_valid_sender(Message(messages.MessageType[kind], sender=9), roster(voters), leader_id) is counts
+    )
 
 
 def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_logged_once():
@@ -70,4 +79,4 @@ def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_lo
         node.time_s += node.driver.election_timeout_s / 2
     assert believed == [False, False, True, True]
     assert removal.removed_ms == node.driver.election_timeout_s * 1_000
-    assert node.log["this node was removed from the cluster"] == [{"source": "another member"}]
+    assert node.log["node_removed"] == [{"source": "another member"}]

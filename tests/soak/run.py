@@ -127,7 +127,7 @@ class Soak:
             "operations": shared.operations(seconds),
             "watched": {"changes of packets": self._watch.events, "changes of keys": keys_changed},
             "upheaval": self._upheaval.log,
-            "snapshots": sum(log.read_bytes().count(b'"snapshot received"') for log in logs),
+            "snapshots": sum(log.read_bytes().count(b'"snapshot_received"') for log in logs),
             "processes": processes,
             "problems": problems[:PROBLEMS_KEPT],
             "verdicts": verdicts,

@@ -47,7 +47,7 @@ def test_everything_survives_a_restart(tmp_path):
         with pytest.raises(StorageError, match="belongs to node 3"):
             again.claim(3, b"other key".ljust(32))
         (store.path / "log-0000000001").unlink()
-        with pytest.raises(StorageError, match=r"that of index 2, and the log .* files of it are missing"):
+        with pytest.raises(StorageError, match=r"at index 2, but its log .* log files are missing"):
             RaftStorage(store)
 
 
@@ -78,7 +78,7 @@ def test_damage_before_the_last_record_is_refused(store):
     (path,) = store.path.glob("log-*")
     for at, within in itertools.product((512, 1024, 1536, 2048), (2, 17, 60, 90, 511)):
         flip(path, at + within)
-        with pytest.raises(StorageError, match=f"log-0000000001, byte {at}: .* join anew"):
+        with pytest.raises(StorageError, match=f"log-0000000001, byte {at}: .* join again"):
             RaftStorage(store)
         flip(path, at + within)
 

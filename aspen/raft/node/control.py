@@ -169,6 +169,7 @@ class MembershipControl:
             if member.driver.now_ms() + backoff_ms >= deadline:
                 is_behind = refusal.code is RefusalCode.BEHIND
                 error_type = ControlPlaneError.Timeout if is_behind else ControlPlaneError.Failed
+                # The CLI extracts the reason by splitting at "changed: ".
                 raise error_type(f"the membership is unchanged: {refusal.reason}")
             await member.sleep_ms(backoff_ms)
             backoff_ms = min(2 * backoff_ms, CONTROL_PAUSE_MAX_MS)
