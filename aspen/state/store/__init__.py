@@ -1,1 +1,1 @@
-"""LMDB tables, snapshots and backups of them, and the page shared with UDP workers."""
+"""The LMDB store, the formats of snapshots and backups, and the status page shared with UDP workers."""

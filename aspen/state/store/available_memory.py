@@ -1,6 +1,6 @@
 """Estimates how much page cache this process can fill without causing memory pressure.
 
-Both the machine and the process's control groups (version 1 or 2) limit it.
+The limit comes from both the machine's memory and the process's cgroups (v1 or v2).
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ def _machine_bytes(root: Path, locked_bytes: int) -> int:
 
 
 def _cgroup_bytes(root: Path) -> Iterator[int]:
-    """Yield what each cgroup limit leaves beside the group's anonymous memory."""
+    """Yield each cgroup memory limit, minus that cgroup's anonymous memory."""
     for group in _cgroups(root):
         usage = _read_fields(group / "memory.stat")
-        anonymous_bytes = usage.get("anon", usage.get("total_rss", 0))  # version 2, version 1
+        anonymous_bytes = usage.get("anon", usage.get("total_rss", 0))  # The names in cgroup v2 and v1.
         for name in _CGROUP_LIMIT_FILES:
             limit = _read(group / name).strip()
             if limit.isdigit():  # "max" means no limit
@@ -48,8 +48,8 @@ def _cgroups(root: Path) -> Iterator[Path]:
         else:
             continue
         group = Path(path.lstrip("/"))
-        for each in (group, *group.parents):
-            yield mount / each
+        for ancestor in (group, *group.parents):
+            yield mount / ancestor
 
 
 def _read_fields(path: Path) -> dict[str, int]:
@@ -59,7 +59,7 @@ def _read_fields(path: Path) -> dict[str, int]:
 
 
 def _read(path: Path) -> str:
-    """Return an empty text for a file that this system lacks or hides."""
+    """Return a file's text, or an empty string if the file is missing or inaccessible."""
     try:
         return path.read_text("utf-8", "surrogateescape")
     except OSError:

@@ -1,8 +1,8 @@
-"""The replicated tables as a sequence of chunks, for snapshots and backups.
+"""Serializes the replicated tables as a sequence of chunks, for snapshots and backups.
 
-A chunk contains consecutive pairs of one table, in the order of their keys. So an interrupted transfer
-continues after the last pair, and the receiver only appends. All chunks are read in one read transaction,
-while writes continue, and written to an environment that isn't in use yet.
+A chunk contains consecutive key-value pairs of one table, in key order. An interrupted transfer can therefore
+resume after the last pair, and the receiver only needs to append. All chunks are read in one read transaction
+while writes continue, and are written to an environment that isn't active yet.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _CHECKSUM: Final = struct.Struct(">I")
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """The position of a transfer: the number of chunks so far, and the last pair."""
+    """The position of a transfer: the number of chunks so far, and the table and key of the last pair."""
 
     sequence: int = 0
     table: int = 0
@@ -34,7 +34,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 class Chunk(msgspec.Struct, frozen=True, array_like=True):
     sequence: int
     table: int
-    """Index into `STATE_TABLES`."""
+    """An index into `STATE_TABLES`."""
     pairs: tuple[tuple[bytes, bytes], ...]
 
     @property
@@ -49,9 +49,9 @@ def encode_chunk(chunk: Chunk) -> bytes:
 
 
 def decode_chunk(frame_untrusted: bytes) -> Chunk:
-    """Raises `StorageError` if the chunk is damaged or invalid."""
+    """Decode a chunk and verify its checksum. Raises `StorageError` if it is damaged or invalid."""
     if len(frame_untrusted) < _CHECKSUM.size:
-        raise StorageError("a snapshot chunk is cut short")
+        raise StorageError("a snapshot chunk is truncated")
     data = frame_untrusted[_CHECKSUM.size :]
     if _CHECKSUM.unpack_from(frame_untrusted)[0] != zlib.crc32(data):
         raise StorageError("a snapshot chunk's checksum does not match")
@@ -60,22 +60,25 @@ def decode_chunk(frame_untrusted: bytes) -> Chunk:
     except UNDECODABLE as error:
         raise StorageError(f"not a snapshot chunk: {error}") from None
     if not chunk.pairs or not 0 <= chunk.table < len(STATE_TABLES):
-        raise StorageError("a snapshot chunk is empty or of no known table")
+        raise StorageError("a snapshot chunk is empty or refers to an unknown table")
     return chunk
 
 
 def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
-    """The number of pairs in all tables, to show progress."""
+    """Return the total number of pairs in all tables, for progress reports."""
     return sum(count_entries(txn, tables, name) for name in STATE_TABLES)
 
 
 def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterator[Chunk | None]:
-    """The chunks from `position` on. None stands for a bounded amount of work that has completed no chunk."""
+    """Yield the chunks from `position` on.
+
+    During long work between two chunks this yields None, so that the caller can yield to the event loop.
+    """
     state = LogicalState(txn, tables)
     sequence = position.sequence
     start = b"" if position.after is None else position.after + b"\0"
     for table in range(position.table, len(STATE_TABLES)):
-        for pairs in _in_chunks(state.pairs(STATE_TABLES[table], start)):
+        for pairs in _group_into_chunks(state.pairs(STATE_TABLES[table], start)):
             if pairs is None:
                 yield None
             else:
@@ -84,7 +87,7 @@ def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterato
         start = b""
 
 
-def _in_chunks(pairs: Iterator[Pair | None]) -> Iterator[tuple[Pair, ...] | None]:
+def _group_into_chunks(pairs: Iterator[Pair | None]) -> Iterator[tuple[Pair, ...] | None]:
     chunk: list[Pair] = []
     size = 0
     for pair in pairs:
@@ -102,12 +105,11 @@ def _in_chunks(pairs: Iterator[Pair | None]) -> Iterator[tuple[Pair, ...] | None
 
 
 def write_chunk(txn: Txn, tables: dict[str, Any], chunk: Chunk, position: Position) -> Position:
-    """Append a chunk. Returns the position of the next one. Raises `StorageError` if chunks are out of
-    order."""
-    goes_on = chunk.table == position.table and position.after is not None
+    """Append a chunk and return the next position. Raises `StorageError` if it is out of order."""
+    continues_table = chunk.table == position.table and position.after is not None
     in_order = chunk.sequence == position.sequence and chunk.table >= position.table
-    if not in_order or (goes_on and chunk.pairs[0][0] <= (position.after or b"")):
-        raise StorageError(f"snapshot chunk {chunk.sequence} came out of order")
+    if not in_order or (continues_table and chunk.pairs[0][0] <= (position.after or b"")):
+        raise StorageError(f"snapshot chunk {chunk.sequence} arrived out of order")
     table = tables[STATE_TABLES[chunk.table]]
     for key, value in chunk.pairs:
         if not txn.put(key, value, db=table, append=True):

@@ -1,7 +1,7 @@
 """Reads whole tables of the replicated state, for state hashes, snapshots and backups.
 
-These must be the same on all members, whichever renewals a member still has in its journal
-(`aspen.state.store.renewals`).
+The result must be the same on all members, regardless of which renewals each member still has in its journal
+(see `aspen.state.store.renewals`).
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ Pair = tuple[bytes, bytes]
 
 
 def count_entries(txn: Txn, tables: dict[str, Any], name: str) -> int:
-    """The number of pairs in a logical table."""
+    """Return the number of pairs in a logical table."""
     stale = read_extent(txn, tables).stale_ages if name == "packets_by_age" else 0
     return int(txn.stat(tables[name])["entries"]) - stale
 
 
 class LogicalState:
-    """The tables as one read transaction sees them, however long it stays open."""
+    """The logical tables as seen by one read transaction, which may stay open for a long time."""
 
     def __init__(self, txn: Txn, tables: dict[str, Any]) -> None:
         self._view = PacketView(txn, tables, RenewalIndex())
 
     def pairs(self, name: str, start: bytes = b"") -> Iterator[Pair | None]:
-        """The pairs of a table from the key `start` on.
+        """Iterate over the pairs of a table, starting at the key `start`.
 
-        None stands for a bounded amount of work that has produced no pair. So the caller regains control
-        regularly, and can yield to the event loop or give up.
+        During long work between two pairs the iterator yields None, so that the caller regularly regains
+        control and can yield to the event loop or abort.
         """
         view = self._view
         cursor = view.txn.cursor(db=view.tables[name])

@@ -1,8 +1,7 @@
-"""The tables of the state in memory, with the part of LMDB's interface that the state machine and its readers
-use.
+"""An in-memory store for tests and the deterministic cluster.
 
-So the same functions apply commands with and without a disk. There are one thread, one transaction at a time,
-and no rollback. Used by tests and the deterministic cluster.
+It implements the subset of LMDB's interface that the state machine and its readers use, so the same code
+applies commands with and without a disk. It supports one thread, one transaction at a time, and no rollback.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from aspen.state.store.renewals.journal import RenewalJournal
 
 
 class MemoryTable:
-    """Pairs in key order."""
+    """A table of key-value pairs, with a sorted list of the keys."""
 
     def __init__(self) -> None:
         self.pairs: dict[bytes, bytes] = {}
@@ -27,44 +26,44 @@ class MemoryTable:
 class MemoryCursor:
     def __init__(self, table: MemoryTable) -> None:
         self._table = table
-        self._at = 0
+        self._position = 0
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        """The pairs from the current one on."""
-        return iter([(key, self._table.pairs[key]) for key in self._table.keys[self._at :]])
+        """Iterate over the pairs, starting at the cursor's position."""
+        return iter([(key, self._table.pairs[key]) for key in self._table.keys[self._position :]])
 
     def first(self) -> bool:
         return self.set_range(b"")
 
     def last(self) -> bool:
-        self._at = max(0, len(self._table.keys) - 1)
-        return self._is_inside()
+        self._position = max(0, len(self._table.keys) - 1)
+        return self._is_valid()
 
     def set_range(self, key: bytes) -> bool:
-        """Go to the first pair whose key is no smaller."""
-        self._at = bisect_left(self._table.keys, key)
-        return self._is_inside()
+        """Move to the first pair whose key is greater than or equal to `key`."""
+        self._position = bisect_left(self._table.keys, key)
+        return self._is_valid()
 
     def next(self) -> bool:
-        self._at += 1
-        return self._is_inside()
+        self._position += 1
+        return self._is_valid()
 
     def prev(self) -> bool:
-        """Before the first pair there is none, as after the last."""
-        self._at = self._at - 1 if self._at else len(self._table.keys)
-        return self._is_inside()
+        """Move to the previous pair. Moving before the first pair invalidates the cursor."""
+        self._position = self._position - 1 if self._position else len(self._table.keys)
+        return self._is_valid()
 
     def key(self) -> bytes:
-        return self._table.keys[self._at] if self._is_inside() else b""
+        return self._table.keys[self._position] if self._is_valid() else b""
 
     def value(self) -> bytes:
-        return self._table.pairs[self.key()] if self._is_inside() else b""
+        return self._table.pairs[self.key()] if self._is_valid() else b""
 
     def item(self) -> tuple[bytes, bytes]:
         return self.key(), self.value()
 
-    def _is_inside(self) -> bool:
-        return self._at < len(self._table.keys)
+    def _is_valid(self) -> bool:
+        return self._position < len(self._table.keys)
 
 
 class MemoryTxn(AbstractContextManager["MemoryTxn"]):
@@ -76,8 +75,8 @@ class MemoryTxn(AbstractContextManager["MemoryTxn"]):
     __exit__ = abort
 
     def get(self, key: bytes, default: bytes | None = None, db: Any = None) -> bytes | None:
-        found: bytes | None = db.pairs.get(key, default)
-        return found
+        value: bytes | None = db.pairs.get(key, default)
+        return value
 
     def put(self, key: bytes, value: bytes, *, overwrite: bool = True, db: MemoryTable) -> bool:
         if key not in db.pairs:
@@ -97,18 +96,18 @@ class MemoryTxn(AbstractContextManager["MemoryTxn"]):
         return MemoryCursor(db)
 
     def stat(self, table: MemoryTable) -> dict[str, int]:
-        pages = {"branch_pages": 0, "leaf_pages": 0, "overflow_pages": 0, "psize": 0}  # there is no disk
+        pages = {"branch_pages": 0, "leaf_pages": 0, "overflow_pages": 0, "psize": 0}  # Nothing is on disk.
         return {"entries": len(table.keys), **pages}
 
 
 class MemoryStore:
-    """`aspen.state.store.environment.TableStore` without a disk."""
+    """An in-memory implementation of `aspen.state.store.environment.TableStore`."""
 
     def __init__(self) -> None:
         self.tables = {name: MemoryTable() for name in STATE_TABLES}
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
-        """It defers nothing, because it has no table here."""
+        """A journal that never defers a write, because this store has no journal table."""
         self.environment = self
 
     def read(self) -> MemoryTxn:

@@ -1,4 +1,4 @@
-"""A store whose writes stay in memory, on top of a read transaction of the real one: for dry runs."""
+"""A store for dry runs. It buffers writes in memory, on top of a read transaction of the real store."""
 
 from __future__ import annotations
 
@@ -7,16 +7,20 @@ from collections import defaultdict
 from contextlib import AbstractContextManager
 from typing import Any
 
+from aspen.limits import LMDB_KEY_BYTES
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.store.renewals.journal import RenewalJournal
 
 
 class Overlay:
-    """A `TableStore`. It reads the real store as it is now, until it has a `layer`."""
+    """A `TableStore` that reads through `layer`, or directly from the real store while `layer` is None."""
 
     def __init__(self, store: TableStore, layer: Layer | None = None) -> None:
-        self.tables, self.packets_table, self.environment = store.tables, store.packets_table, None
-        self.real, self.layer = store, layer
+        self.tables = store.tables
+        self.packets_table = store.packets_table
+        self.environment = None
+        self.real = store
+        self.layer = layer
         self.renewals = RenewalJournal(self.tables, self.read)
 
     def read(self) -> Txn:
@@ -24,14 +28,17 @@ class Overlay:
 
 
 class Layer(AbstractContextManager["Layer"]):
-    """As much of a transaction of LMDB as zones use. All readers share it, so none of them ends it."""
+    """A transaction that buffers its writes. It implements the subset of LMDB's interface that zones use.
+
+    All readers share one layer, so `abort` does nothing.
+    """
 
     def __init__(self, base: Txn) -> None:
         self.base = base
         self.written: dict[tuple[Any, bytes], bytes | None] = {}
-        """By table and key; None for what was deleted."""
+        """The buffered values by (table, key). None marks a deletion."""
         self.keys: dict[Any, list[bytes]] = defaultdict(list)
-        """Those that were written, in order."""
+        """The sorted keys in `written`, for each table."""
 
     def abort(self, *_: object) -> None:
         pass
@@ -58,8 +65,13 @@ class Layer(AbstractContextManager["Layer"]):
 
 
 class _Cursor:
+    """A cursor that merges the stored keys with the buffered keys, and skips buffered deletions."""
+
     def __init__(self, layer: Layer, db: Any) -> None:
-        self._layer, self._db, self._base, self._key = layer, db, layer.base.cursor(db), b""
+        self._layer = layer
+        self._db = db
+        self._base = layer.base.cursor(db)
+        self._key = b""
 
     def key(self) -> bytes:
         return self._key
@@ -70,8 +82,12 @@ class _Cursor:
     def set_range(self, key: bytes) -> bool:
         written = self._layer.keys[self._db]
         while True:
-            at, stored = bisect_left(written, key), [self._base.key()] if self._base.set_range(key) else []
-            self._key = min(stored + written[at : at + 1], default=b"")
+            # The next key is the smaller of the next stored key and the next buffered key.
+            candidates = [self._base.key()] if self._base.set_range(key) else []
+            position = bisect_left(written, key)
+            if position < len(written):
+                candidates.append(written[position])
+            self._key = min(candidates, default=b"")
             if not self._is_deleted():
                 return bool(self._key)
             key = self._key + b"\0"
@@ -80,16 +96,21 @@ class _Cursor:
         return self.set_range(self._key + b"\0")
 
     def prev(self) -> bool:
-        written, base = self._layer.keys[self._db], self._base
+        written = self._layer.keys[self._db]
+        base = self._base
         while True:
-            stored = [base.key()] if (base.prev() if base.set_range(self._key) else base.last()) else []
-            at = bisect_left(written, self._key)
-            self._key = max(stored + written[max(at - 1, 0) : at], default=b"")
+            # The previous key is the larger of the previous stored key and the previous buffered key.
+            has_stored = base.prev() if base.set_range(self._key) else base.last()
+            candidates = [base.key()] if has_stored else []
+            position = bisect_left(written, self._key)
+            if position > 0:
+                candidates.append(written[position - 1])
+            self._key = max(candidates, default=b"")
             if not self._is_deleted():
                 return bool(self._key)
 
     def last(self) -> bool:
-        self._key = b"\xff" * 511  # the highest key of LMDB
+        self._key = b"\xff" * LMDB_KEY_BYTES  # This is the highest possible key.
         return self.prev()
 
     def _is_deleted(self) -> bool:

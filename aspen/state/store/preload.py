@@ -1,22 +1,22 @@
 """Keeps the store in the page cache, so that no query waits for the disk.
 
 LMDB maps its file without readahead. Each page that isn't cached therefore costs a synchronous 4 KiB read,
-during which a UDP worker answers nobody. The cache is cold after a reboot, and hosts with proactive reclaim
-(DAMON, `memory.reclaim`) evict idle pages even while memory is plentiful.
+during which a UDP worker answers no queries. The cache is cold after a reboot, and hosts with proactive
+reclaim (DAMON, `memory.reclaim`) evict idle pages even while memory is plentiful.
 
 `Preloader` runs a thread that reads the file sequentially and maps it a second time:
 
-- It loads the whole file at the start and when a snapshot has replaced it, and then whatever is appended.
-- It keeps the pages mapped, because reclaim takes unmapped pages first.
+- It loads the whole file at startup and after a snapshot has replaced it, and later loads appended data.
+- It keeps the pages mapped, because the kernel reclaims unmapped pages first.
 - It sweeps the file periodically. This marks every page as recently used, and reads evicted ones again.
 - With `lock`, it also locks the pages in memory. The workers share them, so they need no lock of their own.
 
-A store that doesn't fit into memory is loaded once, as far as it fits. After that it is left to the kernel,
-because sweeps would evict the pages that queries really use.
+A store that doesn't fit into memory is loaded once, as far as it fits. After that, caching is left to the
+kernel, because sweeps would evict the pages that queries actually use.
 
-The thread makes large reads instead of using readahead or huge pages. Those fill the cache with large folios,
-in which each of LMDB's 4 KiB writes takes several times the CPU time, and lookups are no faster. It maps the
-file through ctypes, which releases the GIL during a call; the `mmap` module doesn't.
+The thread issues large reads instead of using readahead or huge pages. Both of those fill the cache with
+large folios, which make each of LMDB's 4 KiB writes cost several times the CPU time without speeding up
+lookups. The file is mapped through ctypes, which releases the GIL during a call, unlike the `mmap` module.
 """
 
 from __future__ import annotations
@@ -51,7 +51,14 @@ _MAP_FAILED: Final = ctypes.c_void_p(-1).value
 
 _libc: Final[Any] = ctypes.CDLL(None, use_errno=True)
 _libc.mmap.restype = ctypes.c_void_p
-_libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_int64)
+_libc.mmap.argtypes = (
+    ctypes.c_void_p,
+    ctypes.c_size_t,
+    ctypes.c_int,
+    ctypes.c_int,
+    ctypes.c_int,
+    ctypes.c_int64,
+)
 _libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
 _libc.mlock.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
 _libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
@@ -70,7 +77,7 @@ class _MappedFile:
         self.locked_bytes = 0
         """The length of the locked segments. The last of them may extend beyond the end of the file."""
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_RANDOM)  # no readahead
+        os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_RANDOM)  # Disable readahead.
         self._buffer = bytearray(limits.STORE_PRELOAD_BUFFER_BYTES)
         self._addresses: dict[int, int] = {}
         """The address of each mapped segment, by its offset in the file."""
@@ -87,7 +94,8 @@ class _MappedFile:
             error = _last_error()
             if error.errno != errno.EINVAL:
                 raise error
-            # Linux before 5.14 lacks this advice. There, only locked pages are mapped, which mlock does.
+            # Linux before 5.14 lacks MADV_POPULATE_READ. On those kernels only locked pages get mapped, by
+            # mlock.
             if offset < self.locked_bytes and _libc.mlock(self._address(offset), length) != 0:
                 raise _last_error()
 
@@ -122,16 +130,16 @@ class _MappedFile:
 
 
 class Preloader:
-    """Keeps a store's current file in memory, from its creation until `close`."""
+    """Keeps the store's current file in the page cache until `close` is called."""
 
     def __init__(
         self, store: Store, *, lock: bool = False, available: Callable[[int], int] = available_bytes
     ) -> None:
-        """Raises `ConfigError` if `lock` is set and the process may not lock as much as the store needs."""
+        """Start the thread. Raises `ConfigError` if `lock` is set and the store can't be locked in memory."""
         self.loaded_bytes = 0
-        """How much of the file is being kept in the page cache."""
+        """The number of bytes of the file that are being kept in the page cache."""
         self.problem = ""
-        """Why the store is not completely loaded or locked; empty if it is."""
+        """The reason why the store isn't completely loaded or locked, or an empty string if it is."""
         self._store = store
         self._lock = lock
         self._available = available
@@ -142,7 +150,7 @@ class Preloader:
         if lock and (problem := self._try_lock(self._file.size())):
             self._file.close()
             raise ConfigError(problem)
-        context = contextvars.copy_context()  # so that log events name the node
+        context = contextvars.copy_context()  # The thread's log events need the node's logging context.
         self._thread = threading.Thread(
             target=context.run, args=(self._run,), name="aspen-preload", daemon=True
         )
@@ -172,8 +180,8 @@ class Preloader:
             self._closing.wait(limits.STORE_PRELOAD_POLL_MS / 1_000)
 
     def _poll(self) -> str:
-        """Load what is new, or everything if a sweep is due. Returns the new value of `problem`."""
-        self._follow_snapshot()
+        """Load new data, or the whole file if a sweep is due. Return the new value of `problem`."""
+        self._reopen_if_replaced()
         size = self._file.size()
         began_s = time.monotonic()
         is_sweep = self._is_new_file or began_s >= self._sweep_at_s
@@ -196,7 +204,7 @@ class Preloader:
             log.info("store_preloaded", bytes=size, duration_ms=round((time.monotonic() - began_s) * 1_000))
         return problem
 
-    def _follow_snapshot(self) -> None:
+    def _reopen_if_replaced(self) -> None:
         """Switch to the file that a snapshot has installed. Closing the old one frees its disk space."""
         path = self._current_path()
         if path != self._file.path:
@@ -207,7 +215,7 @@ class Preloader:
             replaced.close()
 
     def _leave_to_kernel(self, budget: int) -> None:
-        """Stop holding a file that is too large. If it is new, first load as much of it as fits."""
+        """Stop caching a file that is too large. If the file is new, first load as much of it as fits."""
         self._file.unmap()
         if self._is_new_file:
             self._is_new_file = False
@@ -224,14 +232,14 @@ class Preloader:
             self.loaded_bytes = max(self.loaded_bytes, offset + length)
 
     def _try_lock(self, size: int) -> str:
-        """Lock the file up to `size`. Returns the reason if that fails, else an empty text."""
+        """Lock the file up to `size`. Return the reason for failure, or an empty string on success."""
         try:
             self._file.lock(size)
         except OSError as error:
             limit, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
             if limit == resource.RLIM_INFINITY:
                 return f"lock_store: the store can't be locked in memory: {error.strerror}"
-            needed = size + -size % _SEGMENT_BYTES
+            needed = size + -size % _SEGMENT_BYTES  # Round up to whole segments.
             return (
                 f"lock_store needs to lock {needed // _MIB} MiB, but RLIMIT_MEMLOCK is {limit // 1_024} KiB: "
                 "set LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`"

@@ -1,4 +1,4 @@
-"""The schema number in table `meta`, which tells a version of Aspen whether it can read a store."""
+"""The schema version in the table `meta`, from which Aspen determines whether it can read a store."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from typing import Any, Final
 
 META_SCHEMA: Final = b"schema"
 SCHEMA_WITH_LOG: Final = 2
-"""The schema of version 0.1.0, with the Raft log in LMDB. `aspen.raft.node.storage` moves it to files."""
+"""The schema of version 0.1.0, with the Raft log in LMDB. `aspen.raft.node.storage` moves the log to
+files."""
 SCHEMA: Final = 3
-"""The schema of a folder with the Raft log in files."""
+"""The schema of a store whose Raft log is in segment files."""
 SCHEMA_WITH_RENEWALS: Final = 4
-"""The same, once the renewal journal has been used (`aspen.state.store.renewals`)."""
+"""The schema of such a store once the renewal journal has been used (`aspen.state.store.renewals`)."""
 
 
 def put_schema(txn: Any, meta: Any, schema: int) -> None:
@@ -18,5 +19,5 @@ def put_schema(txn: Any, meta: Any, schema: int) -> None:
 
 
 def read_schema(txn: Any, meta: Any) -> int | None:
-    found = txn.get(META_SCHEMA, db=meta)
-    return None if found is None else int(found)
+    value = txn.get(META_SCHEMA, db=meta)
+    return None if value is None else int(value)

@@ -1,9 +1,14 @@
 """The status page: shared memory between the node process and its UDP workers.
 
-It is a mapped file of 64-bit words. The node writes what a worker must know before each answer: whether data
-has changed, which environment of the store is current, whether the data may be old. Each worker writes its
-counters. Every word has only one writer, and aligned 64-bit writes are atomic on the platforms that Python's
-mmap supports, so no lock is needed. To ask LMDB instead would cost a microsecond for each query.
+The page is a memory-mapped file of 64-bit words. The node publishes what a worker must check before each
+response: whether the data has changed, which LMDB environment is current, and whether the data may be stale.
+Querying LMDB for this would cost a microsecond per query. Each worker publishes its counters in return.
+
+No lock is needed, because every word has a single writer, and aligned 64-bit writes are atomic on the
+platforms that Python's mmap supports.
+
+So that workers can invalidate their caches selectively, the page also has a ring buffer of recent changes.
+Each element is a *mark*: the first bytes of a public key whose packet has changed.
 """
 
 from __future__ import annotations
@@ -24,42 +29,43 @@ MAGIC: Final = int.from_bytes(b"aspen\x00\x00\x03", "big")
 STATUS_PAGE_FILE: Final = "status.page"
 """The file's name in the data directory."""
 
-# Word indexes; the node process writes these.
+# The indexes of the words that the node process writes.
 WORD_MAGIC: Final = 0
 GENERATION: Final = 1
-"""Counts changes that concern DNS."""
+"""Incremented on every change that affects DNS."""
 EPOCH: Final = 2
-"""Counts environments of the store. When it changes, workers open the new one."""
+"""Incremented when the store switches to a new environment, which the workers must then open."""
 WORKER_COUNT: Final = 3
 CHANGES: Final = 4
-"""Counts the marks written to the ring of changes. It changes just before `GENERATION` does."""
+"""The total number of marks written to the ring buffer. It is updated just before `GENERATION`."""
 DNS_STALENESS: Final = 5
-"""Whether the node has contact with its cluster: a value of `dns.answer.settings.Staleness`."""
+"""A `dns.answer.settings.Staleness` value, which says whether the node is in contact with its cluster."""
 MEMBERS: Final = 6
-"""Counts changes of the file with the cluster's nodes (`dns.server.members_file`)."""
+"""Incremented when the file that lists the cluster's nodes changes (`dns.server.members_file`)."""
 CLOCK_OFFSET: Final = 7
-"""The cluster's time minus the monotonic clock, in milliseconds; 0 until the node has written it."""
+"""The cluster time minus the monotonic clock, in milliseconds. It is 0 until the node first writes it."""
 PACKET_CUTOFF: Final = 8
 """Packets that were last published before this time have expired."""
 
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
 _EVERYTHING: Final = 0
+"""The mark that means that anything may have changed."""
 _HEADER_WORDS: Final = _RING_START + DNS_CHANGES
 COUNTERS_PER_WORKER: Final = 384
 PULSE: Final = COUNTERS_PER_WORKER - 1
-"""A worker's heartbeat: it changes every second unless the worker is stuck."""
+"""The counter that serves as a worker's heartbeat. It changes every second unless the worker is stuck."""
 _WORD_BYTES: Final = 8
 
 
 class WorkerCounters(NamedTuple):
-    """The words of one worker, which only this worker writes."""
+    """One worker's block of counters. Only that worker writes to it."""
 
     words: memoryview
     base: int
 
     def add(self, counter: int, amount: int) -> None:
-        invariant(0 <= counter < COUNTERS_PER_WORKER, "counter index out of its block")
+        invariant(0 <= counter < COUNTERS_PER_WORKER, "counter index out of range")
         self.words[self.base + counter] += amount
 
     def get(self, counter: int) -> int:
@@ -93,23 +99,26 @@ class StatusPage:
 
     @classmethod
     def create(cls, path: Path, workers: int) -> Self:
-        """Create the page of a node that starts. The page of an earlier run is replaced, not reused, so that
-        its workers can't write to the new one if they are still running. Raises `StorageError` if there is no
-        room."""
-        invariant(0 <= workers <= DNS_WORKERS, "more workers than the page may hold")
+        """Create the page for a starting node. Raises `StorageError` if the disk is full.
+
+        The page of a previous run is replaced rather than reused, so that any of its workers that are still
+        running can't write to the new page.
+        """
+        invariant(0 <= workers <= DNS_WORKERS, "too many workers for the status page")
         words = _HEADER_WORDS + workers * COUNTERS_PER_WORKER
-        aside = path.with_name(path.name + ".new")
+        temporary_path = path.with_name(path.name + ".new")
         try:
-            page = cls._make(aside, words)
+            page = cls._create_file(temporary_path, words)
         except OSError:
+            # The disk may be full. Free the space of the old page and try again.
             path.unlink(missing_ok=True)
             try:
-                page = cls._make(aside, words)
+                page = cls._create_file(temporary_path, words)
             except OSError as error:
-                raise StorageError(f"can't make the status page {path}: {error}") from None
+                raise StorageError(f"can't create the status page {path}: {error}") from None
         page.words[WORKER_COUNT] = page.worker_count = workers
         page.words[WORD_MAGIC] = MAGIC
-        os.replace(aside, path)
+        os.replace(temporary_path, path)
         return page
 
     @classmethod
@@ -128,39 +137,44 @@ class StatusPage:
         return page
 
     @classmethod
-    def _make(cls, path: Path, words: int) -> Self:
+    def _create_file(cls, path: Path, words: int) -> Self:
         with open(path, "w+b", opener=private_opener) as file:
             allocate(file.fileno(), words * _WORD_BYTES)
             return cls(mmap.mmap(file.fileno(), words * _WORD_BYTES))
 
     def wall_ms(self) -> int:
-        """The time that the node acts on; that of the system clock while the node is still starting."""
+        """Return the cluster time, or the system time while the node is still starting."""
         offset_ms: int = self.words[CLOCK_OFFSET]
         return time.monotonic_ns() // 1_000_000 + offset_ms if offset_ms else time.time_ns() // 1_000_000
 
     def note_changes(self, public_keys: Collection[bytes] | None) -> None:
-        """Report that the packets of these keys have changed; None means that anything may have changed.
+        """Publish that the packets of these keys have changed. None means that anything may have changed.
 
-        The marks are written before the generation changes, so a worker that sees the change finds them.
+        The marks are written before the generation is incremented, so that a worker that sees the new
+        generation also sees the marks.
         """
-        words, marks = self.words, [_EVERYTHING]
+        words = self.words
+        marks = [_EVERYTHING]
         if public_keys is not None and len(public_keys) <= DNS_CHANGES // 4:
             marks = [int.from_bytes(key[:CHANGE_MARK_BYTES], "big") for key in public_keys]
-        for at, mark in enumerate(marks, words[CHANGES]):
-            words[_RING_START + at % DNS_CHANGES] = mark
+        for position, mark in enumerate(marks, words[CHANGES]):
+            words[_RING_START + position % DNS_CHANGES] = mark
         words[CHANGES] += len(marks)
         words[GENERATION] += 1
 
     def changes_since(self, seen: int) -> tuple[int, list[bytes] | None]:
-        """The number of changes so far, and the marks (the first octets of public keys) of those after the
-        first `seen`. The marks are None if anything may have changed, or there were too many changes."""
+        """Return the current change count, and the marks written since the count was `seen`.
+
+        The marks are None if anything may have changed or if there were too many changes.
+        """
         words = self.words
         count = int(words[CHANGES])
         if count - seen > DNS_CHANGES // 2:
             return count, None
-        marks = [int(words[_RING_START + at % DNS_CHANGES]) for at in range(seen, count)]
-        # Half a ring is read, at most a quarter is being written ahead of the count: none of these
-        # was written over, unless so much was noted meanwhile that the count tells.
+        marks = [int(words[_RING_START + position % DNS_CHANGES]) for position in range(seen, count)]
+        # At most half of the ring is read, and the node writes at most a quarter ahead of the count. The
+        # marks can therefore have been overwritten only if the count has advanced that far, so check it
+        # again.
         if _EVERYTHING in marks or words[CHANGES] - seen > DNS_CHANGES // 2:
             return count, None
         return count, [mark.to_bytes(CHANGE_MARK_BYTES, "big") for mark in marks]

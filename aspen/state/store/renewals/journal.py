@@ -1,4 +1,4 @@
-"""The renewal journal of one environment, as the threads of a process share it."""
+"""The entry point to one environment's renewal journal, shared by all threads of a process."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ from aspen.state.store.renewals.writer import PacketWriter
 
 
 class RenewalJournal:
-    """The writer and short reads share one index. Long reads build their own (`aspen.state.store.logical`).
+    """Owns the index that the writer and short reads share.
 
-    A reader begins its transaction under the lock, so the index is never ahead of it. The writer needs the
-    lock only to bring the index up to date: until it commits, readers find nothing to add.
+    Long reads build their own index (see `aspen.state.store.logical`). A reader begins its transaction while
+    it holds the lock, so the index is never ahead of that transaction. The writer needs the lock only to
+    update the index, because readers have nothing to add to the index until the writer commits.
     """
 
     def __init__(self, tables: dict[str, Any], begin: Callable[[], Any]) -> None:
-        """`begin` returns a read transaction."""
+        """`begin` is a function that begins a read transaction."""
         self._tables = tables
         self._begin = begin
         self._index = RenewalIndex()
@@ -27,12 +28,12 @@ class RenewalJournal:
         self._writer: PacketWriter | None = None
 
     def load(self) -> None:
-        """Build the index now. Otherwise the first lookup that needs it does."""
+        """Build the index now rather than on the first lookup that needs it."""
         with self.read() as view:
             view.index_all()
 
     def get(self, public_key: bytes) -> bytes | None:
-        """The current logical value in `packets`."""
+        """Return the current logical value of a key in `packets`."""
         with self._lock, self._begin() as txn:
             stored = txn.get(public_key, db=self._tables["packets"])
             if stored is None:
@@ -41,12 +42,12 @@ class RenewalJournal:
 
     @contextmanager
     def read(self) -> Iterator[PacketView]:
-        """The current logical state. Keep the block short: the writer may be waiting."""
+        """Provide a view of the current logical state. Keep the block short, because it blocks the writer."""
         with self._lock, self._begin() as txn:
             yield PacketView(txn, self._tables, self._index)
 
     def writer(self, txn: Any) -> PacketWriter:
-        """The writer of a write transaction. `end_command` must follow each command that uses it."""
+        """Return the writer for a write transaction. Call `end_command` after each command that uses it."""
         writer = self._writer
         if writer is None or writer.txn is not txn:
             with self._lock:

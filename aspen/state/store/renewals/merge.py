@@ -1,15 +1,15 @@
-"""Merges the renewal journal into the packet tables, a few steps in each transaction.
+"""Merges the renewal journal into the packet tables incrementally, a few steps per transaction.
 
-A merge covers the rows that the journal had when it began. It has four phases:
+A merge covers the rows that were in the journal when the merge started. It has four phases:
 
 1. Read the rows, and sort their public keys and the age entries that they replaced.
 2. Write the logical value of each key to `packets`, in key order.
-3. Delete the stale age entries, in their order.
+3. Delete the stale age entries, in key order.
 4. Delete the rows, oldest first.
 
-No step changes the logical state. So a merge can be abandoned after any transaction, and a new one repeats
-its work without writing a page twice. But it must be abandoned if a transaction was aborted: it would take
-the lost steps for done, and delete rows that are still needed.
+No step changes the logical state, so a merge can be abandoned after any transaction. A new merge then repeats
+the work without rewriting the pages that are already merged. A merge *must* be abandoned if a transaction was
+aborted. Otherwise it would treat the lost steps as done, and delete rows that are still needed.
 """
 
 from __future__ import annotations
@@ -31,14 +31,16 @@ from aspen.state.store.renewals.view import PacketView, read_rows
 
 
 class Merge:
+    """One merge in progress."""
+
     def __init__(self, view: PacketView) -> None:
         self._view = view
         self._phases = self._run(view.extent.first, view.extent.end)
         self.later_floor = NO_FLOOR
-        """The floor of the rows that were appended since the merge began. The writer lowers it."""
+        """The `Extent.floor` of the rows appended since the merge started. The writer keeps it up to date."""
 
     def advance(self, view: PacketView, steps: int) -> bool:
-        """Do about that many steps in the view's write transaction. Returns whether the merge is complete."""
+        """Run about `steps` steps in the view's write transaction. Return True if the merge is complete."""
         self._view = view
         for done in self._phases:
             steps -= done
@@ -48,7 +50,7 @@ class Merge:
         return True
 
     def _run(self, first: int, end: int) -> Iterator[int]:
-        """Yields the number of steps done. `_view` may belong to another transaction after each `yield`."""
+        """Run the phases, yielding step counts. After each `yield`, `_view` may have a new transaction."""
         public_keys = _Sorter(KEY_BYTES)
         age_keys = _Sorter(AGE_KEY_BYTES)
         for start in range(first, end, limits.RENEWAL_MERGE_MIN_STEPS):
@@ -61,7 +63,7 @@ class Merge:
             self._write_value(public_key)
             yield 1
         for age_key in age_keys.distinct():
-            # The entry is still in use if its key was written again at that very time.
+            # The entry is live again if its key was rewritten with exactly the same receive time.
             if self._view.is_stale(age_key):
                 delete_stale_age(self._view, age_key)
             yield 1
@@ -87,14 +89,17 @@ class Merge:
 
 
 def delete_stale_age(view: PacketView, age_key: bytes) -> None:
-    """Delete a stale age entry, unless that has been done before."""
+    """Delete a stale age entry if it still exists."""
     if view.txn.delete(age_key, db=view.tables["packets_by_age"]):
         view.extent.stale_ages -= 1
 
 
 class _Sorter:
-    """Sorts keys of one size in short runs, which it packs. So no call takes long, and a key takes no more
-    memory than its bytes."""
+    """An incremental merge sort for fixed-size keys.
+
+    Keys are sorted in short runs, so that no call takes long. Each run is packed into one `bytes` object to
+    avoid per-key memory overhead.
+    """
 
     def __init__(self, key_bytes: int) -> None:
         self._key_bytes = key_bytes
@@ -107,7 +112,7 @@ class _Sorter:
             self._end_run()
 
     def distinct(self) -> Iterator[bytes]:
-        """Each key once, in order."""
+        """Yield the keys in sorted order, without duplicates."""
         self._end_run()
         previous = b""
         for key in heapq.merge(*map(self._unpack, self._runs)):

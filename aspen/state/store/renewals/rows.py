@@ -1,4 +1,4 @@
-"""The formats of the renewal journal, and the parts of a packet's value that it touches.
+"""The storage formats of the renewal journal, and the fields of a stored packet that a renewal changes.
 
 ::
 
@@ -22,7 +22,7 @@ META_EXTENT: Final = b"renewals"
 KEY_BYTES: Final = 32
 AGE_KEY_BYTES: Final = 41
 NO_FLOOR: Final = b"\xff" * 8
-"""Later than any time. Times stay encoded here, because big-endian bytes compare like the numbers."""
+"""A time later than any other. Times stay encoded here, since big-endian bytes sort like their numbers."""
 ROW_NUMBER: Final = struct.Struct(">Q")
 _EXTENT: Final = struct.Struct(">QQ8sQQ")
 
@@ -32,7 +32,7 @@ _FLAGS_AT: Final = 16
 _ANSWERS_LENGTH_AT: Final = 17
 _ANSWERS_AT: Final = 19
 _TOMBSTONE: Final = 1
-# Offsets in its payload.
+# Offsets in the payload within that value.
 _SIGNATURE_BYTES: Final = 64
 _MESSAGE_AT: Final = 72
 # Offsets in a row.
@@ -40,20 +40,21 @@ _ROW_TIMES_AT: Final = 40
 _ROW_RECEIVED_AT: Final = 48
 _ROW_SIGNATURE_AT: Final = 56
 _LIVE: Final = b"\0"
-"""The first byte of an age entry that is not a tombstone's."""
+"""The first byte of the age entry of a live packet, as opposed to a tombstone."""
 
 
 class Extent(msgspec.Struct):
-    """The journal has the rows from `first` up to, but not including, `end`. Numbers are never reused."""
+    """The journal's metadata. The journal contains the rows [first, end). Row numbers are never reused."""
 
     first: int = 0
     end: int = 0
     floor: bytes = NO_FLOOR
-    """No row replaces an earlier time of receipt. So older values and age entries need no lookup."""
+    """A lower bound on the receive times that rows have replaced. Older values and age entries can't have a
+    pending renewal, so they need no lookup."""
     stale_ages: int = 0
     """The number of stale entries in `packets_by_age`."""
     version: int = 0
-    """Incremented whenever the extent is stored. It reveals an aborted transaction to the next one."""
+    """Incremented whenever the extent is stored, so that the next transaction can detect an abort."""
 
     @property
     def rows(self) -> int:
@@ -64,7 +65,7 @@ class Extent(msgspec.Struct):
 
 
 def read_extent(txn: Any, tables: dict[str, Any]) -> Extent:
-    """The journal is empty in a store that has no such table: one in memory, or of an older version."""
+    """Read the extent. An in-memory store or an old store has no journal table, and so an empty journal."""
     if JOURNAL_TABLE not in tables:
         return Extent()
     stored = txn.get(META_EXTENT, db=tables["meta"])
@@ -76,7 +77,7 @@ def received_at(value: bytes) -> bytes:
 
 
 def renewal_row(public_key: bytes, old: bytes, new: bytes) -> bytes | None:
-    """The row that turns the value `old` into `new`, or None if the change can't be deferred."""
+    """Return the row that turns the value `old` into `new`, or None if the change can't be deferred."""
     if old[_FLAGS_AT] & _TOMBSTONE or received_at(new) < received_at(old):
         return None
     payload_at = _payload_at(new)
@@ -86,7 +87,7 @@ def renewal_row(public_key: bytes, old: bytes, new: bytes) -> bytes | None:
 
 
 def apply_row(row: bytes, value: bytes) -> bytes:
-    """The value with the times and the signature of a renewal."""
+    """Return `value` with the times and the signature from the renewal `row`."""
     payload_at = _payload_at(value)
     times = row[_ROW_TIMES_AT:_ROW_SIGNATURE_AT]
     signature = row[_ROW_SIGNATURE_AT:]
@@ -99,7 +100,7 @@ def is_renewal(row: bytes) -> bool:
 
 
 def replaced_age_key(row: bytes) -> bytes:
-    """The age entry that a renewal has left behind."""
+    """Return the key of the age entry that a renewal has made stale."""
     return _LIVE + row[KEY_BYTES:_ROW_TIMES_AT] + row[:KEY_BYTES]
 
 
@@ -112,9 +113,10 @@ def is_age_of_row(age_key: bytes, row: bytes) -> bool:
 
 
 def is_age_of_value(age_key: bytes, value: bytes) -> bool:
-    """Whether `age_key`, which is not a tombstone's, belongs to the value."""
+    """Return True if the live age entry `age_key` belongs to `value`."""
     return not value[_FLAGS_AT] & _TOMBSTONE and age_key[1:-KEY_BYTES] == received_at(value)
 
 
 def _payload_at(value: bytes) -> int:
+    """Return the offset of the payload, which follows the precomputed answers and their 16-bit length."""
     return _ANSWERS_AT + (value[_ANSWERS_LENGTH_AT] << 8 | value[_ANSWERS_LENGTH_AT + 1])

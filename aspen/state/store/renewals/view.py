@@ -1,4 +1,4 @@
-"""Reads the logical packet tables: the stored ones with the pending renewals applied."""
+"""Reads the logical packet tables, which are the stored tables with pending renewals applied."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ from aspen.state.store.renewals.rows import (
 class RenewalIndex:
     """Maps a public key to the number of its latest row.
 
-    It follows the committed versions of one environment, and never goes back. Rows are indexed in segments
-    of consecutive numbers. A segment is dropped when its rows are gone, and none grows so large that
-    resizing it would stall a thread.
+    The index tracks the committed versions of one environment and only moves forward. Rows are indexed in
+    segments of consecutive numbers. That allows a segment to be dropped once its rows are merged, and keeps
+    each dict small enough that resizing it doesn't stall a thread.
     """
 
     def __init__(self) -> None:
         self._segments: list[dict[bytes, int]] = []
-        """The newest comes first."""
+        """The segments, newest first."""
         self._segment_ends: list[int] = []
         self._end = 0
 
     def advance(self, txn: Any, tables: dict[str, Any], extent: Extent) -> bool:
-        """Index a bounded number of rows that `txn` sees. Returns whether the index now has all of them."""
+        """Index one batch of the rows that `txn` sees. Return True if the index is now up to date."""
         while self._segment_ends and self._segment_ends[-1] <= extent.first:
             self._segment_ends.pop()
             self._segments.pop()
@@ -55,7 +55,7 @@ class RenewalIndex:
         return end == extent.end
 
     def latest(self, public_key: bytes) -> int:
-        """The number of the key's latest row, which may have been merged and removed; -1 if none is known."""
+        """Return the number of the key's latest row, or -1. The row may have been merged and deleted."""
         for segment in self._segments:
             if public_key in segment:
                 return segment[public_key]
@@ -63,12 +63,14 @@ class RenewalIndex:
 
 
 def read_rows(txn: Any, tables: dict[str, Any], start: int, end: int) -> list[bytes]:
-    """The rows from `start` up to `end`. Raises `StorageError` if some are missing."""
+    """Return the rows [start, end). Raises `StorageError` if any are missing."""
     cursor = txn.cursor(db=tables[JOURNAL_TABLE])
-    found = cursor.set_key(ROW_NUMBER.pack(start))
-    rows = list(islice(cursor.iternext(keys=False), end - start)) if found else []
+    has_start = cursor.set_key(ROW_NUMBER.pack(start))
+    rows = list(islice(cursor.iternext(keys=False), end - start)) if has_start else []
     if len(rows) != end - start:
-        raise StorageError(f"the store is damaged: its renewal journal lacks rows between {start} and {end}")
+        raise StorageError(
+            f"the store is damaged: renewal journal rows between {start} and {end} are missing"
+        )
     return rows
 
 
@@ -83,8 +85,10 @@ class PacketView:
         self._is_indexed = False
 
     def index_some(self) -> bool:
-        """Do a bounded part of the indexing, which the first lookup would otherwise do at once. Returns
-        whether it is complete."""
+        """Index one batch of rows, and return True if the index is complete.
+
+        Without this, the first lookup builds the whole index in one go.
+        """
         if not self._is_indexed:
             self._is_indexed = self._index.advance(self.txn, self.tables, self.extent)
         return self._is_indexed
@@ -94,19 +98,19 @@ class PacketView:
             pass
 
     def get(self, public_key: bytes) -> bytes | None:
-        """The logical value in `packets`."""
+        """Return the logical value of a key in `packets`."""
         stored = self.txn.get(public_key, db=self.tables["packets"])
         return None if stored is None else self.renewed(public_key, stored)
 
     def renewed(self, public_key: bytes, stored: bytes) -> bytes:
-        """The logical value of a key that has the value `stored` in `packets`."""
+        """Return the logical value of a key whose stored value in `packets` is `stored`."""
         if received_at(stored) < self.extent.floor:
             return stored
         row = self._pending_row(public_key)
         return stored if row is None else apply_row(row, stored)
 
     def is_stale(self, age_key: bytes) -> bool:
-        """Whether an entry of `packets_by_age` is one that a renewal has left behind."""
+        """Return True if a renewal has superseded this entry of `packets_by_age`."""
         if not may_be_stale(age_key, self.extent.floor):
             return False
         public_key = age_key[-KEY_BYTES:]
@@ -120,7 +124,7 @@ class PacketView:
         return stored is None or not is_age_of_value(age_key, stored)
 
     def _pending_row(self, public_key: bytes) -> bytes | None:
-        """The key's latest row, unless it has none or that is a cancellation."""
+        """Return the key's latest row, or None if it has no row or the row is a cancellation."""
         number = self._latest_number(public_key)
         if number < self.extent.first:
             return None

@@ -1,4 +1,4 @@
-"""Changes the logical packet tables in one write transaction. Every write of a packet passes through here."""
+"""Writes to the logical packet tables within one transaction. All packet writes go through this module."""
 
 from __future__ import annotations
 
@@ -17,21 +17,22 @@ class PacketWriter(PacketView):
     def __init__(
         self, txn: Any, tables: dict[str, Any], index: RenewalIndex, previous: PacketWriter | None
     ) -> None:
-        """`previous` is the writer of the transaction before. Its merge continues if that was committed."""
+        """`previous` is the previous transaction's writer. Its merge continues if that transaction
+        committed."""
         super().__init__(txn, tables, index)
-        self.index_all()  # Later, the index would take this transaction's rows for committed ones.
+        self.index_all()  # Index now, before this transaction adds rows that would be mistaken for committed.
         self._merge: Merge | None = None
         if previous is not None and previous.extent == self.extent:
             self._merge = previous._merge
         self._appended: dict[bytes, int] = {}
-        """The rows of this transaction. The index gets them only when they are committed."""
+        """The rows that this transaction has appended. They enter the index only after the commit."""
         self._stored_extent = copy(self.extent)
         self._renewals = 0
-        """Those of the current command, whether deferred or not."""
+        """The number of renewals in the current command, whether or not they were deferred."""
         self._has_renewed = False
 
     def insert(self, public_key: bytes, value: bytes, age_key: bytes) -> None:
-        """Add a key."""
+        """Insert a new key."""
         self.txn.put(public_key, value, db=self.tables["packets"])
         self._put_age(age_key)
 
@@ -47,8 +48,10 @@ class PacketWriter(PacketView):
         self.txn.delete(public_key, db=self.tables["packets"])
 
     def defer(self, public_key: bytes, old: bytes, new: bytes, age_key: bytes) -> bool:
-        """Replace the logical value `old` by `new` with a row of the journal, if that is a renewal that
-        the journal may take. Returns whether it did."""
+        """Try to record the change from the logical value `old` to `new` as a row in the journal.
+
+        Return False if the change isn't a renewal or can't be deferred. The caller must then write in place.
+        """
         row = renewal_row(public_key, old, new)
         if row is None or JOURNAL_TABLE not in self.tables:
             return False
@@ -66,24 +69,29 @@ class PacketWriter(PacketView):
         return True
 
     def find_ages(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
-        """The first `limit` logical age entries from `start` up to `end`. The stale ones among them are
-        deleted, so that no later search passes them again."""
-        found: list[bytes] = []
+        """Return the first `limit` logical age entries in [start, end).
+
+        Stale entries in that range are deleted along the way, so that later searches don't rescan them.
+        """
+        live: list[bytes] = []
         stale: list[bytes] = []
         cursor = self.txn.cursor(db=self.tables["packets_by_age"])
         has_entry = cursor.set_range(start)
-        while has_entry and len(found) < limit and (age_key := cursor.key()) < end:
-            (stale if self.is_stale(age_key) else found).append(age_key)
+        while has_entry and len(live) < limit and (age_key := cursor.key()) < end:
+            if self.is_stale(age_key):
+                stale.append(age_key)
+            else:
+                live.append(age_key)
             has_entry = cursor.next()
         for age_key in stale:
             delete_stale_age(self, age_key)
-        return found
+        return live
 
     def end_command(self) -> None:
-        """Store the extent. Renewals also pay for the merge, so that no other command waits for it."""
+        """Store the extent. Only commands with renewals advance the merge, so others aren't slowed down."""
         if not self._renewals and self.extent == self._stored_extent:
             return
-        # This comes first, so that the next writer also notices a transaction that failed during the merge.
+        # Increment first, so that the next writer also detects a transaction that failed during the merge.
         self.extent.version += 1
         if self._renewals:
             self._merge_some()
@@ -116,7 +124,7 @@ class PacketWriter(PacketView):
 
     def _put_age(self, age_key: bytes) -> None:
         if not self.txn.put(age_key, b"", overwrite=False, db=self.tables["packets_by_age"]):
-            self.extent.stale_ages -= 1  # A stale entry has the same time, and is in use again.
+            self.extent.stale_ages -= 1  # A stale entry with the same time has become live again.
 
     def _append(self, public_key: bytes, row: bytes) -> None:
         number = self.extent.end
@@ -132,5 +140,5 @@ class PacketWriter(PacketView):
 
 
 def merge_threshold(packets: int) -> int:
-    """The number of rows at which a merge begins."""
+    """Return the number of journal rows at which a merge starts."""
     return min(max(packets, limits.RENEWAL_MERGE_MIN_ROWS), limits.RENEWAL_MERGE_MAX_ROWS)
