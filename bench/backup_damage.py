@@ -92,7 +92,7 @@ def check_cuts(file: Path, frames: Frames, folder: Path, places: int) -> Iterato
         os.truncate(file, byte)
         start, name = frames.place(byte)
         for text in refused(file, folder):
-            assert f"at byte {byte}: the file is cut short" in text, (byte, text)
+            assert f"at byte {byte}: the file is truncated" in text, (byte, text)
             assert name in text, (byte, name, text)
             assert f"which begins at {start}" in text, (byte, start, text)
         yield f"cut at byte {byte} in {name}: {text}"

@@ -1,1 +1,2 @@
-"""Replicated state: the LMDB store, the commands that change it, and the machine that applies them."""
+"""The replicated state: the LMDB store, the commands that change it, and the state machine that applies
+them."""

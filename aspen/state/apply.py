@@ -1,4 +1,4 @@
-"""What the application of a command may use."""
+"""The context that the state machine passes to each command handler."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from aspen.state.store.environment import TableStore, Txn
 
 
 class ApplyContext:
-    """Applying a command may depend on this, on the command and on the state only."""
+    """The inputs and side outputs of applying one command.
+
+    To stay deterministic, a handler may depend only on this context, the command and the stored state.
+    """
 
     __slots__ = (
         "changed_packets",
@@ -27,18 +30,18 @@ class ApplyContext:
         self.store = store
         self.txn = txn
         self.index = index
-        """Log index of the command's entry."""
+        """The log index of the command's entry."""
         self.time_ms = time_ms
-        """The leader's clock when it proposed the command. Only `ClockRewind` sets it back."""
+        """The leader's time when it proposed the command. It never decreases, except by `ClockRewind`."""
         self.dns_changed = False
-        """True if anything changed that DNS answers depend on, except single packets."""
+        """True if the command changed data that DNS answers depend on, other than individual packets."""
         self.changed_packets: list[bytes] = []
-        """Public keys whose packets changed in a way that changes DNS answers."""
+        """The public keys whose packets changed in a way that affects DNS answers."""
         self.may_defer_renewals = False
-        """Whether renewals may go to the journal. This has no effect on the logical state."""
+        """True if renewals may be written to the journal. This doesn't affect the logical state."""
         self.packet_sources: dict[bytes, bytes] | None = None
-        """Public key → source, while a `PacketsFrom` is applied."""
+        """The source tag of each public key, while a `PacketsFrom` command is being applied."""
         self.last_admission = 0
-        """The admission number of the last key that this command has added; 0 if it has added none."""
+        """The admission number of the last key that this command added, or 0 if it added none."""
         self.zone_difference: Any = None
-        """The `ZoneDifference` of the zone that was changed last; None if it wasn't worked out."""
+        """The `ZoneDifference` of the most recently changed zone, or None if it wasn't computed."""

@@ -1,9 +1,18 @@
-"""All replicated commands and their results.
+"""The union of all replicated commands and their results, with encoding and validation.
 
-A command is MessagePack with a tag for its type. Applying it needs nothing else but the time that the leader
-wrote beside it (`proposed_at_ms`). Tags are never reused, and the fields of a tag never change
-(`state.level`): packets have 1 and 10 to 19, keys 2, 3 and 20 to 39, zones 40 to 59, settings 60 to 63, the
-cluster 64 to 66, eviction 67 to 79, the history of zones 80 to 89.
+A command is a MessagePack array that starts with a tag for its type. Apart from the state, applying it needs
+only the timestamp that the leader stored with it (`proposed_at_ms`). Tags are never reused, and the fields of
+a tag never change (see `state.level`). The tags are allocated as follows:
+
+| area | tags |
+|---|---|
+| pkarr packets | 1, 10 to 19 |
+| key-value store | 2, 3, 20 to 39 |
+| zones | 40 to 59 |
+| settings | 60 to 63 |
+| cluster | 64 to 66 |
+| eviction | 67 to 79 |
+| zone history | 80 to 89 |
 """
 
 from __future__ import annotations
@@ -24,20 +33,20 @@ DIGEST_BYTES: Final = 32
 
 
 class Checkpoint(msgspec.Struct, frozen=True, tag=64, array_like=True, forbid_unknown_fields=True):
-    """Have every member hash its state as it is after this entry. Changes nothing."""
+    """Start a state hash check: every member hashes its state at this entry. The state is unchanged."""
 
 
 class CheckpointReport(msgspec.Struct, frozen=True, tag=65, array_like=True, forbid_unknown_fields=True):
-    """The hash of a member's state at a checkpoint. Changes nothing."""
+    """Publish one member's hash for a state hash check. The state is unchanged."""
 
     index: int
-    """Log index of the `Checkpoint`."""
+    """The log index of the `Checkpoint` command."""
     node_id: int
     digest: bytes
 
 
 class ClockRewind(msgspec.Struct, frozen=True, tag=66, array_like=True, forbid_unknown_fields=True):
-    """Set the machine's time back to this entry's timestamp (`aspen.state.rewind`). Level 6."""
+    """Rewind the state machine's time to this entry's timestamp (`aspen.state.rewind`). Feature level 6."""
 
 
 CheckpointCommand = Checkpoint | CheckpointReport
@@ -46,16 +55,16 @@ Command = PacketCommand | KvCommand | SettingCommand | ZoneCommand | CheckpointC
 
 class CheckpointResult(msgspec.Struct, frozen=True):
     index: int
-    """Log index of the checkpoint."""
+    """The log index of the `Checkpoint` command."""
 
 
 class ClockRewindResult(msgspec.Struct, frozen=True):
     more: bool
-    """Whether another `ClockRewind` is needed to clamp the remaining timestamps."""
+    """True if another `ClockRewind` is needed to clamp the remaining timestamps."""
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The command was committed, but is invalid; nothing changed."""
+    """The result of a command that was committed but is invalid. The state is unchanged."""
 
     reason: str
 
@@ -72,7 +81,7 @@ Result = (
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Command)
-_BUILT: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_ARRAY_DECODER: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 def encode_command(command: Command) -> bytes:
@@ -80,49 +89,53 @@ def encode_command(command: Command) -> bytes:
 
 
 def decode_command(data_untrusted: bytes) -> Command:
-    """Raises `CommandError`, or `StorageError` for a command with an unknown tag: it is a newer version's,
-    and other members may be able to apply it (`state.level`)."""
+    """Decode a command. Raises `CommandError` if the data is malformed.
+
+    Raises `StorageError` if the data looks like a command that this version doesn't know. It probably comes
+    from a newer version, and other members may be able to apply it (see `state.level`).
+    """
     try:
         return _DECODER.decode(data_untrusted)
     except UNDECODABLE as error:
-        # For a text that isn't UTF-8, msgspec raises `UnicodeDecodeError`, from version 0.23 on a plain
-        # `DecodeError`. Then the tag is known, since a field of it is text: all members find it invalid.
-        is_text = isinstance(error, UnicodeDecodeError) or type(error) is msgspec.DecodeError
-        if not is_text and (tag := _tag(data_untrusted)) is not None:
+        # For a string that isn't valid UTF-8, msgspec raises `UnicodeDecodeError`, or a plain `DecodeError`
+        # since version 0.23. It got as far as a string field, so the tag is known and every member will find
+        # the command invalid.
+        is_bad_string = isinstance(error, UnicodeDecodeError) or type(error) is msgspec.DecodeError
+        if not is_bad_string and (tag := _read_tag(data_untrusted)) is not None:
             raise StorageError(
                 f"a command (kind {tag}) that this version of Aspen doesn't know: {error}"
             ) from None
         raise CommandError(f"not a command: {error}") from None
 
 
-def _tag(data_untrusted: bytes) -> int | None:
-    """The tag, if this has the form of a command."""
+def _read_tag(data_untrusted: bytes) -> int | None:
+    """Return the tag if the data has the shape of a command, otherwise None."""
     try:
-        found = _BUILT.decode(data_untrusted)
-        return msgspec.msgpack.decode(found[0], type=int) if found else None
+        elements = _ARRAY_DECODER.decode(data_untrusted)
+        return msgspec.msgpack.decode(elements[0], type=int) if elements else None
     except UNDECODABLE:
         return None
 
 
 def _validate_checkpoint_command(command: CheckpointCommand) -> None:
     if isinstance(command, CheckpointReport) and len(command.digest) != DIGEST_BYTES:
-        raise CommandError(f"a state's hash is {DIGEST_BYTES} bytes")
+        raise CommandError(f"a state hash must be {DIGEST_BYTES} bytes")
 
 
 _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
-    kind: validate
-    for kinds, validate in (
+    command_type: validate
+    for command_types, validate in (
         (PacketCommand, validate_packet_command),
         (KvCommand, validate_kv_command),
         (SettingCommand, validate_setting_command),
         (ZoneCommand, validate_zone_command),
         (CheckpointCommand, _validate_checkpoint_command),
-        (ClockRewind, lambda _command: None),  # it has no fields
+        (ClockRewind, lambda _command: None),  # The command has no fields to validate.
     )
-    for kind in get_args(kinds) or (kinds,)
+    for command_type in get_args(command_types) or (command_types,)
 }
 
 
 def validate_command(command: Command) -> None:
-    """Check a command against the limits. Raises a kind of `KeyValueStoreError`, or `CommandError`."""
+    """Check a command against the limits. Raises `CommandError` or a subclass of `KeyValueStoreError`."""
     _VALIDATORS[type(command)](command)

@@ -1,13 +1,13 @@
-"""Which types of commands all members can apply, so that members of different versions have the same state.
+"""Feature levels, which keep the state identical on members that run different versions.
 
-Each type of command has a *level*: 1 for those of the first release, and one more with each release that adds
-types (a command with one more field is a new type). A member applies commands up to its own level, `LEVEL`,
-and halts at others: if it skipped them, its state would differ.
+Each command type has a *feature level*. The types of the first release have level 1, and each release that
+adds types increments the level. (Adding a field to a command makes it a new type.) A member applies commands
+up to its own level, `LEVEL`. It halts on any other command, because skipping it would make its state diverge.
 
-So a type must not be proposed before all members can apply it. Each member writes its level into a setting of
-the cluster, and the leader raises the *cluster's level* to the lowest of them
-(`aspen.cluster.level`). It never falls, since older versions can't read the log or the state any
-more: they refuse to start.
+A command type must therefore not be proposed until all members can apply it. Each member publishes its level
+in a cluster setting, and the leader raises the *cluster's feature level* to the lowest of them
+(`aspen.cluster.level`). The cluster's level never decreases. Older versions can no longer read the log or the
+state, and refuse to start.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from aspen.state.zones import commands as zones
 
 FIRST_LEVEL: Final = 1
 LEVEL: Final = 6
-"""Of this version. Raised with `LEVELS`."""
+"""The feature level of this version. Raise it when adding a new level to `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
     zones.ZoneChunk: 2,
@@ -43,20 +43,20 @@ LEVELS: Final[dict[type[Command], int]] = {
     PacketsFrom: 6,
     PacketsEvict: 6,
 }
-"""Types of commands above the first level."""
+"""The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6
-"""From this level on, a zone's ACLs may have entries `NETWORK#KEY`. Older members would store them unchanged,
-but then refuse every client of that ACL."""
+"""From this level on, a zone's ACLs may contain `NETWORK#KEY` entries. Older members would store them
+unchanged, but then reject every client of that ACL."""
 CLOCK_PROBE_LEVEL: Final = 6
-"""Members of this level answer probes of their clocks. Older ones would log them as malformed frames."""
+"""From this level on, members respond to clock probes. Older members would log them as malformed frames."""
 RENEWAL_JOURNAL_LEVEL: Final = 6
-"""From this level on, members defer renewals. Until then, a node may still return to an older version."""
+"""From this level on, members use the renewal journal. Below it, a node can still be downgraded."""
 CLUSTER_SETTING: Final = "cluster-level"
 MEMBER_SETTING: Final = "cluster-level/{}"
 
 
 def required_level(command: Command) -> int:
-    """The level that the cluster must have before a command may be proposed."""
+    """Return the feature level that the cluster must have before `command` may be proposed."""
     level = LEVELS.get(type(command), FIRST_LEVEL)
     match command:
         case zones.ZoneBy(command=inner) | zones.ZoneStep(child=inner) if inner is not None:
@@ -68,26 +68,26 @@ def required_level(command: Command) -> int:
 
 
 def cluster_level(settings: LmdbSettings) -> int:
-    """The level that every member can apply."""
+    """Return the cluster's feature level, which every member supports."""
     return _level(settings.get(CLUSTER_SETTING))
 
 
 def level_in(store: TableStore, txn: Txn) -> int:
-    """The cluster's level as a transaction sees it."""
+    """Return the cluster's feature level as seen by `txn`."""
     return _level(txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"]))
 
 
 def member_level(settings: LmdbSettings, node_id: int) -> int:
-    """The level that a member has announced."""
+    """Return the feature level that a member has announced."""
     return _level(settings.get(MEMBER_SETTING.format(node_id)))
 
 
 def check_level(settings: LmdbSettings, own: int = LEVEL) -> None:
-    """Raises `StorageError` if this version is too old for the state."""
+    """Raise `StorageError` if this version is too old for the cluster's feature level."""
     needed = cluster_level(settings)
     if needed > own:
         raise StorageError(
-            f"this cluster has moved on to commands of level {needed}, and this version of Aspen knows "
+            f"this cluster is at feature level {needed}, but this version of Aspen supports only "
             f"level {own}: start the newer version again (docs/how-to/upgrade.md)"
         )
 

@@ -1,11 +1,11 @@
-"""The replicated state machine: the one place where commands change state.
+"""The replicated state machine. All commands change the state through `Machine.apply`.
 
-`apply` is deterministic: what it writes depends on the state, the log index, the leader's
-time stamp and the command, never on a clock, randomness or iteration order. Nodes that applied
-the same index therefore hold the same logical state (`aspen.state.store.renewals`), byte for byte.
+`apply` is deterministic. Its writes depend only on the state, the log index, the leader's timestamp and the
+command, never on a local clock, randomness or iteration order. Nodes that have applied the same index
+therefore have the same logical state, byte for byte (see `aspen.state.store.renewals`).
 
-Leaders' clocks may disagree. The machine keeps the highest time it has seen and gives commands
-that time or later, so state never sees time go back when leadership moves. Only `ClockRewind` lowers it
+The clocks of successive leaders may disagree. The state machine gives each command the highest timestamp seen
+so far, so time never runs backwards after a leader change. Only `ClockRewind` lowers it
 (`aspen.state.rewind`).
 """
 
@@ -48,11 +48,11 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **recording.HANDLERS,
     ClockRewind: lambda context, _: apply_clock_rewind(context),
 }
-"""All kinds of commands but those of checkpoints, which change nothing."""
+"""The handler for each command type, except the state hash commands, which don't change the state."""
 
 
 class Machine:
-    """Applies commands within the caller's transaction. Used by one thread at a time."""
+    """Applies commands within the caller's transaction. Only one thread may use it at a time."""
 
     checkpoint_command: Final = encode_command(Checkpoint())
 
@@ -60,23 +60,26 @@ class Machine:
         self._store = store
         self._checkpoints = checkpoints
         self.time_ms = 0
-        """The highest time that a leader has given a command."""
+        """The highest timestamp of any command so far."""
         self._time_stored_ms = 0
         self._dns_changed = False
         self._changed_packets: set[bytes] = set()
-        self._moved = False
+        self._txn_changed_dns = False
         self._may_defer_renewals = False
 
     def begin(self, txn: Txn) -> None:
-        """Read the time stored in `txn`. Call it first in every transaction that applies commands."""
+        """Load the stored time and feature level. Call this at the start of every transaction."""
         value = txn.get(TIME_KEY, db=self._store.tables["machine"])
         self.time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
-        self._moved = False
+        self._txn_changed_dns = False
         self._may_defer_renewals = level_in(self._store, txn) >= RENEWAL_JOURNAL_LEVEL
 
     @staticmethod
     def refuses(data: bytes) -> str | None:
-        """Why this command may not be proposed, or None. Members would reject it in any state, or halt."""
+        """Return the reason why a command must not be proposed, or None if it may be.
+
+        This detects commands that the members would reject or halt on, regardless of their state.
+        """
         try:
             validate_command(decode_command(data))
         except (CommandError, KeyValueStoreError, StorageError) as error:
@@ -86,8 +89,8 @@ class Machine:
     def apply(self, txn: Txn, index: int, proposed_at_ms: int, data: bytes) -> Result:
         """Apply one committed command and return its result.
 
-        An invalid command is `Rejected` and changes nothing. Raises `StorageError` for a command of a newer
-        version: other members can apply it, so this node must not skip it.
+        An invalid command changes nothing and returns `Rejected`. A command from a newer version raises
+        `StorageError`, because other members can apply it and this node must not skip it.
         """
         self.time_ms = max(self.time_ms, proposed_at_ms)
         try:
@@ -96,7 +99,7 @@ class Machine:
         except (CommandError, KeyValueStoreError) as error:
             return Rejected(f"log index {index}: {error}")
         except StorageError as error:
-            raise StorageError(f"log index {index} holds {error}; start the newer version") from None
+            raise StorageError(f"log index {index} contains {error}; start the newer version") from None
         if isinstance(command, Checkpoint):
             return CheckpointResult(index)
         if isinstance(command, CheckpointReport):
@@ -109,27 +112,32 @@ class Machine:
         context.may_defer_renewals = self._may_defer_renewals
         result = _HANDLERS[type(command)](context, command)
         self._store.renewals.end_command(txn)
-        self._moved |= context.dns_changed or bool(context.changed_packets)
+        self._txn_changed_dns |= context.dns_changed or bool(context.changed_packets)
         self._dns_changed |= context.dns_changed
         self._changed_packets.update(context.changed_packets)
         if len(self._changed_packets) > DNS_CHANGES:
-            self._dns_changed, self._changed_packets = True, set()
+            # Too many packets to track individually, so report that anything may have changed.
+            self._dns_changed = True
+            self._changed_packets = set()
         return result
 
     def checkpoint(self, index: int) -> None:
-        """Hash the state: the transaction that ends with the checkpoint at `index` is committed."""
+        """Start hashing the state. Call this right after committing the `Checkpoint` command at `index`."""
         if self._checkpoints is not None:
             self._checkpoints.take(index)
 
     def end(self, txn: Txn) -> bool:
-        """Store the time; return whether anything changed that DNS answers depend on."""
+        """Store the time, and return True if the transaction changed anything that DNS answers depend on."""
         if self.time_ms != self._time_stored_ms:
             txn.put(TIME_KEY, _U64.pack(self.time_ms), db=self._store.tables["machine"])
-        return self._moved
+        return self._txn_changed_dns
 
     def take_dns_changes(self) -> set[bytes] | None:
-        """Public keys whose packets changed since the last call; None if anything else changed that DNS
-        answers depend on."""
+        """Return the public keys whose packets have changed since the last call, and reset them.
+
+        Return None if any other data that DNS answers depend on has changed.
+        """
         changes = None if self._dns_changed else self._changed_packets
-        self._dns_changed, self._changed_packets = False, set()
+        self._dns_changed = False
+        self._changed_packets = set()
         return changes

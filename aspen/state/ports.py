@@ -1,6 +1,7 @@
-"""The Protocol through which request handlers (HTTP, DNS update, …) change the replicated state.
+"""The interface through which request handlers (HTTP, DNS UPDATE and others) change the replicated state.
 
-A handler writes with a `Proposer` and reads the local replica. It doesn't know Raft or the network.
+A handler writes through a `Proposer` and reads from the local replica, without knowing about Raft or the
+network.
 """
 
 from __future__ import annotations
@@ -17,49 +18,49 @@ from aspen.state.settings import SettingCommand, SettingResult
 
 
 class Consistency(StrEnum):
-    """How fresh a read must be (docs/explanation/consistency.md)."""
+    """The consistency level of a read (docs/explanation/consistency.md)."""
 
     STALE = "stale"
-    """The local replica as it is: fastest, works in a minority."""
+    """Read the local replica without coordination. This is the fastest level, and works without a quorum."""
     CONSISTENT = "consistent"
-    """Linearizable: a ReadIndex barrier, then the local replica."""
+    """A linearizable read: pass a ReadIndex barrier, then read the local replica."""
     LEADER = "leader"
-    """Linearizable and only on the leader, under its lease; `NotLeader` elsewhere."""
+    """A linearizable read under the leader's lease. Other nodes raise `NotLeader`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Freshness:
-    """How old an answer from the local replica may be."""
+    """Indicates how stale the local replica may be."""
 
     applied_index: int
     leader_id: int
-    """Node id of the leader known here; 0 when none is."""
+    """The node ID of the leader, or 0 if none is known."""
     last_contact_ms: int
-    """Milliseconds since this node heard from a leader: 0 on the leader, -1 if it never did."""
+    """The time since the last message from a leader: 0 on the leader, -1 if there was none."""
     has_data: bool = True
     """False until this node has caught up with its cluster for the first time."""
 
 
 class Proposer(Protocol):
-    """Writes, and waits until a local read is fresh enough."""
+    """Proposes commands, and provides barriers for consistent local reads."""
 
     async def propose(self, command: Command) -> Result:
         """Replicate `command` and wait until this node has applied it.
 
         | outcome | was it written? | what to do |
         |---|---|---|
-        | a result | yes: on a majority of disks, and reads on this node see it | |
-        | `CommandError`, `KeyValueStoreError` | no: the command is invalid or breaks a limit | correct it |
-        | `NoLeader`, `Overloaded`, `NoRoom` | no: it was not proposed | repeat it, perhaps on another node |
+        | a result | yes: it is on a majority of disks and visible to reads on this node | |
+        | `CommandError`, `KeyValueStoreError` | no: the command is invalid or exceeds a limit | correct it |
+        | `NoLeader`, `Overloaded`, `NoRoom` | no: it was not proposed | retry, possibly on another node |
         | `LevelTooLow` | no: a member's version can't apply it | upgrade that member |
-        | `OutcomeUnknown` | perhaps, or it still may be | read before repeating, or use an idempotency key |
+        | `OutcomeUnknown` | possibly, now or later | read before retrying, or use an idempotency key |
 
-        Cancelling the call doesn't take the command back.
+        Cancelling the call doesn't withdraw the command.
         """
         ...
 
     async def barrier(self, consistency: Consistency) -> None:
-        """Return once a read of the local replica satisfies `consistency`.
+        """Wait until a read of the local replica satisfies `consistency`.
 
         Raises `NoLeader`, `NotLeader`, `NotReady` or `Overloaded`.
         """
@@ -69,8 +70,10 @@ class Proposer(Protocol):
 
 
 def require_data(proposer: Proposer) -> None:
-    """Call this before reading the replica without a barrier. Raises `NotReady` if the replica is still
-    incomplete, because "not found" could then be wrong."""
+    """Raise `NotReady` if the replica is still incomplete, because "not found" could then be wrong.
+
+    Call this before reading the replica without a barrier.
+    """
     if not proposer.freshness().has_data:
         raise NotReady("this node has not received the cluster's data yet; try another node")
 
@@ -78,8 +81,10 @@ def require_data(proposer: Proposer) -> None:
 async def propose_kv(
     proposer: Proposer, command: KvPlainCommand, request_id: bytes | None = None
 ) -> tuple[Any, bool]:
-    """The command's result, and whether it is that of an earlier request with the same id. Raises a kind of
-    `KeyValueStoreError` for a command that was refused, else as `Proposer.propose`."""
+    """Propose a key-value command. Return its result, and True if that was replayed for an idempotency key.
+
+    Raises a subclass of `KeyValueStoreError` if the command fails, and the errors of `Proposer.propose`.
+    """
     result = await proposer.propose(command if request_id is None else KvOnce(request_id, command))
     replayed = isinstance(result, KvReplayed)
     if isinstance(result, KvReplayed):
@@ -90,10 +95,10 @@ async def propose_kv(
 
 
 async def propose_setting(proposer: Proposer, command: SettingCommand) -> bool:
-    """Whether the command changed a setting. Raises as `Proposer.propose`."""
+    """Propose a change to a setting, and return True if it changed. Raises as `Proposer.propose` does."""
     result = await proposer.propose(command)
     if not isinstance(result, SettingResult):
-        raise InvariantViolation("a command of settings was answered as if it were another")
+        raise InvariantViolation("a setting command returned a result of the wrong type")
     return result.changed
 
 

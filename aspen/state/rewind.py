@@ -1,12 +1,12 @@
-"""Sets the state machine's time back after a wrong clock has moved it into the future.
+"""Rewinds the state machine's time after a wrong clock has moved it into the future.
 
-The machine's time is the highest timestamp in the log, so one write under a clock that is a month ahead would
-freeze it for a month: new signatures would look expired, secondary zones would not be refreshed, and neither
-packets nor idempotency keys would age. `ClockRewind` is the only command that lowers the time. It also clamps
-the stored timestamps from which something later expires or falls due.
+The state machine's time is the highest timestamp in the log, so a single write from a leader whose clock is a
+month ahead would freeze it for a month. New signatures would appear expired, secondary zones wouldn't be
+refreshed, and neither packets nor idempotency keys would age. `ClockRewind` is the only command that lowers
+the time. It also clamps the stored timestamps that determine when something expires or becomes due.
 
-Timestamps that are only displayed, such as those in the history of a zone, keep what the clock said. So do
-those of tombstones, which do no harm by staying longer.
+Timestamps that are only displayed, such as those in a zone's history, are left unchanged. So are the
+timestamps of tombstones, because keeping a tombstone for longer is harmless.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from aspen.state.store.environment import TableStore
 from aspen.state.zones.tables import ZoneTables
 
 TIME_KEY: Final = b"time_ms"
-"""The key of the machine's time in table `machine`."""
+"""The key of the state machine's time in the table `machine`."""
 _UNFINISHED_KEY: Final = b"rewinding"
-"""This key exists in table `machine` while timestamps remain to be clamped, so that a new leader resumes."""
+"""This key exists in the table `machine` while a rewind is incomplete, so that a new leader can resume it."""
 
 
 def apply_clock_rewind(context: ApplyContext) -> ClockRewindResult:
-    """Clamp a batch of timestamps to `context.time_ms`, which the machine has already set back."""
+    """Clamp a batch of timestamps to `context.time_ms`, which the state machine has already rewound."""
     _clamp_zone_times(context)
     packets = clamp_packet_times(context, CLOCK_REWIND_BATCH)
     requests = clamp_request_times(context, CLOCK_REWIND_BATCH)
@@ -56,7 +56,7 @@ def _clamp_zone_times(context: ApplyContext) -> None:
 
 
 def stored_time_ms(store: TableStore) -> int:
-    """The machine's time in this replica; 0 before the first command."""
+    """Return the state machine's time in this replica, or 0 before the first command."""
     with store.read() as txn:
         return int.from_bytes(txn.get(TIME_KEY, db=store.tables["machine"]) or b"", "big")
 

@@ -1,7 +1,7 @@
-"""Settings of the whole cluster: small named values that are the same on every member.
+"""Cluster-wide settings: small named values that are replicated to every member.
 
-They are secrets that members share (DNS cookies, TSIG keys, certificates) and switches for all nodes at once.
-The module that owns a name defines its value.
+They hold shared secrets (for DNS cookies, TSIG keys and certificates) and switches that apply to all nodes.
+The format of each value is defined by the module that owns its name.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class SettingPut(msgspec.Struct, frozen=True, tag=60, array_like=True, forbid_un
     name: str
     value: bytes
     only_if_absent: bool = False
-    """Keep an existing value: if several members propose a secret, the first one counts."""
+    """If true, an existing value is kept. When several members propose a secret, the first one wins."""
 
 
 class SettingDelete(msgspec.Struct, frozen=True, tag=61, array_like=True, forbid_unknown_fields=True):
@@ -35,15 +35,16 @@ class SettingResult(msgspec.Struct, frozen=True):
 
 
 def validate_setting_command(command: SettingCommand) -> None:
-    """Raises `CommandError`."""
+    """Check a command against the limits. Raises `CommandError`."""
     if not 1 <= len(command.name.encode()) <= SETTING_NAME_BYTES:
-        raise CommandError(f"a setting's name is 1 to {SETTING_NAME_BYTES} bytes")
+        raise CommandError(f"a setting's name must be 1 to {SETTING_NAME_BYTES} bytes")
     if isinstance(command, SettingPut) and len(command.value) > SETTING_VALUE_BYTES:
-        raise CommandError(f"a setting is at most {SETTING_VALUE_BYTES} bytes")
+        raise CommandError(f"a setting's value must be at most {SETTING_VALUE_BYTES} bytes")
 
 
 def apply_setting(context: ApplyContext, command: SettingCommand) -> SettingResult:
-    name, table = command.name.encode(), context.store.tables["settings"]
+    name = command.name.encode()
+    table = context.store.tables["settings"]
     if isinstance(command, SettingPut):
         changed = context.txn.put(name, command.value, overwrite=not command.only_if_absent, db=table)
     else:
@@ -62,13 +63,13 @@ class LmdbSettings(StoreReader):
         return value
 
     def under(self, prefix: str) -> dict[str, bytes]:
-        """Every setting whose name begins with `prefix`, in the order of names."""
+        """Return all settings whose names start with `prefix`, sorted by name."""
         with self._store.read() as txn:
             pairs = pairs_under(txn, self._store.tables["settings"], prefix.encode())
             return {name.decode(): value for name, value in pairs}
 
     def any_under(self, prefix: str) -> bool:
-        """Whether there is a setting whose name begins with `prefix`."""
+        """Return True if any setting's name starts with `prefix`."""
         start = prefix.encode()
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["settings"])

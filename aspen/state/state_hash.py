@@ -1,8 +1,8 @@
-"""Checks that all members have the same state, by its hash at one log index.
+"""State hash checks, which verify that all members have the same state at a given log index.
 
-After a `Checkpoint` command the writer ends its transaction, and a thread hashes the state in a read
-transaction while writes continue. Each member writes its hash into the log as a `CheckpointReport`, so every
-member has all of them. Reports aren't part of the state: the last few are kept in memory.
+After a `Checkpoint` command, the writer commits its transaction, and a background thread hashes the state in
+a read transaction while writes continue. Each member then proposes its hash as a `CheckpointReport`, so every
+member receives all the hashes. Reports aren't part of the state. Only the last few are kept, in memory.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ log = structlog.get_logger("aspen.state")
 
 
 class Checkpoints:
-    """Hashes this node's state, and keeps the reports of all members."""
+    """Hashes this node's state, and collects the hashes that all members report."""
 
     def __init__(
         self,
@@ -40,17 +40,18 @@ class Checkpoints:
         on_hash: Callable[[int, bytes], object],
         on_report: Callable[[int], object] = lambda index: None,
     ) -> None:
-        """`on_hash` gets a log index and the hash of the state there, `on_report` the index that a member has
-        reported on. Both are called on other threads."""
+        """`on_hash` receives a log index and this node's hash at that index. `on_report` receives the index
+        for which a member has reported a hash. Both are called on other threads."""
         self.last_active_s = time.monotonic()
-        """When the last hash began or ended; at first, when this node started."""
+        """The time at which hashing last started or finished. Initially, the time at which the node
+        started."""
         self.hash_duration_s = 0.0
         """How long the last hash took."""
         self._on_report = on_report
         self._store = store
         self._on_hash = on_hash
         self._thread: threading.Thread | None = None
-        self._given_up = threading.Event()
+        self._aborted = threading.Event()
         self._reports: dict[int, dict[int, bytes]] = {}
         store.before_leaving.append(self.give_up)
 
@@ -59,32 +60,34 @@ class Checkpoints:
         return self._thread is not None and self._thread.is_alive()
 
     def take(self, index: int) -> None:
-        """Hash the state, which is committed up to `index`. Skipped while another hash runs."""
+        """Start hashing the state, which is committed up to `index`, unless a hash is already running."""
         if self.is_hashing:
-            log.warning("checkpoint skipped: the one before is still being hashed", index=index)
+            log.warning("state_hash_skipped", index=index, reason="the previous hash is still running")
             return
         self.last_active_s = time.monotonic()
-        self._given_up = threading.Event()
+        self._aborted = threading.Event()
         txn = self._store.environment.begin()
-        arguments = (index, txn, self._store.tables, self._given_up)
+        arguments = (index, txn, self._store.tables, self._aborted)
         thread = threading.Thread(target=self._hash, args=arguments, name="aspen-hash", daemon=True)
         thread.start()
-        self._thread = thread  # not before: `give_up` may be joining it, on another thread
+        self._thread = (
+            thread  # Publish it only once started, because another thread may join it in `give_up`.
+        )
 
     def give_up(self) -> None:
-        """Stop hashing. When this returns, no transaction is open."""
-        self._given_up.set()
+        """Abort hashing, and wait until its read transaction is closed."""
+        self._aborted.set()
         if self._thread is not None:
             self._thread.join()
 
-    def _hash(self, index: int, txn: Txn, tables: dict[str, Any], given_up: threading.Event) -> None:
+    def _hash(self, index: int, txn: Txn, tables: dict[str, Any], aborted: threading.Event) -> None:
         began_s = time.monotonic()
         try:
             with txn:
-                digest = hash_state(txn, tables, given_up)
+                digest = hash_state(txn, tables, aborted)
         except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
             log.error("state_unreadable", index=index, error=str(error))
-            digest = os.urandom(blake3.blake3.digest_size)  # a hash that matches no other member's
+            digest = os.urandom(blake3.blake3.digest_size)  # A random hash matches no other member's.
         self.last_active_s = time.monotonic()
         if digest is not None:
             self.hash_duration_s = self.last_active_s - began_s
@@ -99,39 +102,40 @@ class Checkpoints:
         self._on_report(report.index)
 
     def indexes_after(self, index: int) -> list[int]:
-        """The later checkpoints that have reports, oldest first."""
+        """Return the indexes of the checks after `index` that have reports, in ascending order."""
         return sorted(later for later in self._reports.copy() if later > index)
 
     def reports(self, index: int) -> dict[int, bytes]:
-        """Node id → hash, of the members that have reported on the checkpoint at `index`."""
+        """Return the hashes that have been reported for the check at `index`, by node ID."""
         return dict(self._reports.get(index, {}))
 
 
-def hash_state(txn: Txn, tables: dict[str, Any], given_up: threading.Event | None = None) -> bytes | None:
-    """BLAKE3 over every pair of every state table, in order; None if it was stopped."""
+def hash_state(txn: Txn, tables: dict[str, Any], aborted: threading.Event | None = None) -> bytes | None:
+    """Return the BLAKE3 hash of all pairs in all state tables, or None if `aborted` is set in the
+    meantime."""
     hasher = blake3.blake3()
     state = LogicalState(txn, tables)
     for name in STATE_TABLES:
-        hasher.update(_framed(name.encode()))
+        hasher.update(_length_prefixed(name.encode()))
         for batch in _batches(state.pairs(name)):
-            if given_up is not None and given_up.is_set():
+            if aborted is not None and aborted.is_set():
                 return None
             hasher.update(b"".join(batch))
-            time.sleep(CHECKPOINT_PAUSE_MS / 1000)  # lets the event loop run
+            time.sleep(CHECKPOINT_PAUSE_MS / 1000)  # Release the GIL so that the event loop can run.
     return hasher.digest()
 
 
 def _batches(pairs: Iterable[Pair | None]) -> Iterator[list[bytes]]:
-    """The framed pairs, in lists of bounded length and size."""
+    """Yield the length-prefixed pairs in batches of limited count and size."""
     batch: list[bytes] = []
     size = 0
     for pair in pairs:
         if pair is None:
-            yield []  # This is a chance to pause or to give up.
+            yield []  # An empty batch gives the caller a chance to sleep or abort.
             continue
         key, value = pair
-        # With lengths, since a byte could otherwise move from a key to its value without changing the hash.
-        batch.append(_framed(key) + _framed(value))
+        # Without length prefixes, a byte could move from a key to its value without changing the hash.
+        batch.append(_length_prefixed(key) + _length_prefixed(value))
         size += len(value)
         if len(batch) >= CHECKPOINT_BATCH_PAIRS or size >= CHECKPOINT_BATCH_BYTES:
             yield batch
@@ -141,5 +145,5 @@ def _batches(pairs: Iterable[Pair | None]) -> Iterator[list[bytes]]:
         yield batch
 
 
-def _framed(data: bytes) -> bytes:
+def _length_prefixed(data: bytes) -> bytes:
     return len(data).to_bytes(8, "big") + data

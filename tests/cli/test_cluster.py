@@ -197,7 +197,7 @@ def test_a_node_that_is_not_let_in_ends_with_a_code(closed, monkeypatch):
 @pytest.mark.parametrize(
     ("answer", "code", "reason"),
     [
-        ((200, "no backup at all"), 1, "not a backup of Aspen"),
+        ((200, "no backup at all"), 1, "not an Aspen backup"),
         ((200, ""), 1, "too short"),
         ((0, ""), 4, "no answer"),
         ((503, {"error": "overloaded", "reason": "one is being made"}), 4, "one is being made"),

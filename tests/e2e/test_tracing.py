@@ -37,18 +37,18 @@ def test_a_clients_id_is_followed_to_every_node(slow_cluster):
     assert list(stages) == ["receive", "verify", "queue", "commit", "writer", "apply", "sync", "answer"]
     assert all(ms >= 0 for ms in stages.values())
     assert sum(stages.values()) == pytest.approx(answered["ms"], abs=0.5)
-    (proposed,) = lines(follower, event="write proposed", request_id=request_id)
+    (proposed,) = lines(follower, event="write_proposed", request_id=request_id)
     assert proposed["leader"] == leader.node_id
-    (forwarded,) = lines(leader, event="write forwarded", request_id=request_id)
+    (forwarded,) = lines(leader, event="write_forwarded", request_id=request_id)
     assert forwarded["sender"] == follower.node_id
-    applied = [partial(lines, node, event="write applied", request_id=request_id) for node in slow_cluster]
+    applied = [partial(lines, node, event="write_applied", request_id=request_id) for node in slow_cluster]
     applied = [line for found in applied for line in wait_until(found, "it is applied")]
     told = [(line["index"], line["term"], line["result"]) for line in applied]
     assert told == 3 * [(*told[0][:2], "PacketResult")]
     # The leader's own client, too: nobody forwards that one.
     assert leader.request("PUT", "/v1/kv/k", b"v", {"X-Request-Id": "second"}).status == 200
-    assert lines(leader, event="write proposed", request_id="second")
-    assert not lines(leader, event="write forwarded", request_id="second")
+    assert lines(leader, event="write_proposed", request_id="second")
+    assert not lines(leader, event="write_forwarded", request_id="second")
     slow_cluster.wait_same_state()
 
 
@@ -64,7 +64,7 @@ def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster):
 
     wait_until(lambda: entries_of_three_writes() == 3, "the members write nothing of their own")
     slow_cluster.wait_caught_up()
-    followed = {line["request_id"] for one in slow_cluster for line in lines(one, event="write applied")}
+    followed = {line["request_id"] for one in slow_cluster for line in lines(one, event="write_applied")}
     assert followed <= {"order-66/a:b", "second"}
     assert node.request("GET", "/nothing/here").headers["x-request-id"]
     assert node.request("GET", "/v1/kv/none").headers["x-request-id"]

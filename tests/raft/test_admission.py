@@ -132,7 +132,7 @@ def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent, says):
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
     assert admission.foreseen_refusal(raw.raft, roster, change, silent) is None
     raw.step_down()
-    reason = f"the new voters would have no quorum: {says} silent"
+    reason = f"the new voters would have no quorum: {says} unreachable"
     assert admission.foreseen_refusal(raw.raft, roster, change, silent) == (RefusalCode.UNSAFE, reason)
 
 
@@ -214,7 +214,7 @@ def test_impossible_plans_say_why():
             plan.change(before)
     with pytest.raises(ControlPlaneError.InvalidRequest, match="start at 1"):
         AddLearner(0, key_of(9), ())
-    with pytest.raises(ControlPlaneError.InvalidRequest, match="needs a voter"):
+    with pytest.raises(ControlPlaneError.InvalidRequest, match="needs at least one voter"):
         ChangeVoters(())
 
 
@@ -224,8 +224,8 @@ def test_founders_are_few_and_distinct_and_include_this_node():
     for founders, why in (
         ([], "not 0"),
         ([*most, (99, key_of(99), ())], f"not {RAFT_MEMBERS + 1}"),
-        ([most[0], (1, key_of(2), ())], "same node id"),
-        ([most[0], (2, key_of(1), ())], "same endpoint id"),
+        ([most[0], (1, key_of(2), ())], "same node ID"),
+        ([most[0], (2, key_of(1), ())], "same endpoint ID"),
         ([most[0], (0, key_of(2), ())], "start at 1"),
         ([(1, key_of(2), ())], "must be one of"),
     ):

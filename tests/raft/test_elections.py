@@ -127,9 +127,9 @@ VOTE = {"to": 1, "sender": 2, "log_term": 1, "index": 2}
     ("before", "request_", "reason"),
     [
         ((Message(T.VOTE, term=3, **VOTE | {"sender": 3}),), 3, "this node voted for node 3 in term 3"),
-        ((Message(T.HEARTBEAT, to=1, sender=3, term=3),), 3, "node 3 leads in term 3"),
-        ((Message(T.HEARTBEAT, to=1, sender=3, term=3),), 4, "node 3 leads"),
-        ((), 2, "its log ends at 2 of term 1, this node's at 3 of term 1"),
+        ((Message(T.HEARTBEAT, to=1, sender=3, term=3),), 3, "node 3 is the leader in term 3"),
+        ((Message(T.HEARTBEAT, to=1, sender=3, term=3),), 4, "node 3 is the leader"),
+        ((), 2, "the candidate's log (index 2, term 1) is behind this node's log (index 3, term 1)"),
     ],
 )
 def test_a_refused_vote_has_its_reason(before, request_, reason):

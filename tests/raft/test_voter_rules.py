@@ -31,11 +31,11 @@ def grants(raw: RawNode, kind: Type, sender: int, term: int) -> list[bool]:
 # --- roles ------------------------------------------------------------------------------------
 
 FORBIDDEN: dict[str, Callable[[RaftState], None]] = {
-    "go back": lambda raft: elections.become_follower(raft, raft.term - 1, 2),
+    "must not decrease": lambda raft: elections.become_follower(raft, raft.term - 1, 2),
     "become pre-candidate": elections.become_pre_candidate,
     "become candidate": elections.become_candidate,
     "only a candidate": elections.become_leader,
-    "to itself": lambda raft: raft.reply(Type.HEARTBEAT, raft.node_id),
+    "self-addressed": lambda raft: raft.reply(Type.HEARTBEAT, raft.node_id),
 }
 
 

@@ -88,8 +88,8 @@ def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(tmp_path):
     for number, start in enumerate(STARTS[1:], 1):
         for length in (start, start + 20, start + 60, start + len(FRAMES[number]) - 1):
             error = refusal(DATA[:length], tmp_path / "new")
-            assert (error.offset, f"at byte {length}: the file is cut short" in str(error)) == (length, True)
-            assert f"chunk {number} or the trailer which begins at {start}" in str(error)
+            assert (error.offset, f"at byte {length}: the file is truncated" in str(error)) == (length, True)
+            assert f"chunk {number} or the trailer, which starts at {start}" in str(error)
 
 
 def test_every_flipped_bit_is_found_in_the_frame_where_it_is(tmp_path):
@@ -102,11 +102,11 @@ def test_every_flipped_bit_is_found_in_the_frame_where_it_is(tmp_path):
 
 DAMAGES = {  # what is said: the file, and the byte that is named
     "the head of chunk 3": (flipped(STARTS[3] + 6, 0x10), STARTS[3]),  # a length: not a file cut short
-    "frame 3 where frame 2 should be": (b"".join(FRAMES[n] for n in (0, 1, 3, 4)), STARTS[2]),
-    "frame 2 where frame 1 should be": (b"".join(FRAMES[n] for n in (0, 2, 1, 3, 4)), STARTS[1]),
-    "behind the trailer": (DATA + b"x", len(DATA)),
+    "expected frame 2, but found frame 3": (b"".join(FRAMES[n] for n in (0, 1, 3, 4)), STARTS[2]),
+    "expected frame 1, but found frame 2": (b"".join(FRAMES[n] for n in (0, 2, 1, 3, 4)), STARTS[1]),
+    "after the trailer": (DATA + b"x", len(DATA)),
     "chunks are missing": (b"".join(frames(header(packets=51, kv=200))), STARTS[-1]),
-    "not a backup": (b"{}" * 100, 0),
+    "not an Aspen backup": (b"{}" * 100, 0),
     "format 2": (flipped(9, 3), 8),
     "what_is_this": (b"".join(frames(header((*STATE_TABLES, "what_is_this")))), STARTS[0]),
 }

@@ -17,7 +17,8 @@ from aspen.errors import StorageError
 from aspen.raft.core.messages import Entry, HardState
 from aspen.raft.node import storage
 from aspen.raft.node.storage import RaftStorage
-from aspen.state.store import environment as root
+from aspen.state.store import durable_root
+from aspen.state.store import environment as store_environment
 from tests.support.driver.stopped_node import compact
 from tests.support.state.stores import opened, put, rows
 
@@ -83,7 +84,7 @@ def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
 
     monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1e9)  # the test says when
     with monkeypatch.context() as patch:
-        patch.setattr(root, "os", disk)
+        patch.setattr(durable_root, "os", disk)
         with opened(tmp_path / "node") as store:
             disk.at_sync = cut
             for _ in range(40):
@@ -120,7 +121,7 @@ def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
 
     @contextmanager
     def write_to(environment):
-        with root.write_to(environment) as txn:
+        with store_environment.write_to(environment) as txn:
             yield txn
         if environment.flags()["sync"]:
             disk.synced["data.mdb"] = (Path(environment.path()) / "data.mdb").read_bytes()
@@ -128,7 +129,7 @@ def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
 
     disk.at_sync = cut
     with monkeypatch.context() as patch:
-        patch.setattr(root, "os", disk)
+        patch.setattr(durable_root, "os", disk)
         patch.setattr(storage, "write_to", write_to)
         with opened(tmp_path / "node") as store:
             RaftStorage(store)
@@ -156,7 +157,7 @@ def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
     command = [sys.executable, "-c", READER, store.path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
         assert reader.stdout.readline()
-        with pytest.raises(StorageError, match="another process still reads"):
+        with pytest.raises(StorageError, match="another process is still reading"):
             opened(tmp_path)
         assert (store.path / "root").read_bytes() == saved
     with opened(tmp_path) as store:

@@ -51,7 +51,7 @@ def test_a_store_that_has_filled_its_map_has_room_again_when_it_is_opened_anew(t
     counts = []
     for mark in (b"before", b"after"):
         with opened(tmp_path, SMALL) as store:
-            with pytest.raises(StorageFull, match="start the node again"):
+            with pytest.raises(StorageFull, match="restart the node"):
                 fill(mark)
             counts.append(len(rows(store)["kv"]))
     assert counts[1] > 1.5 * counts[0]

@@ -1,16 +1,19 @@
 """Applies the commands of the key-value store.
 
-The model is etcd's: each command that changes something raises the store's revision by one, and each key has
-the revisions that created and last modified it, and its version. `revisions` describes the tables, and
-`leases` has the commands of leases.
+The data model is etcd's. Each command that changes something increments the store's revision, and each key
+has a create revision, a mod revision and a version. `revisions` describes the tables, and `leases` implements
+the lease commands.
 
-A command with the idempotency key of an earlier one isn't applied; that one's result is repeated::
+A command that repeats the idempotency key of an earlier command isn't applied. The earlier result is returned
+instead, from these tables::
 
-    requests          request id → time, hash of the command, the result
-    requests_by_time  time ms ‖ request id → –
+    requests          request ID → time, hash of the command, result
+    requests_by_time  time ms ‖ request ID → –
 
-Results are kept for ten minutes, by the time that leaders write into the log. If there are too many, new ones
-are refused: an old one that is removed early would let a write happen twice.
+Results are retained for ten minutes, measured by the timestamps in the log. When the table is full, new
+requests are rejected, because evicting a result early could let a write be applied twice.
+
+The reasons in `KvRefused` results are stored in these tables, so their wording must never change.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from aspen.state.kv.revisions import HEADER, U64, KvWriter, decode_entry, refuse
 from aspen.state.store.environment import pairs_under
 
 _INT64: Final = range(-(2**63), 2**63)
-_IN_HEADER: Final = (
+_HEADER_FIELDS: Final = (
     kv.CompareTarget.CREATE_REVISION,
     kv.CompareTarget.MOD_REVISION,
     kv.CompareTarget.VERSION,
@@ -46,11 +49,11 @@ _COMPARISONS: Final[dict[kv.Comparison, Callable[[Any, Any], bool]]] = {
     kv.Comparison.GREATER: gt,
 }
 _NUMBER_BYTES: Final = 20
-"""Length of the longest decimal 64-bit integer, with its sign."""
+"""The length of the longest decimal 64-bit integer, including its sign."""
 
 
-class _Keys:
-    """The keys that one command changes, with their leases."""
+class _KeyChanges:
+    """Writes keys for one command, and keeps their lease attachments up to date."""
 
     def __init__(self, context: ApplyContext) -> None:
         self._context = context
@@ -59,51 +62,56 @@ class _Keys:
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         old = self.writer.stored(key)
         self.writer.put(key, value, lease, old)
-        leases.move_to_lease(self._context, key, _lease_of(old), lease)
+        leases.move_to_lease(self._context, key, _stored_lease(old), lease)
 
     def delete(self, key: bytes) -> bool:
-        """Whether there was such a key."""
+        """Delete a key, and return True if it existed."""
         old = self.writer.stored(key)
         if old is not None:
             self.writer.delete(key, old)
-            leases.move_to_lease(self._context, key, _lease_of(old), 0)
+            leases.move_to_lease(self._context, key, _stored_lease(old), 0)
         return old is not None
 
 
-def _lease_of(stored: bytes | None) -> int:
-    return 0 if stored is None else int(HEADER.unpack_from(stored)[3])
+def _stored_lease(stored: bytes | None) -> int:
+    if stored is None:
+        return 0
+    _, _, _, lease = HEADER.unpack_from(stored)
+    return int(lease)
 
 
 def apply_kv_set(context: ApplyContext, command: kv.KvSet) -> kv.KvResult | kv.KvRefused:
-    keys, lease = _Keys(context), command.lease
-    if lease and not leases.takes_keys(context, lease):
+    keys = _KeyChanges(context)
+    lease = command.lease
+    if lease and not leases.is_active(context, lease):
         return refused(context, "lease_not_found", f"there is no lease {lease}")
     if command.ttl_ms:
-        own = leases.grant(context, command.ttl_ms, leases.OWN)
-        if own is None:
+        implicit_lease = leases.grant(context, command.ttl_ms, leases.IMPLICIT)
+        if implicit_lease is None:
             return refused(context, "too_many", f"there are {format.LEASES} leases already")
-        lease = own
+        lease = implicit_lease
     for key, value in dict(command.pairs).items():
         keys.put(key, value, lease)
     return kv.KvResult(keys.writer.end(), keys.writer.changed, lease=lease if command.ttl_ms else 0)
 
 
 def apply_kv_delete(context: ApplyContext, command: kv.KvDelete) -> kv.KvResult:
-    keys = _Keys(context)
+    keys = _KeyChanges(context)
     for key in command.keys:
         keys.delete(key)
     return kv.KvResult(keys.writer.end(), keys.writer.changed)
 
 
 def apply_kv_delete_range(context: ApplyContext, command: kv.KvDeleteRange) -> kv.KvResult:
-    keys = _Keys(context)
+    keys = _KeyChanges(context)
     cursor = context.txn.cursor(db=context.store.tables["kv"])
-    start, end = command.start or b"\0", command.end
+    start = command.start or b"\0"
+    end = command.end
     while cursor.set_range(start):
         key = cursor.key()
         if end is not None and key >= end:
             break
-        if keys.writer.deleted_enough:
+        if keys.writer.is_delete_limit_reached:
             return kv.KvResult(keys.writer.end(), keys.writer.changed, more=True)
         keys.delete(key)
         start = key
@@ -111,7 +119,7 @@ def apply_kv_delete_range(context: ApplyContext, command: kv.KvDeleteRange) -> k
 
 
 def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvIncrementResult | kv.KvRefused:
-    keys = _Keys(context)
+    keys = _KeyChanges(context)
     stored = keys.writer.stored(command.key)
     value = command.delta
     if stored is not None:
@@ -121,7 +129,7 @@ def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvI
         value += int(text)
     if value not in _INT64:
         return refused(context, "not_a_number", "the sum is beyond a signed 64-bit integer")
-    keys.put(command.key, b"%d" % value, _lease_of(stored))
+    keys.put(command.key, b"%d" % value, _stored_lease(stored))
     return kv.KvIncrementResult(keys.writer.end(), value)
 
 
@@ -129,27 +137,27 @@ def apply_kv_increment(context: ApplyContext, command: kv.KvIncrement) -> kv.KvI
 
 
 def apply_kv_txn(context: ApplyContext, command: kv.KvTxn) -> kv.KvTxnResult | kv.KvRefused:
-    keys = _Keys(context)
-    succeeded = all(_holds(compare, keys.writer.stored(compare.key)) for compare in command.compares)
+    keys = _KeyChanges(context)
+    succeeded = all(_evaluate(compare, keys.writer.stored(compare.key)) for compare in command.compares)
     branch = command.success if succeeded else command.failure
     for lease in sorted({op.lease for op in branch if isinstance(op, kv.TxnPut) and op.lease}):
-        if not leases.takes_keys(context, lease):
+        if not leases.is_active(context, lease):
             return refused(context, "lease_not_found", f"there is no lease {lease}")
     if _result_bytes(keys, branch) > format.KV_SCAN_BYTES:
         reason = f"the transaction would get more than {format.KV_SCAN_BYTES} bytes"
         return refused(context, "result_too_large", reason)
-    outcomes = tuple(_carry_out(keys, op) for op in branch)
+    outcomes = tuple(_execute(keys, op) for op in branch)
     return kv.KvTxnResult(keys.writer.end(), succeeded, outcomes, keys.writer.changed)
 
 
-def _result_bytes(keys: _Keys, branch: tuple[kv.TxnOp, ...]) -> int:
-    """An upper bound of what the gets return: the present values and those that the transaction puts."""
+def _result_bytes(keys: _KeyChanges, branch: tuple[kv.TxnOp, ...]) -> int:
+    """Return an upper bound on the size of the gets' results: the current values plus all values put."""
     gets = [op.key for op in branch if isinstance(op, kv.TxnGet)]
-    put = sum(len(op.value) for op in branch if isinstance(op, kv.TxnPut)) if gets else 0
-    return put + sum(len(keys.writer.stored(key) or b"") for key in gets)
+    put_bytes = sum(len(op.value) for op in branch if isinstance(op, kv.TxnPut)) if gets else 0
+    return put_bytes + sum(len(keys.writer.stored(key) or b"") for key in gets)
 
 
-def _carry_out(keys: _Keys, op: kv.TxnOp) -> kv.OpResult:
+def _execute(keys: _KeyChanges, op: kv.TxnOp) -> kv.OpResult:
     match op:
         case kv.TxnGet(key=key):
             stored = keys.writer.stored(key)
@@ -161,12 +169,12 @@ def _carry_out(keys: _Keys, op: kv.TxnOp) -> kv.OpResult:
             return kv.OpResult(int(keys.delete(key)))
 
 
-def _holds(compare: kv.Compare, stored: bytes | None) -> bool:
-    holds = _COMPARISONS[compare.comparison]
+def _evaluate(compare: kv.Compare, stored: bytes | None) -> bool:
+    operator = _COMPARISONS[compare.comparison]
     if compare.target is kv.CompareTarget.VALUE:
-        return stored is not None and holds(stored[HEADER.size :], compare.value)
+        return stored is not None and operator(stored[HEADER.size :], compare.value)
     numbers = (0, 0, 0, 0) if stored is None else HEADER.unpack_from(stored)
-    return holds(numbers[_IN_HEADER.index(compare.target)], compare.number)
+    return operator(numbers[_HEADER_FIELDS.index(compare.target)], compare.number)
 
 
 # --- idempotency keys ---------------------------------------------------------------------------
@@ -178,18 +186,21 @@ _RESULTS: Final[msgspec.msgpack.Decoder[kv.KvPlainResult]] = msgspec.msgpack.Dec
 
 
 def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.KvReplayed:
-    """Apply the command, or repeat its earlier result."""
-    store, txn = context.store, context.txn
+    """Apply the wrapped command, or replay its stored result if the idempotency key was already used."""
+    store = context.store
+    txn = context.txn
     table = store.tables["requests"]
-    _forget(context)
+    _collect_expired_requests(context)
     digest = blake3.blake3(_ENCODER.encode(once.command)).digest(_DIGEST_BYTES)
-    known = txn.get(once.request_id, db=table)
-    if known is not None and _HEAD.unpack_from(known)[0] + format.KV_REQUEST_MS > context.time_ms:
-        if _HEAD.unpack_from(known)[1] != digest:
-            return refused(context, "request_reused", "the idempotency key stood for another request")
-        return kv.KvReplayed(_RESULTS.decode(known[_HEAD.size :]))
-    if known is not None:
-        _remove_request(context, known[: U64.size] + once.request_id)
+    record = txn.get(once.request_id, db=table)
+    if record is not None:
+        recorded_at_ms, recorded_digest = _HEAD.unpack_from(record)
+        if recorded_at_ms + format.KV_REQUEST_MS > context.time_ms:
+            if recorded_digest != digest:
+                return refused(context, "request_reused", "the idempotency key stood for another request")
+            return kv.KvReplayed(_RESULTS.decode(record[_HEAD.size :]))
+        # The record has expired but hasn't been collected yet.
+        _remove_request(context, record[: U64.size] + once.request_id)
     elif txn.stat(table)["entries"] >= format.KV_REQUESTS:
         return refused(context, "too_many", f"{format.KV_REQUESTS} requests are remembered; try again later")
     result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
@@ -202,8 +213,8 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
     return result
 
 
-def _forget(context: ApplyContext) -> None:
-    """Remove results older than ten minutes, a few with each command."""
+def _collect_expired_requests(context: ApplyContext) -> None:
+    """Remove a few expired idempotency keys. This runs with every command that has such a key."""
     cursor = context.txn.cursor(db=context.store.tables["requests_by_time"])
     for _ in range(format.KV_REQUESTS_COLLECT):
         if not cursor.first():
@@ -215,8 +226,7 @@ def _forget(context: ApplyContext) -> None:
 
 
 def clamp_request_times(context: ApplyContext, limit: int) -> int:
-    """Move up to `limit` times of idempotency keys that lie in the future back to now. Returns their
-    number."""
+    """Clamp up to `limit` future timestamps of idempotency keys to the current time, and return how many."""
     txn = context.txn
     requests = context.store.tables["requests"]
     by_time = context.store.tables["requests_by_time"]

@@ -1,10 +1,11 @@
 """Commands that change the key-value store, and their results.
 
-A command takes effect whole, at one revision; one that changes nothing leaves the revision as it was. What
-only the order of the log decides (does the lease exist? is that value a number?) can result in `KvRefused`.
+A command takes effect atomically, at a single revision. A command that changes nothing doesn't increment the
+revision.
 
-`validate_kv_command` checks what doesn't depend on the state, when a command is proposed and when it is
-applied.
+`validate_kv_command` performs the checks that don't depend on the state, both when a command is proposed and
+when it is applied. Checks that do depend on the state, such as whether a lease exists or a value is a number,
+happen only when the command is applied, and fail with a `KvRefused` result.
 """
 
 from __future__ import annotations
@@ -18,35 +19,35 @@ from aspen.errors import KeyValueStoreError
 from aspen.limits import format
 from aspen.operations.kv_types import KvEntry
 
-# --- changes of keys ----------------------------------------------------------------------------
+# --- keys ---------------------------------------------------------------------------------------
 
 
 class KvSet(msgspec.Struct, frozen=True, tag=2, array_like=True, forbid_unknown_fields=True):
-    """Set keys to values, all or none. Of pairs with the same key, the last counts."""
+    """Atomically set keys to values. If a key occurs more than once, the last value wins."""
 
     pairs: tuple[tuple[bytes, bytes], ...]
     lease: int = 0
-    """Attach the keys to this lease; 0 detaches them from any."""
+    """The lease to attach the keys to. 0 detaches them from their current lease."""
     ttl_ms: int = 0
-    """Give the keys a lease of their own; 0 for none."""
+    """If nonzero, the keys are attached to a new implicit lease with this TTL."""
 
 
 class KvDelete(msgspec.Struct, frozen=True, tag=3, array_like=True, forbid_unknown_fields=True):
-    """Delete those of the keys that exist."""
+    """Delete the given keys. Keys that don't exist are ignored."""
 
     keys: tuple[bytes, ...]
 
 
 class KvDeleteRange(msgspec.Struct, frozen=True, tag=20, array_like=True, forbid_unknown_fields=True):
-    """Delete the first keys from `start` on and before `end`, as many as one command may delete."""
+    """Delete the keys in [start, end), in order, up to the limit for one command."""
 
     start: bytes
     end: bytes | None
-    """None: to the end of the store."""
+    """None means that the range has no upper bound."""
 
 
 class CompareTarget(IntEnum):
-    """What is compared. A key that doesn't exist has no value, and 0 for every number."""
+    """The property of a key to compare. For a missing key there is no value, and all numbers are 0."""
 
     VALUE = 0
     VERSION = 1
@@ -63,8 +64,11 @@ class Comparison(IntEnum):
 
 
 class Compare(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A condition on one key. Any comparison with the value of a key that doesn't exist fails, as in etcd.
-    `CompareTarget.VERSION` equal to 0 means that the key doesn't exist."""
+    """A condition on one key.
+
+    As in etcd, every comparison with the value of a missing key fails. To test that a key doesn't exist,
+    compare `CompareTarget.VERSION` with 0.
+    """
 
     key: bytes
     target: CompareTarget
@@ -91,9 +95,9 @@ TxnOp = TxnGet | TxnPut | TxnDelete
 
 
 class KvTxn(msgspec.Struct, frozen=True, tag=21, array_like=True, forbid_unknown_fields=True):
-    """If all comparisons hold, the operations of `success`, else those of `failure`, in order, at once.
+    """Atomically run the `success` operations if all comparisons are true, or else the `failure` operations.
 
-    No key is changed twice by one branch. A get sees the changes before it.
+    The operations run in order, so a get sees the changes before it. A branch may not change a key twice.
     """
 
     compares: tuple[Compare, ...]
@@ -102,7 +106,7 @@ class KvTxn(msgspec.Struct, frozen=True, tag=21, array_like=True, forbid_unknown
 
 
 class KvIncrement(msgspec.Struct, frozen=True, tag=22, array_like=True, forbid_unknown_fields=True):
-    """Add to the decimal integer that the value is; a key that doesn't exist counts as 0.
+    """Add `delta` to a value that is a decimal integer. A missing key counts as 0.
 
     The key keeps its lease.
     """
@@ -119,19 +123,19 @@ class LeaseGrant(msgspec.Struct, frozen=True, tag=23, array_like=True, forbid_un
 
 
 class LeaseKeepAlive(msgspec.Struct, frozen=True, tag=24, array_like=True, forbid_unknown_fields=True):
-    """Start the time of these leases anew."""
+    """Renew these leases, restarting their TTLs."""
 
     leases: tuple[int, ...]
 
 
 class LeaseRevoke(msgspec.Struct, frozen=True, tag=25, array_like=True, forbid_unknown_fields=True):
-    """End the lease and delete its keys."""
+    """Revoke the lease and delete its keys."""
 
     lease: int
 
 
 class LeaseExpire(msgspec.Struct, frozen=True, tag=26, array_like=True, forbid_unknown_fields=True):
-    """End these leases, unless they were renewed since: (lease, log index of its last renewal)."""
+    """Expire leases, given as (lease, log index of its last renewal), unless they were renewed again."""
 
     leases: tuple[tuple[int, int], ...]
 
@@ -141,7 +145,7 @@ KvPlainCommand = KvSet | KvDelete | KvDeleteRange | KvTxn | KvIncrement | _Lease
 
 
 class KvOnce(msgspec.Struct, frozen=True, tag=30, array_like=True, forbid_unknown_fields=True):
-    """Apply the command, unless one with the same `request_id` was applied before: then repeat its result."""
+    """Apply `command` at most once per idempotency key (`request_id`). Repeats return the first result."""
 
     request_id: bytes
     command: KvPlainCommand
@@ -157,11 +161,11 @@ class KvResult(msgspec.Struct, frozen=True, tag=1, array_like=True):
     revision: int
     """The store's revision after the command."""
     changed: int
-    """Keys set or deleted."""
+    """The number of keys that were set or deleted."""
     more: bool = False
-    """A range was too long for one command: there are more keys in it."""
+    """True if the range was too large for one command and still contains keys."""
     lease: int = 0
-    """The lease that the keys were given by `ttl_ms`."""
+    """The implicit lease that was created for `ttl_ms`."""
 
 
 class OpResult(msgspec.Struct, frozen=True, array_like=True):
@@ -170,7 +174,7 @@ class OpResult(msgspec.Struct, frozen=True, array_like=True):
     changed: int = 0
     """1 for a put, and for a delete of a key that existed."""
     found: tuple[bytes, bytes, int, int, int, int] | None = None
-    """The fields of the entry that a get found: results are stored, as arrays."""
+    """The fields of the entry that a get found. This is a tuple because results are stored as arrays."""
 
     @property
     def entry(self) -> KvEntry | None:
@@ -181,7 +185,7 @@ class KvTxnResult(msgspec.Struct, frozen=True, tag=2, array_like=True):
     revision: int
     succeeded: bool
     outcomes: tuple[OpResult, ...]
-    """Of the branch taken, in order."""
+    """The result of each operation in the branch that ran."""
     changed: int = 0
 
 
@@ -192,19 +196,20 @@ class KvIncrementResult(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 class LeaseResult(msgspec.Struct, frozen=True, tag=4, array_like=True):
     lease: int
-    """0 for a command on several."""
+    """The lease ID, or 0 if the command applied to several leases."""
     ttl_ms: int
     revision: int
     changed: int = 0
-    """Keys deleted."""
+    """The number of keys that were deleted."""
     renewed: tuple[int, ...] = ()
-    """Those of the leases that exist."""
+    """The leases that existed and were renewed."""
 
 
 class KvRefused(msgspec.Struct, frozen=True, tag=5, array_like=True):
-    """Nothing was changed; `code` is that of a `KeyValueStoreError`.
+    """The result of a command that failed and changed nothing. `code` is a `KeyValueStoreError` code.
 
-    Don't change the texts of reasons: they are stored with idempotency keys, on all members alike.
+    Never change the wording of a reason. Reasons are stored with idempotency keys, so they are part of the
+    replicated state and must be identical on all members.
     """
 
     code: str
@@ -216,7 +221,7 @@ KvPlainResult = KvResult | KvTxnResult | KvIncrementResult | LeaseResult | KvRef
 
 
 class KvReplayed(msgspec.Struct, frozen=True):
-    """The result of the first command with the same request id."""
+    """The stored result of the first command with the same idempotency key."""
 
     result: KvPlainResult
 
@@ -227,16 +232,19 @@ KvCommandResult = KvPlainResult | KvReplayed
 
 
 def is_as_expected(key: bytes, *, value: bytes | None = None, mod_revision: int | None = None) -> Compare:
-    """The key has this value, or was last modified at this revision. With 0 or neither: it doesn't exist."""
+    """Build a comparison that requires the key to have this value or this mod revision.
+
+    If neither is given, or `mod_revision` is 0, it requires that the key doesn't exist.
+    """
     if value is not None and mod_revision is not None:
-        raise KeyValueStoreError.InvalidRequest("a value is expected or a revision, not both")
+        raise KeyValueStoreError.InvalidRequest("specify an expected value or revision, not both")
     if value is not None:
         return Compare(key, CompareTarget.VALUE, Comparison.EQUAL, value=value)
     return Compare(key, CompareTarget.MOD_REVISION, Comparison.EQUAL, mod_revision or 0)
 
 
 def compare_and_swap(expected: Compare, value: bytes, lease: int = 0) -> KvTxn:
-    """If the comparison fails, the result has the entry."""
+    """Build a conditional put. If the comparison fails, the result contains the current entry."""
     return KvTxn((expected,), (TxnPut(expected.key, value, lease),), (TxnGet(expected.key),))
 
 
@@ -245,7 +253,7 @@ def compare_and_delete(expected: Compare) -> KvTxn:
 
 
 def batch(pairs: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes], lease: int = 0) -> KvTxn:
-    """Puts and deletes of different keys, all at once."""
+    """Build a transaction that atomically puts and deletes distinct keys."""
     ops: list[TxnOp] = [TxnPut(key, value, lease) for key, value in pairs]
     ops += [TxnDelete(key) for key in deletes]
     return KvTxn((), tuple(ops))
@@ -256,7 +264,7 @@ _UINT64 = range(2**64)
 
 
 def validate_key(key: bytes) -> None:
-    """Raises `KeyValueStoreError.EmptyKey`, `.KeyTooLarge` or `.ReservedKey`."""
+    """Check a key. Raises `KeyValueStoreError.EmptyKey`, `.KeyTooLarge` or `.ReservedKey`."""
     if not key:
         raise KeyValueStoreError.EmptyKey("the key is empty")
     if len(key) > format.KV_KEY_BYTES:
@@ -268,18 +276,18 @@ def validate_key(key: bytes) -> None:
 
 
 def validate_kv_command(command: KvCommand) -> None:
-    """Raises a kind of `KeyValueStoreError`."""
+    """Check a command against the limits. Raises a subclass of `KeyValueStoreError`."""
     match command:
         case KvSet(pairs=pairs, lease=lease, ttl_ms=ttl_ms):
             _validate_batch(len(pairs))
             for key, value in pairs:
                 validate_key(key)
                 _validate_value(value)
-            _validate_size(size for pair in pairs for size in map(len, pair))
+            _validate_size(len(key) + len(value) for key, value in pairs)
             _validate_lease(lease)
             if ttl_ms:
                 _validate_ttl(ttl_ms)
-                _require(not lease, "a key has a lease or a time to live of its own, not both")
+                _require(not lease, "specify a lease or a TTL, not both")
         case KvDelete(keys=keys):
             _validate_batch(len(keys))
             for key in keys:
@@ -287,13 +295,13 @@ def validate_kv_command(command: KvCommand) -> None:
         case KvDeleteRange(start=start, end=end):
             if max(len(start), len(end or b"")) > format.KV_KEY_BYTES:
                 raise KeyValueStoreError.KeyTooLarge(
-                    f"a bound of a range is at most {format.KV_KEY_BYTES} bytes"
+                    f"the start and end of a range must be at most {format.KV_KEY_BYTES} bytes"
                 )
         case KvTxn():
             _validate_txn(command)
         case KvIncrement(key=key, delta=delta):
             validate_key(key)
-            _require(delta in _INT64, "an increment is a signed 64-bit integer")
+            _require(delta in _INT64, "an increment must be a signed 64-bit integer")
         case LeaseGrant(ttl_ms=ttl_ms):
             _validate_ttl(ttl_ms)
         case LeaseKeepAlive(leases=leases):
@@ -306,7 +314,7 @@ def validate_kv_command(command: KvCommand) -> None:
         case KvOnce(request_id=request_id, command=inner):
             if not 1 <= len(request_id) <= format.KV_REQUEST_ID_BYTES:
                 raise KeyValueStoreError.InvalidRequest(
-                    f"an idempotency key is 1 to {format.KV_REQUEST_ID_BYTES} bytes"
+                    f"an idempotency key must be 1 to {format.KV_REQUEST_ID_BYTES} bytes"
                 )
             validate_kv_command(inner)
 
@@ -318,16 +326,17 @@ def _validate_txn(txn: KvTxn) -> None:
                 f"{len(part)} comparisons or operations in a part of a transaction; "
                 f"at most {format.KV_BATCH_KEYS} are allowed"
             )
-    _require(bool(txn.success or txn.failure), "a transaction without an operation")
+    _require(bool(txn.success or txn.failure), "a transaction needs at least one operation")
     for compare in txn.compares:
         validate_key(compare.key)
         _validate_value(compare.value)
-        _require(compare.number in _UINT64, "what a number is compared with is an unsigned 64-bit integer")
+        _require(compare.number in _UINT64, "the number in a comparison must be an unsigned 64-bit integer")
     for branch in (txn.success, txn.failure):
         _validate_branch(branch)
     values = [op.value for op in (*txn.success, *txn.failure) if isinstance(op, TxnPut)]
+    values += [compare.value for compare in txn.compares]
     keys = [part.key for part in (*txn.compares, *txn.success, *txn.failure)]
-    _validate_size(map(len, (*keys, *values, *(compare.value for compare in txn.compares))))
+    _validate_size(map(len, keys + values))
 
 
 def _validate_branch(branch: Sequence[TxnOp]) -> None:
@@ -366,22 +375,21 @@ def _validate_size(sizes: Iterable[int]) -> None:
 
 
 def _validate_lease(lease: int) -> None:
-    _require(lease in _UINT64, "a lease is an unsigned 64-bit number")
+    _require(lease in _UINT64, "a lease ID must be an unsigned 64-bit integer")
 
 
 def _validate_leases(leases: Sequence[int]) -> None:
     if not 1 <= len(leases) <= format.LEASE_BATCH:
         raise KeyValueStoreError.BatchTooLarge(f"{len(leases)} leases; 1 to {format.LEASE_BATCH} are allowed")
     for lease in leases:
-        _require(0 < lease < 2**64, "a lease is a positive 64-bit number")
+        _require(0 < lease < 2**64, "a lease ID must be a positive 64-bit integer")
 
 
 def _validate_ttl(ttl_ms: int) -> None:
     _require(
         format.LEASE_TTL_MIN_MS <= ttl_ms <= format.LEASE_TTL_MAX_MS,
-        f"a time to live is {format.LEASE_TTL_MIN_MS // 1_000} "
-        f"to {format.LEASE_TTL_MAX_MS // 1_000} seconds "
-        "(ttl_ms counts milliseconds)",
+        f"a TTL must be {format.LEASE_TTL_MIN_MS // 1_000} to {format.LEASE_TTL_MAX_MS // 1_000} seconds "
+        "(ttl_ms is in milliseconds)",
     )
 
 

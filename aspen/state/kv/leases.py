@@ -1,4 +1,4 @@
-"""Leases: a time to live that any number of keys share, and that clients renew.
+"""Leases. A lease is a TTL that any number of keys can share, and that clients renew.
 
 ::
 
@@ -6,13 +6,14 @@
     lease_keys         lease ‖ key → –
     leases_by_renewal  log index of the last renewal ‖ lease → –
 
-The state doesn't say when a lease ends, only at which log index it was last renewed. The leader counts the
-time since then (`aspen.kv.lease_expiry`).
+The state doesn't record when a lease expires, only the log index of its last renewal. The leader measures the
+time since that renewal (`aspen.kv.lease_expiry`).
 
-A lease's number is the log index of its grant. It is never reused and grows, so it is a fencing token too.
+A lease's ID is the log index of its grant. IDs increase and are never reused, so they can serve as fencing
+tokens.
 
-Ending a lease deletes its keys. If they are more than one command may delete, it takes several commands;
-until the last of them the lease is *ending* and accepts neither keys nor renewals.
+When a lease expires or is revoked, its keys are deleted. If there are too many keys for one command, this
+takes several commands. In the meantime the lease is *ending*, and accepts neither new keys nor renewals.
 """
 
 from __future__ import annotations
@@ -28,8 +29,8 @@ from aspen.state.kv.revisions import U64, KvWriter, read_state, refused
 from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
 
 _LEASE: Final = struct.Struct(">QQQQB")
-OWN: Final = 1
-"""Created by the `ttl_ms` of a write; removed with its last key."""
+IMPLICIT: Final = 1
+"""The flag of a lease that was created for the `ttl_ms` of a write. It is removed with its last key."""
 _ENDING: Final = 2
 
 
@@ -38,7 +39,7 @@ class KvLease(NamedTuple):
     ttl_ms: int
     renewed_index: int
     renewed_at_ms: int
-    """By the clock of the leader at that time."""
+    """The time of the last renewal, according to the leader at that time."""
     keys: int
     flags: int
 
@@ -75,8 +76,9 @@ def _renew(context: ApplyContext, lease: KvLease, flags: int) -> None:
 
 
 def grant(context: ApplyContext, ttl_ms: int, flags: int = 0) -> int | None:
-    """The number of a new lease; None if there are too many."""
-    store, txn = context.store, context.txn
+    """Create a lease and return its ID, or None if there are too many leases."""
+    store = context.store
+    txn = context.txn
     if txn.stat(store.tables["leases"])["entries"] >= format.LEASES:
         return None
     lease = KvLease(context.index, ttl_ms, context.index, context.time_ms, 0, flags)
@@ -85,23 +87,25 @@ def grant(context: ApplyContext, ttl_ms: int, flags: int = 0) -> int | None:
     return lease.lease
 
 
-def takes_keys(context: ApplyContext, lease: int) -> bool:
-    found = read_lease(context.store, context.txn, lease)
-    return found is not None and not found.ending
+def is_active(context: ApplyContext, lease: int) -> bool:
+    """Return True if the lease exists and isn't ending, so that keys can be attached to it."""
+    record = read_lease(context.store, context.txn, lease)
+    return record is not None and not record.ending
 
 
 def move_to_lease(context: ApplyContext, key: bytes, old: int, new: int) -> None:
-    """Move a key from one lease to another; 0 is none."""
+    """Move a key from the lease `old` to the lease `new`. 0 means no lease."""
     if old == new:
         return
-    tables, txn = context.store.tables, context.txn
+    tables = context.store.tables
+    txn = context.txn
     if old and (lease := read_lease(context.store, txn, old)) is not None:
         txn.delete(U64.pack(old) + key, db=tables["lease_keys"])
-        left = lease._replace(keys=lease.keys - 1)
-        if not left.keys and left.flags & OWN:
-            _remove(context, left)
+        remaining = lease._replace(keys=lease.keys - 1)
+        if not remaining.keys and remaining.flags & IMPLICIT:
+            _remove(context, remaining)
         else:
-            _put(context, left)
+            _put(context, remaining)
     if new and (lease := read_lease(context.store, txn, new)) is not None:
         txn.put(U64.pack(new) + key, b"", db=tables["lease_keys"])
         _put(context, lease._replace(keys=lease.keys + 1))
@@ -116,20 +120,21 @@ def apply_lease_grant(context: ApplyContext, command: kv.LeaseGrant) -> kv.Lease
 def apply_lease_keep_alive(
     context: ApplyContext, command: kv.LeaseKeepAlive
 ) -> kv.LeaseResult | kv.KvRefused:
-    """Renew those leases that exist. If none does, the command is refused."""
+    """Renew the leases that exist. The command fails only if none of them exists."""
     revision = read_state(context.store, context.txn).revision
     renewed: list[int] = []
     ttl_ms = 0
-    for number in command.leases:
-        lease = read_lease(context.store, context.txn, number)
+    for lease_id in command.leases:
+        lease = read_lease(context.store, context.txn, lease_id)
         if lease is not None and not lease.ending:
             _renew(context, lease, lease.flags)
-            renewed.append(number)
+            renewed.append(lease_id)
             ttl_ms = lease.ttl_ms
     if not renewed:
         return _no_lease(context, command.leases[0])
-    only = command.leases[0] if len(command.leases) == 1 else 0
-    return kv.LeaseResult(only, ttl_ms if only else 0, revision, renewed=tuple(renewed))
+    if len(command.leases) == 1:
+        return kv.LeaseResult(command.leases[0], ttl_ms, revision, renewed=tuple(renewed))
+    return kv.LeaseResult(0, 0, revision, renewed=tuple(renewed))
 
 
 def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.LeaseResult | kv.KvRefused:
@@ -142,24 +147,25 @@ def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.Lea
 
 
 def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.LeaseResult:
-    """End leases, except those renewed after the renewal that the command names."""
+    """Expire the leases, except those that have been renewed since the leader decided to expire them."""
     writer = KvWriter(context.store, context.txn)
-    for number, renewed_index in command.leases:
-        lease = read_lease(context.store, context.txn, number)
-        if lease is not None and lease.renewed_index == renewed_index and not writer.deleted_enough:
+    for lease_id, renewed_index in command.leases:
+        lease = read_lease(context.store, context.txn, lease_id)
+        if lease is not None and lease.renewed_index == renewed_index and not writer.is_delete_limit_reached:
             _end(context, writer, lease)
     return kv.LeaseResult(0, 0, writer.end(), writer.changed)
 
 
 def _end(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:
-    """Delete the lease's keys, as many as one command may, then the lease itself."""
-    tables, txn = context.store.tables, context.txn
+    """Delete the lease's keys, up to the limit for one command. If none remain, delete the lease too."""
+    tables = context.store.tables
+    txn = context.txn
     prefix = U64.pack(lease.lease)
     cursor = txn.cursor(db=tables["lease_keys"])
     keys = lease.keys
     while cursor.set_range(prefix) and cursor.key().startswith(prefix):
-        if writer.deleted_enough:
-            # The leader finds it among new renewals, and proposes to end the rest.
+        if writer.is_delete_limit_reached:
+            # Record a renewal, so that the leader notices the ending lease and proposes deleting the rest.
             _renew(context, lease._replace(keys=keys), lease.flags | _ENDING)
             return
         lease_key = cursor.key()
@@ -178,34 +184,36 @@ def _no_lease(context: ApplyContext, lease: int) -> kv.KvRefused:
 
 
 class LmdbLeases(StoreReader):
+    """Reads leases from the local replica."""
+
     def get(self, lease: int) -> KvLease | None:
         with self._store.read() as txn:
             return read_lease(self._store, txn, lease)
 
     def keys(self, lease: int, limit: int) -> list[bytes]:
-        """The first keys of a lease, in order."""
+        """Return the first `limit` keys of a lease, in key order."""
         with self._store.read() as txn:
             pairs = pairs_under(txn, self._store.tables["lease_keys"], U64.pack(lease))
             return [key[U64.size :] for key, _ in islice(pairs, limit)]
 
     def after(self, lease: int, limit: int) -> list[KvLease]:
-        """Leases in the order of their grants, after `lease`."""
+        """Return up to `limit` leases whose IDs are greater than `lease`, in ID order."""
         with self._store.read() as txn:
             pairs = pairs_under(txn, self._store.tables["leases"], start=U64.pack(lease + 1))
             return [KvLease(*U64.unpack(key), *_LEASE.unpack(value)) for key, value in islice(pairs, limit)]
 
     def renewed_after(self, index: int, limit: int) -> list[KvLease]:
-        """Leases in the order of their last renewals, after a log index.
+        """Return the leases that were last renewed after the log index `index`, in order of renewal.
 
-        All renewals of one index come together, so there may be more than `limit`.
+        Leases that were renewed at the same index are never split up, so the result may exceed `limit`.
         """
-        found: list[KvLease] = []
+        leases: list[KvLease] = []
         with self._store.read() as txn:
             table = self._store.tables["leases_by_renewal"]
             for key, _ in pairs_under(txn, table, start=U64.pack(index + 1)):
                 lease = read_lease(self._store, txn, U64.unpack_from(key, U64.size)[0])
                 if lease is not None:
-                    if len(found) >= limit and found[-1].renewed_index != lease.renewed_index:
+                    if len(leases) >= limit and leases[-1].renewed_index != lease.renewed_index:
                         break
-                    found.append(lease)
-        return found
+                    leases.append(lease)
+        return leases

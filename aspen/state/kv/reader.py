@@ -1,7 +1,7 @@
-"""Reads keys and their changes from the local replica, as they are or as they were at a revision.
+"""Reads keys and their changes from the local replica, at the current or an earlier revision.
 
-Long ranges are read in slices, each in a short transaction. All slices after the first name its revision, so
-together they show one moment. `revisions` describes the tables.
+Long ranges are read in slices, each in its own short transaction. All slices are read at the revision of the
+first, so together they form a consistent snapshot. `revisions` describes the tables.
 """
 
 from __future__ import annotations
@@ -29,51 +29,51 @@ from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_un
 
 
 class KvEvent(NamedTuple):
-    """One change of one key. The entry of a deleted key has no value, and only `mod_revision` isn't 0."""
+    """A change to one key. For a deletion, the entry has no value, and `mod_revision` is its only number."""
 
     change: KvChange
     entry: KvEntry
 
 
 def stored_at(store: TableStore, txn: Txn, key: bytes, revision: int, newest: bytes | None) -> bytes | None:
-    """What `kv` had under `key` at a revision that isn't compacted; `newest` is what it has now.
+    """Return what `kv` stored for `key` at an uncompacted `revision`. `newest` is what it stores now.
 
-    Goes back from change to change of the key, and at the same time forward through the changes of all keys
-    to the first one of this key after the revision. The first way is short for a key that changes seldom, the
-    second for one that changes often.
+    Two searches run in lockstep. One follows the key's own changes backwards. The other scans the changes of
+    all keys forwards from `revision`, looking for this key's first change. The first search is fast for a key
+    that rarely changes, and the second for a key that changes often.
     """
     tables = store.tables
     if newest is not None:
-        changed: int = U64.unpack_from(newest, U64.size)[0]
-        if changed <= revision:
+        changed_at: int = U64.unpack_from(newest, U64.size)[0]
+        if changed_at <= revision:
             return newest
     else:
         deleted = txn.get(key, db=tables["kv_tombstones"])
         if deleted is None:
             return None
-        changed = U64.unpack(deleted)[0]
-    ahead: Any = None
-    while changed > revision:
-        event = txn.get(U64.pack(changed) + key, db=tables["kv_events"])
+        changed_at = U64.unpack(deleted)[0]
+    forward_cursor: Any = None
+    while changed_at > revision:
+        event = txn.get(U64.pack(changed_at) + key, db=tables["kv_events"])
         if event is None:
             return None
-        changed = EVENT.unpack(event)[1]
-        if changed > revision:
-            if ahead is None:
-                ahead = txn.cursor(db=tables["kv_events"])
-                ahead.set_range(U64.pack(revision + 1))
+        changed_at = EVENT.unpack(event)[1]
+        if changed_at > revision:
+            if forward_cursor is None:
+                forward_cursor = txn.cursor(db=tables["kv_events"])
+                forward_cursor.set_range(U64.pack(revision + 1))
             else:
-                ahead.next()
-            if ahead.key()[U64.size :] == key:
-                changed = EVENT.unpack(ahead.value())[1]
-    if not changed:
+                forward_cursor.next()
+            if forward_cursor.key()[U64.size :] == key:
+                changed_at = EVENT.unpack(forward_cursor.value())[1]
+    if not changed_at:
         return None
-    kept: bytes | None = txn.get(U64.pack(changed) + key, db=tables["kv_history"])
-    return kept
+    stored: bytes | None = txn.get(U64.pack(changed_at) + key, db=tables["kv_history"])
+    return stored
 
 
 def event_at(store: TableStore, txn: Txn, event_key: bytes, event: bytes) -> KvEvent:
-    """The change that `kv_events` has under `event_key`."""
+    """Decode the change that `kv_events` stores under `event_key`."""
     revision: int = U64.unpack_from(event_key)[0]
     key = event_key[U64.size :]
     if event[0] == KvChange.DELETE:
@@ -85,23 +85,23 @@ def event_at(store: TableStore, txn: Txn, event_key: bytes, event: bytes) -> KvE
 
 
 class KvRange(NamedTuple):
-    """Keys from `start` on and before `end`; without an end, to the last."""
+    """The keys in [start, end). If `end` is None, the range has no upper bound."""
 
     start: bytes = b""
     end: bytes | None = None
     descending: bool = False
-    """The order of reading; the bounds are the same in both."""
+    """True to read the range backwards. This doesn't affect the meaning of `start` and `end`."""
 
     def has(self, key: bytes) -> bool:
         return key >= self.start and (self.end is None or key < self.end)
 
     def rest(self, key: bytes) -> KvRange:
-        """From `key` on."""
+        """Return the remainder of the range, starting at `key` in reading order."""
         return self._replace(end=key + b"\0") if self.descending else self._replace(start=key)
 
 
 def under(prefix: bytes, *, after: bytes | None = None, descending: bool = False) -> KvRange:
-    """The keys that begin with `prefix`; with `after`, those that follow it in the order of reading."""
+    """Return the range of keys that start with `prefix`, optionally resuming after the key `after`."""
     end = prefix_end(prefix)
     if after is None:
         return KvRange(prefix, end, descending)
@@ -111,7 +111,7 @@ def under(prefix: bytes, *, after: bytes | None = None, descending: bool = False
 
 
 class KvPage(NamedTuple):
-    """One page of a scan; `more` says that the range has further keys."""
+    """One page of a scan. `more` is true if the range contains further keys."""
 
     entries: tuple[KvEntry, ...]
     more: bool
@@ -121,12 +121,12 @@ class KvPage(NamedTuple):
 class KvSlice(NamedTuple):
     entries: list[KvEntry]
     rest: KvRange | None
-    """The part of the range that is left; None at its end."""
+    """The remainder of the range, or None if this is the last slice."""
     revision: int
 
 
 class KvEvents(NamedTuple):
-    """Changes in the order of their revisions; those of one revision come together, in the order of keys."""
+    """Changes, grouped by revision. The batches are in revision order, and each batch is in key order."""
 
     batches: list[tuple[int, list[KvEvent]]]
     through: int
@@ -134,6 +134,8 @@ class KvEvents(NamedTuple):
 
 
 class LmdbKv(StoreReader):
+    """Reads the key-value store from the local replica."""
+
     def state(self) -> KvState:
         with self._store.read() as txn:
             return read_state(self._store, txn)
@@ -142,19 +144,19 @@ class LmdbKv(StoreReader):
         return self.state().revision
 
     def get(self, key: bytes, revision: int | None = None) -> KvEntry | None:
-        """Raises `KeyValueStoreError.Compacted` or `.FutureRevision`."""
+        """Return a key's entry, or None. Raises `KeyValueStoreError.Compacted` or `.FutureRevision`."""
         return self.look(key, revision)[0]
 
     def look(self, key: bytes, revision: int | None = None) -> tuple[KvEntry | None, int]:
-        """The key, and the revision at which it was read. Raises as `get`."""
+        """Like `get`, but also return the revision at which the key was read."""
         store = self._store
         with store.read() as txn:
             state = read_state(store, txn)
-            at = self._checked(txn, state, revision)
+            read_revision = self._resolve_revision(txn, state, revision)
             stored = txn.get(key, db=store.tables["kv"])
-            if at != state.revision:
-                stored = stored_at(store, txn, key, at, stored)
-            return (None if stored is None else decode_entry(key, stored)), at
+            if read_revision != state.revision:
+                stored = stored_at(store, txn, key, read_revision, stored)
+            return (None if stored is None else decode_entry(key, stored)), read_revision
 
     def slices(
         self,
@@ -165,52 +167,55 @@ class LmdbKv(StoreReader):
         *,
         keys_only: bool = False,
     ) -> Iterator[KvSlice]:
-        """The first keys of a range, up to `limit` or `max_bytes` of keys and values, in one slice or more.
+        """Yield the start of a range in slices, up to `limit` keys or `max_bytes` of keys and values.
 
         Raises `KeyValueStoreError.Compacted` or `.FutureRevision`.
         """
         rest: KvRange | None = range_
         while rest is not None and limit > 0 and max_bytes > 0:
-            part = self._slice(rest, revision, limit, max_bytes, keys_only)
-            rest, revision = part.rest, part.revision
-            limit -= len(part.entries)
-            max_bytes -= sum(len(entry.key) + len(entry.value) for entry in part.entries)
-            yield part
+            key_slice = self._slice(rest, revision, limit, max_bytes, keys_only)
+            rest = key_slice.rest
+            revision = key_slice.revision
+            limit -= len(key_slice.entries)
+            max_bytes -= sum(len(entry.key) + len(entry.value) for entry in key_slice.entries)
+            yield key_slice
 
     def _slice(
         self, range_: KvRange, revision: int | None, limit: int, max_bytes: int, keys_only: bool
     ) -> KvSlice:
-        """As much as a short transaction may read; perhaps no key."""
+        """Read as much as fits into one short transaction. The slice may be empty."""
         store = self._store
         entries: list[KvEntry] = []
-        left = min(max_bytes, limits.KV_SLICE_BYTES)
-        value_end, unpack = HEADER.size if keys_only else None, HEADER.unpack_from
+        remaining_bytes = min(max_bytes, limits.KV_SLICE_BYTES)
+        value_end = HEADER.size if keys_only else None
+        unpack = HEADER.unpack_from
         with store.read() as txn:
             state = read_state(store, txn)
-            at = self._checked(txn, state, revision)
-            as_now = at == state.revision
-            pairs = self._pairs(txn, range_, with_deleted=not as_now)
+            read_revision = self._resolve_revision(txn, state, revision)
+            is_current = read_revision == state.revision
+            pairs = self._pairs(txn, range_, with_deleted=not is_current)
             for key, newest in islice(pairs, limits.KV_SLICE_KEYS):
                 stored = newest
-                if not as_now:
-                    stored = stored_at(store, txn, key, at, newest)
-                    left -= len(stored or b"")
-                left -= len(key) + len(newest or b"")
+                if not is_current:
+                    stored = stored_at(store, txn, key, read_revision, newest)
+                    remaining_bytes -= len(stored or b"")
+                remaining_bytes -= len(key) + len(newest or b"")
                 if stored is not None:
                     entries.append(KvEntry(key, stored[HEADER.size : value_end], *unpack(stored)))
-                if left <= 0 or len(entries) == limit:
+                if remaining_bytes <= 0 or len(entries) == limit:
                     break
             following = next(pairs, None)
-        return KvSlice(entries, None if following is None else range_.rest(following[0]), at)
+        return KvSlice(entries, None if following is None else range_.rest(following[0]), read_revision)
 
     def has_as_many(self, range_: KvRange, count: int) -> bool:
-        """Whether a range has at least so many keys: a few thousand at most, for they are counted."""
+        """Return True if a range has at least `count` keys. This walks the keys, so keep `count` to a few
+        thousand."""
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["kv"])
-            there = cursor.set_range(range_.start)
-            while count and there and range_.has(cursor.key()):
+            has_entry = cursor.set_range(range_.start)
+            while count and has_entry and range_.has(cursor.key()):
                 count -= 1
-                there = cursor.next()
+                has_entry = cursor.next()
         return not count
 
     def scan(
@@ -222,77 +227,77 @@ class LmdbKv(StoreReader):
         revision: int | None = None,
         keys_only: bool = False,
     ) -> KvPage:
-        """A page of a scan. Raises as `slices`."""
-        parts = list(self.slices(range_, limit, max_bytes, revision, keys_only=keys_only))
-        entries = tuple(entry for part in parts for entry in part.entries)
-        return KvPage(entries, parts[-1].rest is not None, parts[-1].revision)
+        """Return one page of a scan. Raises the same errors as `slices`."""
+        key_slices = list(self.slices(range_, limit, max_bytes, revision, keys_only=keys_only))
+        entries = tuple(entry for key_slice in key_slices for entry in key_slice.entries)
+        return KvPage(entries, key_slices[-1].rest is not None, key_slices[-1].revision)
 
     def _pairs(
         self, txn: Txn, range_: KvRange, *, with_deleted: bool
     ) -> Iterator[tuple[bytes, bytes | None]]:
-        """Keys with what is stored under them now; deleted keys that the history still has, with None."""
-        living: Iterator[tuple[bytes, bytes | None]] = _walk(txn.cursor(db=self._store.tables["kv"]), range_)
+        """Iterate over (key, stored value). With `with_deleted`, include tombstones as (key, None)."""
+        live: Iterator[tuple[bytes, bytes | None]] = _walk(txn.cursor(db=self._store.tables["kv"]), range_)
         if not with_deleted:
-            return living
+            return live
         tombstones = _walk(txn.cursor(db=self._store.tables["kv_tombstones"]), range_)
         deleted: Iterator[tuple[bytes, bytes | None]] = ((key, None) for key, _ in tombstones)
-        return heapq.merge(living, deleted, key=itemgetter(0), reverse=range_.descending)
+        return heapq.merge(live, deleted, key=itemgetter(0), reverse=range_.descending)
 
     def events(self, after: int, wanted: Callable[[bytes], bool], limit: int, max_bytes: int) -> KvEvents:
-        """Changes of the keys `wanted` after a revision, oldest first; those of one revision never apart.
+        """Return the changes after the revision `after` to keys that `wanted` accepts, oldest first.
 
-        Reads about `limit` changes and returns about `max_bytes`: the last revision is always complete.
-        Raises `KeyValueStoreError.Compacted`.
+        This scans about `limit` changes and returns about `max_bytes`. Both limits can be exceeded, because
+        the changes of one revision are never split up. Raises `KeyValueStoreError.Compacted`.
         """
         store = self._store
         batches: list[tuple[int, list[KvEvent]]] = []
-        seen = size = 0
+        scanned = size = 0
         through = after
         with store.read() as txn:
             state = read_state(store, txn)
             if after < state.compacted:
                 raise compacted(after + 1, state)
-            self._check_known(txn, after)
+            self._check_not_lost(txn, after)
             for event_key, event in pairs_under(txn, store.tables["kv_events"], start=U64.pack(after + 1)):
                 revision = U64.unpack_from(event_key)[0]
-                if revision != through and (seen >= limit or size >= max_bytes):
+                if revision != through and (scanned >= limit or size >= max_bytes):
                     return KvEvents(batches, through)
                 through = revision
-                seen += 1
+                scanned += 1
                 if wanted(event_key[U64.size :]):
-                    told = event_at(store, txn, event_key, event)
-                    size += len(told.entry.key) + len(told.entry.value)
+                    change = event_at(store, txn, event_key, event)
+                    size += len(change.entry.key) + len(change.entry.value)
                     if batches and batches[-1][0] == revision:
-                        batches[-1][1].append(told)
+                        batches[-1][1].append(change)
                     else:
-                        batches.append((revision, [told]))
+                        batches.append((revision, [change]))
         return KvEvents(batches, max(after, state.revision))
 
-    def _checked(self, txn: Txn, state: KvState, revision: int | None) -> int:
-        """The revision to read at."""
+    def _resolve_revision(self, txn: Txn, state: KvState, revision: int | None) -> int:
+        """Validate the requested revision and return it, or the current revision if it is None."""
         if revision is None:
             return state.revision
         if revision > state.revision:
             raise KeyValueStoreError.FutureRevision(
-                f"revision {revision} is not known here yet; the newest is {state.revision}",
+                f"revision {revision} hasn't reached this node yet; the newest is {state.revision}",
                 revision=state.revision,
             )
         if revision < state.compacted:
             raise compacted(revision, state)
-        self._check_known(txn, revision)
+        self._check_not_lost(txn, revision)
         return revision
 
-    def _check_known(self, txn: Txn, revision: int) -> None:
-        if known_from := revision_after_loss(self._store, txn, revision):
+    def _check_not_lost(self, txn: Txn, revision: int) -> None:
+        if next_revision := revision_after_loss(self._store, txn, revision):
             raise KeyValueStoreError.Compacted(
-                f"revision {revision} was lost when this cluster was restored: read what is there now",
-                revision=known_from,
+                f"revision {revision} was lost when this cluster was restored: read the current state",
+                revision=next_revision,
             )
 
 
 def compacted(revision: int, state: KvState) -> KeyValueStoreError:
     return KeyValueStoreError.Compacted(
-        f"revision {revision} is compacted: changes are known from revision {state.compacted + 1} on",
+        f"revision {revision} is compacted: the history starts at revision {state.compacted + 1}",
         revision=state.compacted,
     )
 
@@ -302,23 +307,23 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
     if descending:
         if end == b"":
             return
-        # If no key is at `end` or after it, reading starts with the last key.
-        there = cursor.prev() if end is not None and cursor.set_range(end) else cursor.last()
-        while there and cursor.key() >= start:
+        # Start just before `end`, or at the last key if no key is at or after `end`.
+        has_entry = cursor.prev() if end is not None and cursor.set_range(end) else cursor.last()
+        while has_entry and cursor.key() >= start:
             yield cursor.item()
-            there = cursor.prev()
+            has_entry = cursor.prev()
         return
-    there = cursor.set_range(start) if start else cursor.first()
-    while there:
+    has_entry = cursor.set_range(start) if start else cursor.first()
+    while has_entry:
         pair = cursor.item()
         if end is not None and pair[0] >= end:
             return
         yield pair
-        there = cursor.next()
+        has_entry = cursor.next()
 
 
 class LmdbTexts(StoreReader):
-    """Keys as DNS shows them (`aspen.dns.answer.kv_zone.Texts`)."""
+    """Reads keys for the DNS view of the key-value store (implements `aspen.dns.answer.kv_zone.Texts`)."""
 
     def value(self, key: bytes) -> bytes | None:
         with self._store.read() as txn:

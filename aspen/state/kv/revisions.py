@@ -1,26 +1,27 @@
-"""The tables of keys and of their newest changes, and `KvWriter`, which changes them.
+"""The multi-version tables of the key-value store, and `KvWriter`, which updates them.
 
 ::
 
     kv             key → create revision, mod revision, version, lease (u64 each) ‖ value
-    kv_events      revision ‖ key → kind, the revision this change replaced, bytes kept for it
-    kv_history     revision ‖ key → as in kv: the state of a key from that revision on, once replaced
-    kv_tombstones  key → the revision that deleted it, while that change is kept
-    machine        `kv` → revision, compacted revision, number and bytes of the changes kept
+    kv_events      revision ‖ key → kind, the revision that this change replaced, size of the replaced value
+    kv_history     revision ‖ key → as in kv, for a version that was written at that revision and replaced
+    kv_tombstones  key → the revision that deleted it, for as long as that change is retained
+    machine        `kv` → revision, compacted revision, number and total size of the retained changes
 
-A value is written once, into `kv`. When the key changes again, it moves to `kv_history`, under the revision
-that wrote it. Going back from change to change finds a key's state at an earlier revision. The change that
-created a key has 0 for the revision it replaced.
+A value is first written only to `kv`. When the key changes again, the value moves to `kv_history`, under the
+revision that wrote it. Each change links to the revision that it replaced, or to 0 if it created the key, so
+following the links backwards finds a key's state at an earlier revision.
 
-The number and size of changes are bounded. Each command removes a few of the oldest. The *compacted* revision
-is the newest whose changes were removed: reads can go back to it, watches can start after it.
+The number and total size of the retained changes are limited, and each command removes a few of the oldest.
+The *compacted* revision is the newest revision whose changes have been removed. Reads can go back as far as
+that revision, and watches can start after it.
 
-A restored backup, or the survivor of a lost majority, lacks changes that clients have seen. If it used their
-revisions and log indexes again, a watch could miss changes, a comparison could hold for another value than
-the client meant, and two clients could have the same fencing token. So both continue far behind anything that
-can have been lost, and the store remembers the gap::
+A cluster that was restored from a backup or recovered after losing its quorum may lack changes that clients
+have already seen. If it reused their revisions and log indexes, a watch could miss changes, a comparison
+could succeed for the wrong value, and two clients could hold the same fencing token. Both counters therefore
+skip far beyond anything that could have been lost, and the store records the gap::
 
-    machine   `set_back` → for each time: the last revision and index that were kept, and those moved on to
+    machine   `set_back` → for each rollback: the last surviving revision and index, and the new ones
 """
 
 from __future__ import annotations
@@ -38,13 +39,13 @@ from aspen.state.kv.commands import KvRefused
 from aspen.state.store.environment import TableStore, Txn
 
 HEADER: Final = struct.Struct(">QQQQ")
-"""Create revision, mod revision, version, lease; the value follows."""
+"""The header that precedes a stored value: create revision, mod revision, version and lease."""
 EVENT: Final = struct.Struct(">BQI")
-"""Kind, the revision replaced, bytes kept in `kv_history` for it."""
+"""A row of `kv_events`: the kind of change, the revision it replaced, and the size kept in `kv_history`."""
 U64: Final = struct.Struct(">Q")
 _STATE: Final = struct.Struct(">QQQQ")
 _STATE_KEY: Final = b"kv"
-"""In table `machine`."""
+"""The key of the `KvState` in the table `machine`."""
 
 
 class KvChange(IntEnum):
@@ -54,7 +55,7 @@ class KvChange(IntEnum):
 
 class KvState(NamedTuple):
     revision: int
-    """The newest one."""
+    """The current revision."""
     compacted: int
     """The newest revision whose changes were removed from the history."""
     events: int
@@ -75,7 +76,10 @@ def refused(context: ApplyContext, code: str, reason: str) -> KvRefused:
 
 
 class KvWriter:
-    """Changes keys at the one revision of a command, each key once. Leases are updated by its callers."""
+    """Writes the changes of one command at a single revision.
+
+    Each key may be changed only once. The caller is responsible for updating leases.
+    """
 
     def __init__(self, store: TableStore, txn: Txn) -> None:
         self._store = store
@@ -83,15 +87,15 @@ class KvWriter:
         self._before = read_state(store, txn)
         self.revision = self._before.revision + 1
         """The revision of this command's changes."""
-        self._packed = U64.pack(self.revision)
+        self._packed_revision = U64.pack(self.revision)
         self.changed = 0
         self._deleted_bytes = 0
         self._events = self._before.events
         self._bytes = self._before.event_bytes
 
     @property
-    def deleted_enough(self) -> bool:
-        """Whether a command that only deletes must leave the rest to the next one."""
+    def is_delete_limit_reached(self) -> bool:
+        """True if a bulk deletion must stop and leave the remaining keys to the next command."""
         return (
             self.changed >= format.KV_DELETE_RANGE_KEYS or self._deleted_bytes >= format.KV_DELETE_RANGE_BYTES
         )
@@ -101,11 +105,13 @@ class KvWriter:
         return stored
 
     def put(self, key: bytes, value: bytes, lease: int, old: bytes | None) -> None:
-        """`old` is what is stored under the key."""
-        txn, tables = self._txn, self._store.tables
+        """Set a key. `old` is the key's current stored value, as returned by `stored`."""
+        txn = self._txn
+        tables = self._store.tables
         replaced = 0
         if old is None:
-            create_revision, version = self.revision, 1
+            create_revision = self.revision
+            version = 1
             deleted = txn.get(key, db=tables["kv_tombstones"])
             if deleted is not None:
                 replaced = U64.unpack(deleted)[0]
@@ -115,28 +121,31 @@ class KvWriter:
             version += 1
         stored = HEADER.pack(create_revision, self.revision, version, lease) + value
         txn.put(key, stored, db=tables["kv"])
-        self._note(KvChange.PUT, key, replaced, old)
+        self._record_change(KvChange.PUT, key, replaced, old)
 
     def delete(self, key: bytes, old: bytes) -> None:
-        txn, tables = self._txn, self._store.tables
+        txn = self._txn
+        tables = self._store.tables
         self._deleted_bytes += len(old)
         txn.delete(key, db=tables["kv"])
-        txn.put(key, self._packed, db=tables["kv_tombstones"])
-        self._note(KvChange.DELETE, key, U64.unpack_from(old, U64.size)[0], old)
+        txn.put(key, self._packed_revision, db=tables["kv_tombstones"])
+        self._record_change(KvChange.DELETE, key, U64.unpack_from(old, U64.size)[0], old)
 
-    def _note(self, change: KvChange, key: bytes, replaced: int, old: bytes | None) -> None:
+    def _record_change(self, change: KvChange, key: bytes, replaced: int, old: bytes | None) -> None:
         tables = self._store.tables
         kept_bytes = 0
         if old is not None:
             kept_bytes = len(old)
             self._txn.put(U64.pack(replaced) + key, old, db=tables["kv_history"])
-        self._txn.put(self._packed + key, EVENT.pack(change, replaced, kept_bytes), db=tables["kv_events"])
+        self._txn.put(
+            self._packed_revision + key, EVENT.pack(change, replaced, kept_bytes), db=tables["kv_events"]
+        )
         self._events += 1
         self._bytes += format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         self.changed += 1
 
     def end(self) -> int:
-        """Finish the command; return the store's revision after it."""
+        """Finish the command, and return the store's revision after it."""
         if not self.changed:
             return self._before.revision
         compacted = self._before.compacted
@@ -147,24 +156,26 @@ class KvWriter:
         return self.revision
 
     def _collect(self, compacted: int) -> int:
-        """Remove the oldest changes, as far as due and as one command may; return the compacted revision."""
-        txn, tables = self._txn, self._store.tables
+        """Remove a bounded number of the oldest excess changes, and return the new compacted revision."""
+        txn = self._txn
+        tables = self._store.tables
         cursor = txn.cursor(db=tables["kv_events"])
         for _ in range(2 * self.changed + format.KV_HISTORY_COLLECT):
             if self._events <= format.KV_HISTORY_EVENTS and self._bytes <= format.KV_HISTORY_BYTES:
                 break
             cursor.first()
             event_key, event = cursor.item()
-            packed, key = event_key[: U64.size], event_key[U64.size :]
-            if packed == self._packed:
-                break  # a command's own changes are always kept
+            packed_revision = event_key[: U64.size]
+            key = event_key[U64.size :]
+            if packed_revision == self._packed_revision:
+                break  # Never remove the current command's own changes.
             change, replaced, kept_bytes = EVENT.unpack(event)
             txn.delete(event_key, db=tables["kv_events"])
             if kept_bytes:
                 txn.delete(U64.pack(replaced) + key, db=tables["kv_history"])
-            if change == KvChange.DELETE and txn.get(key, db=tables["kv_tombstones"]) == packed:
+            if change == KvChange.DELETE and txn.get(key, db=tables["kv_tombstones"]) == packed_revision:
                 txn.delete(key, db=tables["kv_tombstones"])
-            compacted = U64.unpack(packed)[0]
+            compacted = U64.unpack(packed_revision)[0]
             self._events -= 1
             self._bytes -= format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         return compacted
@@ -175,6 +186,8 @@ _GAP: Final = struct.Struct(">QQQQ")
 
 
 class Gap(NamedTuple):
+    """The revisions and log indexes that were skipped after a rollback. Both bounds are exclusive."""
+
     revision: int
     log_index: int
     next_revision: int
@@ -182,23 +195,23 @@ class Gap(NamedTuple):
 
 
 def move_on(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
-    """Skip revisions and log indexes after the state at `index`; return the index that it has from now on."""
+    """Skip revisions and log indexes after a rollback to the state at `index`, and return its new index."""
     revision, *rest = _STATE.unpack(txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"]))
     gap = Gap(revision, index, revision + limits.SET_BACK_GAP, index + limits.SET_BACK_GAP)
     txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *rest), db=tables["machine"])
-    known = txn.get(_GAPS_KEY, db=tables["machine"]) or b""
-    kept = known[-(limits.SET_BACKS - 1) * _GAP.size :]
-    txn.put(_GAPS_KEY, kept + _GAP.pack(*gap), db=tables["machine"])
+    stored_gaps = txn.get(_GAPS_KEY, db=tables["machine"]) or b""
+    recent_gaps = stored_gaps[-(limits.SET_BACKS - 1) * _GAP.size :]
+    txn.put(_GAPS_KEY, recent_gaps + _GAP.pack(*gap), db=tables["machine"])
     return gap.next_log_index
 
 
 def gaps(store: TableStore, txn: Txn) -> list[Gap]:
-    known = txn.get(_GAPS_KEY, b"", store.tables["machine"])
-    return [Gap(*numbers) for numbers in _GAP.iter_unpack(known)]
+    stored_gaps = txn.get(_GAPS_KEY, b"", store.tables["machine"])
+    return [Gap(*numbers) for numbers in _GAP.iter_unpack(stored_gaps)]
 
 
 def revision_after_loss(store: TableStore, txn: Txn, revision: int) -> int:
-    """If the change of this revision was lost, the first revision after the gap; else 0."""
+    """Return the first revision after the gap if `revision` was lost in a rollback, otherwise 0."""
     after = (gap.next_revision for gap in gaps(store, txn) if gap.revision < revision < gap.next_revision)
     return next(after, 0)
 

@@ -1,1 +1,1 @@
-"""Signed packets by public key."""
+"""The replicated table of signed pkarr packets, indexed by public key."""

@@ -1,15 +1,15 @@
-"""The admission list: every evictable key with the source that added it, in the order of arrival.
+"""The admission list, which records every evictable key and the source that added it, in order of arrival.
 
-Its rows are at the end of the table `packets_by_age`::
+The rows are stored at the end of the table `packets_by_age`::
 
     0xff ‖ admission number u64 → source (6) ‖ public key (32)
 
-A new key appends one row, so the keys of one transaction share a page. The key's record holds the admission
-number, which lets the row be removed with the record. Later packets of the key leave the row as it is:
-otherwise anyone could replay another user's packet and have it counted for a flood.
+Each new key appends one row, so the keys of one transaction share a page. The key's record contains the
+admission number, so the row can be removed along with the record. Later packets for the same key don't update
+the row. Otherwise an attacker could replay another user's packet and get that key counted as part of a flood.
 
-A key without a row is never evicted. That applies to keys added below level 6, and to those that an operator
-has deleted.
+A key without a row is never evicted. This applies to keys that were added below feature level 6, and to keys
+that an operator has deleted.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from aspen.state.store.environment import StoreReader
 NOT_EVICTABLE: Final = 0
 """The admission number of a key without a row."""
 UNKNOWN_SOURCE: Final = bytes(PKARR_SOURCE_BYTES)
-"""The source of keys that no client has added, such as those found in the DHT."""
+"""The source of keys that weren't added by a client, such as keys found in the DHT."""
 _TABLE: Final = "packets_by_age"
 _PREFIX: Final = b"\xff"
 _ROW_KEY: Final = struct.Struct(">cQ")
 
 
 def admit(context: ApplyContext, public_key: bytes) -> int:
-    """Append a new key to the list, if the command has sources. Returns its admission number."""
+    """Append a new key to the list, if the command tracks sources, and return its admission number."""
     sources = context.packet_sources
     if sources is None:
         return NOT_EVICTABLE
@@ -57,12 +57,12 @@ def forget_admission(context: ApplyContext, number: int) -> None:
 
 class LmdbAdmissions(StoreReader):
     def pages(self, size: int) -> Iterator[list[bytes]]:
-        """The values of all rows, oldest first. Each page of `size` rows is read in its own transaction."""
+        """Yield the values of all rows, oldest first, in pages of `size` with one transaction per page."""
         start = _PREFIX
         while True:
             with self._store.read() as txn:
                 cursor = txn.cursor(db=self._store.tables[_TABLE])
-                # The list ends where the table does.
+                # The admission rows are the last rows in the table, so no end check is needed.
                 pairs = list(islice(cursor.iternext(), size)) if cursor.set_range(start) else []
             if not pairs:
                 return

@@ -10,70 +10,71 @@ from aspen.errors import CommandError
 from aspen.limits.format import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH, PKARR_SOURCE_BYTES
 
 _KEY_BYTES = 32
+_MESSAGE_START = 72
+"""The offset of the DNS message in a payload, after the signature and the timestamp."""
 
 
 class PacketPut(msgspec.Struct, frozen=True, tag=1, array_like=True, forbid_unknown_fields=True):
-    """Store a verified pkarr packet, unless a more recent one is stored when the command is applied.
+    """Store a verified pkarr packet, unless a more recent one is already stored.
 
     A packet without answers unpublishes its key and is stored as a tombstone.
     """
 
     public_key: bytes
     payload: bytes
-    """Relay payload: signature (64) ‖ timestamp u64 BE µs (8) ‖ DNS message."""
+    """The pkarr relay payload: signature (64) ‖ timestamp u64 BE µs (8) ‖ DNS message."""
     unless_after_us: int | None = None
-    """Compare and swap: only if no packet with a higher timestamp than this is stored."""
+    """A precondition: the packet is stored only if the stored packet's timestamp is at most this."""
 
 
 class PacketDelete(msgspec.Struct, frozen=True, tag=10, array_like=True, forbid_unknown_fields=True):
     """Delete a key's packet on behalf of an operator.
 
-    Its tombstone keeps the same and older packets from being published again.
+    The packet is replaced by a tombstone, which prevents it and older packets from being published again.
     """
 
     public_key: bytes
 
 
 class PacketsExpire(msgspec.Struct, frozen=True, tag=11, array_like=True, forbid_unknown_fields=True):
-    """Remove packets and tombstones that were last published before these times when this is applied, the
-    oldest first."""
+    """Remove the packets and tombstones that were last published before these times, oldest first."""
 
     packets_before_ms: int
     tombstones_before_ms: int
     limit: int = PKARR_EXPIRE_BATCH
-    """The highest number of both together."""
+    """The maximum number of packets and tombstones to remove in total."""
 
 
 class PacketReplace(msgspec.Struct, frozen=True, tag=12, array_like=True, forbid_unknown_fields=True):
-    """Compare and swap: a `PacketPut` that replaces one particular packet. Level 2."""
+    """A compare-and-swap version of `PacketPut` that replaces one specific packet. Feature level 2."""
 
     public_key: bytes
     payload: bytes
     replaced: bytes = b""
-    """The signature of the packet that must be stored; empty if there must be none, or a deleted one."""
+    """The signature of the expected packet. If empty, the key must have no packet or a deleted one."""
 
 
 class PacketsPut(msgspec.Struct, frozen=True, tag=13, array_like=True, forbid_unknown_fields=True):
-    """Several `PacketPut`s that have arrived together, in order. Level 4."""
+    """A batch of `PacketPut` commands, applied in order. Feature level 4."""
 
     packets: tuple[tuple[bytes, bytes], ...]
-    """Public key and payload of each."""
+    """The (public key, payload) of each packet."""
 
 
 PutCommand = PacketPut | PacketReplace | PacketsPut
 
 
 class PacketsFrom(msgspec.Struct, frozen=True, tag=67, array_like=True, forbid_unknown_fields=True):
-    """Apply `put`, and make the keys that it adds evictable (`aspen.state.packets.admissions`). Level 6."""
+    """Apply `put`, and make the keys that it adds evictable (see `admissions`). Feature level 6."""
 
     put: PutCommand
     sources: tuple[bytes, ...] = ()
-    """An opaque tag for the sender of each packet. Renewals have none: they add a key only if it was removed
-    while they were under way, and it then gets the unknown source."""
+    """An opaque tag for the sender of each packet. Renewals carry no tags. A renewal adds a key only if the
+    key was removed while the renewal was in flight, and the key then gets `UNKNOWN_SOURCE`."""
 
 
 class PacketsEvict(msgspec.Struct, frozen=True, tag=68, array_like=True, forbid_unknown_fields=True):
-    """Remove the packets and tombstones of those of these keys that are evictable. Level 6."""
+    """Remove the packets and tombstones of these keys, skipping non-evictable keys. Feature level 6."""
 
     public_keys: tuple[bytes, ...]
 
@@ -82,25 +83,25 @@ PacketCommand = PutCommand | PacketDelete | PacketsExpire | PacketsFrom | Packet
 
 
 def keys_of(put: PutCommand) -> list[bytes]:
-    """The public key of each packet, in order."""
+    """Return the public key of each packet, in order."""
     if isinstance(put, PacketsPut):
         return [public_key for public_key, _ in put.packets]
     return [put.public_key]
 
 
 class PacketOutcome(IntEnum):
-    """Of a `PacketPut`, `PacketReplace` or `PacketDelete`."""
+    """The outcome of a `PacketPut`, `PacketReplace` or `PacketDelete`."""
 
     STORED = 1
     IDENTICAL = 2
-    """The same packet was stored already; its time of publication was updated."""
+    """The same packet was already stored. Its publication time was updated."""
     OLDER = 3
-    """A more recent packet, or the tombstone of one, is stored; nothing changed."""
+    """A more recent packet or its tombstone is stored. Nothing changed."""
     DELETED = 4
     ABSENT = 5
     """There was nothing to delete."""
     MODIFIED = 6
-    """The condition doesn't hold; nothing changed."""
+    """The precondition failed. Nothing changed."""
 
 
 class PacketResult(msgspec.Struct, frozen=True):
@@ -111,13 +112,13 @@ class PacketResult(msgspec.Struct, frozen=True):
 
 class PacketsResult(msgspec.Struct, frozen=True):
     results: tuple[PacketResult, ...]
-    """Of each `PacketPut`."""
+    """The result for each packet in the batch."""
 
 
 class ExpireResult(msgspec.Struct, frozen=True):
     removed: int
     more: bool
-    """Whether the limit was reached."""
+    """True if the limit was reached, so there may be more to remove."""
 
 
 class EvictResult(msgspec.Struct, frozen=True):
@@ -128,34 +129,34 @@ PacketCommandResult = PacketResult | PacketsResult | ExpireResult | EvictResult
 
 
 def validate_packet_command(command: PacketCommand) -> None:
-    """Raises `CommandError`."""
+    """Check a command against the limits. Raises `CommandError`."""
     match command:
         case PacketPut() | PacketReplace():
             _check_packet(command.public_key, command.payload)
         case PacketsPut():
             if not 1 <= len(command.packets) <= PKARR_PUT_BATCH:
-                raise CommandError(f"1 to {PKARR_PUT_BATCH} packets are stored together")
+                raise CommandError(f"a batch must contain 1 to {PKARR_PUT_BATCH} packets")
             for public_key, payload in command.packets:
                 _check_packet(public_key, payload)
         case PacketDelete():
             if len(command.public_key) != _KEY_BYTES:
-                raise CommandError("a public key is 32 bytes")
+                raise CommandError("a public key must be 32 bytes")
         case PacketsExpire():
             if not 1 <= command.limit <= PKARR_EXPIRE_BATCH:
-                raise CommandError(f"1 to {PKARR_EXPIRE_BATCH} packets expire at a time")
+                raise CommandError(f"the expiry limit must be 1 to {PKARR_EXPIRE_BATCH} packets")
         case PacketsFrom():
             validate_packet_command(command.put)
             if command.sources and len(command.sources) != len(keys_of(command.put)):
-                raise CommandError("either every packet has a source, or none")
+                raise CommandError("either all packets or none must have a source")
             if any(len(source) != PKARR_SOURCE_BYTES for source in command.sources):
-                raise CommandError(f"a source is {PKARR_SOURCE_BYTES} bytes")
+                raise CommandError(f"a source must be {PKARR_SOURCE_BYTES} bytes")
         case PacketsEvict():
             if not 1 <= len(command.public_keys) <= PKARR_EXPIRE_BATCH:
-                raise CommandError(f"1 to {PKARR_EXPIRE_BATCH} packets are evicted at a time")
+                raise CommandError(f"an eviction must name 1 to {PKARR_EXPIRE_BATCH} keys")
             if any(len(public_key) != _KEY_BYTES for public_key in command.public_keys):
-                raise CommandError("a public key is 32 bytes")
+                raise CommandError("a public key must be 32 bytes")
 
 
 def _check_packet(public_key: bytes, payload: bytes) -> None:
-    if len(public_key) != _KEY_BYTES or not 72 < len(payload) <= PKARR_PAYLOAD_BYTES:
+    if len(public_key) != _KEY_BYTES or not _MESSAGE_START < len(payload) <= PKARR_PAYLOAD_BYTES:
         raise CommandError("a packet needs a 32-byte key and a payload within bounds")

@@ -1,12 +1,11 @@
-"""The table of recent changes of packets, for watchers. Each log entry that changes packets has a row::
+"""The table of recent packet changes, for watchers. It has one row per log entry that changed packets::
 
     log index u64 → kind u8 ‖ signer's timestamp µs u64 ‖ public keys (32 each)
 
-If an entry has made several changes, their rows follow each other in one value, after an octet 0. Each then
-has one key.
+If an entry made several changes, the value is a zero byte followed by the changes, each with exactly one key.
 
-The table is part of the replicated state, so a watcher can continue at another member with the same index. It
-has the latest `PKARR_EVENTS` rows; when it is full, each new one replaces the oldest.
+The table is part of the replicated state, so a watcher can resume at the same index on another member. It
+retains the latest `PKARR_EVENTS` rows. Once it is full, each new row evicts the oldest.
 """
 
 from __future__ import annotations
@@ -31,21 +30,21 @@ _SEVERAL: Final = b"\0"
 class PacketEventKind(IntEnum):
     STORED = 1
     UNPUBLISHED = 2
-    """By the key's owner, with a packet without answers."""
+    """The key's owner published a packet without answers."""
     DELETED = 3
-    """By an operator."""
+    """An operator deleted the packet."""
     EXPIRED = 4
     EVICTED = 5
-    """By the leader, because the store exceeded its capacity."""
+    """The leader removed the packet because the store exceeded its capacity."""
 
 
 class PacketEvent(NamedTuple):
-    """A change. Only `EXPIRED` and `EVICTED` concern several packets."""
+    """One change. Only `EXPIRED` and `EVICTED` events can have several keys."""
 
     log_index: int
     kind: PacketEventKind
     timestamp_us: int
-    """The signer's; 0 if several."""
+    """The signer's timestamp, or 0 for `EXPIRED` and `EVICTED`."""
     keys: tuple[bytes, ...]
 
 
@@ -59,10 +58,11 @@ def event_row(kind: PacketEventKind, timestamp_us: int, *keys: bytes) -> bytes:
 
 
 def append_events(context: ApplyContext, rows: Sequence[bytes]) -> None:
-    """Note the changes of the command that is being applied."""
+    """Record the changes of the command that is being applied."""
     if not rows:
         return
-    txn, table = context.txn, context.store.tables["packet_events"]
+    txn = context.txn
+    table = context.store.tables["packet_events"]
     value = rows[0] if len(rows) == 1 else _SEVERAL + b"".join(rows)
     txn.put(_INDEX.pack(context.index), value, db=table)
     if txn.stat(table)["entries"] > PKARR_EVENTS:
@@ -73,9 +73,9 @@ def append_events(context: ApplyContext, rows: Sequence[bytes]) -> None:
 
 class LmdbPacketEvents(StoreReader):
     def page(self, from_index: int, limit: int) -> EventPage | None:
-        """Up to `limit` events from a log index on, and then the rest of the last entry's.
+        """Return up to `limit` events from `from_index` on, plus any remaining events of the last entry.
 
-        None if some of them may have been deleted.
+        Return None if some of the requested events may no longer be in the table.
         """
         store = self._store
         with store.read() as txn:
@@ -85,24 +85,27 @@ class LmdbPacketEvents(StoreReader):
             cursor = txn.cursor(db=table)
             if not cursor.first():
                 return EventPage((), False)
-            full = txn.stat(table)["entries"] >= PKARR_EVENTS
-            if full and from_index < _INDEX.unpack(cursor.key())[0]:
+            is_full = txn.stat(table)["entries"] >= PKARR_EVENTS
+            if is_full and from_index < _INDEX.unpack(cursor.key())[0]:
                 return None
             events: list[PacketEvent] = []
-            there = cursor.set_range(_INDEX.pack(from_index))
-            while there and len(events) < limit:
+            has_more = cursor.set_range(_INDEX.pack(from_index))
+            while has_more and len(events) < limit:
                 events += _decode(*cursor.item())
-                there = cursor.next()
-        return EventPage(tuple(events), there)
+                has_more = cursor.next()
+        return EventPage(tuple(events), has_more)
 
 
 def _decode(key: bytes, value: bytes) -> Iterator[PacketEvent]:
     (index,) = _INDEX.unpack(key)
-    several = value.startswith(_SEVERAL)
-    step = _ROW_BYTES if several else len(value)
-    for start in range(several, len(value), step):
+    if value.startswith(_SEVERAL):
+        first = len(_SEVERAL)
+        row_bytes = _ROW_BYTES
+    else:
+        first = 0
+        row_bytes = len(value)
+    for start in range(first, len(value), row_bytes):
         kind, timestamp_us = _HEAD.unpack_from(value, start)
-        keys = range(start + _HEAD.size, start + step, _KEY_BYTES)
-        yield PacketEvent(
-            index, PacketEventKind(kind), timestamp_us, tuple(value[at : at + _KEY_BYTES] for at in keys)
-        )
+        key_offsets = range(start + _HEAD.size, start + row_bytes, _KEY_BYTES)
+        keys = tuple(value[offset : offset + _KEY_BYTES] for offset in key_offsets)
+        yield PacketEvent(index, PacketEventKind(kind), timestamp_us, keys)

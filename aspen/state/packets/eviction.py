@@ -1,6 +1,7 @@
-"""Applies the commands that record who added a key, and that evict keys.
+"""Applies the commands that record the source of a key and that evict keys.
 
-The leader chooses the keys (`aspen.pkarr.eviction`), so the policy is no part of the format.
+The leader chooses which keys to evict (`aspen.pkarr.eviction`), so the eviction policy isn't part of the
+replicated format.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Finds stored packets that are older than the TTL of their records. Their owners may have published more
-recent ones elsewhere, so when one is served, the DHT is asked in the background, at most once per TTL.
+"""Detects stored packets that are older than the TTL of their records.
+
+The owner may have published a more recent packet elsewhere. When such a packet is served, the node therefore
+queries the DHT in the background, at most once per TTL.
 """
 
 from __future__ import annotations
@@ -14,18 +16,18 @@ _MESSAGE_START = 72
 
 
 class OverduePackets:
-    """Remembers when keys were last reported."""
+    """Decides when to refresh a stored packet from the DHT, and rate-limits the refreshes per key."""
 
     def __init__(self, packets: LmdbPackets, wall_ms: Callable[[], int]) -> None:
         self._packets = packets
         self._wall_ms = wall_ms
         self._next_ms: dict[bytes, int] = {}
-        """Key → the earliest time at which its packet is due."""
+        """The earliest time at which each key is due for a refresh."""
 
     def is_due(self, public_key: bytes) -> bool:
-        """Whether to look for a more recent packet now. Then the next time is a TTL later."""
+        """Return True if the key should be refreshed now. If so, it won't be due again for one TTL."""
         now_ms = self._wall_ms()
-        # A longer wait was set before the clock went back.
+        # A wait beyond the maximum means that the clock has gone backwards, so ignore it.
         if 0 < self._next_ms.get(public_key, 0) - now_ms <= PKARR_CACHE_MAX_MS:
             return False
         stored = self._packets.get(public_key)

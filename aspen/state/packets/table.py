@@ -1,16 +1,17 @@
-"""The table of signed packets by public key.
+"""The table of signed packets, indexed by public key.
 
-A value has the payload and the DNS answers prepared from it, so that a query needs one read and no parsing::
+Each value contains the payload together with the DNS answers precomputed from it, so that a query needs one
+read and no parsing::
 
     timestamp µs u64 ‖ received_at ms u64 ‖ flags u8 ‖ length of answers u16 ‖ answers ‖ payload
 
-The value of an evictable key ends with its admission number u64 (`aspen.state.packets.admissions`).
+For an evictable key, the value ends with its admission number u64 (`aspen.state.packets.admissions`).
 
-The most recent packet wins (the higher timestamp, then the larger message). This is decided when the command
-is applied, in the order of the log, so that all members decide alike.
+The most recent packet wins: the one with the higher timestamp, or on a tie, the bytewise greater message.
+This is decided when the command is applied, in log order, so all members reach the same decision.
 
-The stored value may lack the latest renewal of its packet (`aspen.state.store.renewals`). Only the fast path
-of DNS reads it directly; everything else goes through `store.renewals`.
+The stored value may not include the packet's latest renewal (`aspen.state.store.renewals`). Only the DNS fast
+path reads it directly. All other code goes through `store.renewals`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from aspen.state.store.environment import TableStore, pairs_under
 from aspen.state.store.renewals.writer import PacketWriter
 
 _HEADER: Final = struct.Struct(">QQBH")
-# Its places, for the one reader that is asked for every DNS query.
+# The offsets of the header's fields, for the reader on the DNS fast path.
 _RECEIVED_AT: Final = 8
 _FLAGS_AT: Final = 16
 _LENGTH_AT: Final = 17
@@ -53,19 +54,24 @@ assert _HEADER.size == _ANSWERS_AT
 _AGE_KEY: Final = struct.Struct(">BQ32s")
 _LIVE: Final = 0
 _DEAD: Final = 1
-"""A tombstone, in the age table."""
+"""The first byte of a tombstone's key in `packets_by_age`. Live packets have `_LIVE`."""
 _TOMBSTONE: Final = 1
 _EVICTABLE: Final = 2
 _ADMISSION_BYTES: Final = 8
 _KEY_BYTES: Final = 32
 _SIGNATURE_BYTES: Final = 64
 _MESSAGE_START: Final = 72
+_ANSWER_COUNT_AT: Final = 78
+"""The offset in a payload of the DNS header's ANCOUNT field."""
 _ABOVE_ALL: Final = b"\xff" * (PKARR_PACKET_BYTES + 1)
 
 
 class PacketRecord(NamedTuple):
-    """A stored packet or tombstone. `payload` is signature (64) ‖ timestamp u64 BE µs (8) ‖ DNS message; it
-    is empty if an operator deleted the packet."""
+    """A stored packet or tombstone.
+
+    `payload` is signature (64) ‖ timestamp u64 BE µs (8) ‖ DNS message. It is empty if an operator deleted
+    the packet.
+    """
 
     public_key: bytes
     timestamp_us: int
@@ -78,15 +84,16 @@ class PacketRecord(NamedTuple):
 
     @property
     def order(self) -> bytes:
-        """A packet is more recent than this one if its timestamp ‖ message is larger."""
+        """The sort key for recency, timestamp ‖ message. A more recent packet has a greater key."""
         if self.payload:
             return self.payload[_SIGNATURE_BYTES:]
-        return self.timestamp_us.to_bytes(8, "big") + _ABOVE_ALL  # above any packet of that time
+        # The tombstone of a deleted packet outranks every packet with the same timestamp.
+        return self.timestamp_us.to_bytes(8, "big") + _ABOVE_ALL
 
 
 def unpublishes(payload: bytes) -> bool:
-    """Whether the packet's DNS message has no answers."""
-    return not (payload[_MESSAGE_START + 6] | payload[_MESSAGE_START + 7])
+    """Return True if the packet's DNS message has no answers."""
+    return not (payload[_ANSWER_COUNT_AT] | payload[_ANSWER_COUNT_AT + 1])
 
 
 def decode_record(public_key: bytes, value: bytes) -> PacketRecord:
@@ -118,7 +125,7 @@ def _writer(context: ApplyContext) -> PacketWriter:
 
 
 def read_record(context: ApplyContext, public_key: bytes) -> PacketRecord | None:
-    """The packet or tombstone that is stored under a key."""
+    """Return the packet or tombstone that is stored under a key, if any."""
     value = _writer(context).get(public_key)
     return None if value is None else decode_record(public_key, value)
 
@@ -134,41 +141,45 @@ def _replace_record(context: ApplyContext, old: PacketRecord, new: PacketRecord)
 
 
 def apply_packet_put(context: ApplyContext, command: PacketPut) -> PacketResult:
-    """Store a packet unless a more recent one is stored. If it is the same one, only its time of publication
-    is updated."""
+    """Store a packet unless a more recent one is stored. An identical packet only renews its receive time."""
     result, event = _put(context, command)
     append_events(context, event)
     return result
 
 
 def apply_packets_put(context: ApplyContext, command: PacketsPut) -> PacketsResult:
-    done = [_put(context, PacketPut(public_key, payload)) for public_key, payload in command.packets]
-    append_events(context, [row for _, event in done for row in event])
-    return PacketsResult(tuple([result for result, _ in done]))
+    puts = [_put(context, PacketPut(public_key, payload)) for public_key, payload in command.packets]
+    append_events(context, [row for _, event in puts for row in event])
+    return PacketsResult(tuple([result for result, _ in puts]))
 
 
 def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Sequence[bytes]]:
-    """Returns the row of the change, too, if there is one."""
+    """Store one packet. Return the result, and the event row if the packet changed."""
     writer = _writer(context)
-    key, payload = command.public_key, command.payload
+    key = command.public_key
+    payload = command.payload
     message = payload[_MESSAGE_START:]
     timestamp_us = int.from_bytes(payload[_SIGNATURE_BYTES:_MESSAGE_START], "big")
     tombstone = unpublishes(payload)
-    outcome, answers = PacketOutcome.STORED, b"" if tombstone else None
+    outcome = PacketOutcome.STORED
+    answers = b"" if tombstone else None
     stored = writer.get(key)
     if stored is not None:
         old = decode_record(key, stored)
-        new_order, old_order = payload[_SIGNATURE_BYTES:], old.order
+        new_order = payload[_SIGNATURE_BYTES:]
+        old_order = old.order
         limit_us = command.unless_after_us
-        # If this packet is already stored, it was published before, and its condition held then.
+        # If this very packet is stored, the request is a retry, and its precondition held the first time.
         if limit_us is not None and old.timestamp_us > limit_us and new_order != old_order:
             return PacketResult(PacketOutcome.MODIFIED, old.timestamp_us), ()
         if new_order < old_order:
             return PacketResult(PacketOutcome.OLDER, old.timestamp_us), ()
         if new_order == old_order:
-            outcome, answers, payload = PacketOutcome.IDENTICAL, old.answers, old.payload
+            outcome = PacketOutcome.IDENTICAL
+            answers = old.answers
+            payload = old.payload
         elif message == old.payload[_MESSAGE_START:]:
-            answers = old.answers  # They depend only on the key and the message.
+            answers = old.answers  # The answers depend only on the key and the message.
         admission = old.admission
     else:
         admission = admit(context, key)
@@ -190,13 +201,14 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
 
 
 def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> PacketResult:
-    """Apply a `PacketPut` if the packet to be replaced is the one that is stored."""
-    key, payload = command.public_key, command.payload
+    """Store the packet only if the currently stored packet is the expected one."""
+    key = command.public_key
+    payload = command.payload
     stored = read_record(context, key)
     if stored is not None:
-        # If this packet is already stored, it was published before, and its condition held then.
-        is_there = stored.payload[_SIGNATURE_BYTES:] == payload[_SIGNATURE_BYTES:]
-        if stored.payload[:_SIGNATURE_BYTES] != command.replaced and not is_there:
+        # If this very packet is stored, the request is a retry, and its precondition held the first time.
+        is_already_stored = stored.payload[_SIGNATURE_BYTES:] == payload[_SIGNATURE_BYTES:]
+        if stored.payload[:_SIGNATURE_BYTES] != command.replaced and not is_already_stored:
             return PacketResult(PacketOutcome.MODIFIED, stored.timestamp_us)
     elif command.replaced:
         return PacketResult(PacketOutcome.MODIFIED, 0)
@@ -204,7 +216,7 @@ def apply_packet_replace(context: ApplyContext, command: PacketReplace) -> Packe
 
 
 def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketResult:
-    """Replace a packet by a tombstone without payload."""
+    """Replace a packet with a tombstone that has no payload."""
     key = command.public_key
     old = read_record(context, key)
     if old is None:
@@ -221,7 +233,7 @@ def apply_packet_delete(context: ApplyContext, command: PacketDelete) -> PacketR
 
 
 def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> ExpireResult:
-    """Remove what was last published before the times given, the oldest first, up to the limit."""
+    """Remove the packets and tombstones that are older than the command's cutoffs, up to its limit."""
     expired: list[bytes] = []
     removed = 0
     for kind, before_ms in ((_LIVE, command.packets_before_ms), (_DEAD, command.tombstones_before_ms)):
@@ -239,7 +251,7 @@ def apply_packets_expire(context: ApplyContext, command: PacketsExpire) -> Expir
 
 
 def clamp_packet_times(context: ApplyContext, limit: int) -> int:
-    """Move up to `limit` publication times that lie in the future back to now. Returns their number."""
+    """Clamp up to `limit` future publication times to the current time, and return how many."""
     start = _first_age_key(_LIVE, context.time_ms + 1)
     future = _records_by_age(context, start, _first_age_key(_DEAD, 0), limit)
     for record in future:
@@ -248,7 +260,7 @@ def clamp_packet_times(context: ApplyContext, limit: int) -> int:
 
 
 def _records_by_age(context: ApplyContext, start: bytes, end: bytes, limit: int) -> list[PacketRecord]:
-    """Up to `limit` records whose age entries lie from `start` up to `end`, oldest first."""
+    """Return up to `limit` records whose age entries are in [start, end), oldest first."""
     records: list[PacketRecord] = []
     for age_key in _writer(context).find_ages(start, end, limit):
         record = read_record(context, age_key[-_KEY_BYTES:])
@@ -263,8 +275,11 @@ def _first_age_key(kind: int, time_ms: int) -> bytes:
 
 
 def _age_key(record: PacketRecord) -> bytes:
-    """A tombstone's age is counted from its timestamp if that is later, because it must exist for as long as
-    packets older than it may be published."""
+    """Return a record's key in `packets_by_age`.
+
+    A tombstone's age counts from its packet's timestamp if that is later than its receive time, because the
+    tombstone must outlive the period in which older packets could be published.
+    """
     if not record.tombstone:
         return _AGE_KEY.pack(_LIVE, record.received_at_ms, record.public_key)
     since_ms = max(record.received_at_ms, record.timestamp_us // 1_000)
@@ -272,22 +287,22 @@ def _age_key(record: PacketRecord) -> bytes:
 
 
 class PacketClock(NamedTuple):
-    """The times by which a node judges the age of packets (`aspen.cluster.clock`)."""
+    """The clock functions that a node uses to determine the age of packets (`aspen.cluster.clock`)."""
 
     wall_ms: Callable[[], int]
     cutoff_ms: Callable[[], int]
-    """Packets that were last published before this time have outlived their retention."""
+    """Returns the time before which a packet must have been last published to count as expired."""
 
 
 class PacketLife(NamedTuple):
-    """How long a packet is served after its last publication. The leader removes it later."""
+    """The policy for how long a packet is served after its last publication. The leader removes it later."""
 
     retention_ms: int = PKARR_RETENTION_MS
     strict_ttl: bool = False
     """Serve each record only for its own TTL, as a resolver's cache would."""
 
     def is_over(self, record: PacketRecord, clock: PacketClock) -> bool:
-        """Whether none of the packet's records is served any more."""
+        """Return True if all of the packet's records have expired."""
         if record.received_at_ms < clock.cutoff_ms():
             return True
         if not self.strict_ttl:
@@ -296,7 +311,7 @@ class PacketLife(NamedTuple):
         return clock.wall_ms() - record.received_at_ms > 1_000 * longest_ttl_s
 
     def renew_ms(self, record: PacketRecord) -> int:
-        """If a packet is published again within this time, it needs no log entry to renew its life."""
+        """Return the time within which republishing the same packet needs no log entry to renew it."""
         life_ms = self.retention_ms
         if self.strict_ttl:
             life_ms = min(life_ms, 1_000 * min(answer_ttls(record.payload[_MESSAGE_START:]), default=0))
@@ -304,14 +319,15 @@ class PacketLife(NamedTuple):
 
 
 def cache_ms(message: bytes) -> int:
-    """How long a resolver may cache a packet: the lowest TTL of its answers, within bounds."""
-    return min(max(PKARR_CACHE_MIN_MS, 1_000 * min(answer_ttls(message), default=0)), PKARR_CACHE_MAX_MS)
+    """Return how long a resolver may cache a packet: the lowest TTL of its answers, clamped to a range."""
+    shortest_ttl_ms = 1_000 * min(answer_ttls(message), default=0)
+    return min(max(PKARR_CACHE_MIN_MS, shortest_ttl_ms), PKARR_CACHE_MAX_MS)
 
 
 def answer_ttls(message: bytes) -> Iterator[int]:
-    """The TTLs of a DNS message's answers, in seconds."""
+    """Yield the TTLs of a DNS message's answers, in seconds."""
     for record in read_records(message):
-        yield 0 if record.ttl >> 31 else record.ttl  # RFC 2181 §8
+        yield 0 if record.ttl >> 31 else record.ttl  # A TTL with the top bit set counts as 0 (RFC 2181 §8).
 
 
 class LmdbPackets:
@@ -321,48 +337,47 @@ class LmdbPackets:
         self._store = store
 
     def get(self, public_key: bytes) -> PacketRecord | None:
-        """The packet stored under a key, even if it has expired or is a tombstone."""
+        """Return the record for a key, even if it has expired or is a tombstone."""
         return _current_record(self._store, public_key)
 
     def payloads(self, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """(public key, payload) of at most `limit` packets under keys after `after` (`b""`: from the first).
+        """Return (public key, payload) for up to `limit` packets whose keys sort after `after`.
 
-        Tombstones are left out. Fewer than `limit` mean that there are no more.
+        Pass `b""` to start at the first key. Tombstones are skipped. A short result means there are no more.
         """
-        found: list[tuple[bytes, bytes]] = []
+        payloads: list[tuple[bytes, bytes]] = []
         start = after + b"\0" if after else b""
         with self._store.renewals.read() as view:
             # mypyc would turn a generator expression into a list of the whole table.
             for key, value in pairs_under(view.txn, self._store.packets_table, start=start):
-                if len(found) == limit:
+                if len(payloads) == limit:
                     break
                 record = decode_record(key, view.renewed(key, value))
                 if not record.tombstone:
-                    found.append((key, record.payload))
-        return found
+                    payloads.append((key, record.payload))
+        return payloads
 
     def count(self) -> int:
-        """Packets and tombstones."""
+        """Return the number of packets, including tombstones."""
         return self.usage().packets
 
     def usage(self) -> PacketUsage:
-        """The number of packets, tombstones included, and their size on disk."""
+        """Return the number of packets, including tombstones, and their size on disk."""
         with self._store.read() as txn:
             stat = txn.stat(self._store.packets_table)
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return PacketUsage(int(stat["entries"]), int(pages * stat["psize"]))
 
     def due(self, packets_before_ms: int, tombstones_before_ms: int) -> bool:
-        """Whether a `PacketsExpire` with these times would remove anything, if only stale age entries.
+        """Return True if a `PacketsExpire` with these cutoffs would remove anything.
 
-        Skipping those here could take long, and would have to be repeated at every check.
+        Stale age entries count too, because skipping them could be slow and would be repeated at every check.
         """
         with self._store.read() as txn:
             cursor = txn.cursor(db=self._store.tables["packets_by_age"])
             for kind, before_ms in ((_LIVE, packets_before_ms), (_DEAD, tombstones_before_ms)):
-                if cursor.set_range(_first_age_key(kind, 0)) and cursor.key() < _first_age_key(
-                    kind, before_ms
-                ):
+                has_entry = cursor.set_range(_first_age_key(kind, 0))
+                if has_entry and cursor.key() < _first_age_key(kind, before_ms):
                     return True
         return False
 
@@ -373,7 +388,7 @@ def _current_record(store: TableStore, public_key: bytes) -> PacketRecord | None
 
 
 def _unexpired_record(store: TableStore, public_key: bytes, cutoff_ms: int) -> PacketRecord | None:
-    """The key's packet with its latest renewal, unless it is a tombstone or older than the cutoff."""
+    """Return the key's packet with its latest renewal, or None if it is a tombstone or has expired."""
     record = _current_record(store, public_key)
     if record is None or record.tombstone or record.received_at_ms < cutoff_ms:
         return None
@@ -381,7 +396,7 @@ def _unexpired_record(store: TableStore, public_key: bytes, cutoff_ms: int) -> P
 
 
 def _answers_if_renewed(store: TableStore, public_key: bytes, cutoff_ms: int) -> bytes | None:
-    """The slow path of DNS, for a packet that has expired unless it has a pending renewal."""
+    """Check the renewal journal for a packet whose stored time has expired. This is the DNS slow path."""
     record = _unexpired_record(store, public_key, cutoff_ms)
     return None if record is None else record.answers
 
@@ -392,7 +407,7 @@ class PacketUsage(NamedTuple):
 
 
 class LmdbRecords:
-    """Prepared DNS answers by key (a `cluster_records.PacketSource`), except those of expired packets."""
+    """Reads the precomputed DNS answers of unexpired packets (implements `cluster_records.PacketSource`)."""
 
     def __init__(self, store: TableStore, clock: PacketClock, *, strict_ttl: bool) -> None:
         self._store = store
@@ -401,7 +416,7 @@ class LmdbRecords:
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         store = self._store
-        # The transaction ends here, with its last reference. `with` would take half as long again.
+        # The transaction ends when its last reference is dropped. A `with` block would be 50% slower.
         value = store.environment.begin().get(public_key, db=store.packets_table)
         if value is None:
             return None
@@ -417,7 +432,7 @@ class LmdbRecords:
         return answers
 
     def _strict_answers(self, stored: PacketRecord, cutoff_ms: int) -> bytes | None:
-        """A pending renewal matters only if a record has expired by the stored time."""
+        """Return the unexpired answers. The journal is read only if a TTL has expired by the stored time."""
         now_ms = self._clock.wall_ms()
         shortest_ttl_ms = 1_000 * min(answer_ttls(stored.payload[_MESSAGE_START:]))
         if stored.received_at_ms >= max(cutoff_ms, now_ms - shortest_ttl_ms):
@@ -427,17 +442,17 @@ class LmdbRecords:
 
 
 class SnapshotRecords:
-    """The same for a hundred thousand reads per second: many reads share one transaction and one time.
+    """A faster `LmdbRecords` for high query rates, in which many reads share one transaction and one cutoff.
 
-    Both are taken at the first read after a `release`. The transaction keeps LMDB from reusing pages, so the
-    caller must release it whenever data has changed, and every second. Strict TTLs need the current time, and
-    therefore `LmdbRecords`.
+    Both are acquired on the first read after a `release`. The transaction prevents LMDB from reusing pages,
+    so the caller must call `release` whenever the data has changed, and at least once per second. Strict TTLs
+    need the current time, so they require `LmdbRecords`.
     """
 
     def __init__(self, store: TableStore, clock: PacketClock) -> None:
         self._store = store
         self._clock = clock
-        self._oldest = b""
+        self._cutoff = b""
         self._get: Callable[[bytes], bytes | None] = self._begin
 
     def release(self) -> None:
@@ -448,21 +463,21 @@ class SnapshotRecords:
         value = self._get(public_key)
         if value is None:
             return None
-        if value[_RECEIVED_AT:_FLAGS_AT] < self._oldest:
-            return _answers_if_renewed(self._store, public_key, int.from_bytes(self._oldest, "big"))
+        if value[_RECEIVED_AT:_FLAGS_AT] < self._cutoff:
+            return _answers_if_renewed(self._store, public_key, int.from_bytes(self._cutoff, "big"))
         # A tombstone has no answers.
         end = _ANSWERS_AT + (value[_LENGTH_AT] << 8 | value[_LENGTH_AT + 1])
         return value[_ANSWERS_AT:end] or None
 
     def _begin(self, public_key: bytes) -> bytes | None:
         store = self._store
-        self._oldest = self._clock.cutoff_ms().to_bytes(8, "big")
+        self._cutoff = self._clock.cutoff_ms().to_bytes(8, "big")
         self._get = get = store.environment.begin(db=store.packets_table).get
         return cast("bytes | None", get(public_key))
 
 
 def _answers_still_valid(record: PacketRecord, age_ms: int) -> bytes | None:
-    """The answers without records that are older than their TTL; None if none is left."""
+    """Return the answers without the records that have outlived their TTL, or None if none remain."""
     message = record.payload[_MESSAGE_START:]
     ttls = list(answer_ttls(message))
     if age_ms <= 1_000 * min(ttls):
