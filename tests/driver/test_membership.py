@@ -197,7 +197,7 @@ async def test_no_change_may_leave_a_quorum_of_the_dead(members, leader):
         with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
             await through.control.remove(1, timeout_ms=0)
         assert leader.consensus.is_leader
-    with pytest.raises(ControlPlaneError.Timeout, match="node 1 leads"):
+    with pytest.raises(ControlPlaneError.Timeout, match="node 1 is the leader"):
         await leader.control.transfer_leader(3, timeout_ms=100)
     await leader.control.remove(3)
     assert voters(leader) == (1, 2)
@@ -222,7 +222,7 @@ async def test_a_joint_configuration_in_the_way_is_named(tmp_path, members, lead
     change = ChangeVoters({1, 2, 4}).change(leader.consensus.roster)
     explicit = msgspec.structs.replace(change, transition=ConfChangeTransition.JOINT_EXPLICIT)
     assert await leader.consensus.propose_change(explicit) is None
-    with pytest.raises(ControlPlaneError.Failed, match="under way"):
+    with pytest.raises(ControlPlaneError.Failed, match="in progress"):
         await leader.control.remove(2, timeout_ms=0)
 
 

@@ -146,5 +146,5 @@ def test_a_version_that_is_too_old_says_so_and_does_not_start(tmp_path):
             txn.put(CLUSTER_SETTING.encode(), str(LEVEL + 1).encode(), db=store.tables["settings"])
         node.start()
         assert node.process.wait(30) == 1
-        assert f"commands of level {LEVEL + 1}, and this version of Aspen knows level {LEVEL}" in node.log()
+        assert f"level {LEVEL + 1}, but this version of Aspen supports only level {LEVEL}" in node.log()
         assert "docs/how-to/upgrade.md" in node.log()

@@ -55,7 +55,7 @@ GET /v1/leases/$B → 200 {"lease":$B,"ttl_ms":5000,"remaining_ms":5000,"keys":0
 DELETE /v1/leases/$B → 200 {"lease":$B,"changed":0,"revision":8}
 GET /v1/leases/$B → 404 {"error":"lease_not_found","reason":"there is no lease $B"}
 GET /v1/kv/a?revision=99 → 409 {"error":"future_revision",\
-"reason":"revision 99 is not known here yet; the newest is 8","revision":8}
+"reason":"revision 99 hasn't reached this node yet; the newest is 8","revision":8}
 """
 CHANGES = """\
 {"revision":7,"changes":[{"type":"put","key":"YQ==","value":"","create_revision":1,"mod_revision":7,"version":3,\

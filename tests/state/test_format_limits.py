@@ -73,6 +73,7 @@ PINNED = {
 """Add a line for a new bound. Never change a line: released versions apply the log with these values."""
 
 NOT_REPLICATED = {
+    "aspen.state.store.durable_root": "when the store is synced",
     "aspen.state.store.environment": "how the store's files are opened and synced",
     "aspen.state.store.renewals.merge": "when deferred renewals reach their tables",
     "aspen.state.store.renewals.view": "how pending renewals are indexed in memory",

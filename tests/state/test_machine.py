@@ -80,7 +80,7 @@ NEWER = {
 @pytest.mark.parametrize("what", NEWER)
 def test_a_newer_version_s_command_stops_this_one(what, store):
     before = rows(store)
-    with pytest.raises(StorageError, match=r"log index 2 holds a command .* start the newer version"):
+    with pytest.raises(StorageError, match=r"log index 2 contains a command .* start the newer version"):
         Member(store).replay([(0, SET), (0, msgspec.msgpack.encode(NEWER[what]))])
     assert rows(store) == before  # of the whole transaction, nothing happened
 
@@ -108,7 +108,7 @@ def test_a_version_too_old_for_the_state_refuses_it(store):
     put(store, CLUSTER_SETTING.encode(), b"3", "settings")
     assert cluster_level(stored) == 3
     check_level(stored, own=3)
-    with pytest.raises(StorageError, match="commands of level 3, and this version of Aspen knows level 2"):
+    with pytest.raises(StorageError, match="feature level 3, but .* supports only level 2"):
         check_level(stored, own=2)
 
 
