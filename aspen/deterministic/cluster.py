@@ -326,7 +326,7 @@ class DeterministicMember(ClusterMember):
     # --- requests -----------------------------------------------------------------------------
 
     def initialise(self, members: Sequence[Founder]) -> None:
-        self.driver.found(members, self._rng.randbytes(CLUSTER_ID_BYTES))
+        self.driver.bootstrap(members, self._rng.randbytes(CLUSTER_ID_BYTES))
 
     def _pass_time(self, until: asyncio.Future[Any]) -> None:
         self.time.run_until(until.done)

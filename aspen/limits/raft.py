@@ -50,7 +50,7 @@ RAFT_PENDING_PROPOSALS: Final = 8_192
 RAFT_PENDING_READS: Final = 8_192
 
 # At most this many proposals are batched into one message.
-RAFT_MAX_PROPOSALS_PER_TURN: Final = 512
+RAFT_PROPOSAL_BATCH: Final = 512
 
 # A write times out after this long. If it had been proposed, its outcome is unknown.
 RAFT_PROPOSE_MS: Final = 4_000

@@ -98,7 +98,7 @@ async def test_too_many_are_refused_at_once(proposals, monkeypatch):
 
 
 async def test_one_turn_takes_a_bounded_batch_oldest_first(proposals, monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_MAX_PROPOSALS_PER_TURN", 2)
+    monkeypatch.setattr("aspen.limits.RAFT_PROPOSAL_BATCH", 2)
     for i in range(5):
         proposals.ask(b"%d" % i)
     batches = [[command for _, command in proposals.take(0)] for _ in range(4)]

@@ -43,7 +43,7 @@ def leader(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> RawNode:
 
 def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2) -> RefusalCode | None:
     entry = Entry(kind=EntryKind.CONF_CHANGE_V2, data=messages.encode_conf_change(change))
-    refusal = admission.refusal_of(raw.raft, roster, entry)
+    refusal = admission.check_change(raw.raft, roster, entry)
     return None if refusal is None else refusal.code
 
 
@@ -130,10 +130,10 @@ def test_learners_may_change_while_the_voters_are_silent():
 def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent, says):
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
-    assert admission.foreseen_refusal(raw.raft, roster, change, silent) is None
+    assert admission.predict_refusal(raw.raft, roster, change, silent) is None
     raw.step_down()
     reason = f"the new voters would have no quorum: {says} unreachable"
-    assert admission.foreseen_refusal(raw.raft, roster, change, silent) == (RefusalCode.UNSAFE, reason)
+    assert admission.predict_refusal(raw.raft, roster, change, silent) == (RefusalCode.UNSAFE, reason)
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_a_learner_with_a_disk_fault_is_not_promoted():
 def test_a_voter_with_a_disk_fault_does_not_count_towards_the_new_quorum():
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     raw.raft.disk_faults = frozenset({2})
-    refusal = admission.foreseen_refusal(raw.raft, roster, Remove(3).change(roster), ())
+    refusal = admission.predict_refusal(raw.raft, roster, Remove(3).change(roster), ())
     assert refusal.reason == "the new voters would have no quorum: node 2 is unable to write to disk"
     assert code_of(raw, roster, Remove(2).change(roster)) is None
 
@@ -182,10 +182,10 @@ def test_a_voter_with_a_disk_fault_does_not_count_towards_the_new_quorum():
 def test_a_refused_change_without_a_marker_is_voided_all_the_same():
     raw, roster = leader((1,)), roster_of((1,))
     bad = Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff")
-    assert admission.admitted(raw.raft, roster, (bad,), 8) == (Entry(),)
-    assert admission.admitted(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())
-    command = admission.sealed([(b"x" * 16, b"command")], {}, 7)[0]
-    assert admission.admitted(raw.raft, roster, (bad, command), 8) == (Entry(), command)
+    assert admission.validate_proposals(raw.raft, roster, (bad,), 8) == (Entry(),)
+    assert admission.validate_proposals(raw.raft, roster, (bad, bad), 8) == (Entry(), Entry())
+    command = admission.build_entries([(b"x" * 16, b"command")], {}, 7)[0]
+    assert admission.validate_proposals(raw.raft, roster, (bad, command), 8) == (Entry(), command)
 
 
 # --- plans --------------------------------------------------------------------------------------
@@ -220,7 +220,7 @@ def test_impossible_plans_say_why():
 
 def test_founders_are_few_and_distinct_and_include_this_node():
     most = [(n, key_of(n), ()) for n in range(1, RAFT_MEMBERS + 1)]
-    admission.check_founders(most, 1, key_of(1))
+    admission.check_initial_members(most, 1, key_of(1))
     for founders, why in (
         ([], "not 0"),
         ([*most, (99, key_of(99), ())], f"not {RAFT_MEMBERS + 1}"),
@@ -230,7 +230,7 @@ def test_founders_are_few_and_distinct_and_include_this_node():
         ([(1, key_of(2), ())], "must be one of"),
     ):
         with pytest.raises(ControlPlaneError.InvalidRequest, match=why):
-            admission.check_founders(founders, 1, key_of(1))
+            admission.check_initial_members(founders, 1, key_of(1))
 
 
 # --- the roster ---------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from aspen.raft.core.admission import AddLearner, ChangeRefusal, RefusalCode, Re
 from aspen.raft.core.driver import LeaderTimes
 from aspen.raft.core.messages import ConfChangeV2, Entry, EntryKind, HardState, Message, encode_conf_change
 from aspen.raft.core.messages import MessageType as M
-from aspen.raft.core.ports import MARKER, AppendJob, ApplyJob, announce, open_envelope, seal
+from aspen.raft.core.ports import MARKER, AppendJob, ApplyJob, encode_trace_marker, open_envelope, seal
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.roster import Roster
 from aspen.telemetry.tracing import Trace
@@ -54,7 +54,7 @@ def report_removal(node: Node) -> None:
 
 def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members():
     node = Node(Roster())
-    node.driver.found(FOUNDERS, raft_driven.CLUSTER)
+    node.driver.bootstrap(FOUNDERS, raft_driven.CLUSTER)
     node.run()
     assert node.sent_to(M.PRE_VOTE) == [2]
     assert node.driver.roster.members == (member(1), member(2))
@@ -77,7 +77,7 @@ def test_a_node_with_a_term_or_a_log_founds_no_cluster():
     disk.apply_snapshot(snapshot(5))
     for node in follower(Roster()), Node(disk=disk):
         with pytest.raises(ControlPlaneError.InvalidRequest, match="already"):
-            node.driver.found(FOUNDERS, raft_driven.CLUSTER)
+            node.driver.bootstrap(FOUNDERS, raft_driven.CLUSTER)
 
 
 def test_ticks_keep_their_rhythm_and_missed_ones_are_not_repeated():
@@ -442,7 +442,7 @@ def test_a_change_is_made_or_its_marker_says_why_not():
 
 
 def test_a_turn_of_cancelled_writes_proposes_nothing(monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_MAX_PROPOSALS_PER_TURN", 1)
+    monkeypatch.setattr("aspen.limits.RAFT_PROPOSAL_BATCH", 1)
     node = Node()
     node.propose().cancel()
     node.propose(MARKER, change=Remove(3).change(roster()))
@@ -454,7 +454,7 @@ def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it():
     node = leader()
     node.is_forwarded(command(), Entry(data=b"no envelope"))
     assert node.commands() == []
-    traced = announce(b"i" * 16, "r1")
+    traced = encode_trace_marker(b"i" * 16, "r1")
     node.is_forwarded(command(traced), command(), command(b"\xff"))
     assert node.commands() == [traced, b"command", ChangeRefusal(RefusalCode.INVALID, "not ASCII").marker()]
     assert open_envelope(node.disk.entries(3, 4, 0)[0].data).proposed_at_ms == raft_driven.WALL_MS

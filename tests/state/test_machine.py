@@ -108,7 +108,7 @@ def test_a_version_too_old_for_the_state_refuses_it(store):
     put(store, CLUSTER_SETTING.encode(), b"3", "settings")
     assert cluster_level(stored) == 3
     check_level(stored, own=3)
-    with pytest.raises(StorageError, match="feature level 3, but .* supports only level 2"):
+    with pytest.raises(StorageError, match=r"feature level 3, but .* supports only level 2"):
         check_level(stored, own=2)
 
 

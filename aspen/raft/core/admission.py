@@ -201,7 +201,7 @@ def _change(
     return ConfChangeV2(change.changes, change.transition, encode_context(context))
 
 
-def check_founders(members: Sequence[Founder], node_id: int, endpoint_id: bytes) -> None:
+def check_initial_members(members: Sequence[Founder], node_id: int, endpoint_id: bytes) -> None:
     """Raise `ControlPlaneError.InvalidRequest` unless this node can bootstrap a cluster of `members`."""
     invalid = ControlPlaneError.InvalidRequest
     identities = [(member_id, key) for member_id, key, _ in members]
@@ -256,7 +256,7 @@ def read_marker(command: bytes) -> ChangeRefusal:
 # --- proposals as entries ----------------------------------------------------------------------
 
 
-def sealed(
+def build_entries(
     batch: Sequence[tuple[bytes, bytes]], changes: Mapping[bytes, ConfChangeV2], now_ms: int
 ) -> tuple[Entry, ...]:
     """Build the log entries for a batch of (request ID, command). A membership change precedes its marker."""
@@ -268,7 +268,9 @@ def sealed(
     return tuple(entries)
 
 
-def admitted(raft: RaftState, roster: Roster, entries: tuple[Entry, ...], now_ms: int) -> tuple[Entry, ...]:
+def validate_proposals(
+    raft: RaftState, roster: Roster, entries: tuple[Entry, ...], now_ms: int
+) -> tuple[Entry, ...]:
     """Validate the membership changes among a leader's proposals, and return the entries to append.
 
     A rejected change is replaced by an empty entry, and the reason is written into its marker.
@@ -279,7 +281,7 @@ def admitted(raft: RaftState, roster: Roster, entries: tuple[Entry, ...], now_ms
     for position, entry in enumerate(entries):
         if entry.kind is EntryKind.NORMAL:
             continue
-        refusal = refusal_of(raft, roster, entry)
+        refusal = check_change(raft, roster, entry)
         if refusal is None:
             continue
         result[position] = Entry()
@@ -316,7 +318,7 @@ def may_take_over(raft: RaftState, node_id: int) -> bool:
 # --- validation --------------------------------------------------------------------------------
 
 
-def foreseen_refusal(
+def predict_refusal(
     raft: RaftState, roster: Roster, change: ConfChangeV2, unreachable: Collection[int]
 ) -> ChangeRefusal | None:
     """Predict from this node's knowledge why the leader would reject `change`, or return None.
@@ -324,11 +326,13 @@ def foreseen_refusal(
     `unreachable` contains the members that this node can't reach.
     """
     if raft.role is Role.LEADER:
-        return refusal_of(raft, roster, Entry(kind=conf_change_kind(change), data=encode_conf_change(change)))
+        return check_change(
+            raft, roster, Entry(kind=conf_change_kind(change), data=encode_conf_change(change))
+        )
     return _no_quorum(voters_after(roster, change), unreachable, raft.disk_faults)
 
 
-def refusal_of(raft: RaftState, roster: Roster, entry: Entry) -> ChangeRefusal | None:
+def check_change(raft: RaftState, roster: Roster, entry: Entry) -> ChangeRefusal | None:
     """Return the reason why the leader must reject this membership change, or None if it is acceptable."""
     try:
         change = decode_conf_change(entry)

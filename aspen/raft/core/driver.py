@@ -41,10 +41,10 @@ from aspen.raft.core.admission import (
     ChangeRefusal,
     Founder,
     RefusalCode,
-    admitted,
-    check_founders,
+    build_entries,
+    check_initial_members,
     may_take_over,
-    sealed,
+    validate_proposals,
 )
 from aspen.raft.core.messages import (
     LOCAL_APPEND_THREAD,
@@ -66,7 +66,7 @@ from aspen.raft.core.ports import (
     Shell,
     Waiter,
     WriteJob,
-    announced,
+    decode_trace_marker,
     open_envelope,
     seal,
 )
@@ -287,8 +287,8 @@ class Lease:
 
 def _traced_request_ids(batch: Batch) -> list[str]:
     """Return the HTTP request IDs from the trace markers in `batch`."""
-    announcements = [announced(command) for _, command in batch if command.startswith(MARKER)]
-    return [trace.request_id for trace in announcements if trace is not None]
+    markers = [decode_trace_marker(command) for _, command in batch if command.startswith(MARKER)]
+    return [trace.request_id for trace in markers if trace is not None]
 
 
 class Driver:
@@ -514,7 +514,7 @@ class Driver:
         self._shell.wake()
         return True
 
-    def found(self, members: Sequence[Founder], cluster_id: bytes) -> None:
+    def bootstrap(self, members: Sequence[Founder], cluster_id: bytes) -> None:
         """Bootstrap a cluster of `members`, which must include this node.
 
         The log starts with one entry per member, and the other members receive these entries by replication.
@@ -522,7 +522,7 @@ class Driver:
         """
         if self.initialised:
             raise ControlPlaneError.InvalidRequest("this node already belongs to a cluster")
-        check_founders(members, self.node_id, self.endpoint_id)
+        check_initial_members(members, self.node_id, self.endpoint_id)
         self.raw.bootstrap(
             [
                 (node_id, encode_context(ChangeContext((Member(node_id, key, addresses, cluster_id),))))
@@ -563,8 +563,8 @@ class Driver:
         now_ms = self._shell.wall_ms()
         try:
             if proposals.changes:
-                entries = sealed(batch, proposals.changes, now_ms)
-                entries = admitted(raw.raft, self.roster, entries, now_ms)
+                entries = build_entries(batch, proposals.changes, now_ms)
+                entries = validate_proposals(raw.raft, self.roster, entries, now_ms)
                 raw.step(Message(MessageType.PROP, sender=self.node_id, entries=entries))
             else:
                 raw.propose_many([seal(request_id, now_ms, command) for request_id, command in batch])
@@ -594,7 +594,7 @@ class Driver:
             entries = tuple(
                 self._validate_forwarded(entry, message.sender, now_ms) for entry in message.entries
             )
-            entries = admitted(self.raw.raft, self.roster, entries, now_ms)
+            entries = validate_proposals(self.raw.raft, self.roster, entries, now_ms)
             message = msgspec.structs.replace(message, entries=entries)
         self._step(message)
 

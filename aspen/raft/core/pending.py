@@ -16,7 +16,7 @@ import msgspec
 from aspen import limits
 from aspen.errors import NoLeader, OutcomeUnknown, Overloaded, ProposalError
 from aspen.raft.core.messages import ConfChangeV2
-from aspen.raft.core.ports import Waiter, announce
+from aspen.raft.core.ports import Waiter, encode_trace_marker
 from aspen.raft.core.roster import decode_context, encode_context
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.tracing import RequestClient, Trace, Written
@@ -35,7 +35,7 @@ class _Proposal:
     """The trace of the HTTP request that caused the proposal."""
     client: RequestClient | None = None
     """If this client disconnects while the proposal is still queued, the proposal is dropped."""
-    announced: bytes = b""
+    trace_marker_id: bytes = b""
     """The request ID of the trace marker that precedes this proposal in the log, if there is one."""
     term: int = 0
     """The term in which the proposal was passed to the core, or 0 while it waits for a leader."""
@@ -85,8 +85,8 @@ class PendingProposals:
             if change is None:
                 proposal.trace = trace
                 if trace.carried:
-                    proposal.announced = self._next_id()
-                    self.waiting[proposal.announced] = announce(request_id, trace.request_id)
+                    proposal.trace_marker_id = self._next_id()
+                    self.waiting[proposal.trace_marker_id] = encode_trace_marker(request_id, trace.request_id)
         self.waiting[request_id] = command
         if change is not None:
             self.changes[request_id] = _with_request_id(change, request_id)
@@ -102,7 +102,7 @@ class PendingProposals:
         abandoned = [request_id for request_id, _ in batch if self._is_abandoned(request_id, cutoff_s)]
         if not abandoned:
             return batch
-        left_out = {*abandoned, *(self._pending[request_id].announced for request_id in abandoned)}
+        left_out = {*abandoned, *(self._pending[request_id].trace_marker_id for request_id in abandoned)}
         for request_id in abandoned:
             self._fail(request_id, NoLeader("the client disconnected; the write was not proposed"))
         return [pair for pair in batch if pair[0] not in left_out]
@@ -116,9 +116,9 @@ class PendingProposals:
         return proposal.client is not None and proposal.since_s < cutoff_s and proposal.client.is_gone()
 
     def _oldest(self) -> Batch:
-        if len(self.waiting) <= limits.RAFT_MAX_PROPOSALS_PER_TURN:
+        if len(self.waiting) <= limits.RAFT_PROPOSAL_BATCH:
             return self.take_all()
-        pairs = zip(self.waiting.items(), range(limits.RAFT_MAX_PROPOSALS_PER_TURN), strict=False)
+        pairs = zip(self.waiting.items(), range(limits.RAFT_PROPOSAL_BATCH), strict=False)
         batch = [pair for pair, _ in pairs]
         for request_id, _ in batch:
             del self.waiting[request_id]
@@ -185,7 +185,7 @@ class PendingProposals:
         proposal = self._pending[request_id]
         if proposal.term == 0:
             self.waiting.pop(request_id, None)
-            self.waiting.pop(proposal.announced, None)
+            self.waiting.pop(proposal.trace_marker_id, None)
             self._fail(request_id, NoLeader("no leader is known; the write was not proposed"))
         else:
             self._fail(request_id, OutcomeUnknown("no quorum confirmed the write in time"))

@@ -56,24 +56,24 @@ def open_envelope(data: bytes) -> Envelope:
 HEAD_BYTES: Final = _HEAD.size
 
 
-class AnnouncedRequest(NamedTuple):
+class TraceMarker(NamedTuple):
     """The content of a trace marker: the traced entry's request ID, and the ID of its HTTP request."""
 
     entry_id: bytes
     request_id: str
 
 
-def announce(entry_id: bytes, request_id: str) -> bytes:
+def encode_trace_marker(entry_id: bytes, request_id: str) -> bytes:
     """Build the trace marker that precedes the entry `entry_id` in the log."""
     return _TRACE + entry_id + request_id.encode("ascii", "replace")
 
 
-def announced(command: bytes) -> AnnouncedRequest | None:
+def decode_trace_marker(command: bytes) -> TraceMarker | None:
     """Parse a trace marker. Return None if `command` isn't one."""
     if not command.startswith(_TRACE):
         return None
     content = command[len(_TRACE) :]
-    return AnnouncedRequest(content[:_ID_BYTES], content[_ID_BYTES:].decode("ascii", "replace"))
+    return TraceMarker(content[:_ID_BYTES], content[_ID_BYTES:].decode("ascii", "replace"))
 
 
 class Waiter(Protocol):

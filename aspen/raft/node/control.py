@@ -31,7 +31,7 @@ from aspen.raft.core.admission import (
     Promote,
     RefusalCode,
     Remove,
-    foreseen_refusal,
+    predict_refusal,
     voters_after,
 )
 from aspen.raft.core.messages import ConfChangeV2
@@ -196,7 +196,7 @@ class MembershipControl:
             return None
         voters = voters_after(member.roster, change)
         if member.leader_id not in voters:
-            refusal = foreseen_refusal(member.driver.raw.raft, member.roster, change, self.silent())
+            refusal = predict_refusal(member.driver.raw.raft, member.roster, change, self.silent())
             if refusal is not None:
                 return refusal
         await self._retire_leader(voters, self._extend_deadline(deadline))

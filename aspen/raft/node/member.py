@@ -69,7 +69,7 @@ class ClusterMember:
 
     def initialise(self, members: Sequence[Founder]) -> None:
         """Bootstrap a new cluster of `members`. Raises `ControlPlaneError.InvalidRequest`."""
-        self.driver.found(members, secrets.token_bytes(CLUSTER_ID_BYTES))
+        self.driver.bootstrap(members, secrets.token_bytes(CLUSTER_ID_BYTES))
 
     async def propose(self, command: bytes, change: ConfChangeV2 | None = None) -> Any:
         """Propose a command and return its result once it is applied on this node.

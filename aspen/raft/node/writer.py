@@ -40,7 +40,7 @@ from aspen.raft.core.ports import (
     AppendJob,
     ApplyJob,
     WriteJob,
-    announced,
+    decode_trace_marker,
     open_envelope,
 )
 from aspen.raft.node.storage import Installed, RaftStorage, move_log
@@ -472,7 +472,7 @@ class AppliedTraces:
         self._applied.clear()
 
     def saw_marker(self, command: bytes) -> None:
-        if (trace := announced(command)) is not None:
+        if (trace := decode_trace_marker(command)) is not None:
             # The traced entry may never arrive, so the map must be bounded.
             keep_latest(self._request_ids, trace.entry_id, trace.request_id, TRACES_WAITING)
 

@@ -140,7 +140,9 @@ class Process:
         self._schedule_tick(self.now_s() + node.random.random() * TICK_S)
         blank = not raft.term and not raft.log.last_index
         if blank and node.node_id in world.bootstrapping and world.profile.keyed:
-            self.driver.found([(each, each.to_bytes(2, "big"), ()) for each in world.founders], CLUSTER_ID)
+            self.driver.bootstrap(
+                [(each, each.to_bytes(2, "big"), ()) for each in world.founders], CLUSTER_ID
+            )
         elif blank and node.node_id in world.bootstrapping:
             self.raw.bootstrap([(node_id, b"") for node_id in world.founders])
             self.driver.campaign_once_applied(len(world.founders))

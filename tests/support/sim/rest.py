@@ -191,7 +191,7 @@ class Rest:
         refusal = getattr(unsafe.outcome, "code", 0)
         self._expect("a change keeps a quorum", lambda: refusal is RefusalCode.UNSAFE)
         for driver in (leader.process.driver, healthy.process.driver):
-            if not admission.foreseen_refusal(driver.raw.raft, driver.roster, unsafe.change, [away.node_id]):
+            if not admission.predict_refusal(driver.raw.raft, driver.roster, unsafe.change, [away.node_id]):
                 raise Violation("a change keeps a quorum", f"node {driver.node_id} doesn't foresee it")
         hands_over = leader.process.driver.transfer_leader
         self._expect("who is away can't take over", lambda: not hands_over(away.node_id))
