@@ -162,7 +162,7 @@ def test_an_empty_batch_is_nothing():
 
 
 def test_a_log_that_lost_committed_entries_is_not_started_from():
-    with pytest.raises(StorageSetBack, match="its log ends at entry 1, and it had acknowledged entry 3"):
+    with pytest.raises(StorageSetBack, match="its log ends at entry 1, but it had acknowledged entry 3"):
         raw_node(1, raft_cluster.storage_of((1, 2, 3), log=entries(1), commit=3))
 
 

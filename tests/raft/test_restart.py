@@ -81,5 +81,5 @@ def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another
 def test_a_voter_that_lost_its_log_halts(nodes):
     """What it had acknowledged may be committed by its word (§5.1): it must not go on as if it were new."""
     nodes.propose(1, b"a")
-    with pytest.raises(StorageSetBack, match="its log ends at entry 0, and it had acknowledged entry 2"):
+    with pytest.raises(StorageSetBack, match="its log ends at entry 0, but it had acknowledged entry 2"):
         comes_back_empty(nodes, 3)
