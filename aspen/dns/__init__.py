@@ -1,1 +1,10 @@
-"""DNS: one pure answer pipeline, and the shells that carry it over UDP and TCP."""
+"""The read side of DNS: everything needed to answer queries. `aspen.zones` handles changes to zones.
+
+- `wire`: the binary format of names and messages, TSIG and DNS cookies.
+- `text`: the presentation format and zone files.
+- `zones`: the data model of a zone and its validation rules.
+- `dnssec`: keys, signing, denial of existence and verification.
+- `answer`: the sans-IO pipeline that turns a query into a reply.
+- `server`: the UDP and TCP servers that run the pipeline.
+- `client`: a small client for querying other DNS servers.
+"""

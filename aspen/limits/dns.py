@@ -1,4 +1,4 @@
-"""The DNS server and client: messages, caches, workers, transports and the query log."""
+"""Limits for the DNS server and client: messages, caches, workers, transports and the query log."""
 
 from typing import Final
 
@@ -10,88 +10,193 @@ from aspen.limits.format import (
     ZONES,
 )
 
+# --- Message sizes ---
+
+# The maximum length of a character string, such as one string of a TXT record.
 DNS_STRING_BYTES: Final = 255
-DNS_UDP_PLAIN_BYTES: Final = 512  # without EDNS
-DNS_UDP_EDNS_BYTES: Final = 1232  # advertised and never exceeded (DNS flag day 2020)
+# The maximum size of a UDP reply to a query without EDNS.
+DNS_UDP_PLAIN_BYTES: Final = 512
+# The UDP payload size that we advertise and never exceed, as recommended by DNS Flag Day 2020.
+DNS_UDP_EDNS_BYTES: Final = 1232
+# The maximum size of a message over TCP.
 DNS_TCP_MESSAGE_BYTES: Final = 65_535
-DNS_QUERY_BYTES: Final = 4_096  # a longer datagram is not a query
+# Queries larger than this are rejected as malformed.
+DNS_QUERY_BYTES: Final = 4_096
+# Replies over encrypted transports are padded to a multiple of this size (RFC 8467 §4.1).
+DNS_PADDING_BLOCK_BYTES: Final = 468
+
+# --- TTLs and synthesized records ---
+
+# The negative-caching TTL. It is short because clients often look up a key just before it is published.
+DNS_NEGATIVE_S: Final = 3
+# The TTL of the records synthesized for cluster members. iroh uses the same value.
+DNS_MEMBERS_TTL_S: Final = 30
+# The TTL of TXT records that expose the key-value store.
+DNS_KV_TTL_S: Final = 5
+# Larger values in the key-value store are not exposed in DNS.
+DNS_KV_TEXT_BYTES: Final = 4_096
+# HTTP caches may keep a DNS-over-HTTPS response for at most this long, regardless of its TTL.
+DNS_CACHEABLE_S: Final = 604_800
+
+# --- TCP ---
+
+# The maximum number of open connections, in total and per client.
 DNS_TCP_CONNECTIONS: Final = 1_024
 DNS_TCP_CONNECTIONS_PER_CLIENT: Final = 64
+# An idle connection is closed after this time.
 DNS_TCP_IDLE_MS: Final = 10_000
-DNS_TCP_READ_MS: Final = 5_000  # from a message's first byte to its last
-DNS_TCP_WRITE_MS: Final = 5_000  # then a client that doesn't read its answers is disconnected
-DNS_TCP_WRITE_BYTES: Final = 262_144  # answers waiting for one client; then it gets no more until it has read
-DNS_TCP_PIPELINE: Final = 128  # queries of one connection, before other connections have their turn
-DNS_CACHEABLE_S: Final = 604_800  # maximum for a DoH answer in HTTP caches, whatever the TTL
-DNS_PADDING_BLOCK_BYTES: Final = 468  # encrypted answers are padded to a multiple of this (RFC 8467 §4.1)
-DNS_CACHE_ENTRIES: Final = 65_536  # replies in the cache of a UDP worker: about 20 MB, never over 45
-DNS_CACHE_ENTRY_BYTES: Final = 512  # of a query and its reply; longer ones aren't cached
-DNS_CACHE_TRUNCATED: Final = 1_024  # … beside them, replies that didn't fit into a datagram
-DNS_CACHE_BYPASS_MIN_TICKS: Final = 10  # busy seconds for which a worker bypasses a cache that rarely hits
-DNS_CACHE_BYPASS_MAX_TICKS: Final = 60  # that time doubles after each failed attempt, up to this
-DNS_CACHE_LIFE_MS: Final = 5_000  # maximum age of a cached reply, even if its data hasn't changed
-DNS_TICK_MS: Final = 1_000  # between two runs of a UDP worker's periodic work
-DNS_CHANGES: Final = 4_096  # changed packets that workers learn one by one; beyond, caches are emptied
-DNS_PLANS: Final = 1_024  # templates in a UDP worker, one for each form of query
-DNS_PROOFS: Final = 16_384  # cached proofs that a name doesn't exist in a signed zone
-DNS_PLACES: Final = 16_384  # names of which a UDP worker remembers the zone, to answer for names below them
-DNS_COOKIE_LIFE_S: Final = 3_600  # validity of a server cookie (RFC 9018 §4.3)
-DNS_COOKIE_FUTURE_S: Final = 300  # a cookie's timestamp may be so far ahead, because members' clocks differ
-DNS_COOKIE_RENEW_S: Final = 1_800  # a client with an older cookie gets a new one
-DNS_COOKIES_PROVEN: Final = 16_384  # cookies that a UDP worker remembers as good: 3 MB
-DNS_COOKIE_SECRET_MS: Final = 86_400_000  # then the secret changes (RFC 7873 §7.1: within 26 hours)
-DNS_COOKIE_CHECK_MS: Final = 1_000  # between two checks whether the secret must be changed
-DNS_RRL_BUCKETS: Final = 16_384  # counters of networks and kinds of answers, in each worker
-DNS_RRL_PREFIXES: Final = 4_096  # networks counted at the same time, in each worker
-DNS_RRL_WINDOW_S: Final = 1  # a client may receive the answers of this time at once
+# A message must arrive completely within this time after its first byte.
+DNS_TCP_READ_MS: Final = 5_000
+# A client that doesn't read its replies for this long is disconnected.
+DNS_TCP_WRITE_MS: Final = 5_000
+# When this much data is buffered for a client, the server stops answering until the client reads it.
+DNS_TCP_WRITE_BYTES: Final = 262_144
+# After this many pipelined queries, a connection yields to the event loop.
+DNS_TCP_PIPELINE: Final = 128
+# The maximum number of concurrent slow requests, such as transfers and updates, on one connection.
+DNS_TCP_DEFERRED: Final = 16
+
+# --- Caches in each UDP worker ---
+
+# The capacity of the reply cache. A full cache typically uses 20 MB, and never more than 45 MB.
+DNS_CACHE_ENTRIES: Final = 65_536
+# A reply is not cached if it and its query together are larger than this.
+DNS_CACHE_ENTRY_BYTES: Final = 512
+# The capacity of the separate cache for truncated replies.
+DNS_CACHE_TRUNCATED: Final = 1_024
+# A worker bypasses a cache with a low hit rate for this many busy ticks. The duration doubles after each
+# unsuccessful retry, up to the maximum.
+DNS_CACHE_BYPASS_MIN_TICKS: Final = 10
+DNS_CACHE_BYPASS_MAX_TICKS: Final = 60
+# The maximum age of a cached reply, even if its data hasn't changed.
+DNS_CACHE_LIFE_MS: Final = 5_000
+# The size of the ring buffer that notifies workers of changed packets. On overflow, they clear their caches.
+DNS_CHANGES: Final = 4_096
+# The maximum number of fast-path templates. There is one for each query shape.
+DNS_PLANS: Final = 1_024
+# The maximum number of cached DNSSEC denial-of-existence proofs.
+DNS_PROOFS: Final = 16_384
+# The maximum number of cached zone lookups. There is one for each parent of a queried name.
+DNS_PLACES: Final = 16_384
+
+# --- DNS cookies ---
+
+# The lifetime of a server cookie (RFC 9018 §4.3).
+DNS_COOKIE_LIFE_S: Final = 3_600
+# A cookie's timestamp may be this far in the future, to allow for clock skew between members.
+DNS_COOKIE_FUTURE_S: Final = 300
+# A client whose cookie is older than this gets a new one.
+DNS_COOKIE_RENEW_S: Final = 1_800
+# Each UDP worker caches this many verified cookies, which takes 3 MB.
+DNS_COOKIES_PROVEN: Final = 16_384
+# The cookie secret is rotated at this interval. RFC 7873 §7.1 allows up to 26 hours.
+DNS_COOKIE_SECRET_MS: Final = 86_400_000
+# The leader checks at this interval whether the secret is due for rotation.
+DNS_COOKIE_CHECK_MS: Final = 1_000
+
+# --- Response rate limiting ---
+
+# The number of token buckets in each worker. Networks and response classes are hashed onto them.
+DNS_RRL_BUCKETS: Final = 16_384
+# The maximum number of client networks that each worker tracks.
+DNS_RRL_PREFIXES: Final = 4_096
+# A client may receive this many seconds' worth of replies in one burst.
+DNS_RRL_WINDOW_S: Final = 1
+
+# --- UDP workers ---
+
+# The maximum number of worker processes.
 DNS_WORKERS: Final = 64
-DNS_WORKER_RESTART_MIN_MS: Final = 100  # before a crashed worker is started again; doubles
+# The interval of a worker's periodic work.
+DNS_TICK_MS: Final = 1_000
+# A crashed worker is restarted with exponential backoff between these delays.
+DNS_WORKER_RESTART_MIN_MS: Final = 100
 DNS_WORKER_RESTART_MAX_MS: Final = 5_000
-DNS_WORKER_SILENT_MS: Final = 10_000  # without a heartbeat; then a worker counts as stuck
-DNS_WORKER_RESTART_SHOWN_MS: Final = 300_000  # a restart makes the node's health `degraded` for this time
-DNS_WORKER_STOP_MS: Final = 2_000  # for a worker to end; then it is killed
-DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576  # requested from the kernel for each UDP socket
-DNS_UDP_BATCH: Final = 32  # datagrams received, answered and sent at a time
-DNS_FORWARDED: Final = 1_024  # queries from workers that the node process answers at the same time
-DNS_FORWARDED_PER_S: Final = 5_000  # long-term average of such queries
-DNS_FORWARD_BYTES: Final = 8_192  # one such query with the client's address
-DNS_FORWARD_BUFFER_BYTES: Final = 1_048_576  # queue from a worker to the node process
-DNS_TCP_DEFERRED: Final = 16  # transfers, updates and similar requests of one connection at the same time
-DNS_BIND_MS: Final = 2_000  # for the workers of a killed node to end: one that still starts takes a second
-DNS_STALENESS_POLL_MS: Final = 500  # between two checks whether this node has contact with its cluster
-DNS_MAX_STALE_MS: Final = 60_000  # without contact; then answers carry an extended error
-DNS_MEMBERS_TTL_S: Final = 30  # of the records of the cluster's nodes; the same as in iroh
-DNS_FAILURE_LOG_MS: Final = 60_000  # between two log entries about a replica that can't be read
-DNS_ASK_MS: Final = 3_000  # for another DNS server to answer
+# A worker that sends no heartbeat for this long is considered stuck.
+DNS_WORKER_SILENT_MS: Final = 10_000
+# The node reports its health as `degraded` for this long after a worker restart.
+DNS_WORKER_RESTART_SHOWN_MS: Final = 300_000
+# A worker that hasn't exited this long after being asked to stop is killed.
+DNS_WORKER_STOP_MS: Final = 2_000
+# How long a starting node waits for the workers of a killed predecessor to release the port. A worker that
+# is still starting up takes about a second to exit.
+DNS_BIND_MS: Final = 2_000
+# The kernel buffer size requested for each UDP socket.
+DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
+# The maximum number of datagrams received or sent in one system call.
+DNS_UDP_BATCH: Final = 32
+# An unreadable replica is logged at most once in this interval.
+DNS_FAILURE_LOG_MS: Final = 60_000
+
+# --- Queries that workers forward to the node process ---
+
+# The maximum number of forwarded queries in flight, and their sustained rate.
+DNS_FORWARDED: Final = 1_024
+DNS_FORWARDED_PER_S: Final = 5_000
+# The maximum size of a forwarded query, including the client's address.
+DNS_FORWARD_BYTES: Final = 8_192
+# The buffer size of the channel between a worker and the node process.
+DNS_FORWARD_BUFFER_BYTES: Final = 1_048_576
+
+# --- Stale data ---
+
+# A node checks at this interval whether it is in contact with its cluster.
+DNS_STALENESS_POLL_MS: Final = 500
+# After this long without contact, answers are marked as stale with an Extended DNS Error.
+DNS_MAX_STALE_MS: Final = 60_000
+
+# --- Outgoing queries ---
+
+# The timeout and number of attempts for a query to another DNS server.
+DNS_ASK_MS: Final = 3_000
 DNS_ASK_TRIES: Final = 2
-DNS_NEGATIVE_S: Final = 3  # resolvers deny a name for so long that is looked up before it is published
-DNS_ELSEWHERE_MS: Final = 2_500  # a DNS query for an unknown key waits so long for the DHT
-DNS_KV_TTL_S: Final = 5  # of keys that are shown in DNS
-DNS_KV_TEXT_BYTES: Final = 4_096  # a longer value isn't shown there
+# A query for an unknown public key waits this long for the DHT lookup.
+DNS_ELSEWHERE_MS: Final = 2_500
+
+# --- DNS over QUIC ---
+
+# The maximum number of open connections, in total and per client.
 DOQ_CONNECTIONS: Final = 256
 DOQ_CONNECTIONS_PER_CLIENT: Final = 32
-DOQ_HANDSHAKES: Final = 64  # connections in the handshake at the same time
-DOQ_RETRY_ABOVE: Final = 16  # connections in the handshake; then new clients must prove their address first
-DOQ_STREAMS: Final = 64  # queries of one connection at the same time
-DOQ_STREAM_BYTES: Final = 2 + 65_535  # a length and a message
-DOQ_WINDOW_BYTES: Final = 262_144  # received on one connection and not handled yet
-DOQ_SEND_BYTES: Final = 1_048_576  # answers of one connection without acknowledgement; then it is closed
-DOQ_IDLE_MS: Final = 10_000  # without a datagram
-DOQ_QUIET_MS: Final = 30_000  # without a query, whatever else the client sends
-QUERY_LOG_FLUSH_MS: Final = 200  # before lines of the query log are written
-QUERY_LOG_PER_S: Final = 10_000  # lines; others are counted
-QUERY_LOG_ZONES: Final = 1_000  # whose queries are counted; those of others are counted together
-QUERY_SAMPLES_PER_S: Final = 5_000  # from each UDP worker
+# The maximum number of concurrent handshakes.
+DOQ_HANDSHAKES: Final = 64
+# Above this many concurrent handshakes, new clients must first validate their address with a Retry.
+DOQ_RETRY_ABOVE: Final = 16
+# The maximum number of concurrent queries on one connection.
+DOQ_STREAMS: Final = 64
+# A stream carries a two-byte length and one message.
+DOQ_STREAM_BYTES: Final = 2 + 65_535
+# The maximum amount of received but unprocessed data on one connection.
+DOQ_WINDOW_BYTES: Final = 262_144
+# A connection with more unacknowledged reply data than this is closed.
+DOQ_SEND_BYTES: Final = 1_048_576
+# A connection is closed after this long without a datagram.
+DOQ_IDLE_MS: Final = 10_000
+# A connection is closed after this long without a query, even if the client sends other traffic.
+DOQ_QUIET_MS: Final = 30_000
+
+# --- Query log ---
+
+# Lines are buffered for this long before they are written.
+QUERY_LOG_FLUSH_MS: Final = 200
+# The maximum number of lines per second. Further queries are only counted.
+QUERY_LOG_PER_S: Final = 10_000
+# Queries are counted separately for this many zones. All other zones share one counter.
+QUERY_LOG_ZONES: Final = 1_000
+# The maximum number of samples per second from each UDP worker.
+QUERY_SAMPLES_PER_S: Final = 5_000
 
 # These relations must hold however the values above are tuned.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
 assert DNS_CHANGES % 4 == 0
-assert DNS_PLACES > ZONES  # room for every zone
+assert DNS_PLACES > ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES
 assert DOQ_STREAM_BYTES == 2 + DNS_TCP_MESSAGE_BYTES < DOQ_WINDOW_BYTES
 assert DOQ_RETRY_ABOVE < DOQ_HANDSHAKES < DOQ_CONNECTIONS
 assert 2 * DNS_STALENESS_POLL_MS < DNS_TICK_MS * 4 < DNS_WORKER_SILENT_MS
-assert ZONE_RRSET_BYTES < DNS_TCP_MESSAGE_BYTES - DNS_NAME_BYTES - 200  # header, question, SOA, OPT
-assert SETTING_VALUE_BYTES < DNS_FORWARD_BUFFER_BYTES // 2  # a worker gets an origin's keys in one message
+# The largest RRset fits in a reply together with the header, question, SOA and OPT record.
+assert ZONE_RRSET_BYTES < DNS_TCP_MESSAGE_BYTES - DNS_NAME_BYTES - 200
+# A worker receives the signing keys of a pkarr origin in a single message.
+assert SETTING_VALUE_BYTES < DNS_FORWARD_BUFFER_BYTES // 2

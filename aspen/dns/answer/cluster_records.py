@@ -1,13 +1,14 @@
-"""DNS records of the cluster's own nodes.
+"""DNS records synthesized for the members of the cluster.
 
-Under each origin, unless a packet or zone has these names:
+These names exist under every pkarr origin, unless a packet or a zone already defines them:
 
-- `_iroh.<endpoint id>`: TXT as iroh endpoints publish it (`addr=<ip>:<port>`, one record for each address),
-  so that a node is found by its endpoint id like any endpoint.
-- `_aspen._udp`: SRV and TXT for each node, for nodes that want to join (RFC 2782, RFC 6763 §6). TXT has
-  `node=<id>`, `id=<endpoint id>`, `addr=<ip>:<port>`. SRV points to `node-<id>._aspen._udp`.
+- `_iroh.<endpoint ID>` has one TXT record `addr=<ip>:<port>` per address, in the format that iroh endpoints
+  publish. A member can therefore be discovered by its endpoint ID like any other iroh endpoint.
+- `_aspen._udp` has an SRV and a TXT record for each member, which new nodes use to join the cluster (RFC
+  2782, RFC 6763 §6). The TXT record contains `node=<ID>`, `id=<endpoint ID>` and `addr=<ip>:<port>`. The SRV
+  record points to `node-<ID>._aspen._udp`.
 
-They aren't part of the replicated data: each node makes them from the nodes that it knows.
+The records are not replicated. Each node builds them from its own list of members.
 """
 
 from __future__ import annotations
@@ -26,22 +27,24 @@ from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNS_MEMBERS_TTL_S
 
+# Relative names in wire format.
 _IROH: Final = b"\x05_iroh"
-_SERVICE: Final = b"\x06_aspen\x04_udp"
+_ASPEN_SERVICE: Final = b"\x06_aspen\x04_udp"
 _UDP: Final = b"\x04_udp"
-_SERVICES: Final = b"\x07service"
+_SERVICE_REGISTRY: Final = b"\x07service"
 
 
 class PublishedNode(msgspec.Struct, frozen=True, array_like=True):
-    """A known node of the cluster. Only its numeric addresses are used."""
+    """A cluster member to publish in DNS."""
 
     node_id: int
     public_key: bytes
     addresses: tuple[tuple[str, int], ...]
-    """The addresses of its QUIC endpoint."""
+    """The host and port of each of its QUIC endpoint's addresses."""
 
     @property
     def sockets(self) -> Iterator[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int]]:
+        """The addresses that can be published, which excludes host names and wildcard addresses."""
         for host, port in self.addresses:
             try:
                 address = ipaddress.ip_address(host.partition("%")[0])
@@ -52,49 +55,52 @@ class PublishedNode(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PacketSource(Protocol):
-    """The packets of the replica, as DNS reads them."""
+    """Read access to the stored pkarr packets."""
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
-        """The prepared answers of a key's packet; None if there is none, or it has expired. Raises
-        `NetworkError` if that can't be known now."""
+        """Return the answer block of a key's packet, or None if the packet is missing or has expired.
+
+        Raises `NetworkError` if it can't currently be determined whether the key has a packet.
+        """
         ...
 
 
 class LiveNodes:
-    """The known nodes. All copies of a view share this object."""
+    """The current cluster members and their synthesized records. All copies of a view share this object."""
 
     def __init__(self) -> None:
         self.nodes: tuple[PublishedNode, ...] = ()
         self.blocks: dict[bytes, bytes] = {}
-        """Endpoint id → prepared answers, like those of a packet. This dict is never replaced."""
+        """Answer blocks by endpoint ID. `Templates` holds a reference, so this dict is updated in place."""
         self._names: dict[bytes, dict[bytes, Node]] = {}
 
     def replace(self, nodes: Iterable[PublishedNode]) -> bool:
-        """Returns whether anything has changed."""
-        found = tuple(sorted(nodes, key=lambda node: node.node_id))
-        if found == self.nodes:
+        """Replace the list of members, and return True if it has changed."""
+        sorted_nodes = tuple(sorted(nodes, key=lambda node: node.node_id))
+        if sorted_nodes == self.nodes:
             return False
-        self.nodes = found
+        self.nodes = sorted_nodes
         self.blocks.clear()
-        self.blocks.update((node.public_key, _iroh_block(node)) for node in found if any(node.sockets))
+        self.blocks.update((node.public_key, _iroh_block(node)) for node in sorted_nodes if any(node.sockets))
         self._names = {}
         return True
 
     def names(self, origin: bytes) -> Mapping[bytes, Node]:
-        """Folded owners below an origin → their records."""
+        """Return the synthesized records under an origin, by lower-cased owner name."""
         names = self._names.get(origin)
         if names is None:
-            names = self._names[origin] = dict(_service_names(self.nodes, origin))
+            names = self._names[origin] = dict(_member_names(self.nodes, origin))
         return names
 
-    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-        """A layer of an origin. Names with records of their own come first."""
-        return node or self.names(own.apex).get(owner, node)
+    def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """Add the members' names as a `Layer`. Existing records take precedence."""
+        return node or self.names(zone.apex).get(owner, node)
 
 
 @dataclass(slots=True)
 class WithNodes:
-    """The packets, and answers for nodes without a packet, so that these aren't looked up in the DHT."""
+    """A `PacketSource` that falls back to the members' records, so that their keys aren't sought in the
+    DHT."""
 
     records: PacketSource
     live: LiveNodes
@@ -116,10 +122,12 @@ def _iroh_block(node: PublishedNode) -> bytes:
     return pack_answers(names)
 
 
-def _service_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
-    yield _SERVICES + origin, {}  # tells templates to leave it to `service_names`
-    service = _SERVICE + origin
-    srv, txt = [], []
+def _member_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
+    # Listing `service.<origin>` keeps the fast path from denying it. `service_names` provides its contents.
+    yield _SERVICE_REGISTRY + origin, {}
+    service = _ASPEN_SERVICE + origin
+    srv = []
+    txt = []
     for node in nodes:
         sockets = list(node.sockets)
         if not sockets:
@@ -129,12 +137,18 @@ def _service_names(nodes: Iterable[PublishedNode], origin: bytes) -> Iterator[tu
         identity = (f"node={node.node_id}", f"id={encode_key(node.public_key)}")
         txt.append(b"".join([character_strings(text.encode()) for text in identity] + _address_texts(node)))
         for port in sorted({port for _, port in sockets}):
-            srv.append(bytes(4) + port.to_bytes(2, "big") + host)
+            srv.append(bytes(4) + port.to_bytes(2, "big") + host)  # Priority and weight are 0.
         addresses: dict[int, list[bytes]] = {}
         for address, _ in sockets:
             addresses.setdefault(A if address.version == 4 else AAAA, []).append(address.packed)
-        yield host, {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, of) for rrtype, of in addresses.items()}
+        yield (
+            host,
+            {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, rdatas) for rrtype, rdatas in addresses.items()},
+        )
     if srv:
         records = {SRV: srv, TXT: txt}
-        yield service, {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, of) for rrtype, of in records.items()}
+        yield (
+            service,
+            {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, rdatas) for rrtype, rdatas in records.items()},
+        )
         yield _UDP + origin, {}

@@ -1,11 +1,11 @@
-"""Keys of the key-value store as TXT records below `kv.<origin>`, for clusters that ask for it.
+"""Exposes the key-value store as TXT records under `kv.<origin>`, if `kv_prefix` is configured.
 
-The key of a name is the configured prefix and the name's labels below the zone, the highest first, with
-slashes between: `port.web.kv.<origin>` is `<prefix>web/port`. Names are folded, so only keys without
-capitals are found. The value is one TXT record, cut into strings of 255 bytes; a key whose value is too
-long has no data. A key `<prefix>web/*` is a wildcard, as any zone's (RFC 4592).
+A name maps to a key by reversing its labels, joining them with slashes and prepending the prefix. For
+example, `port.web.kv.<origin>` maps to `<prefix>web/port`. Names are lower-cased first, so keys that contain
+capital letters can't be queried. A key such as `<prefix>web/*` acts as a wildcard (RFC 4592).
 
-Authored zones of the same name or below it come first.
+The value becomes one TXT record, split into 255-byte strings. If the value is too long, the answer is NODATA.
+A stored zone at or below `kv.<origin>` takes precedence.
 """
 
 from __future__ import annotations
@@ -23,29 +23,33 @@ _KV: Final = b"\x02kv"
 
 
 class Texts(Protocol):
-    """The keys of the local replica."""
+    """Read access to the key-value store in the local replica."""
 
     def value(self, key: bytes) -> bytes | None: ...
 
     def any_under(self, prefix: bytes) -> bool:
-        """Whether there is a key with this prefix."""
+        """Return True if any key starts with `prefix`."""
         ...
 
 
 class KeyNames:
-    """The names below `kv.<origin>`, read from the current keys."""
+    """The `kv.<origin>` subtree. Every lookup reads the key-value store."""
 
-    def __init__(self, origin: ZoneReader, texts: Texts, prefix: bytes) -> None:
-        self.apex = apex = _KV + origin.apex
+    def __init__(self, origin: ZoneReader, store: Texts, prefix: bytes) -> None:
+        self.apex = _KV + origin.apex
         node = origin.node(origin.apex) or {}
-        records = [(apex, kind, node[kind].ttl, rdata) for kind in (SOA, NS) for rdata in node[kind].rdatas]
-        self.zone = MemoryZone(apex, records)
-        """The zone that they lie in, with the origin's SOA and NS."""
-        self._texts = texts
+        records = [
+            (self.apex, rrtype, node[rrtype].ttl, rdata)
+            for rrtype in (SOA, NS)
+            for rdata in node[rrtype].rdatas
+        ]
+        self.zone = MemoryZone(self.apex, records)
+        """A zone for the subtree, which contains only copies of the origin's SOA and NS records."""
+        self._store = store
         self._prefix = prefix
 
-    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-        """A layer that hides other names below `kv.<origin>`."""
+    def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """Add the keys as a `Layer`. They replace any other records below `kv.<origin>`."""
         relative = relative_to(owner, self.apex)
         if relative is None:
             return node
@@ -54,9 +58,10 @@ class KeyNames:
         key = self._prefix + b"/".join(reversed(labels_of(relative + b"\x00")))
         if len(key) > KV_KEY_BYTES:
             return None
-        value = self._texts.value(key)
+        value = self._store.value(key)
         if value is None:
-            return {} if self._texts.any_under(key + b"/") else None
+            # A prefix of other keys is an empty non-terminal.
+            return {} if self._store.any_under(key + b"/") else None
         if len(value) > DNS_KV_TEXT_BYTES:
             return {}
         return {TXT: RRset(DNS_KV_TTL_S, (character_strings(value),))}

@@ -1,16 +1,17 @@
-"""The zone that answers a name: its own records, and layers of records that are made while answering.
+"""Combines a zone's stored records with records that are synthesized at query time.
 
-Each layer gets the node that lies beneath it, and returns the node to be served. From the lowest:
+Synthesized records come from *layers*. A layer is a function that receives the records found so far for a
+name (its *node*) and returns the records to serve. Layers are applied in this order:
 
-| layer | adds | where |
+| layer | adds | scope |
 |---|---|---|
-| `KeyNames.over` | keys as TXT | below `kv.<origin>` |
-| `LiveNodes.over` | the cluster's nodes | in an origin, but for `service.<origin>` |
-| `ServiceNames.over` | registered services | at and below `service.<origin>` |
-| `OnlineZone.over` | DNSKEY and the like | at an origin that is signed while answering |
-| `with_dnssec_records` | RRSIG, NSEC, DNSKEY | in a signed zone, if they are asked for |
+| `KeyNames.apply_layer` | the key-value store as TXT | below `kv.<origin>` |
+| `LiveNodes.apply_layer` | cluster members | a pkarr origin, except `service.<origin>` |
+| `ServiceNames.apply_layer` | registered services | at and below `service.<origin>` |
+| `OnlineZone.apply_layer` | DNSKEY and related types | the apex of an origin that uses online signing |
+| `with_dnssec_records` | RRSIG, NSEC and DNSKEY | a signed zone, if the query is for one of these types |
 
-`lookup.locate` lays the first three for a name; the last two depend on the query.
+`lookup.locate` selects the first three based on the name. The last two also depend on the query.
 """
 
 from __future__ import annotations
@@ -20,29 +21,30 @@ from collections.abc import Callable
 from aspen.dns.zones.zone import Node, ZoneReader
 
 Layer = Callable[[ZoneReader, bytes, Node | None], Node | None]
-"""The zone's own records, a folded name, and its node so far → its node."""
+"""A function from the base zone, a lower-cased name and the node so far to the node to serve."""
 
 
 class ServedZone:
-    """It holds a reader, so it must not outlive its answer."""
+    """A zone together with its layers. It may hold a database reader, so it must not outlive the query."""
 
-    def __init__(self, own: ZoneReader) -> None:
-        self.apex = own.apex
-        self.own = own
-        """As it is stored or configured, with its settings and signatures."""
+    def __init__(self, base: ZoneReader) -> None:
+        self.apex = base.apex
+        self.base = base
+        """The stored or configured zone, which also provides the settings and signatures."""
         self.layers: list[Layer] = []
-        self.reads_keys = False
-        """Whether a layer reads the key-value store. UDP workers aren't told of changed keys."""
-        self.takes_turns = False
-        """Whether the same query gets different answers, so that none may be cached."""
+        self.reads_kv_store = False
+        """True if a layer reads the key-value store, whose changes are not reported to UDP workers."""
+        self.rotates_answers = False
+        """True if the same query can get different answers, which must therefore not be cached."""
 
     def node(self, owner: bytes) -> Node | None:
-        node = self.own.node(owner)
+        node = self.base.node(owner)
         for layer in self.layers:
-            node = layer(self.own, owner, node)
+            node = layer(self.base, owner, node)
         return node
 
 
-def with_dnssec_records(own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-    signed = own.signed
+def with_dnssec_records(base: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+    """Add a name's DNSSEC records as a `Layer`."""
+    signed = base.signed
     return {**node, **signed.dnssec_node(owner)} if node and signed is not None else node

@@ -1,12 +1,14 @@
-"""Fast answers for names under keys, from origins that are signed while answering.
+"""Fast path for DNSSEC queries for pkarr names, under origins that use online signing.
 
-The pipeline's reply is kept with the packet that it was made from. It is sent again until the packet changes
-or a signature is to be replaced.
+A signed reply is specific to one public key, so it can't be assembled from a shared template as in
+`aspen.dns.answer.templates`. Instead, the pipeline answers the first query for each query shape and key, and
+its reply is cached together with the packet's answer block. Later queries reuse the reply, with their own
+question spliced in, until the packet changes or the signatures are due for renewal.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.lookup import View, packet_of
@@ -18,80 +20,99 @@ from aspen.dns.wire.networks import UNKNOWN
 from aspen.errors import IdentityError
 from aspen.limits import DNSSEC_ONLINE_REPLIES, DNSSEC_ONLINE_STEP_S
 
+# The position of the type in a record whose owner name is a compression pointer.
+_TYPE_START: Final = 2
+_TYPE_END: Final = 4
 
-class _Form(NamedTuple):
-    """What queries have in common that differ in id and key only."""
 
-    relative: bytes
+class _QueryShape(NamedTuple):
+    """The parsed fields of queries that differ only in their ID and public key."""
+
+    relative_name: bytes
+    """The lower-cased labels before the key."""
     qtype: int
-    tail_bytes: int
-    """Behind the question."""
+    trailer_bytes: int
+    """The length of the query after its question section."""
 
 
-class _Kept(NamedTuple):
+class _CachedReply(NamedTuple):
     public_key: bytes
-    answers: bytes | None
-    """Of the packet."""
-    until_s: int
-    head: bytes
-    """The header without its id."""
-    tail: bytes
-    """What follows the question."""
+    block: bytes | None
+    """The answer block that the reply was built from, or None if the key had no packet."""
+    expires_s: int
+    header: bytes
+    """The reply's header, without the ID."""
+    sections: bytes
+    """The part of the reply after the question."""
 
 
 class SignedKeyAnswers:
+    """A cache of signed replies for pkarr names, by query shape and public key."""
+
     def __init__(self, view: View) -> None:
         self._view = view
-        self._forms: dict[bytes, _Form] = {}
-        self._kept: dict[tuple[bytes, bytes], _Kept] = {}
+        self._shapes: dict[bytes, _QueryShape] = {}
+        self._replies: dict[tuple[bytes, bytes], _CachedReply] = {}
         self.public_key = b""
-        """Of the packet that the last answer was made from."""
+        """The public key of the packet that the last reply came from."""
 
     def clear(self) -> None:
-        self._forms.clear()
-        self._kept.clear()
+        self._shapes.clear()
+        self._replies.clear()
 
-    def learn(self, around: bytes, relative: bytes, qtype: int, tail_bytes: int) -> None:
-        """Answer such queries from now on. `around` are their octets without id and key; the data of the type
-        has no names."""
-        self._forms[around] = _Form(relative, qtype, tail_bytes)
+    def add_shape(self, shape: bytes, relative_name: bytes, qtype: int, trailer_bytes: int) -> None:
+        """Start answering queries of a shape, which is the query without its ID and public key.
 
-    def find(self, around: bytes, query: bytes, key_at: int) -> bytes | None:
-        """The reply without its id; None for what the pipeline is to answer."""
-        label = query[key_at + 1 : key_at + 1 + KEY_CHARS].lower()
-        kept = self._kept.get((around, label))
+        The RDATA of `qtype` must not contain names.
+        """
+        self._shapes[shape] = _QueryShape(relative_name, qtype, trailer_bytes)
+
+    def answer(self, shape: bytes, query: bytes, key_offset: int) -> bytes | None:
+        """Return the reply without its ID, or None if the pipeline must answer the query."""
+        key_label = query[key_offset + 1 : key_offset + 1 + KEY_CHARS].lower()
+        cached = self._replies.get((shape, key_label))
         view = self._view
-        # A reply that seems to last longer than a step was signed before the clock went back.
-        if kept is not None and 0 < kept.until_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
-            answers = packet_of(view, kept.public_key)
-            if answers == kept.answers:
-                self.public_key = kept.public_key
-                question = query[HEADER_BYTES : len(query) - self._forms[around].tail_bytes]
-                return kept.head + question + kept.tail
-        form = self._forms.get(around)
-        return None if form is None else self._make(around, query, label, form)
+        # If a reply expires more than one signing interval from now, the clock has been set back since it was
+        # signed, and its signatures may not be valid yet.
+        if cached is not None and 0 < cached.expires_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
+            block = packet_of(view, cached.public_key)
+            if block == cached.block:
+                self.public_key = cached.public_key
+                question = query[HEADER_BYTES : len(query) - self._shapes[shape].trailer_bytes]
+                return cached.header + question + cached.sections
+        fields = self._shapes.get(shape)
+        if fields is None:
+            return None
+        return self._answer_and_cache(shape, query, key_label, fields)
 
-    def _make(self, around: bytes, query: bytes, label: bytes, form: _Form) -> bytes | None:
+    def _answer_and_cache(
+        self, shape: bytes, query: bytes, key_label: bytes, fields: _QueryShape
+    ) -> bytes | None:
         view = self._view
         try:
-            public_key = decode_key(label)
+            public_key = decode_key(key_label)
         except IdentityError:
-            return None  # 52 characters, but not a key
-        answers = packet_of(view, public_key)
-        if answers is not None:
-            if answers[0] != READY_VERSION:
-                return None
-            found = find_answer(answers, form.relative, form.qtype)
-            if found.record_count and found.records[2:4] != form.qtype.to_bytes(2, "big"):
-                return None  # an alias
+            return None  # The label has the length of a key but isn't one.
+        block = packet_of(view, public_key)
+        if block is not None:
+            if block[0] != READY_VERSION:
+                return None  # The packet is stored as a zone.
+            stored = find_answer(block, fields.relative_name, fields.qtype)
+            if stored.record_count and stored.records[_TYPE_START:_TYPE_END] != fields.qtype.to_bytes(
+                2, "big"
+            ):
+                return None  # The name is an alias.
         reply = answer(query, view, DnsTransport.UDP, UNKNOWN)
         if reply is None:
             return None
         self.public_key = public_key
-        message, end = reply.message, len(query) - form.tail_bytes
-        if reply.shared:  # not if it couldn't be signed
-            if len(self._kept) >= DNSSEC_ONLINE_REPLIES:
-                self._kept.clear()
-            head, until_s = message[ID_BYTES:HEADER_BYTES], view.online.until_s
-            self._kept[around, label] = _Kept(public_key, answers, until_s, head, message[end:])
+        message = reply.message
+        if reply.shared:  # False if the reply couldn't be signed.
+            if len(self._replies) >= DNSSEC_ONLINE_REPLIES:
+                self._replies.clear()
+            header = message[ID_BYTES:HEADER_BYTES]
+            sections = message[len(query) - fields.trailer_bytes :]
+            self._replies[shape, key_label] = _CachedReply(
+                public_key, block, view.online.until_s, header, sections
+            )
         return message[ID_BYTES:]

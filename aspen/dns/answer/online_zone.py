@@ -1,7 +1,7 @@
-"""Completes answers from an origin that is signed while answering: adds signatures and proofs.
+"""Adds signatures and denial proofs to answers from a pkarr origin that uses online signing.
 
-`aspen.dns.dnssec.online` makes the signatures, and may raise `CannotSign`. This module knows what there is at
-the names of an origin: in its zone, and under a key.
+This module decides which records need signing and which types exist at a name, both in the origin's zone and
+in packets. `aspen.dns.dnssec.online` creates the signatures, and may raise `CannotSign`.
 """
 
 from __future__ import annotations
@@ -20,13 +20,16 @@ from aspen.dns.wire.name import label_offsets
 from aspen.dns.wire.writer import Records, records_of
 from aspen.dns.zones.zone import WILDCARD, SearchedZone, negative_ttl
 
-_NOT_UNDER_KEYS: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
-"""Beside those: SIG, NXT, NSEC3, NSEC3PARAM. In a packet they count as not there. With a signed NSEC record,
-the owner of one key could deny all others; where there are NS records, validators expect another zone."""
+_HIDDEN_PACKET_TYPES: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
+"""Types that a signed origin treats as absent from packets. The numbers are SIG, NXT, NSEC3 and NSEC3PARAM.
+
+If we signed an NSEC record from a packet, the owner of one key could deny the existence of all others. NS
+records would make validators expect a separate zone.
+"""
 
 
 class _Sections(Protocol):
-    """`lookup.Resolution`."""
+    """The part of `lookup.Resolution` that this module uses."""
 
     answer: list[Records]
     authority: list[Records]
@@ -34,62 +37,85 @@ class _Sections(Protocol):
 
 
 class OnlineRound:
-    """One round of a lookup in such an origin. Make it before the round, and let it sign afterwards."""
+    """Signs the records that one resolution step adds to a reply.
+
+    Create this object before the step, so that it can note the section lengths. Call `sign_from_zone` or
+    `sign_from_packet` after the step.
+    """
 
     def __init__(self, sections: _Sections, online: OnlineZone, name: bytes, qtype: int) -> None:
-        self._sections, self._online, self._name, self._qtype = sections, online, name, qtype
-        self._answers, self._authorities = len(sections.answer), len(sections.authority)
+        self._sections = sections
+        self._online = online
+        self._name = name
+        self._qtype = qtype
+        self._answer_start = len(sections.answer)
+        self._authority_start = len(sections.authority)
 
     def sign_from_zone(self, zone: ServedZone) -> None:
-        """Complete what the round has found in the origin's zone."""
-        sections, online, name = self._sections, self._online, self._name
-        sent, authority = self._take_back()
-        sections.answer += online.answer(sections.answer, sent)
+        """Sign the records that the step found in the origin's zone."""
+        sections = self._sections
+        online = self._online
+        name = self._name
+        answer, authority = self._pop_new_records()
+        sections.answer += online.answer(sections.answer, answer)
         for records in authority:
             soa = (zone.node(zone.apex) or {})[SOA]
             if records.rrtype == SOA:
+                # A negative answer.
                 if _is_cut(zone, name.lower()):
                     proof = online.no_ds(name, records.ttl)
                 else:
-                    proof = online.denial(name, _types_in(zone, name.lower()), records.ttl)
-                self._deny(records, soa.ttl, proof)
+                    proof = online.denial(name, _types_in_zone(zone, name.lower()), records.ttl)
+                self._add_denial(records, soa.ttl, proof)
             elif (ds := (zone.node(records.owner.lower()) or {}).get(DS)) is None:
+                # A referral to an unsigned zone.
                 sections.authority += (records, *online.no_ds(records.owner, negative_ttl(soa)))
             else:
-                signed = records_of(records.owner, DS, ds)
-                sections.authority += (records, signed, online.signatures(signed))
-        additional, sections.additional = sections.additional, []
+                # A referral to a signed zone.
+                ds_records = records_of(records.owner, DS, ds)
+                sections.authority += (records, ds_records, online.signatures(ds_records))
+        additional = sections.additional
+        sections.additional = []
         for records in additional:
             sections.additional.append(records)
             owner = records.owner.lower()
-            above = label_offsets(owner)[: -len(label_offsets(zone.apex))]
+            ancestor_offsets = label_offsets(owner)[: -len(label_offsets(zone.apex))]
             # Addresses below a delegation have no signature (RFC 4035 §2.2).
-            if not any(_is_cut(zone, owner[offset:]) for offset in above):
+            if not any(_is_cut(zone, owner[offset:]) for offset in ancestor_offsets):
                 sections.additional.append(online.signatures(records))
 
     def sign_from_packet(self, origin: Origin, block: bytes | None, key_name: bytes) -> None:
-        """Complete what it has found in the packet `block` of the key whose folded name is `key_name`."""
-        sections, online, name = self._sections, self._online, self._name
-        sent, authority = self._take_back()
-        if sent and sent[-1].rrtype in _NOT_UNDER_KEYS:
-            sent.pop()
+        """Sign the records that the step found in a packet. `key_name` is the lower-cased
+        `<key>.<origin>`."""
+        sections = self._sections
+        online = self._online
+        name = self._name
+        answer, authority = self._pop_new_records()
+        if answer and answer[-1].rrtype in _HIDDEN_PACKET_TYPES:
+            # Turn the answer into NODATA.
+            answer.pop()
             authority = [records_of(name[len(name) - len(origin.name) :], SOA, origin.soa)]
-        sections.answer += online.answer(sections.answer, sent)
+        sections.answer += online.answer(sections.answer, answer)
         for soa in authority:
-            denied = sent[-1].rdatas[0] if sent else name
-            proof = online.denial(denied, _types_under_key(block, key_name, denied.lower()), soa.ttl)
-            self._deny(soa, origin.whole_soa.ttl, proof)
+            # After a CNAME chain, the negative answer is about the chain's last target.
+            denied_name = answer[-1].rdatas[0] if answer else name
+            proof = online.denial(
+                denied_name, _types_in_packet(block, key_name, denied_name.lower()), soa.ttl
+            )
+            self._add_denial(soa, origin.apex_soa.ttl, proof)
 
-    def _take_back(self) -> tuple[list[Records], list[Records]]:
-        """Remove and return what the round has added to the answer and authority sections."""
-        answer, authority = self._sections.answer, self._sections.authority
-        added = answer[self._answers :], authority[self._authorities :]
-        del answer[self._answers :], authority[self._authorities :]
-        return added
+    def _pop_new_records(self) -> tuple[list[Records], list[Records]]:
+        """Remove and return the records that the step added to the answer and authority sections."""
+        answer = self._sections.answer[self._answer_start :]
+        authority = self._sections.authority[self._authority_start :]
+        del self._sections.answer[self._answer_start :]
+        del self._sections.authority[self._authority_start :]
+        return answer, authority
 
-    def _deny(self, soa: Records, soa_ttl: int, proof: Iterable[Records]) -> None:
-        """Add the SOA, whose own TTL is `soa_ttl`, and the NSEC of a name that lacks the type."""
-        if self._qtype in (NSEC, RRSIG):  # each name has these: that of the proof
+    def _add_denial(self, soa: Records, soa_ttl: int, proof: Iterable[Records]) -> None:
+        """Add the signed SOA and the NSEC proof of a negative answer. `soa_ttl` is the SOA's original TTL."""
+        if self._qtype in (NSEC, RRSIG):
+            # With compact denial, every name has these two types, so the proof itself is the answer.
             self._sections.answer += [records for records in proof if records.rrtype in (self._qtype, RRSIG)]
         else:
             self._sections.authority += (soa, self._online.signatures(soa, soa_ttl), *proof)
@@ -99,21 +125,23 @@ def _is_cut(zone: ServedZone, name: bytes) -> bool:
     return name != zone.apex and NS in (zone.node(name) or ())
 
 
-def _types_in(zone: SearchedZone, name: bytes) -> Iterable[int] | None:
-    """The types of a folded name, or of the wildcard that stands for it (RFC 9824 §3.3); None if there is
-    neither."""
+def _types_in_zone(zone: SearchedZone, name: bytes) -> Iterable[int] | None:
+    """Return the types at a lower-cased name or its matching wildcard (RFC 9824 §3.3), or None if neither
+    exists."""
     node = zone.node(name)
-    for offset in label_offsets(name)[1:] if node is None else ():
+    if node is not None:
+        return node
+    for offset in label_offsets(name)[1:]:
         if zone.node(name[offset:]) is not None:
             return zone.node(WILDCARD + name[offset:])
-    return node
+    return None
 
 
-def _types_under_key(block: bytes | None, key_name: bytes, name: bytes) -> Iterable[int] | None:
+def _types_in_packet(block: bytes | None, key_name: bytes, name: bytes) -> Iterable[int] | None:
     if block is None:
         return None
     if block[0] == ZONE_VERSION:
-        types = _types_in(PacketZone(block, key_name), name)
+        types = _types_in_zone(PacketZone(block, key_name), name)
     else:
         types = types_of(block, name[: len(name) - len(key_name)])
-    return None if types is None else [rrtype for rrtype in types if rrtype not in _NOT_UNDER_KEYS]
+    return None if types is None else [rrtype for rrtype in types if rrtype not in _HIDDEN_PACKET_TYPES]

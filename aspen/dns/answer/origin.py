@@ -1,8 +1,8 @@
-"""Origins: the names under which public keys are answered, and their own records (RFC 1034 §4.2, RFC 2308).
+"""pkarr origins: the domains under which public keys are served, as in `<key>.<origin>`.
 
-An origin is the apex of a zone with SOA and NS. Its SOA is in all negative answers below it, also for keys.
-If there is a zone with the origin's name, its records are used. Otherwise a small zone is made from the
-settings.
+An origin is the apex of a zone, so it has SOA and NS records (RFC 1034 §4.2). Its SOA appears in every
+negative answer below it (RFC 2308), including those for public keys. If a stored zone has the same name as
+the origin, that zone provides the records. Otherwise a minimal zone is built from the settings.
 """
 
 from __future__ import annotations
@@ -20,40 +20,48 @@ from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import ConfigError, DnsWireError
 from aspen.limits import DNS_NEGATIVE_S, DNS_ORIGIN_BYTES, TTL_MAX_S
 
-_SOA_NUMBERS: Final = struct.Struct(">IIIII")
-_RR_FIXED: Final = struct.Struct(">HHIH")
+_SOA_NUMBERS: Final = struct.Struct(">IIIII")  # Serial, refresh, retry, expire, minimum.
+_RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
+_POINTER_FLAGS: Final = 0xC000
 
 
 class Origin:
-    """One origin, with its zone from the settings and its SOA for negative answers."""
+    """A pkarr origin, with the zone built from its settings and its SOA for negative answers."""
 
-    __slots__ = ("name", "negative_soa", "soa", "whole_soa", "zone")
+    __slots__ = ("apex_soa", "name", "negative_soa", "soa", "zone")
 
     def __init__(self, name: bytes, zone: ZoneReader, soa: RRset | None = None) -> None:
-        """`zone` is the configured zone of this name (folded); `soa` that of the authored one, if any."""
+        """`name` must be lower-cased. `soa` is the SOA of the stored zone with that name, if there is one."""
         self.name = name
         self.zone = zone
-        self.whole_soa = soa = soa or (zone.node(name) or {})[SOA]
-        rdata, ttl = soa.rdatas[0], min(negative_ttl(soa), DNS_NEGATIVE_S)
-        self.soa = RRset(ttl, soa.rdatas)
-        """As it stands in negative answers for names under keys, which may be published at any time."""
+        self.apex_soa = soa or (zone.node(name) or {})[SOA]
+        """The SOA with its original TTL."""
+        ttl = min(negative_ttl(self.apex_soa), DNS_NEGATIVE_S)
+        self.soa = RRset(ttl, self.apex_soa.rdatas)
+        """The SOA for negative pkarr answers. Its TTL is short because a packet may be published at any
+        time."""
+        rdata = self.soa.rdatas[0]
         self.negative_soa = _RR_FIXED.pack(SOA, CLASS_IN, ttl, len(rdata)) + rdata
+        """The same record in wire format, without its owner name."""
 
     def authority(self, origin_offset: int) -> bytes:
-        """The SOA record for a negative answer; the origin stands at that offset in the message."""
-        owner = (0xC000 | origin_offset).to_bytes(2, "big") if len(self.name) > 1 else b"\x00"
+        """Return the SOA record for a negative answer whose question has the origin at `origin_offset`."""
+        owner = (_POINTER_FLAGS | origin_offset).to_bytes(2, "big") if len(self.name) > 1 else b"\x00"
         return owner + self.negative_soa
 
 
 Origins = Mapping[bytes, Origin]
-"""By name; the longest that ends a name is found by trying the name's own ends, longest first."""
+"""Origins by lower-cased name."""
 
 
 def _configured_zone(name: bytes, settings: DnsSettings, others: Iterable[bytes]) -> MemoryZone:
-    """The zone of an origin, made from the settings: SOA, NS, addresses of the nameservers below it, and the
-    names between it and other origins below. Raises `DnsWireError`, `ValueError`."""
-    servers = [name_from_text(text) for text in settings.nameservers] or [_below("ns1", name)]
-    responsible = name_from_text(settings.responsible or name_to_text(_below("hostmaster", name)))
+    """Build an origin's zone from the settings. Raises `DnsWireError` or `ValueError`.
+
+    The zone contains the SOA, the NS records and the addresses of in-zone nameservers. It also has empty
+    non-terminals that lead to any other origins below it.
+    """
+    servers = [name_from_text(text) for text in settings.nameservers] or [_child_name("ns1", name)]
+    responsible = name_from_text(settings.responsible or name_to_text(_child_name("hostmaster", name)))
     numbers = _SOA_NUMBERS.pack(
         settings.serial, settings.refresh_s, settings.retry_s, settings.expire_s, settings.negative_ttl_s
     )
@@ -63,52 +71,52 @@ def _configured_zone(name: bytes, settings: DnsSettings, others: Iterable[bytes]
         for text in settings.nameserver_addresses:
             address = ipaddress.ip_address(text)
             records.append((server, A if address.version == 4 else AAAA, address.packed))
-    inside = [record for record in records if relative_to(record[0].lower(), name) is not None]
-    below = [other.lower() for other in (*servers, *others)]
+    in_zone = [record for record in records if relative_to(record[0].lower(), name) is not None]
+    empty_names = [other.lower() for other in (*servers, *others)]
     return MemoryZone(
         name,
-        [(owner, rrtype, settings.ttl_s, rdata) for owner, rrtype, rdata in inside],
-        empty_names=[other for other in below if relative_to(other, name) is not None],
+        [(owner, rrtype, settings.ttl_s, rdata) for owner, rrtype, rdata in in_zone],
+        empty_names=[other for other in empty_names if relative_to(other, name) is not None],
     )
 
 
-def _below(label: str, origin: bytes) -> bytes:
+def _child_name(label: str, origin: bytes) -> bytes:
     return bytes((len(label),)) + label.encode() + origin
 
 
 def compile_origins(settings: DnsSettings) -> Origins:
-    """Check the settings and make the origins. Raises `ConfigError`."""
+    """Validate the settings and build the origins. Raises `ConfigError`."""
     if not settings.origins:
         raise ConfigError("DNS needs at least one origin")
     for field in ("ttl_s", "negative_ttl_s", "refresh_s", "retry_s", "expire_s"):
         if not 0 <= getattr(settings, field) <= TTL_MAX_S:
-            raise ConfigError(f"DNS {field} is not between 0 and {TTL_MAX_S}")
+            raise ConfigError(f"DNS {field} must be between 0 and {TTL_MAX_S}")
     if not 0 <= settings.serial < 2**32:
-        raise ConfigError("the DNS serial is not a 32-bit number")
-    names = [_origin_name(text) for text in settings.origins]
+        raise ConfigError("the DNS serial must be an unsigned 32-bit number")
+    names = [_parse_origin(text) for text in settings.origins]
     try:
         return {name: Origin(name, _configured_zone(name, settings, names)) for name in names}
     except (DnsWireError, ValueError) as error:
-        raise ConfigError(f"the DNS nameservers, their addresses or RNAME can't be used: {error}") from None
+        raise ConfigError(f"invalid DNS nameserver, nameserver address or RNAME: {error}") from None
 
 
 def with_zones(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
-    """The origins, with the current SOA of the zones that have their names."""
-    authored: dict[bytes, Origin] = {}
+    """Return the origins, each with the SOA of the enabled stored zone of the same name, if there is one."""
+    updated: dict[bytes, Origin] = {}
     for name, origin in origins.items():
         zone = zones.get(name)
         node = zone.node(name) if zone is not None and zone.settings.enabled else None
         soa = node.get(SOA) if node is not None else None
-        # Of the zone only its SOA is kept: a reader must not outlive its answer.
-        authored[name] = origin if soa is None else Origin(name, origin.zone, soa)
-    return authored
+        # Keep only the SOA, because a database reader must not outlive the query.
+        updated[name] = origin if soa is None else Origin(name, origin.zone, soa)
+    return updated
 
 
-def _origin_name(text: str) -> bytes:
+def _parse_origin(text: str) -> bytes:
     try:
         name = name_from_text(text).lower()
     except DnsWireError as error:
-        raise ConfigError(f"the DNS origin {text!r} can't be used: {error}") from None
+        raise ConfigError(f"invalid DNS origin {text!r}: {error}") from None
     if len(name) > DNS_ORIGIN_BYTES:
         raise ConfigError(f"the DNS origin {text!r} is longer than {DNS_ORIGIN_BYTES} octets")
     return name

@@ -1,26 +1,46 @@
-"""Prepared answers: the DNS answers of one packet, made when the packet is stored.
+"""Precomputed DNS answers for a pkarr packet.
 
-They are part of the replicated format: all members must make the same ones. A packet is read far more often
-than written, so the work is done at the write. The answers are one block of bytes, which a query searches
-with a single `bytes.find`::
+A packet is read far more often than it is written, so its answers are serialized once, when it is stored.
+The result is an *answer block*: one byte string in which a query finds its answer with a single `bytes.find`.
+Answer blocks are part of the replicated format, so every member must produce identical bytes.
 
-    version u8 ‖ mark (2) ‖ index ‖ bodies
-    index entry: mark (2) ‖ length of owner u8 ‖ owner ‖ type u16 ‖
-                 count u16 ‖ outcome u8 ‖ start u16 ‖ end u16
+Layout
+------
 
-`owner` is the relative name under the packet's key, folded. `start:end` are the octets of `count`
-whole resource records, ready to follow the question. Beside an entry for each RRset, each name
-that exists (the apex and empty non-terminals among them) has an entry of type 0, which says what
-to answer for types the name has not: nothing (NODATA), or its CNAME, followed as far as this
-packet knows (RFC 1034 §3.6.2, §4.3.2; the outcome is that of the chain's end, RFC 6604 §3). A name
-without entries does not exist. `mark` is a pair of octets found nowhere in the block except where
-entries begin, so a match is always an entry: the length octet then fixes the owner's extent.
+::
 
-An answer follows a question for the very name, at offset 12. So an owner is the pointer C00C, and
-a name in RDATA under the key's own top-level label ends in a pointer to that label inside the
-question: whichever origin was asked, the name is under it, in the asker's case. That holds for
-the types whose names may be compressed (RFC 3597 §4). A packet with such a name in another type can't be
-prepared, and is stored as a small zone (`packet_zone`).
+    block:  version (u8) | marker (2 bytes) | index entries | records
+    entry:  marker (2 bytes) | owner length (u8) | owner | type (u16) |
+            count (u16) | outcome (u8) | start (u16) | end (u16)
+
+`owner` is the lower-cased name relative to the packet's public key. `block[start:end]` contains `count`
+resource records in wire format, ready to be appended to the question. The marker is a pair of bytes that
+occurs in the index and records only at the start of an entry. A search for marker, owner length, owner and
+type therefore can't match anything but the right entry.
+
+Every RRset has an entry. In addition, every existing name, including the apex and empty non-terminals, has a
+*default entry* with type 0 that answers queries for all other types. The default entry is either NODATA or
+the name's CNAME chain, followed as far as it stays within the packet (RFC 1034 §3.6.2, §4.3.2). The end of
+the chain determines the outcome (RFC 6604 §3). A name without any entries doesn't exist.
+
+For example, a packet whose only record is `<key> 30 IN A 192.0.2.1` has this block::
+
+    offset  bytes
+     0      01 fffe                                  version, marker
+     3      fffe 00 0001 0001 00 001b 002b           apex, A: 1 record, SUCCESS, at 27:43
+    15      fffe 00 0000 0000 03 002b 002b           apex, default: 0 records, NODATA
+    27      c00c 0001 0001 0000001e 0004 c0000201    the A record
+
+Name compression
+----------------
+
+The same block serves every pkarr origin, because its names are compression pointers into the question, which
+always starts at offset 12. The owner name is the pointer 0xC00C. A name in RDATA that lies under the packet's
+key ends with a pointer to the key's label in the question, so it takes on the origin and the letter case that
+the client used.
+
+This works only for types whose names may be compressed (RFC 3597 §4). A packet that has such a name in any
+other type is stored as a small zone instead (see `packet_zone`).
 """
 
 from __future__ import annotations
@@ -45,44 +65,49 @@ READY_VERSION: Final = 1
 MARK_OFFSET: Final = 1
 INDEX_OFFSET: Final = 3
 DEFAULT_MARK: Final = b"\xff\xfe"
-ENTRY: Final = struct.Struct(">HBHH")  # count, outcome, start, end: what follows an entry's type
-DEFAULT_TYPE: Final = b"\x00\x00"  # RFC 6895 §3.1: type 0 is reserved, so no record has it
+ENTRY: Final = struct.Struct(">HBHH")  # The end of an index entry: count, outcome, start, end.
+DEFAULT_TYPE: Final = b"\x00\x00"  # Type 0 is reserved (RFC 6895 §3.1), so no record has it.
 
-_RR_FIXED: Final = struct.Struct(">HHI")
-_OWNER: Final = b"\xc0\x0c"  # a pointer to the question's name
-_POINTER: Final = 0xC000
-# A longer relative name in RDATA could pass 255 octets under the longest origin; it stands as signed.
-_RELATIVE_BYTES: Final = DNS_NAME_BYTES - (1 + DNS_LABEL_BYTES) - DNS_ORIGIN_BYTES
+_TYPE_BYTES: Final = 2
+_RR_FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
+_QNAME_POINTER: Final = b"\xc0\x0c"
+_POINTER_FLAGS: Final = 0xC000
+# A longer relative name could exceed 255 bytes under the longest origin, so it is served as it was published.
+_MAX_RELATIVE_BYTES: Final = DNS_NAME_BYTES - (1 + DNS_LABEL_BYTES) - DNS_ORIGIN_BYTES
 
 
 class Outcome(IntEnum):
-    """What a lookup found (RFC 1034 §4.3.2, RFC 2308 §2). The numbers are stored."""
+    """The result of a lookup (RFC 1034 §4.3.2, RFC 2308 §2). The values are part of the stored format."""
 
     SUCCESS = 0
     CNAME = 1
-    """An alias whose target's data isn't held here: the answer ends with the CNAME."""
+    """The answer ends with a CNAME whose target isn't resolved within this packet."""
     NODATA = 3
-    """The name exists, the type doesn't."""
+    """The name exists but has no records of the queried type."""
     NXDOMAIN = 4
 
 
 Rdata = tuple[bytes, ...]
-"""RDATA cut at the places where the name of the zone belongs: joined by a pointer, it is whole."""
+"""RDATA, split wherever a name ends in the zone's name. Joining the fragments with that name restores it."""
 
 
 class CutRRset(NamedTuple):
+    """An RRset whose RDATA is split into fragments that don't depend on the origin."""
+
     ttl: int
     rdatas: list[Rdata]
 
 
 Names = Mapping[bytes, Mapping[int, CutRRset]]
-"""Relative owner → type → CutRRset."""
+"""The records of a packet, by relative owner name and type."""
 
 
 class ReadyAnswer(NamedTuple):
+    """A precomputed answer section."""
+
     outcome: Outcome
     record_count: int
-    """Resource records in `records`, which are the answer section."""
+    """The number of resource records in `records`."""
     records: bytes
 
 
@@ -90,47 +115,51 @@ NO_SUCH_NAME: Final = ReadyAnswer(Outcome.NXDOMAIN, 0, b"")
 
 
 def cut_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Container[int] = (NAME,)) -> Rdata:
-    """Cut RDATA fields wherever a name ends in `zone` (a folded wire name); by default, only names that
-    may be compressed."""
-    pieces = []
-    piece = b""
+    """Split RDATA wherever a name ends in `zone`, a lower-cased name in wire format.
+
+    Only fields of the given `kinds` are examined. By default, these are the names that may be compressed.
+    """
+    fragments = []
+    fragment = b""
     for kind, octets in fields:
         if kind in kinds:
             relative = relative_to(octets.lower(), zone)
-            if relative is not None and len(relative) <= _RELATIVE_BYTES:
-                pieces.append(piece + octets[: len(relative)])
-                piece = b""
+            if relative is not None and len(relative) <= _MAX_RELATIVE_BYTES:
+                fragments.append(fragment + octets[: len(relative)])
+                fragment = b""
                 continue
-        piece += octets
-    pieces.append(piece)
-    return tuple(pieces)
+        fragment += octets
+    fragments.append(fragment)
+    return tuple(fragments)
 
 
 def add_record(
     names: dict[bytes, dict[int, CutRRset]], owner: bytes, rrtype: int, ttl: int, rdata: Rdata
 ) -> None:
-    """Add one record: duplicates fall away and an RRset has one TTL, its lowest (RFC 2181 §5)."""
+    """Add a record to `names`, ignoring duplicates. An RRset gets the lowest TTL of its records (RFC 2181
+    §5)."""
     rrsets = names.setdefault(owner, {})
     rrset = rrsets.get(rrtype)
     if rrset is None:
         rrsets[rrtype] = CutRRset(ttl, [rdata])
         return
-    if rdata not in rrset.rdatas and rrtype != CNAME:  # one CNAME a name (RFC 2181 §10.1): the first
+    # A name can have only one CNAME (RFC 2181 §10.1), so the first one wins.
+    if rdata not in rrset.rdatas and rrtype != CNAME:
         rrset.rdatas.append(rdata)
     if ttl < rrset.ttl:
         rrsets[rrtype] = CutRRset(ttl, rrset.rdatas)
 
 
 def pack_answers(names: Names) -> bytes:
-    """Render RRsets into a block of ready-made answers.
+    """Serialize RRsets into an answer block.
 
-    RRsets that would take the block past `DNS_READY_BYTES` are left out.
+    RRsets that would make the block larger than `DNS_READY_BYTES` are omitted.
     """
     packer = _Packer()
     for owner in sorted(names):
         pointer = _zone_pointer(owner)
         for rrtype, rrset in sorted(names[owner].items()):
-            records = _render(_OWNER, rrtype, rrset, pointer)
+            records = _serialize_rrset(_QNAME_POINTER, rrtype, rrset, pointer)
             packer.add(owner, rrtype, Outcome.SUCCESS, len(rrset.rdatas), records)
     existing = set(names)
     for owner in tuple(existing):
@@ -144,18 +173,24 @@ def pack_answers(names: Names) -> bytes:
 
 
 def _pack_chain(packer: _Packer, names: Names, existing: set[bytes], alias: bytes) -> None:
-    """Entries of a name with a CNAME: for each type at the end of its chain, and for all others."""
+    """Add the entries for an alias: its default entry, and one for each type at the end of its CNAME
+    chain."""
     pointer = _zone_pointer(alias)
-    chain, owner, count = b"", _OWNER, 0
+    chain = b""
+    owner = _QNAME_POINTER
+    count = 0
     seen = {alias}
     name = alias
     while True:
         rrset = names[name][CNAME]
-        chain += _render(owner, CNAME, rrset, pointer)
+        chain += _serialize_rrset(owner, CNAME, rrset, pointer)
         count += 1
-        pieces = rrset.rdatas[0]
-        owner, name = pieces[0] + pointer, pieces[0].lower()
-        if len(pieces) != 2 or count == DNS_CNAME_CHAIN or name in seen:  # 2: the target is under this key
+        fragments = rrset.rdatas[0]
+        owner = fragments[0] + pointer
+        name = fragments[0].lower()
+        # A target under this packet's key was split into two fragments. Any other target is in one piece.
+        leaves_packet = len(fragments) != 2
+        if leaves_packet or count == DNS_CNAME_CHAIN or name in seen:
             packer.add(alias, 0, Outcome.CNAME, count, chain)
             return
         seen.add(name)
@@ -165,91 +200,97 @@ def _pack_chain(packer: _Packer, names: Names, existing: set[bytes], alias: byte
     rrsets = names.get(name, {})
     for rrtype, rrset in sorted(rrsets.items()):
         if rrtype not in names[alias]:
-            records = chain + _render(owner, rrtype, rrset, pointer)
+            records = chain + _serialize_rrset(owner, rrtype, rrset, pointer)
             packer.add(alias, rrtype, Outcome.SUCCESS, count + len(rrset.rdatas), records)
 
 
 def _zone_pointer(owner: bytes) -> bytes:
-    """A pointer to the zone's name inside a question for `owner`."""
-    return (_POINTER | HEADER_BYTES + len(owner)).to_bytes(2, "big")
+    """Return a compression pointer to the key's label in a question for the relative name `owner`."""
+    return (_POINTER_FLAGS | HEADER_BYTES + len(owner)).to_bytes(2, "big")
 
 
-def _render(owner: bytes, rrtype: int, rrset: CutRRset, pointer: bytes) -> bytes:
+def _serialize_rrset(owner: bytes, rrtype: int, rrset: CutRRset, pointer: bytes) -> bytes:
     fixed = owner + _RR_FIXED.pack(rrtype, CLASS_IN, rrset.ttl)
     records = b""
-    for pieces in rrset.rdatas:
-        rdata = pointer.join(pieces)
+    for fragments in rrset.rdatas:
+        rdata = pointer.join(fragments)
         records += fixed + len(rdata).to_bytes(2, "big") + rdata
     return records
 
 
 class _Packer:
-    """Gathers entries and bodies; `finish` chooses the mark and joins them."""
+    """Collects the index entries and records of an answer block."""
 
     def __init__(self) -> None:
-        self._entries: list[tuple[bytes, int, Outcome, int, bytes]] = []
-        self._bytes = INDEX_OFFSET
+        self._entries: list[tuple[bytes, int, Outcome, bytes]] = []
+        self._size = INDEX_OFFSET
 
     def add(self, owner: bytes, rrtype: int, outcome: Outcome, count: int, records: bytes) -> None:
         key = bytes((len(owner),)) + owner + rrtype.to_bytes(2, "big")
         size = len(DEFAULT_MARK) + len(key) + ENTRY.size + len(records)
-        if self._bytes + size <= DNS_READY_BYTES:
-            self._bytes += size
-            self._entries.append((key, count, outcome, len(records), records))
+        if self._size + size <= DNS_READY_BYTES:
+            self._size += size
+            self._entries.append((key, count, outcome, records))
 
     def finish(self) -> bytes:
+        """Choose a marker that doesn't occur in the data, and return the block."""
         entries = self._entries
-        start = INDEX_OFFSET + sum(len(DEFAULT_MARK) + len(entry[0]) + ENTRY.size for entry in entries)
-        pieces = []
-        for key, count, outcome, size, _ in entries:
-            pieces.append(key + ENTRY.pack(count, outcome, start, start + size))
-            start += size
-        bodies = b"".join(entry[4] for entry in entries)
-        for mark in _marks():
-            block = b"".join([mark + piece for piece in pieces]) + bodies
-            if block.count(mark) == len(pieces):
+        start = INDEX_OFFSET + sum(len(DEFAULT_MARK) + len(key) + ENTRY.size for key, _, _, _ in entries)
+        index = []
+        for key, count, outcome, records in entries:
+            end = start + len(records)
+            index.append(key + ENTRY.pack(count, outcome, start, end))
+            start = end
+        all_records = b"".join(records for _, _, _, records in entries)
+        for marker in _candidate_markers():
+            block = b"".join([marker + entry for entry in index]) + all_records
+            if block.count(marker) == len(index):
                 break
-        return bytes((READY_VERSION,)) + mark + block
+        return bytes((READY_VERSION,)) + marker + block
 
 
-def _marks() -> Iterator[bytes]:
-    """Pairs of different octets (they can't overlap themselves), the likeliest to be free first."""
+def _candidate_markers() -> Iterator[bytes]:
+    """Yield possible markers, starting with the bytes that are least likely to occur in records.
+
+    The two bytes of a marker differ, so that two occurrences can't overlap.
+    """
     for first in range(255, -1, -1):
         for second in range(255, -1, -1):
             if first != second:
                 yield bytes((first, second))
 
 
-def find_answer(answers: bytes, owner: bytes, rrtype: int) -> ReadyAnswer:
-    """The prepared answer of a packet for a relative name (folded) and a type."""
-    name = answers[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
-    at = answers.find(name + rrtype.to_bytes(2, "big"), INDEX_OFFSET)
-    if at < 0:
-        at = answers.find(name + DEFAULT_TYPE, INDEX_OFFSET)
-        if at < 0:
+def find_answer(block: bytes, owner: bytes, rrtype: int) -> ReadyAnswer:
+    """Look up a lower-cased relative name and a type in an answer block."""
+    entry_prefix = block[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
+    offset = block.find(entry_prefix + rrtype.to_bytes(2, "big"), INDEX_OFFSET)
+    if offset < 0:
+        offset = block.find(entry_prefix + DEFAULT_TYPE, INDEX_OFFSET)
+        if offset < 0:
             return NO_SUCH_NAME
-    count, outcome, start, end = ENTRY.unpack_from(answers, at + len(name) + 2)
-    return ReadyAnswer(Outcome(outcome), count, answers[start:end])
+    count, outcome, start, end = ENTRY.unpack_from(block, offset + len(entry_prefix) + _TYPE_BYTES)
+    return ReadyAnswer(Outcome(outcome), count, block[start:end])
 
 
-def find_any(answers: bytes, owner: bytes) -> ReadyAnswer:
-    """One RRset of a name, for QTYPE ANY (RFC 8482 §4.1): that of the lowest type other than NS."""
-    types = [rrtype for rrtype in types_of(answers, owner) or () if rrtype != NS]
-    return find_answer(answers, owner, types[0] if types else 0)
+def find_any(block: bytes, owner: bytes) -> ReadyAnswer:
+    """Answer an ANY query with a single RRset (RFC 8482 §4.1): the lowest type other than NS."""
+    types = [rrtype for rrtype in types_of(block, owner) or () if rrtype != NS]
+    return find_answer(block, owner, types[0] if types else 0)
 
 
-def types_of(answers: bytes, owner: bytes) -> list[int] | None:
-    """The types of a name's own RRsets; None if there is no such name."""
-    name = answers[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
-    # Entries of a name's own RRsets stand before its entry of type 0, and that before its chains'.
+def types_of(block: bytes, owner: bytes) -> list[int] | None:
+    """Return the types of the RRsets at a name, or None if the name doesn't exist."""
+    entry_prefix = block[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
+    # A name's entries are ordered: its own RRsets, its default entry, then the types reached through a CNAME.
     types: list[int] = []
-    at = answers.find(name, INDEX_OFFSET)
-    if at < 0:
+    offset = block.find(entry_prefix, INDEX_OFFSET)
+    if offset < 0:
         return None
-    while at >= 0:
-        end = at + len(name)
-        if answers[end : end + 2] == DEFAULT_TYPE:  # only chains follow
+    while offset >= 0:
+        end = offset + len(entry_prefix)
+        rrtype = block[end : end + _TYPE_BYTES]
+        if rrtype == DEFAULT_TYPE:
             break
-        types.append(int.from_bytes(answers[end : end + 2], "big"))
-        at = answers.find(name, end)
+        types.append(int.from_bytes(rrtype, "big"))
+        offset = block.find(entry_prefix, end)
     return types

@@ -1,13 +1,18 @@
-"""The form in which DNS reads a packet: prepared answers, or a small zone that each query searches.
+"""Converts a pkarr packet into the format that DNS queries read.
 
-Answers can be prepared (`packet_answers`) if all names are known in advance. This isn't so for wildcards (RFC
-4592) and DNAMEs (RFC 6672), and for names below the key in RDATA that must not be compressed (RFC 3597 §4;
-SRV, SVCB, HTTPS and others), because they differ for each origin. A packet with one of these is stored as its
-records, without the part of the names that depends on the origin::
+Most packets are stored as precomputed answers (see `packet_answers`). That requires all names to be known in
+advance, which isn't the case if the packet contains:
 
-    version u8 ‖ records
-    record: length of owner u8 ‖ owner ‖ type u16 ‖ TTL u32 ‖ pieces u8 ‖ pieces
-    piece: length u16 ‖ octets
+- a wildcard (RFC 4592) or a DNAME (RFC 6672), or
+- a name under its own key in RDATA that must not be compressed (RFC 3597 §4), as in SRV, SVCB and HTTPS. The
+  bytes of such a name differ for each pkarr origin.
+
+These packets are stored as a list of records with the key and origin removed from their names, and each query
+searches them like a small zone::
+
+    block:     version (u8) | records
+    record:    owner length (u8) | owner | type (u16) | TTL (u32) | fragment count (u8) | RDATA fragments
+    fragment:  length (u16) | bytes
 """
 
 from __future__ import annotations
@@ -32,29 +37,32 @@ from aspen.dns.zones.zone import WILDCARD, Node
 from aspen.limits.format import DNS_READY_BYTES
 
 ZONE_VERSION: Final = 2
-_FIXED: Final = struct.Struct(">HIB")
+_RECORD_FIELDS: Final = struct.Struct(">HIB")  # Type, TTL, fragment count.
 _LENGTH: Final = struct.Struct(">H")
-_TTL_SIGN: Final = 1 << 31
-_SIGNED_TYPES: Final = frozenset({24, 30, 46, 47})  # SIG, NXT, RRSIG, NSEC: their names stand as signed
+_TTL_SIGN_BIT: Final = 1 << 31
+# SIG, NXT, RRSIG and NSEC. The names in these records are served exactly as they were published.
+_VERBATIM_TYPES: Final = frozenset({24, 30, 46, 47})
 
 
 def build_ready_answers(message: bytes, zone_label: bytes, *, expired_ms: int = 0) -> bytes:
-    """The answers in a packet's DNS message; total for any message that `validate_message` passed.
+    """Convert a packet's DNS message into an answer block, or into a zone block if necessary.
 
-    `zone_label` is the key's z-base-32 label, folded. Taken are records of class IN in the answer
-    section under names that end in that label; deterministic, for it runs in the state machine.
-    A packet that can't be told in advance is kept as a zone. Records whose TTL is shorter than
-    `expired_ms` are left out.
+    `zone_label` is the public key in lower-case z-base-32. Only class IN records in the answer section whose
+    names end in that label are included. Records with a TTL shorter than `expired_ms` are omitted.
+
+    The state machine calls this function, so it must be deterministic, and it must not fail for any message
+    that passed `validate_message`.
     """
-    names, moved = _read_names(message, bytes((len(zone_label),)) + zone_label + b"\x00", expired_ms)
+    zone = bytes((len(zone_label),)) + zone_label + b"\x00"
+    names, depends_on_origin = _read_names(message, zone, expired_ms)
     has_patterns = any(owner.startswith(WILDCARD) or DNAME in rrsets for owner, rrsets in names.items())
-    return pack_zone(names) if moved or has_patterns else pack_answers(names)
+    return pack_zone(names) if depends_on_origin or has_patterns else pack_answers(names)
 
 
 def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bool]:
-    """A packet's records; and whether RDATA was cut at a name that must not be compressed."""
+    """Return a packet's records, and whether any RDATA was split at a name that must not be compressed."""
     names: dict[bytes, dict[int, CutRRset]] = {}
-    moved = False
+    depends_on_origin = False
     questions, count, _, _ = section_counts(message)
     offset = skip_questions(message, questions)
     for _ in range(count):
@@ -64,62 +72,62 @@ def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bo
         rrtype = record.rrtype
         if owner is None or record.rrclass != CLASS_IN or not is_data_type(rrtype):
             continue
-        ttl = 0 if record.ttl & _TTL_SIGN else record.ttl  # RFC 2181 §8
+        ttl = 0 if record.ttl & _TTL_SIGN_BIT else record.ttl  # RFC 2181 §8
         if ttl * 1_000 < expired_ms:
             continue
         fields = read_rdata(message, rrtype, record.rdata_start, offset)
         rdata = cut_rdata(fields, zone)
-        if rrtype not in _SIGNED_TYPES:
-            whole = cut_rdata(fields, zone, kinds=(NAME, PLAIN_NAME))
-            moved |= whole != rdata
-            rdata = whole
+        if rrtype not in _VERBATIM_TYPES:
+            fully_split = cut_rdata(fields, zone, kinds=(NAME, PLAIN_NAME))
+            depends_on_origin |= fully_split != rdata
+            rdata = fully_split
         add_record(names, owner, rrtype, ttl, rdata)
-    return names, moved
+    return names, depends_on_origin
 
 
 def pack_zone(names: Names) -> bytes:
-    """The records as a block. Those that would take it past `DNS_READY_BYTES` are left out."""
+    """Serialize records into a zone block, omitting any that would make it exceed `DNS_READY_BYTES`."""
     block = bytes((ZONE_VERSION,))
     for owner, rrsets in sorted(names.items()):
         for rrtype, rrset in sorted(rrsets.items()):
-            head = bytes((len(owner),)) + owner
-            for pieces in rrset.rdatas:
-                record = head + _FIXED.pack(rrtype, rrset.ttl, len(pieces))
-                record += b"".join(_LENGTH.pack(len(piece)) + piece for piece in pieces)
+            owner_field = bytes((len(owner),)) + owner
+            for fragments in rrset.rdatas:
+                record = owner_field + _RECORD_FIELDS.pack(rrtype, rrset.ttl, len(fragments))
+                record += b"".join(_LENGTH.pack(len(fragment)) + fragment for fragment in fragments)
                 if len(block) + len(record) <= DNS_READY_BYTES:
                     block += record
     return block
 
 
 class PacketZone:
-    """A packet as a zone (`SearchedZone`) under one origin.
+    """A `SearchedZone` that serves a zone block under one pkarr origin.
 
-    Its NS records are left out. A resolver that knows these asks the servers that they name for everything
-    below, and no longer the packet.
+    NS records are omitted. A resolver that saw them would send all later queries for the key to those
+    nameservers and stop using the packet.
     """
 
     def __init__(self, block: bytes, apex: bytes) -> None:
-        """`apex` is the key's name, in the spelling that names in RDATA are to have."""
-        self.apex = folded = apex.lower()
-        self._nodes: dict[bytes, dict[int, RRset]] = {folded: {}}
+        """`apex` is `<key>.<origin>`, in the letter case that names in RDATA should have."""
+        self.apex = apex.lower()
+        self._nodes: dict[bytes, dict[int, RRset]] = {self.apex: {}}
         offset = 1
         while offset < len(block):
             start = offset + 1
             offset = start + block[offset]
             owner = block[start:offset]
-            rrtype, ttl, count = _FIXED.unpack_from(block, offset)
-            offset += _FIXED.size
-            pieces = []
+            rrtype, ttl, count = _RECORD_FIELDS.unpack_from(block, offset)
+            offset += _RECORD_FIELDS.size
+            fragments = []
             for _ in range(count):
                 (length,) = _LENGTH.unpack_from(block, offset)
                 offset += _LENGTH.size + length
-                pieces.append(block[offset - length : offset])
-            node = self._nodes.setdefault(owner + folded, {})
+                fragments.append(block[offset - length : offset])
+            node = self._nodes.setdefault(owner + self.apex, {})
             if rrtype != NS:
-                known = node[rrtype].rdatas if rrtype in node else ()
-                node[rrtype] = RRset(ttl, (*known, apex.join(pieces)))
-            for above in parents(owner):
-                self._nodes.setdefault(above + folded, {})
+                rdatas = node[rrtype].rdatas if rrtype in node else ()
+                node[rrtype] = RRset(ttl, (*rdatas, apex.join(fragments)))
+            for ancestor in parents(owner):
+                self._nodes.setdefault(ancestor + self.apex, {})
 
     def node(self, owner: bytes) -> Node | None:
         return self._nodes.get(owner)

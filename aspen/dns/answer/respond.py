@@ -1,12 +1,11 @@
-"""The pipeline that answers a query, for all transports (RFC 1034 §4.3.1).
+"""The pipeline that answers a DNS query, shared by all transports (RFC 1034 §4.3.1).
 
-`answer` shows every step: header → opcode → question → EDNS → client → class → type → source of the data →
-lookup → sections, cut to size. It gets the message and a view of the data, and returns the reply, or None for
-a message that must not be answered, such as an answer. For no input does it raise, or exceed the size that
-the client can receive.
+`answer` takes a message and a view of the data. It checks the header, opcode, question, EDNS version, client
+address, class and type, in that order. It then finds the source of the data, looks up the name, and writes as
+much of the result as fits. No input makes it raise an exception or exceed the client's size limit.
 
-A `Reply` may have conditions: it may be valid for this client only, or the caller must first wait for a read
-barrier and then call `answer` again.
+The resulting `Reply` tells the caller whether the message may be cached for other clients, and whether the
+caller must first wait for a read barrier and then call `answer` again.
 """
 
 from __future__ import annotations
@@ -37,11 +36,16 @@ from aspen.dns.wire.message import (
     FLAG_AA,
     FLAG_QR,
     FLAG_TC,
+    FLAGS_OFFSET,
     IXFR,
     META_QTYPES,
     NSID_OPTION,
     NXNAME,
     OPCODE_MASK,
+    OPT_DO_BIT,
+    OPT_FLAGS_OFFSET,
+    OPT_VERSION_OFFSET,
+    QUESTION_FIXED_BYTES,
     TXT,
     Edns,
     Query,
@@ -65,111 +69,127 @@ __all__ = ["DnsTransport", "Reply", "View", "answer", "servfail", "size_limit"]
 
 
 class DnsTransport(Enum):
-    """The transport, as far as the answer depends on it: datagrams or a stream."""
+    """The kind of transport, which determines the size limit. `TCP` stands for any stream transport."""
 
     UDP = 1
     TCP = 2
 
 
 class Reply(NamedTuple):
-    """A reply and its conditions."""
+    """A reply message and the conditions under which it may be used."""
 
     message: bytes
     consistency: Consistency = "stale"
-    """If it isn't `stale`: wait for such a read barrier, then answer again and send the new reply."""
+    """Unless this is `stale`, the caller must wait for a read barrier of this kind and answer again."""
     shared: bool = True
-    """Whether it is valid for all clients, so that it may be cached."""
+    """True if the reply is valid for all clients and may be cached."""
 
 
-_VERSION_AT: Final = 6  # in an OPT record, before DO (RFC 6891 §6.1.3)
+# Indexes into the four section counts of a header.
+_ANSWER: Final = 1
+_AUTHORITY: Final = 2
+_ADDITIONAL: Final = 3
+
+# Encoded Extended DNS Error options (RFC 8914).
 _EDE_PROHIBITED: Final = extended_error(EDE_PROHIBITED)
-_EDE_NOT_OURS: Final = extended_error(EDE_NOT_AUTHORITATIVE)
+_EDE_NOT_AUTHORITATIVE: Final = extended_error(EDE_NOT_AUTHORITATIVE)
 _EDE_EXPIRED: Final = extended_error(EDE_SIGNATURE_EXPIRED)
 _EDE_INVALID_DATA: Final = extended_error(EDE_INVALID_DATA)
 _EDE_STALE: Final = extended_error(EDE_STALE_ANSWER)
 _EDE_STALE_NXDOMAIN: Final = extended_error(EDE_STALE_NXDOMAIN)
-_EDE_OUT_OF_TOUCH: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY)
-_EDE_NO_DATA: Final = extended_error(EDE_NOT_READY)
-_EDE_NOT_LOOKED_UP: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY, "the DHT couldn't be asked")
-_EDE_NOT_SIGNED: Final = extended_error(EDE_OTHER, "this node can't open the key of the origin")
+_EDE_ISOLATED: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY)
+_EDE_NOT_READY: Final = extended_error(EDE_NOT_READY)
+_EDE_DHT_FAILED: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY, "the DHT lookup failed")
+_EDE_CANNOT_SIGN: Final = extended_error(EDE_OTHER, "this node can't decrypt the origin's signing key")
 _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
 
 
 def answer(
     query_untrusted: bytes, view: View, transport: DnsTransport, client: bytes = UNKNOWN
 ) -> Reply | None:
-    """The reply with its conditions; None for a message that must not be answered. `client` is a packed
-    address."""
+    """Answer a query from `client`, a packed IP address.
+
+    Return None if the message must be ignored because it is too short or is itself a response.
+    """
     message = query_untrusted
     if not _is_answerable(message):
         return None
-    if message[2] & OPCODE_MASK:
+    if message[FLAGS_OFFSET] & OPCODE_MASK:
         return Reply(error_reply(message, Rcode.NOTIMP), shared=False)
     try:
         query = parse_query(message)
     except DnsWireError as error:
         return Reply(error_reply(message, error.rcode))
     if query.edns is not None and query.edns.version:
-        # Not kept: of what is kept the header alone tells the response code, to the counters.
-        return Reply(_bare(message, query, Rcode.BADVERS), shared=False)
-    for_all = view.policy.clients is None
+        # Don't cache this reply. Cache hits are counted by their header, which can't express BADVERS.
+        return Reply(_empty_reply(message, query, Rcode.BADVERS), shared=False)
+    is_shared = view.policy.clients is None
     if view.policy.clients is not None and client not in view.policy.clients:
-        return Reply(_bare(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
+        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
     if query.qclass == CLASS_CHAOS:
-        return Reply(_chaos(message, query, view), shared=for_all)
+        return Reply(_answer_chaos(message, query, view), shared=is_shared)
     if query.qclass not in (CLASS_IN, CLASS_ANY) or query.qtype in (AXFR, IXFR):
-        return Reply(_bare(message, query, Rcode.REFUSED), shared=for_all)
+        return Reply(_empty_reply(message, query, Rcode.REFUSED), shared=is_shared)
     if query.qtype == NXNAME:  # RFC 9824 §3.5
-        return Reply(_bare(message, query, Rcode.FORMERR, _EDE_INVALID_TYPE), shared=for_all)
+        return Reply(_empty_reply(message, query, Rcode.FORMERR, _EDE_INVALID_TYPE), shared=is_shared)
     if query.qtype in META_QTYPES:
-        return Reply(_bare(message, query, Rcode.NOTIMP), shared=for_all)
+        return Reply(_empty_reply(message, query, Rcode.NOTIMP), shared=is_shared)
     source = locate(view, query.name, query.qtype)
     if view.status.staleness is not Staleness.FRESH:
-        if view.status.staleness is Staleness.NO_DATA:  # any name may be in a zone that hasn't arrived
-            return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_NO_DATA), shared=False)
+        # Until the first sync completes, we can't tell whether we are authoritative for any name.
+        if view.status.staleness is Staleness.NO_DATA:
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_NOT_READY), shared=False)
         if view.status.staleness is Staleness.SILENT and source is not None:
-            return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_OUT_OF_TOUCH), shared=for_all)
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_ISOLATED), shared=is_shared)
     if source is None:
-        return Reply(_bare(message, query, Rcode.REFUSED, _EDE_NOT_OURS), shared=for_all)
+        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_NOT_AUTHORITATIVE), shared=is_shared)
+
     limit = size_limit(query.edns, transport)
-    name, dnssec_ok, compact_ok = message[HEADER_BYTES : query.question_end - 4], False, False
-    if query.edns is not None:
-        dnssec_ok, compact_ok = query.edns.dnssec_ok, query.edns.compact_ok
+    name = message[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
+    dnssec_ok = query.edns is not None and query.edns.dnssec_ok
+    compact_ok = query.edns is not None and query.edns.compact_ok
     try:
+        # Most pkarr queries can be answered directly from the packet's precomputed answers.
         if isinstance(source, KeySource) and not (dnssec_ok and source.origin.name in view.online.zones):
-            found = find_in_packet(packet_of(view, source.public_key), source, query.name, query.qtype)
-            if found is not None and found.outcome is not Outcome.CNAME:
-                return Reply(_write_found(message, query, view, source, found, limit), shared=for_all)
+            stored = find_in_packet(packet_of(view, source.public_key), source, query.name, query.qtype)
+            if stored is not None and stored.outcome is not Outcome.CNAME:
+                return Reply(
+                    _write_packet_reply(message, query, view, source, stored, limit), shared=is_shared
+                )
         view.online.begin(view.status.now_s, is_limited=transport is DnsTransport.UDP)
         resolution = resolve(view, name, query.qtype, client, dnssec_ok=dnssec_ok, compact_ok=compact_ok)
     except CannotSign:
         if transport is DnsTransport.TCP:
-            return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_NOT_SIGNED), shared=False)
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_CANNOT_SIGN), shared=False)
         reply = bare_reply(message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
-        return Reply(reply, shared=False)  # the client comes again by TCP
-    except NetworkError:  # the key may have a packet
-        return Reply(_bare(message, query, Rcode.SERVFAIL, _EDE_NOT_LOOKED_UP), shared=False)
+        return Reply(reply, shared=False)  # TC makes the client retry over TCP.
+    except NetworkError:  # The DHT lookup failed. The key may have a packet, so NXDOMAIN would be wrong.
+        return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_DHT_FAILED), shared=False)
+
     if resolution.forbidden:
-        return Reply(_bare(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
-    if resolution.expired:  # this node has been cut off for long: another one can answer
-        reply = _bare(message, query, Rcode.SERVFAIL, _EDE_EXPIRED)
-        return Reply(reply, shared=for_all and resolution.shared)
+        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), shared=False)
+    if resolution.expired:  # This node has been isolated for a long time. Let the client try another.
+        reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_EXPIRED)
+        return Reply(reply, shared=is_shared and resolution.shared)
     if resolution.zone_expired:
-        reply = _bare(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
-        return Reply(reply, resolution.consistency, for_all)
-    options = _options(query, view, resolution.rcode)
-    reply = _write(message, query, resolution, options, limit)
-    return Reply(reply, resolution.consistency, for_all and resolution.shared)
+        reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
+        return Reply(reply, resolution.consistency, is_shared)
+    options = _reply_options(query, view, resolution.rcode)
+    reply = _write_reply(message, query, resolution, options, limit)
+    return Reply(reply, resolution.consistency, is_shared and resolution.shared)
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
-    """The reply if the replica can't be read; None for a message that must not be answered."""
+    """Build the SERVFAIL reply for an unreadable replica. Return None if the message must be ignored."""
     return error_reply(query_untrusted, Rcode.SERVFAIL) if _is_answerable(query_untrusted) else None
 
 
 def size_limit(edns: Edns | None, transport: DnsTransport) -> int:
-    """The maximum size of the reply. For datagrams this is 512 octets, or the size in the client's EDNS
-    record up to `DNS_UDP_EDNS_BYTES` (RFC 6891 §6.2.3; sizes below 512 count as 512)."""
+    """Return the maximum size of a reply.
+
+    Over UDP, this is the client's EDNS payload size, clamped to between 512 and `DNS_UDP_EDNS_BYTES`
+    (RFC 6891 §6.2.3). Without EDNS it is 512.
+    """
     if transport is DnsTransport.TCP:
         return DNS_TCP_MESSAGE_BYTES
     if edns is None:
@@ -178,42 +198,47 @@ def size_limit(edns: Edns | None, transport: DnsTransport) -> int:
 
 
 def error_reply(message_untrusted: bytes, rcode: int) -> bytes:
-    """The reply to a message whose sections can't be read: none but an OPT record, if the message has one
-    (RFC 6891 §7), whatever is wrong with its options. `rcode` is BADVERS if its version is unknown."""
+    """Build an error reply to a message that couldn't be parsed.
+
+    The reply has no question. If the message has an OPT record, even one with malformed options, so does the
+    reply (RFC 6891 §7). An unknown EDNS version overrides `rcode` with BADVERS.
+    """
     message = message_untrusted
     opt, _, _ = find_opt(message)
     if not opt:
         return reply_header(message, rcode)
-    if message[opt + _VERSION_AT]:
+    if message[opt + OPT_VERSION_OFFSET]:
         rcode = Rcode.BADVERS
-    edns = Edns(0, 0, dnssec_ok=message[opt + _VERSION_AT + 1] >= 0x80)
+    edns = Edns(0, 0, dnssec_ok=bool(message[opt + OPT_FLAGS_OFFSET] & OPT_DO_BIT))
     return reply_header(message, rcode, counts=(0, 0, 0, 1)) + opt_record(edns, rcode)
 
 
-def _bare(query_bytes: bytes, query: Query, rcode: Rcode, options: bytes = b"") -> bytes:
+def _empty_reply(query_bytes: bytes, query: Query, rcode: Rcode, options: bytes = b"") -> bytes:
     return bare_reply(query_bytes, query.question_end, query.edns, rcode, options)
 
 
 def _is_answerable(query_untrusted: bytes) -> bool:
-    """False for a message that is too short for a header, or is a response. Two servers could otherwise
-    answer each other for ever."""
-    return len(query_untrusted) >= HEADER_BYTES and not query_untrusted[2] & FLAG_QR
+    """Return True if a message has a complete header and is not a response.
+
+    Replying to responses could make two servers answer each other forever.
+    """
+    return len(query_untrusted) >= HEADER_BYTES and not query_untrusted[FLAGS_OFFSET] & FLAG_QR
 
 
-def _chaos(query_bytes: bytes, query: Query, view: View) -> bytes:
-    """The reply to a query for the server's identity (RFC 4892), or REFUSED."""
+def _answer_chaos(query_bytes: bytes, query: Query, view: View) -> bytes:
+    """Answer a class CHAOS query for the server's identity (RFC 4892). Unknown names get REFUSED."""
     text = view.policy.chaos.get(query.name)
     if text is None:
-        return _bare(query_bytes, query, Rcode.REFUSED)
+        return _empty_reply(query_bytes, query, Rcode.REFUSED)
     resolution = Resolution()
     if query.qtype in (TXT, ANY):
-        name = query_bytes[HEADER_BYTES : query.question_end - 4]
+        name = query_bytes[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
         resolution.answer.append(Records(name, TXT, 0, (text,), CLASS_CHAOS))
-    return _write(query_bytes, query, resolution, b"", DNS_UDP_PLAIN_BYTES)
+    return _write_reply(query_bytes, query, resolution, b"", DNS_UDP_PLAIN_BYTES)
 
 
-def _options(query: Query, view: View, rcode: Rcode) -> bytes:
-    """The EDNS options of an answer about data."""
+def _reply_options(query: Query, view: View, rcode: Rcode) -> bytes:
+    """Return the EDNS options for a regular answer: NSID if requested, and a marker for stale data."""
     edns = query.edns
     if edns is None:
         return b""
@@ -225,45 +250,58 @@ def _options(query: Query, view: View, rcode: Rcode) -> bytes:
     return options
 
 
-def _flags(query: Query, *, authoritative: bool) -> int:
-    """AA, unless the class was ANY: such an answer is never authoritative (RFC 1035 §6.2)."""
+def _aa_flag(query: Query, *, authoritative: bool) -> int:
+    """Return the AA flag if it applies. An answer for class ANY is never authoritative (RFC 1035 §6.2)."""
     return FLAG_AA if authoritative and query.qclass == CLASS_IN else 0
 
 
-def _write_found(
-    query_bytes: bytes, query: Query, view: View, source: KeySource, ready: ReadyAnswer, limit: int
+def _write_packet_reply(
+    query_bytes: bytes, query: Query, view: View, source: KeySource, stored: ReadyAnswer, limit: int
 ) -> bytes:
-    """A reply from the prepared answers of a packet. If they don't fit, all are omitted and TC is set (RFC
-    2181 §9)."""
-    rcode = Rcode.NXDOMAIN if ready.outcome is Outcome.NXDOMAIN else Rcode.NOERROR
-    flags = _flags(query, authoritative=True)
+    """Build a reply from a packet's precomputed answer.
+
+    If the records don't fit, all of them are omitted and TC is set (RFC 2181 §9).
+    """
+    rcode = Rcode.NXDOMAIN if stored.outcome is Outcome.NXDOMAIN else Rcode.NOERROR
+    flags = _aa_flag(query, authoritative=True)
     question = query_bytes[HEADER_BYTES : query.question_end]
-    additional = b"" if query.edns is None else opt_record(query.edns, rcode, _options(query, view, rcode))
+    additional = (
+        b"" if query.edns is None else opt_record(query.edns, rcode, _reply_options(query, view, rcode))
+    )
     authority = b""
-    if ready.outcome in (Outcome.NODATA, Outcome.NXDOMAIN):
+    if stored.outcome in (Outcome.NODATA, Outcome.NXDOMAIN):
         authority = source.origin.authority(HEADER_BYTES + source.origin_offset)
-    counts = (1, ready.record_count, 1 if authority else 0, 1 if additional else 0)
-    size = HEADER_BYTES + len(question) + len(ready.records) + len(authority) + len(additional)
+    counts = (1, stored.record_count, 1 if authority else 0, 1 if additional else 0)
+    size = HEADER_BYTES + len(question) + len(stored.records) + len(authority) + len(additional)
     if size > limit:
-        counts = (1, 0, 0, counts[3])
+        counts = (1, 0, 0, counts[_ADDITIONAL])
         return reply_header(query_bytes, rcode, flags | FLAG_TC, counts) + question + additional
     header = reply_header(query_bytes, rcode, flags, counts)
-    return header + question + ready.records + authority + additional
+    return header + question + stored.records + authority + additional
 
 
-def _write(query_bytes: bytes, query: Query, resolution: Resolution, options: bytes, limit: int) -> bytes:
-    """The reply with as many complete RRsets as fit. TC is set if a required one is missing; only some
-    additional records are optional (RFC 2181 §9, RFC 9471 §3)."""
+def _write_reply(
+    query_bytes: bytes, query: Query, resolution: Resolution, options: bytes, limit: int
+) -> bytes:
+    """Build a reply with as many complete RRsets as fit into `limit` bytes.
+
+    TC is set if a required RRset doesn't fit. Only additional records other than required glue are optional
+    (RFC 2181 §9, RFC 9471 §3).
+    """
     question = query_bytes[HEADER_BYTES : query.question_end]
     opt = b""
     if query.edns is not None:
         compact = COMPACT_OK if resolution.compact and query.edns.compact_ok else 0
         opt = opt_record(query.edns, resolution.rcode, options, compact)
     writer = ReplyWriter(question, limit - len(opt))
-    flags = _flags(query, authoritative=resolution.authoritative)
+    flags = _aa_flag(query, authoritative=resolution.authoritative)
     counts = [1, 0, 0, 1 if opt else 0]
-    needed = ((1, resolution.answer), (2, resolution.authority), (3, resolution.glue))
-    for section, records in ((section, records) for section, sets in needed for records in sets):
+    required = (
+        (_ANSWER, resolution.answer),
+        (_AUTHORITY, resolution.authority),
+        (_ADDITIONAL, resolution.glue),
+    )
+    for section, records in ((section, records) for section, rrsets in required for records in rrsets):
         if not writer.add(records):
             flags |= FLAG_TC
             break
@@ -271,6 +309,6 @@ def _write(query_bytes: bytes, query: Query, resolution: Resolution, options: by
     else:
         for records in resolution.additional:
             if writer.add(records):
-                counts[3] += len(records.rdatas)
+                counts[_ADDITIONAL] += len(records.rdatas)
     header = reply_header(query_bytes, resolution.rcode, flags, (counts[0], counts[1], counts[2], counts[3]))
     return header + writer.finish() + opt

@@ -1,7 +1,7 @@
-"""Statistics of DNS answers for the metrics: their number by response code, and their times.
+"""Counts DNS replies by response code and latency, for the metrics.
 
-A time counts in the first bucket whose bound it doesn't exceed. All transports have the same buckets, also
-the UDP workers, which write theirs to the status page.
+A latency is counted in the first histogram bucket whose upper bound it doesn't exceed. All transports use the
+same buckets. UDP workers publish their counts on the status page, as a flat list of integers.
 """
 
 from __future__ import annotations
@@ -10,33 +10,47 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
-from aspen.dns.wire.message import ID_BYTES, Rcode
-from aspen.dns.wire.name import HEADER_BYTES
+from aspen.dns.wire.message import (
+    ID_BYTES,
+    NO_ID_ANCOUNT_OFFSET,
+    NO_ID_ARCOUNT_OFFSET,
+    NO_ID_NSCOUNT_OFFSET,
+    NO_ID_QDCOUNT_OFFSET,
+    NO_ID_QUESTION_OFFSET,
+    NO_ID_RCODE_OFFSET,
+    OPT_RCODE_OFFSET,
+    QUESTION_FIXED_BYTES,
+    RCODE_BITS,
+    RCODE_MASK,
+    Rcode,
+)
 
 EXTENDED_RCODES: Final = 24
-"""With EDNS's eight bits more (RFC 6891 §6.1.3), the codes up to BADCOOKIE."""
-_OPT: Final = b"\0\0\x29"
-_NOTHING_FOUND: Final = bytes(4)
-_EXTENDED_PARTS: Final = (0, 7)
-"""What the header says under BADVERS and under BADCOOKIE: NOERROR and YXRRSET."""
+"""The number of response codes up to BADCOOKIE, the highest extended code (RFC 6891 §6.1.3) that we send."""
+_OPT_PREFIX: Final = b"\0\0\x29"  # The root name and the type OPT.
+_OPT_PREFIX_BYTES: Final = 3
+_TWO_ZERO_COUNTS: Final = bytes(4)
+_AMBIGUOUS_RCODES: Final = (0, 7)
+"""In the header, BADVERS and BADCOOKIE look like NOERROR and YXRRSET."""
 _BOUNDS_MS: Final[Sequence[float]] = (0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1_000)
 LATENCY_BOUNDS_NS: Final = tuple(round(bound * 1_000_000) for bound in _BOUNDS_MS)
-"""Upper bounds, inclusive; one more bucket is for what took longer."""
+"""The inclusive upper bounds of the buckets. An additional bucket counts all higher latencies."""
 LATENCY_BUCKETS: Final = len(LATENCY_BOUNDS_NS) + 1
 _COUNTED_RCODES: Final = (*range(16), Rcode.BADVERS, Rcode.BADCOOKIE)
-"""Those that the header's four bits tell apart, and all others that we send."""
+"""The 16 codes that fit in the header, and the extended codes that we send."""
 assert set(Rcode) <= set(_COUNTED_RCODES)
+# On the status page, each response code has one row: its bucket counts, then the sum of its latencies.
 ROW_WORDS: Final = LATENCY_BUCKETS + 1
 RESPONSE_WORDS: Final = len(_COUNTED_RCODES) * ROW_WORDS
 
 
 class ResponseTally:
-    """The answers of one transport since the node started."""
+    """Latency histograms, by response code, for the replies of one transport since the node started."""
 
     def __init__(self, words: Sequence[int] | None = None) -> None:
-        """With what another process has counted (`words`), or nothing."""
+        """Start from zero, or from the result of `words` in another process."""
         self.buckets = [[0] * LATENCY_BUCKETS for _ in range(EXTENDED_RCODES)]
-        """By response code; each by itself, not cumulative."""
+        """The bucket counts for each response code. They are not cumulative."""
         self.sums_ns = [0] * EXTENDED_RCODES
         if words is not None:
             for row, rcode in enumerate(_COUNTED_RCODES):
@@ -48,14 +62,17 @@ class ResponseTally:
         return [sum(buckets) for buckets in self.buckets]
 
     def note(self, reply: bytes, elapsed_ns: int) -> int:
-        """Count a whole message that answers a query; its response code."""
+        """Count a reply, which must include its ID, and return its response code."""
         rcode = response_code(reply[ID_BYTES:])
         self.buckets[rcode][bisect_left(LATENCY_BOUNDS_NS, elapsed_ns)] += 1
         self.sums_ns[rcode] += elapsed_ns
         return rcode
 
     def note_all(self, counts: list[int], elapsed_ns: int) -> None:
-        """Count answers by response code, with an equal share of the time each. Sets `counts` to zero."""
+        """Count a batch of replies, given by response code, and reset `counts` to zero.
+
+        Each reply is attributed an equal share of `elapsed_ns`.
+        """
         total = sum(counts)
         if not total:
             return
@@ -74,26 +91,32 @@ class ResponseTally:
             self.sums_ns[rcode] += other.sums_ns[rcode]
 
     def words(self) -> list[int]:
-        """All of it as `RESPONSE_WORDS` numbers, for the status page."""
+        """Flatten the histograms into `RESPONSE_WORDS` integers for the status page."""
         return [word for rcode in _COUNTED_RCODES for word in (*self.buckets[rcode], self.sums_ns[rcode])]
 
 
 def response_code(reply: bytes) -> int:
-    """The whole response code of a reply, which is given without its id; of one that isn't counted by itself,
-    the header's part.
+    """Return the response code of a reply without ID, including the extended bits in its OPT record.
 
-    We send extended codes with nothing but OPT and a question, if one was asked: so nearly all other replies
-    cost a glance.
+    Extended codes that aren't counted separately are reduced to their header bits.
+
+    Our replies with an extended code contain only an OPT record and at most a question, so the header alone
+    rules out nearly all other replies.
     """
-    code = reply[1] & 0x0F
-    if code not in _EXTENDED_PARTS or reply[5] or reply[7] or reply[4:8] != _NOTHING_FOUND:
+    code = reply[NO_ID_RCODE_OFFSET] & RCODE_MASK
+    if code not in _AMBIGUOUS_RCODES:
         return code
-    at = HEADER_BYTES - ID_BYTES
-    if reply[3]:
-        while (length := reply[at]) != 0:
-            at += 1 + length
-        at += 5  # the root label, type and class
-    if reply[at : at + 3] != _OPT:
+    # Test the low bytes of ANCOUNT and NSCOUNT first, which avoids a slice for almost every reply.
+    if reply[NO_ID_ANCOUNT_OFFSET + 1] or reply[NO_ID_NSCOUNT_OFFSET + 1]:
         return code
-    extended = reply[at + 5] << 4 | code
+    if reply[NO_ID_ANCOUNT_OFFSET:NO_ID_ARCOUNT_OFFSET] != _TWO_ZERO_COUNTS:
+        return code
+    offset = NO_ID_QUESTION_OFFSET
+    if reply[NO_ID_QDCOUNT_OFFSET + 1]:
+        while (length := reply[offset]) != 0:
+            offset += 1 + length
+        offset += 1 + QUESTION_FIXED_BYTES
+    if reply[offset : offset + _OPT_PREFIX_BYTES] != _OPT_PREFIX:
+        return code
+    extended = reply[offset + OPT_RCODE_OFFSET] << RCODE_BITS | code
     return extended if extended < EXTENDED_RCODES else code

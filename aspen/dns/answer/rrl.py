@@ -1,15 +1,15 @@
-"""Response rate limiting, so that forged queries can't flood a victim with answers.
+"""Response rate limiting (RRL), which mitigates reflection attacks.
 
-The source address of a datagram can be forged, and the answer then goes to the victim. So UDP answers are
-counted for each network (IPv4 /24, IPv6 /56) and kind of answer (data of one name, NODATA, NXDOMAIN, error).
-Answers above the rate are not sent. Every `slip`-th of them is sent empty, with TC, so that a real client in
-that network retries over TCP, which can't be forged. Clients with a valid cookie (RFC 7873) are never
-limited.
+An attacker can spoof the source address of a UDP query so that the reply goes to a victim. To limit the
+damage, replies are counted per client network (IPv4 /24, IPv6 /56) and response class: the data for one
+question, NODATA, NXDOMAIN, or an error. Replies above the rate are dropped, except that every `slip`-th one
+is sent empty with TC set. This lets a legitimate client in the same network retry over TCP, where addresses
+can't be spoofed. Clients with a valid DNS cookie (RFC 7873) are never limited.
 
-To keep this cheap, only one in `stride` answers is counted for its network at first. A network that exceeds
-the rate by this estimate is *watched*, and only its answers pass through token buckets. The buckets are an
-array of fixed size, addressed by a keyed hash. So a flood from many addresses can't fill it, nor choose with
-whom it shares a bucket.
+To keep normal traffic cheap, the limiter works in two stages. It samples one in `stride` replies to estimate
+the rate of each network. A network whose estimate exceeds the limit is *watched*, and only replies to watched
+networks go through token buckets. The buckets are a fixed-size array indexed by a keyed hash, so an attacker
+can neither exhaust memory by using many addresses nor choose which bucket to share.
 """
 
 from __future__ import annotations
@@ -18,16 +18,25 @@ from enum import Enum
 from typing import Final
 
 from aspen.dns.answer.settings import RrlSettings
-from aspen.dns.wire.message import FLAG_TC
-from aspen.dns.wire.name import HEADER_BYTES
+from aspen.dns.wire.message import (
+    FLAG_TC,
+    NO_ID_ANCOUNT_OFFSET,
+    NO_ID_FLAGS_OFFSET,
+    NO_ID_NSCOUNT_OFFSET,
+    NO_ID_QDCOUNT_OFFSET,
+    NO_ID_QUESTION_OFFSET,
+    NO_ID_RCODE_OFFSET,
+    QUESTION_FIXED_BYTES,
+    RCODE_MASK,
+)
 from aspen.dns.wire.networks import Networks
 from aspen.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 
 RRL_STRIDE: Final = 16
-_SAMPLES_PER_RATE: Final = 8  # at least so many samples before a network counts as over the rate
+_MIN_SAMPLES: Final = 8  # At low rates, the stride shrinks so that the estimate has this many samples.
 _V4_PREFIX_BYTES: Final = 3
 _V6_PREFIX_BYTES: Final = 7
-_QUESTION: Final = HEADER_BYTES - 2  # in a reply without its id
+_ZERO_COUNT: Final = b"\x00\x00"
 
 
 class RateDecision(Enum):
@@ -38,91 +47,104 @@ class RateDecision(Enum):
 
 
 class ResponseRateLimiter:
-    """The rate limits of one process. Call `sample` for the answers that `sampled` selects, `judge` for those
-    to watched networks, and `tick` every second. Clients are packed addresses, with four octets for IPv4."""
+    """The rate limiter of one process.
+
+    Call `sample` for the replies that `sampled` selects, `judge` for replies to watched networks, and `tick`
+    once per second. Clients are packed IP addresses, and IPv4 addresses must not be mapped into IPv6.
+    """
 
     def __init__(self, settings: RrlSettings, processes: int = 1) -> None:
-        """`processes` share the rate. Raises `ConfigError` for an invalid exempt network."""
-        self.rate = -(-settings.rate // processes)
+        """Divide the configured rate among `processes`. Raises `ConfigError` if an exempt network is
+        invalid."""
+        self.rate = -(-settings.rate // processes)  # Rounded up.
         self._slip = settings.slip
         self._exempt = Networks(settings.exempt)
-        self.stride = max(1, min(RRL_STRIDE, self.rate // _SAMPLES_PER_RATE))
-        self._skipped = 0
-        self._limit = max(1, self.rate // self.stride) if self.rate else 0  # 0 is never reached
+        self.stride = max(1, min(RRL_STRIDE, self.rate // _MIN_SAMPLES))
+        self._next_sample = 0
+        # Sample counts start at 1, so a threshold of 0 disables the limiter.
+        self._watch_threshold = max(1, self.rate // self.stride) if self.rate else 0
         self._samples: dict[bytes, int] = {}
         self.watched: set[bytes] = set()
-        """Networks above the rate, by `prefix_of`. This is nearly always empty, so check it first."""
+        """The prefixes of networks above the rate. The set is nearly always empty, so test it first."""
         self._tokens = [0.0] * DNS_RRL_BUCKETS
-        self._last = [0.0] * DNS_RRL_BUCKETS
-        self._limited = 0
+        self._refilled_at_s = [0.0] * DNS_RRL_BUCKETS
+        self._limited_count = 0
 
     def sampled(self, count: int) -> range:
-        """The numbers of the answers to `sample`, out of `count`."""
-        first = self._skipped
-        self._skipped = (first - count) % self.stride
+        """Return the indexes of the replies to sample in a batch of `count` replies."""
+        first = self._next_sample
+        self._next_sample = (first - count) % self.stride
         return range(first, count, self.stride)
 
     def sample(self, client: bytes) -> None:
-        """Count a sampled answer to a client."""
+        """Count a sampled reply, and start watching the client's network if it reaches the threshold."""
         samples = self._samples
-        prefix = prefix_of(client)
+        prefix = _network_prefix(client)
         count = samples.get(prefix, 0) + 1
         if count > 1 or len(samples) < DNS_RRL_PREFIXES:
             samples[prefix] = count
-        if count == self._limit and client not in self._exempt and len(self.watched) < DNS_RRL_PREFIXES:
+        if (
+            count == self._watch_threshold
+            and client not in self._exempt
+            and len(self.watched) < DNS_RRL_PREFIXES
+        ):
             self.watched.add(prefix)
 
     def judge(self, client: bytes, reply: bytes, now_s: float) -> RateDecision:
-        """Whether a reply (without its id) may be sent to a client. `now_s` is monotonic.
+        """Decide whether to send a reply (without ID) to a client. `now_s` is the monotonic time.
 
-        Call this for every answer to a watched network: each takes a token.
+        Call this for every reply to a watched network, because each reply consumes a token.
         """
-        prefix = prefix_of(client)
+        prefix = _network_prefix(client)
         if prefix not in self.watched:
             return RateDecision.SEND
-        bucket = hash((prefix, *kind_of(reply))) % DNS_RRL_BUCKETS
+        bucket = hash((prefix, *_response_class(reply))) % DNS_RRL_BUCKETS
         rate = self.rate
-        tokens = min(self._tokens[bucket] + (now_s - self._last[bucket]) * rate, rate * DNS_RRL_WINDOW_S)
-        self._last[bucket] = now_s
+        tokens = min(
+            self._tokens[bucket] + (now_s - self._refilled_at_s[bucket]) * rate, rate * DNS_RRL_WINDOW_S
+        )
+        self._refilled_at_s[bucket] = now_s
         if tokens >= 1:
             self._tokens[bucket] = tokens - 1
             return RateDecision.SEND
         self._tokens[bucket] = tokens
-        self._limited += 1
-        if self._slip and self._limited % self._slip == 0:
+        self._limited_count += 1
+        if self._slip and self._limited_count % self._slip == 0:
             return RateDecision.SLIP
         return RateDecision.DROP
 
     def tick(self) -> None:
-        """Begin the next second. Networks that are below the rate again are no longer watched."""
-        samples, half = self._samples, self._limit / 2
-        self.watched.intersection_update([p for p in self.watched if samples.get(p, 0) >= half])
+        """Start a new one-second window, and stop watching networks that fell below half the rate."""
+        threshold = self._watch_threshold / 2
+        still_busy = [prefix for prefix in self.watched if self._samples.get(prefix, 0) >= threshold]
+        self.watched.intersection_update(still_busy)
         self._samples = {}
 
 
-def kind_of(reply: bytes) -> tuple[int, bytes]:
-    """The kind of a reply (without its id): replies of the same kind share a bucket."""
-    rcode = reply[1] & 0x0F
-    if rcode or reply[4:6] == b"\x00\x00":
+def _response_class(reply: bytes) -> tuple[int, bytes]:
+    """Return the response class of a reply without ID. A network's replies of one class share a bucket."""
+    rcode = reply[NO_ID_RCODE_OFFSET] & RCODE_MASK
+    if rcode or reply[NO_ID_ANCOUNT_OFFSET:NO_ID_NSCOUNT_OFFSET] == _ZERO_COUNT:
         return rcode, b""
-    return 0, reply[_QUESTION : _question_end(reply)].lower()
+    return 0, reply[NO_ID_QUESTION_OFFSET : _question_end(reply)].lower()
 
 
-def prefix_of(client: bytes) -> bytes:
-    """The network that a client belongs to."""
+def _network_prefix(client: bytes) -> bytes:
+    """Return the prefix that identifies a client's network."""
     return client[:_V4_PREFIX_BYTES] if len(client) == 4 else client[:_V6_PREFIX_BYTES]
 
 
 def truncated(reply: bytes) -> bytes:
-    """A reply (without its id) cut to header and question, with TC."""
-    end = _question_end(reply)
-    return bytes((reply[0] | FLAG_TC, reply[1])) + reply[2:4] + bytes(6) + reply[_QUESTION:end]
+    """Reduce a reply without ID to its header and question, and set TC."""
+    flags = bytes((reply[NO_ID_FLAGS_OFFSET] | FLAG_TC, reply[NO_ID_RCODE_OFFSET]))
+    counts = reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] + _ZERO_COUNT * 3
+    return flags + counts + reply[NO_ID_QUESTION_OFFSET : _question_end(reply)]
 
 
 def _question_end(reply: bytes) -> int:
-    offset = _QUESTION
-    if reply[2:4] == b"\x00\x00":
+    offset = NO_ID_QUESTION_OFFSET
+    if reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] == _ZERO_COUNT:
         return offset
     while length := reply[offset]:
         offset += 1 + length
-    return offset + 5
+    return offset + 1 + QUESTION_FIXED_BYTES

@@ -1,12 +1,14 @@
-"""Registered services in DNS, below `service.<origin>`:
+"""Serves registered services in DNS, under `service.<origin>`.
 
-- `web.service.<origin>`: A, AAAA and SRV of the instances of `web` whose checks pass, in rotating order. Of
-  more than `SERVICE_ANSWERS`, each answer has a part, so that it fits into a datagram.
-- `blue.web.service.<origin>`: of those with the tag `blue`.
-- `_web._tcp.service.<origin>`, and the same with `_udp`: SRV alone (RFC 2782).
-- `<id>.id.web.service.<origin>`: one instance; the target of its SRV record.
+- `web.service.<origin>` has A, AAAA and SRV records for the healthy instances of `web`, in rotating order. If
+  there are more than `SERVICE_ANSWERS` instances, each answer contains a subset, so that it fits in a
+  datagram.
+- `blue.web.service.<origin>` is the same, restricted to instances with the tag `blue`.
+- `_web._tcp.service.<origin>` and `_web._udp.service.<origin>` have only the SRV records (RFC 2782).
+- `<id>.id.web.service.<origin>` has the addresses of one instance. It is the target of that instance's SRV
+  record.
 
-Names of an authored zone come first.
+Records in a stored zone take precedence.
 """
 
 from __future__ import annotations
@@ -28,26 +30,36 @@ from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance
 _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
 _INSTANCES: Final = INSTANCES_LABEL.encode()
-_SRV: Final = Struct(">HHH")
+_SRV: Final = Struct(">HHH")  # Priority, weight, port.
 _PRIORITY: Final = 1
+
+# A linear congruential generator drives the rotation. Its low bits have short periods and are discarded.
+_LCG_MULTIPLIER: Final = 1_103_515_245
+_LCG_INCREMENT: Final = 12_345
+_LCG_MASK: Final = 0x7FFF_FFFF
+_LCG_DISCARDED_BITS: Final = 8
 
 
 class Instance(NamedTuple):
-    """An instance with the octets of its records, made when it is read, not with each answer."""
+    """A service instance with its RDATA, which is encoded once rather than for every answer."""
 
     name: str
     tags: tuple[str, ...]
     passing: bool
     ttl_s: int
     addresses: Mapping[int, tuple[bytes, ...]]
-    """A and AAAA → RDATA."""
+    """The RDATA of its A and AAAA records, by type."""
     srv: bytes
-    """RDATA without the end that all instances of a service share; empty without a port."""
+    """The SRV RDATA up to the target's first label, or empty if the instance has no port."""
 
 
 def prepared(name: str, instance: ServiceInstance) -> Instance:
-    packed = [ip_address(each).packed for each in instance.addresses]
-    addresses = {kind: tuple(ip for ip in packed if len(ip) == size) for kind, size in ((A, 4), (AAAA, 16))}
+    """Encode the DNS records of a registered instance."""
+    packed = [ip_address(address).packed for address in instance.addresses]
+    addresses = {
+        A: tuple(address for address in packed if len(address) == 4),
+        AAAA: tuple(address for address in packed if len(address) == 16),
+    }
     port = instance.port
     srv = _SRV.pack(_PRIORITY, instance.weight, port) + _label(name.encode()) if port else b""
     return Instance(name, instance.tags, instance.passing, instance.ttl_s, addresses, srv)
@@ -59,70 +71,71 @@ class Instances:
     __slots__ = ("_all", "_tagged", "passing")
 
     def __init__(self, instances: Sequence[Instance] = ()) -> None:
-        """In the order of their ids."""
+        """`instances` must be sorted by ID."""
         self._all = instances
-        self.passing = [each for each in instances if each.passing]
+        self.passing = [instance for instance in instances if instance.passing]
         self._tagged: dict[str, list[Instance]] | None = None
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
     def tagged(self, tag: str) -> Sequence[Instance] | None:
-        """Those with a tag whose checks pass; None if none has it, passing or not."""
+        """Return the healthy instances with a tag, or None if no instance has the tag, healthy or not."""
         if self._tagged is None:
             self._tagged = {}
-            for each in self._all:
-                for other in each.tags:
-                    found = self._tagged.setdefault(other, [])
-                    if each.passing:
-                        found.append(each)
+            for instance in self._all:
+                for instance_tag in instance.tags:
+                    healthy = self._tagged.setdefault(instance_tag, [])
+                    if instance.passing:
+                        healthy.append(instance)
         return self._tagged.get(tag)
 
     def find(self, name: str) -> Instance | None:
-        at = bisect_left(self._all, name, key=attrgetter("name"))
-        return self._all[at] if at < len(self._all) and self._all[at].name == name else None
+        index = bisect_left(self._all, name, key=attrgetter("name"))
+        return self._all[index] if index < len(self._all) and self._all[index].name == name else None
 
 
 class Registry(Protocol):
-    """The services of the local replica."""
+    """Read access to the registered services in the local replica."""
 
     def instances(self, service: bytes) -> Instances: ...
 
     def any(self) -> bool:
-        """Whether there are services."""
+        """Return True if at least one service is registered."""
         ...
 
 
 def covers(name: bytes, origin: bytes) -> bool:
-    """Whether a folded name is `service.<origin>` or below it."""
+    """Return True if a lower-cased name is at or below `service.<origin>`."""
     return relative_to(name, _SERVICE + origin) is not None
 
 
 class ServiceNames:
-    """The names, read from the current registry."""
+    """The `service.<origin>` subtree. Every lookup reads the registry."""
 
-    def __init__(self, registry: Registry, *, takes_turns: bool = True) -> None:
-        """Unless it `takes_turns`, each answer has the first instances."""
+    def __init__(self, registry: Registry, *, rotate: bool = True) -> None:
+        """If `rotate` is false, every answer contains the first instances, in the same order."""
         self._registry = registry
         self._instances = registry.instances
-        self._takes_turns = takes_turns
-        self._turn = 0
+        self._rotate = rotate
+        self._random_state = 0
 
     def without_turns(self) -> ServiceNames:
-        """The same names, for one who compares an answer with the last one."""
-        return ServiceNames(self._registry, takes_turns=False)
+        """Return a copy that doesn't rotate, for callers that compare successive answers."""
+        return ServiceNames(self._registry, rotate=False)
 
-    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-        """A layer of an origin."""
-        if node or not covers(owner, own.apex):
+    def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """Add the services as a `Layer`. Existing records take precedence."""
+        if node or not covers(owner, zone.apex):
             return node
-        if node is None and not self._registry.any() and own.node(WILDCARD + own.apex) is not None:
-            return None  # while there are no services, these names are the wildcard's
-        found = self.node(owner, own.apex)
-        return node if found is None else found
+        if node is None and not self._registry.any() and zone.node(WILDCARD + zone.apex) is not None:
+            return None  # As long as no service is registered, the zone's wildcard applies to these names.
+        service_node = self.node(owner, zone.apex)
+        return node if service_node is None else service_node
 
     def node(self, owner: bytes, origin: bytes) -> Node | None:
-        """The records of a folded name that `covers` holds for."""
+        """Return the records of a lower-cased name at or below `service.<origin>`, or None if it doesn't
+        exist."""
         relative = owner[: len(owner) - len(_SERVICE) - len(origin)]
         match labels_of(relative + b"\x00")[::-1]:
             case []:
@@ -130,47 +143,55 @@ class ServiceNames:
             case [protocol] if protocol in _PROTOCOLS:
                 return {}
             case [protocol, service] if protocol in _PROTOCOLS:
-                if not service.startswith(b"_") or not (found := self._instances(service[1:])):
+                if not service.startswith(b"_"):
                     return None
-                node = self._node(found.passing, service[1:], origin)
+                instances = self._instances(service[1:])
+                if not instances:
+                    return None
+                node = self._build_node(instances.passing, service[1:], origin)
                 return {SRV: node[SRV]} if SRV in node else {}
             case [service]:
-                found = self._instances(service)
-                return self._node(found.passing, service, origin) if found else None
-            case [service, selected] if selected == _INSTANCES:
+                instances = self._instances(service)
+                return self._build_node(instances.passing, service, origin) if instances else None
+            case [service, selector] if selector == _INSTANCES:
                 return {} if self._instances(service) else None
-            case [service, selected]:
-                tagged = self._instances(service).tagged(selected.decode("latin-1"))
-                return None if tagged is None else self._node(tagged, service, origin)
-            case [service, selected, name] if selected == _INSTANCES:
-                one = self._instances(service).find(name.decode("latin-1"))
-                if one is None:
+            case [service, selector]:
+                tagged = self._instances(service).tagged(selector.decode("latin-1"))
+                return None if tagged is None else self._build_node(tagged, service, origin)
+            case [service, selector, name] if selector == _INSTANCES:
+                instance = self._instances(service).find(name.decode("latin-1"))
+                if instance is None:
                     return None
-                node = self._node([one] if one.passing else (), service, origin)
+                node = self._build_node([instance] if instance.passing else (), service, origin)
                 return {rrtype: node[rrtype] for rrtype in (A, AAAA) if rrtype in node}
             case _:
                 return None
 
-    def _node(self, passing: Sequence[Instance], service: bytes, origin: bytes) -> Node:
-        """The records of instances. If there are none, the name exists without data."""
+    def _build_node(self, passing: Sequence[Instance], service: bytes, origin: bytes) -> Node:
+        """Return the records for some instances. Without instances, the name exists but has no records."""
         if not passing:
             return {}
-        passing = self._part(passing) if self._takes_turns else passing[:SERVICE_ANSWERS]
-        ttl = min(each.ttl_s for each in passing)
-        below = _label(_INSTANCES) + _label(service) + _SERVICE + origin
+        passing = self._choose_subset(passing) if self._rotate else passing[:SERVICE_ANSWERS]
+        ttl = min(instance.ttl_s for instance in passing)
+        target_suffix = _label(_INSTANCES) + _label(service) + _SERVICE + origin
         rdatas = {
-            rrtype: dict.fromkeys(rdata for each in passing for rdata in each.addresses[rrtype])
+            rrtype: dict.fromkeys(rdata for instance in passing for rdata in instance.addresses[rrtype])
             for rrtype in (A, AAAA)
         }
-        rdatas[SRV] = dict.fromkeys(each.srv + below for each in passing if each.srv)
+        rdatas[SRV] = dict.fromkeys(instance.srv + target_suffix for instance in passing if instance.srv)
         return {rrtype: RRset(ttl, tuple(unique)) for rrtype, unique in rdatas.items() if unique}
 
-    def _part(self, passing: Sequence[Instance]) -> Sequence[Instance]:
-        # Counting won't do: clients ask for A and AAAA in turn, and would always get the same part of each.
-        self._turn = (self._turn * 1_103_515_245 + 12_345) & 0x7FFF_FFFF
-        turn, parts = self._turn >> 8, -(-len(passing) // SERVICE_ANSWERS)
-        passing = passing[turn % parts :: parts]
-        first = turn // parts % len(passing)
+    def _choose_subset(self, passing: Sequence[Instance]) -> Sequence[Instance]:
+        """Choose a pseudorandom subset of at most `SERVICE_ANSWERS` instances, in rotated order.
+
+        A plain counter wouldn't work. Clients alternate between A and AAAA queries, so each type could always
+        get the same subset.
+        """
+        self._random_state = (self._random_state * _LCG_MULTIPLIER + _LCG_INCREMENT) & _LCG_MASK
+        choice = self._random_state >> _LCG_DISCARDED_BITS
+        subset_count = -(-len(passing) // SERVICE_ANSWERS)  # Rounded up.
+        passing = passing[choice % subset_count :: subset_count]
+        first = choice // subset_count % len(passing)
         return [*passing[first:], *passing[:first]]
 
 

@@ -1,14 +1,61 @@
-"""Fast answers to frequent forms of queries.
+"""Fast path for common UDP queries: assemble the reply from precomputed bytes.
 
-Most queries differ from earlier ones only in their name. Everything else (type, flags, EDNS, the size of the
-reply) is their *form*, which is worked out once. The data of a name then takes one read:
+The general pipeline (`aspen.dns.answer.respond`) parses a query, looks up the name and serializes the reply.
+The fast path skips most of this work. It either returns exactly the bytes that the pipeline would have
+produced, or returns None, in which case the caller falls back to the pipeline.
 
-- A name under a key: the key's packet contains the finished answer (`packet_answers`).
-- A name in a zone: names with the same parent share the zone, its settings, cuts and wildcard. They are
-  remembered as a *place* until the zone changes. Only the name's own node is read.
+Theory of operation
+-------------------
 
-Types whose data contains names, aliases, delegations and wildcards are left to the pipeline (`respond`). An
-answer from here is the same as the pipeline's, octet for octet.
+Most queries differ from earlier ones only in their ID and name. We call the remaining bytes (flags, section
+counts, type, class and OPT record) the *query shape*::
+
+    offset  0    2       4         6         8         10        12      name_end
+            | ID | flags | QDCOUNT | ANCOUNT | NSCOUNT | ARCOUNT | QNAME | QTYPE | QCLASS | OPT |
+                 <-------------------- shape -------------------->       <------- shape -------->
+
+The first query of each shape is parsed and validated in full, and the reply headers and OPT record for that
+shape are stored in a *template*. Later queries find the template with one dictionary lookup. Their reply is a
+concatenation of four byte strings::
+
+    header (template) + question (query) + records (one database read) + OPT record (template)
+
+The records can be copied unchanged because they are stored in wire format, with a compression pointer to the
+question as their owner name. Replies don't include the ID: the UDP server writes each reply over its query
+and leaves the first two bytes in place.
+
+The records come from one of two sources:
+
+- **A pkarr packet**, if the name contains a public key. The packet's answers were serialized when it was
+  stored (`packet_answers`). Here only the key is cut out of the query, so the shape also includes the labels
+  before and after the key. Signed pkarr origins are handled by `online_templates`.
+- **A zone.** Names with the same parent have the same zone, zone settings, delegations and wildcard, so
+  these are looked up once per parent and cached until the zone changes (`_ZoneLookup`). Each query then reads
+  only the records of its own name.
+
+Example
+-------
+
+An iroh client queries `_iroh.<key>.example.` for TXT, with EDNS::
+
+    offset  0    2                12         18          71               80         84    95
+            | ID | flags, counts | 5 _iroh  | 52 <key>  | 7 example 0    | TXT, IN  | OPT |
+
+1. `answer` walks the labels and finds one with 52 characters at offset 18.
+2. The shape is `query[2:19] + query[71:]`. Its template contains the search string for "`_iroh`, TXT".
+3. The label is decoded from z-base-32, and the answers stored for that public key are read from the replica.
+4. Searching them yields the number of TXT records and their byte range.
+5. The reply is the header for that number of records, `query[12:84]`, the records, and the OPT record.
+
+Queries that fall back to the pipeline
+--------------------------------------
+
+- Queries with EDNS options or extra records, and queries for a meta type or a class other than IN.
+- In zones: types whose RDATA may contain names, aliases, delegations and wildcard matches.
+- Queries that are subject to an ACL or a read barrier, and all queries while the node's data may be stale.
+- Replies that exceed the client's UDP payload size.
+
+This module is compiled by mypyc, which inlines `Final` integer literals.
 """
 
 from __future__ import annotations
@@ -34,18 +81,25 @@ from aspen.dns.dnssec.proofs import Proofs
 from aspen.dns.dnssec.records import RRSIG, seconds_left
 from aspen.dns.wire.message import (
     AAAA,
+    ANCOUNT_OFFSET,
     ANY,
+    ARCOUNT_LOW_OFFSET,
     AXFR,
     CLASS_IN,
     DNAME,
     FLAG_AA,
     FLAG_QR,
+    FLAGS_OFFSET,
     ID_BYTES,
     IXFR,
     META_QTYPES,
+    NO_ID_ANCOUNT_OFFSET,
+    NO_ID_ARCOUNT_OFFSET,
+    NO_ID_NSCOUNT_OFFSET,
     NS,
     NXNAME,
     OPCODE_MASK,
+    QUESTION_FIXED_BYTES,
     SOA,
     TXT,
     A,
@@ -61,105 +115,159 @@ from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, SignedZone, 
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_PROOFS
 
+# Placeholders for the variable part of a query. They are used when a template is built.
 _SAMPLE_NAME: Final = b"\x01x\x00"
 _SAMPLE_KEY: Final = bytes((KEY_CHARS,)) + ALPHABET[:1].encode() * KEY_CHARS
-_PREFIX: Final = bytes((READY_VERSION,)) + DEFAULT_MARK
-_NEVER: Final = _PREFIX + bytes(64)  # no packet's answers begin so
-_KEY_LABEL_BYTES: Final = 1 + KEY_CHARS
+
+# The fast path reads only answer blocks that start with this version and entry marker. Nearly all do.
+_BLOCK_PREFIX: Final = bytes((READY_VERSION,)) + DEFAULT_MARK
+# No block starts with these bytes, because the prefix is never followed by zeros.
+_IMPOSSIBLE_PREFIX: Final = _BLOCK_PREFIX + bytes(64)
 _UNPACK_ENTRY: Final = ENTRY.unpack_from
-_DIGITS: Final = bytes(range(256)).lower().translate(TO_DIGITS)  # of either case
-# Type 0, too: it would find the entry for types a name has not.
+
+# A key's label is decoded by translating its characters, in either case, to the digits of `int(text, 32)`.
+# The 52 characters hold 260 bits: the 256 bits of the key, then 4 padding bits that must be zero.
+_Z32_TO_DIGITS: Final = bytes(range(256)).lower().translate(TO_DIGITS)
+_Z32_BASE: Final = 32
+_KEY_PADDING_BITS: Final = 4
+_KEY_PADDING_MASK: Final = 0b1111
+_PUBLIC_KEY_BYTES: Final = 32
+_KEY_LABEL_BYTES: Final = 1 + KEY_CHARS
+
+# Query types that always go to the pipeline. Type 0 would match a name's default entry in an answer block.
 _SPECIAL_QTYPES: Final = META_QTYPES | {0, NS, NXNAME, ANY, AXFR, IXFR}
-_PLAIN_TYPES: Final = frozenset({A, AAAA, TXT, 13, 29, 44, 52, 61, 256, 257})
-"""Beside those: HINFO, LOC, SSHFP, TLSA, OPENPGPKEY, URI, CAA."""
-_PARENT_BYTES: Final = DNS_NAME_BYTES - 1 - DNS_LABEL_BYTES
-"""A longer name may have names below it that are too long."""
+# Types whose RDATA contains no names, so it needs neither compression nor additional section processing.
+_PLAIN_TYPES: Final = frozenset(
+    {
+        A,
+        AAAA,
+        TXT,
+        13,  # HINFO
+        29,  # LOC
+        44,  # SSHFP
+        52,  # TLSA
+        61,  # OPENPGPKEY
+        256,  # URI
+        257,  # CAA
+    }
+)
+
+# Any label can be prepended to a name of up to this length without exceeding the limit for names.
+_MAX_PARENT_BYTES: Final = DNS_NAME_BYTES - 1 - DNS_LABEL_BYTES
 _NO_NAMES: Final[Mapping[bytes, Node]] = {}
 _NO_SOA: Final = Records(ROOT, SOA, 0, ())
-_RRSIG: Final = b"\xc0\x0c\x00\x2e\x00\x01"  # a pointer to the question's name, type, class
-_TTL_AT: Final = 6  # in a record with such an owner
+
+# The start of an RRSIG record for the queried name: a pointer to the question, type RRSIG, class IN.
+_RRSIG_PREFIX: Final = b"\xc0\x0c\x00\x2e\x00\x01"
+# The position of the TTL in a record whose owner name is a compression pointer.
+_TTL_START: Final = 6
+_TTL_END: Final = 10
+
+# `ZoneReader.ready` returns this record count if the name doesn't exist, and 0 if it only lacks the type.
+_NXDOMAIN_COUNT: Final = -1
 
 
-class _Form:
-    """What queries have in common that differ in id and name only."""
+class _Template:
+    """The precomputed parts of the reply for one query shape. Headers are stored without the ID."""
 
     def __init__(self, query_bytes: bytes, query: Query) -> None:
         self.qtype = query.qtype
-        self.in_zones = query.qtype in _PLAIN_TYPES
-        self.dnssec_ok = False if query.edns is None else query.edns.dnssec_ok
+        self.is_plain_type = query.qtype in _PLAIN_TYPES
+        self.dnssec_ok = query.edns is not None and query.edns.dnssec_ok
         self.opt = opt_record(query.edns) if query.edns is not None else b""
-        self.limit = size_limit(query.edns, DnsTransport.UDP) - ID_BYTES
-        additional = 1 if self.opt else 0
-        head = reply_header(query_bytes, Rcode.NOERROR, FLAG_AA, (1, 0, 0, additional))[ID_BYTES:]
-        self._start, self._end = head[:4], head[6:]
-        self._heads: dict[int, bytes] = {}
-        counts = (1, 0, 1, additional)
-        self.no_data = reply_header(query_bytes, Rcode.NOERROR, FLAG_AA, counts)[ID_BYTES:]
-        self.no_name = reply_header(query_bytes, Rcode.NXDOMAIN, FLAG_AA, counts)[ID_BYTES:]
+        self.max_reply_bytes = size_limit(query.edns, DnsTransport.UDP) - ID_BYTES
 
-    def head(self, count: int) -> bytes:
-        """The header of a reply with so many records that answer."""
-        head = self._heads.get(count)
-        if head is None:
-            head = self._heads[count] = self._start + count.to_bytes(2, "big") + self._end
-        return head
+        arcount = 1 if self.opt else 0
+        header = reply_header(query_bytes, Rcode.NOERROR, FLAG_AA, (1, 0, 0, arcount))[ID_BYTES:]
+        self._before_ancount = header[:NO_ID_ANCOUNT_OFFSET]
+        self._after_ancount = header[NO_ID_NSCOUNT_OFFSET:]
+        self._answer_headers: dict[int, bytes] = {}
+
+        # A negative answer has the question, no answer records, and the SOA in the authority section.
+        counts = (1, 0, 1, arcount)
+        self.nodata_header = reply_header(query_bytes, Rcode.NOERROR, FLAG_AA, counts)[ID_BYTES:]
+        self.nxdomain_header = reply_header(query_bytes, Rcode.NXDOMAIN, FLAG_AA, counts)[ID_BYTES:]
+
+    def answer_header(self, ancount: int) -> bytes:
+        """Return the header of a positive reply with `ancount` records in the answer section."""
+        header = self._answer_headers.get(ancount)
+        if header is None:
+            header = self._before_ancount + ancount.to_bytes(2, "big") + self._after_ancount
+            self._answer_headers[ancount] = header
+        return header
 
 
-class _KeyForm:
-    """What queries have in common that differ in id and key only."""
+class _PacketTemplate:
+    """The template for pkarr queries that differ only in their ID and public key."""
 
-    def __init__(self, form: _Form, relative: bytes, authority: bytes, tail_bytes: int) -> None:
-        """`relative` is the folded name before the key, `authority` the SOA of negative answers."""
-        self.form = form
-        name = DEFAULT_MARK + bytes((len(relative),)) + relative
-        self.entry = name + form.qtype.to_bytes(2, "big")
-        """How the entry for what is asked begins in a packet's ready-made answers."""
-        self.any_type = name + DEFAULT_TYPE
-        self.authority = authority + form.opt
-        self.tail_bytes = tail_bytes
-        """Behind the question."""
-        # Packets that the same program made mostly have their records at the same places: how the last one
-        # began, up to the entry that was found in it, and what that entry said.
-        self.found, self.head, self.start, self.end = _NEVER, b"", 0, 0
+    def __init__(self, base: _Template, relative_name: bytes, soa: bytes, trailer_bytes: int) -> None:
+        """Precompute the search strings and the end of a negative reply.
 
-    def find(self, answers: bytes) -> bool:
-        """Whether a packet has an entry for what is asked."""
-        at = answers.find(self.entry, INDEX_OFFSET)
-        if at < 0:
+        `relative_name` is the lower-cased part of the name before the key. `soa` is the record for negative
+        answers, in wire format. `trailer_bytes` is the length of the query after its question section.
+        """
+        self.base = base
+        self.negative_sections = soa + base.opt
+        self.trailer_bytes = trailer_bytes
+
+        # The strings that locate the queried RRset, and the name's default entry, in an answer block.
+        entry_prefix = DEFAULT_MARK + bytes((len(relative_name),)) + relative_name
+        self.rrset_entry = entry_prefix + base.qtype.to_bytes(2, "big")
+        self.default_entry = entry_prefix + DEFAULT_TYPE
+
+        # The result of the last successful search. Packets published by the same program usually have the
+        # same layout. If the next block starts with `matched_prefix`, which ends with the entry that was
+        # found, then the header and the byte range are still correct and the search can be skipped.
+        self.matched_prefix = _IMPOSSIBLE_PREFIX
+        self.header = b""
+        self.records_start = 0
+        self.records_end = 0
+
+    def find_rrset(self, block: bytes) -> bool:
+        """Search an answer block for the queried RRset. If it exists, store its location and return True."""
+        offset = block.find(self.rrset_entry, INDEX_OFFSET)
+        if offset < 0:
             return False
-        at += len(self.entry)
-        count, _, self.start, self.end = _UNPACK_ENTRY(answers, at)
-        self.found, self.head = answers[: at + ENTRY.size], self.form.head(count)
+        offset += len(self.rrset_entry)
+        count, _, self.records_start, self.records_end = _UNPACK_ENTRY(block, offset)
+        self.matched_prefix = block[: offset + ENTRY.size]
+        self.header = self.base.answer_header(count)
         return True
 
 
-class _Place:
-    """What is known of the names one label below a name."""
+class _ZoneLookup:
+    """A cached zone lookup, shared by all names directly below one parent name."""
 
-    def __init__(self, edition: object, seen: int) -> None:
+    def __init__(self, edition: object, generation: int) -> None:
         self.edition = edition
-        """Of the zone, when all this was found out."""
-        self.seen = seen
-        """The last round in which the edition was looked at."""
-        self.is_open = False
-        """Whether anybody may ask, and each name's own node decides."""
+        """The zone's `edition` at the time of the lookup. The entry is valid until that changes."""
+        self.generation = generation
+        """The value of `Templates._generation` when `edition` was last checked."""
+        self.allows_fast_path = False
+        """True if every client may query these names and each answer depends only on the name's records."""
         self.has_wildcard = False
         self.is_signed = False
         self.apex = b""
         self.zone: ZoneReader | None = None
-        """None for a zone of the replica: its reader must not be kept."""
-        self.names = _NO_NAMES
-        """Those of the cluster's nodes."""
+        """The zone, if it is built from settings. Readers of the replica must not outlive a query."""
+        self.member_names = _NO_NAMES
+        """Names synthesized for cluster members under this origin."""
         self.soa: Records = _NO_SOA
         self.soa_names = b""
-        """MNAME and RNAME, folded: the SOA of a negative answer would point to a question whose name is in
-        here. As octets, because a set of names for each of 10,000 zones takes 8 MB."""
-        self.denials: dict[int, bytes] = {}
-        """This SOA by the length of the first label, because its compression pointers lead behind that."""
+        """The SOA's MNAME and RNAME, lower-cased.
 
-    def denial(self, length: int, parent: bytes) -> bytes:
-        octets = self.denials[length] = _behind_question(_any_name(length, parent), [self.soa])
-        return octets
+        If the queried name occurs in them, the pipeline compresses the SOA differently, so the cached record
+        can't be used. This is a byte string because a set of names for each of 10,000 zones would take 8 MB.
+        """
+        self.soa_by_label_length: dict[int, bytes] = {}
+        """The SOA in wire format. Its compression pointers depend on the length of the query's first
+        label."""
+
+    def build_soa(self, label_length: int, parent: bytes) -> bytes:
+        """Serialize and cache the SOA for negative answers to names whose first label has this length."""
+        record = _serialize_records(_placeholder_name(label_length, parent), [self.soa])
+        self.soa_by_label_length[label_length] = record
+        return record
 
 
 def _negative_soa(zone: SignedZone | ZoneReader) -> Records:
@@ -167,14 +275,17 @@ def _negative_soa(zone: SignedZone | ZoneReader) -> Records:
     return Records(zone.apex, SOA, negative_ttl(soa), soa.rdatas)
 
 
-def _any_name(length: int, parent: bytes) -> bytes:
-    """It stands for all names with a first label of this length: no pointer leads to these octets."""
-    return bytes((length,)) + b"\xff" * length + parent
+def _placeholder_name(label_length: int, parent: bytes) -> bytes:
+    """Return a name that represents all children of `parent` whose first label has the given length.
+
+    The label consists of 0xFF bytes, so that no compression pointer will refer to it.
+    """
+    return bytes((label_length,)) + b"\xff" * label_length + parent
 
 
-def _behind_question(name: bytes, section: list[Records]) -> bytes:
-    """The octets of records that follow a question for this name."""
-    question = name + bytes(4)
+def _serialize_records(qname: bytes, section: list[Records]) -> bytes:
+    """Return `section` in wire format, compressed as if it directly followed a question for `qname`."""
+    question = qname + bytes(QUESTION_FIXED_BYTES)
     writer = ReplyWriter(question, size_limit(None, DnsTransport.TCP))
     for records in section:
         writer.add(records)
@@ -182,266 +293,351 @@ def _behind_question(name: bytes, section: list[Records]) -> bytes:
 
 
 class Templates:
-    """Answers datagrams from one view, where that can be done by template."""
+    """Answers UDP queries from templates where possible. See the module docstring."""
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._apexes = {*view.origins, *[keys.apex for keys in view.keys]}
-        """Of the zones that are made from settings."""
-        # The two steps of `packet_of`, which saves a call.
-        self._packet_answers, self._blocks = view.records.packet_answers, view.live.blocks
-        self._zone_of, self._has_zone = view.zones.get, view.zones.has
-        self._forms: dict[bytes, _Form | None] = {}
-        self._key_forms: dict[bytes, _KeyForm | None] = {}
-        self._places: dict[bytes, _Place] = {}
-        self._proofs: dict[tuple[_Place, bytes, int], tuple[tuple[int, bytes], int]] = {}
-        """Authority sections of negative answers from signed zones, with the time when they expire."""
-        self._signed_keys = SignedKeyAnswers(view)
-        self._round = 0
+        self._configured_apexes = {*view.origins, *[keys.apex for keys in view.keys]}
+        """The apexes of the zones that are built from settings."""
+
+        # `_answer_from_packet` inlines the two steps of `packet_of` to save a call.
+        self._packet_answers = view.records.packet_answers
+        self._member_blocks = view.live.blocks
+        self._get_zone = view.zones.get
+        self._has_zone = view.zones.has
+
+        # Templates by query shape. None marks a shape that must go to the pipeline.
+        self._templates: dict[bytes, _Template | None] = {}
+        self._packet_templates: dict[bytes, _PacketTemplate | None] = {}
+        self._signed_packets = SignedKeyAnswers(view)
+
+        self._zone_lookups: dict[bytes, _ZoneLookup] = {}
+        """Cached zone lookups by parent name."""
+        self._proofs: dict[tuple[_ZoneLookup, bytes, int], tuple[tuple[int, bytes], int]] = {}
+        """Authority sections of negative answers from signed zones, each with its expiry time."""
+        self._generation = 0
+        """Incremented whenever a zone may have changed."""
+
         self.packets: tuple[bytes, ...] = ()
-        """The public key of the packet that the last answer was made from; none if it was a zone."""
+        """The public key of the packet that the last reply came from. Empty if it came from a zone."""
 
     def look_again(self, *, origins: bool) -> None:
-        """Zones may have changed. What is known of each is looked at again before it is used; with `origins`,
-        what negative answers for names under keys say is forgotten, too."""
-        self._round += 1
+        """Revalidate each cached zone lookup before its next use, because zones may have changed.
+
+        Set `origins` if the SOA of a pkarr origin has changed. This drops the pkarr templates, which contain
+        that record.
+        """
+        self._generation += 1
         if origins:
-            self._key_forms.clear()
-            self._signed_keys.clear()
+            self._packet_templates.clear()
+            self._signed_packets.clear()
 
     def answer(self, query_untrusted: bytes) -> bytes | None:
-        """The reply but for its id, to a query without EDNS options; None for what the pipeline is to
-        answer."""
-        query, name_end = query_untrusted, HEADER_BYTES
+        """Return the reply without its ID, or None if the pipeline must answer the query."""
+        query = query_untrusted
+        offset = HEADER_BYTES
         try:
-            while (length := query[name_end]) != 0:
-                if length == KEY_CHARS:
-                    return self._from_packet(query, name_end)
-                if length > DNS_LABEL_BYTES:
-                    return None
-                name_end += 1 + length
+            while (label_length := query[offset]) != 0:
+                if label_length == KEY_CHARS:
+                    return self._answer_from_packet(query, offset)
+                if label_length > DNS_LABEL_BYTES:
+                    return None  # A compression pointer or a reserved label type.
+                offset += 1 + label_length
         except IndexError:
             return None
-        name_end += 1
-        form = self._form(query, name_end)
-        return self._from_zone(query, name_end, form) if form is not None and form.in_zones else None
+        name_end = offset + 1
+        template = self._get_template(query, name_end)
+        if template is None or not template.is_plain_type:
+            return None
+        return self._answer_from_zone(query, name_end, template)
 
-    def _form(self, query: bytes, name_end: int) -> _Form | None:
-        """The form of a query; None if it isn't plain."""
-        forms = self._forms
-        around = query[ID_BYTES:HEADER_BYTES] + query[name_end:]
-        form = forms.get(around)
-        if form is None and around not in forms:
-            if len(forms) >= DNS_PLANS:
-                forms.clear()
-            # Whatever is wrong with this name is not wrong with the next one.
-            form = forms[around] = self._form_of(query[:HEADER_BYTES] + _SAMPLE_NAME + query[name_end:])
-        return form
+    def _get_template(self, query: bytes, name_end: int) -> _Template | None:
+        """Return the template for the shape of `query`, or None if the fast path can't handle the shape."""
+        templates = self._templates
+        shape = query[ID_BYTES:HEADER_BYTES] + query[name_end:]
+        template = templates.get(shape)
+        if template is None and shape not in templates:
+            if len(templates) >= DNS_PLANS:
+                templates.clear()
+            # Substitute a valid name, so that one malformed name doesn't disqualify the whole shape.
+            template = self._build_template(query[:HEADER_BYTES] + _SAMPLE_NAME + query[name_end:])
+            templates[shape] = template
+        return template
 
-    def _form_of(self, query: bytes) -> _Form | None:
-        """None unless everybody may ask such a query, and it says nothing but its question: neither options
-        nor records beside it."""
+    def _build_template(self, query: bytes) -> _Template | None:
+        """Validate a query and build the template for its shape.
+
+        Return None unless every client may send the query and it consists of one ordinary question,
+        optionally followed by an OPT record without options.
+        """
         view = self._view
         if view.policy.clients is not None or view.status.staleness is not Staleness.FRESH:
             return None
-        if query[2] & (FLAG_QR | OPCODE_MASK) or query[6:11] != bytes(5):
+        if query[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK):
+            return None
+        # ANCOUNT, NSCOUNT and the high byte of ARCOUNT must all be zero.
+        if query[ANCOUNT_OFFSET:ARCOUNT_LOW_OFFSET] != bytes(ARCOUNT_LOW_OFFSET - ANCOUNT_OFFSET):
             return None
         try:
-            asked = parse_query(query)
+            parsed = parse_query(query)
         except DnsWireError:
             return None
-        edns = asked.edns
-        if (
-            query[11] != (0 if edns is None else 1)
-            or asked.qclass != CLASS_IN
-            or asked.qtype in _SPECIAL_QTYPES
-        ):
+        edns = parsed.edns
+        expected_arcount = 0 if edns is None else 1
+        if query[ARCOUNT_LOW_OFFSET] != expected_arcount:
             return None
-        # An OPT record whose owner is a pointer depends on the name that it points into.
-        if edns is not None and (edns.version or edns.options or query[asked.question_end]):
+        if parsed.qclass != CLASS_IN or parsed.qtype in _SPECIAL_QTYPES:
             return None
-        return _Form(query, asked)
+        if edns is not None:
+            # The meaning of a compression pointer would depend on the name, which is not part of the shape.
+            owner_is_pointer = query[parsed.question_end] != 0
+            if edns.version or edns.options or owner_is_pointer:
+                return None
+        return _Template(query, parsed)
 
-    # --- names under keys ---------------------------------------------------------------------
+    # --- pkarr names --------------------------------------------------------------------------
 
-    def _from_packet(self, query: bytes, key_at: int) -> bytes | None:
-        key_end = key_at + _KEY_LABEL_BYTES
-        # The key's length octet stays in: it marks where the key was taken out.
-        around = query[ID_BYTES : key_at + 1] + query[key_end:]
-        asked = self._key_forms.get(around)
-        if asked is None:
-            if around not in self._key_forms:
-                asked = self._learn_key_form(around, query, key_at)
-            if asked is None:
-                return self._from_signed_origin(around, query, key_at)
+    def _answer_from_packet(self, query: bytes, key_offset: int) -> bytes | None:
+        """Answer a query whose name has a label with the length of a public key at `key_offset`."""
+        key_end = key_offset + _KEY_LABEL_BYTES
+        # The shape keeps the label's length byte, which marks where the key was cut out.
+        shape = query[ID_BYTES : key_offset + 1] + query[key_end:]
+        template = self._packet_templates.get(shape)
+        if template is None:
+            if shape not in self._packet_templates:
+                template = self._add_packet_template(shape, query, key_offset)
+            if template is None:
+                return self._answer_from_signed_origin(shape, query, key_offset)
+
         try:
-            number = int(query[key_at + 1 : key_end].translate(_DIGITS), 32)
+            key_bits = int(query[key_offset + 1 : key_end].translate(_Z32_TO_DIGITS), _Z32_BASE)
         except ValueError:
             return None
-        if number & 15:
+        if key_bits & _KEY_PADDING_MASK:
             return None
-        public_key = (number >> 4).to_bytes(32, "big")
-        answers = self._packet_answers(public_key)
-        form, question = asked.form, query[HEADER_BYTES : len(query) - asked.tail_bytes]
-        if answers is None and (answers := self._blocks.get(public_key)) is None:
-            reply = form.no_name + question + asked.authority
-        elif answers.startswith(asked.found) or (answers.startswith(_PREFIX) and asked.find(answers)):
-            reply = asked.head + question + answers[asked.start : asked.end] + form.opt
-        elif not answers.startswith(_PREFIX):
+        public_key = (key_bits >> _KEY_PADDING_BITS).to_bytes(_PUBLIC_KEY_BYTES, "big")
+
+        block = self._packet_answers(public_key)
+        if block is None:
+            block = self._member_blocks.get(public_key)
+
+        base = template.base
+        question = query[HEADER_BYTES : len(query) - template.trailer_bytes]
+        if block is None:
+            # Nothing is published under this key.
+            reply = base.nxdomain_header + question + template.negative_sections
+        elif block.startswith(template.matched_prefix) or (
+            block.startswith(_BLOCK_PREFIX) and template.find_rrset(block)
+        ):
+            # The packet contains the RRset.
+            reply = (
+                template.header + question + block[template.records_start : template.records_end] + base.opt
+            )
+        elif not block.startswith(_BLOCK_PREFIX):
+            # The packet is stored as a zone, or its block uses a different entry marker.
             return None
-        elif (at := answers.find(asked.any_type, INDEX_OFFSET)) < 0:
-            reply = form.no_name + question + asked.authority
-        elif _UNPACK_ENTRY(answers, at + len(asked.any_type))[:2] == (0, Outcome.NODATA):
-            reply = form.no_data + question + asked.authority
+        elif (offset := block.find(template.default_entry, INDEX_OFFSET)) < 0:
+            # The packet doesn't contain the name.
+            reply = base.nxdomain_header + question + template.negative_sections
         else:
-            return None
-        if len(reply) > form.limit:
+            count, outcome, _, _ = _UNPACK_ENTRY(block, offset + len(template.default_entry))
+            if count or outcome != Outcome.NODATA:
+                return None  # The name is an alias.
+            reply = base.nodata_header + question + template.negative_sections
+
+        if len(reply) > base.max_reply_bytes:
             return None
         self.packets = (public_key,)
         return reply
 
-    def _learn_key_form(self, around: bytes, query: bytes, key_at: int) -> _KeyForm | None:
-        if len(self._key_forms) >= DNS_PLANS:
-            self._key_forms.clear()
-            self._signed_keys.clear()
-        asked = self._key_forms[around] = self._key_form_of(around, query, key_at)
-        return asked
+    def _add_packet_template(self, shape: bytes, query: bytes, key_offset: int) -> _PacketTemplate | None:
+        if len(self._packet_templates) >= DNS_PLANS:
+            self._packet_templates.clear()
+            self._signed_packets.clear()
+        template = self._build_packet_template(shape, query, key_offset)
+        self._packet_templates[shape] = template
+        return template
 
-    def _key_form_of(self, around: bytes, query: bytes, key_at: int) -> _KeyForm | None:
-        """None unless the label at `key_at` stands for a key, and the query is plain."""
-        name_end = origin_at = key_at + _KEY_LABEL_BYTES
+    def _build_packet_template(self, shape: bytes, query: bytes, key_offset: int) -> _PacketTemplate | None:
+        """Build the template for a pkarr query.
+
+        Return None if the label at `key_offset` is not directly below a pkarr origin, if the fast path can't
+        handle the shape, or if the reply must be signed.
+        """
+        origin_offset = key_offset + _KEY_LABEL_BYTES
+        name_end = origin_offset
         while name_end < len(query) and 0 < query[name_end] <= DNS_LABEL_BYTES:
             name_end += 1 + query[name_end]
         name_end += 1
-        relative, origin = query[HEADER_BYTES:key_at].lower(), query[origin_at:name_end].lower()
-        name = relative + _SAMPLE_KEY + origin
-        if not origin.endswith(ROOT) or len(name) > DNS_NAME_BYTES:
+        relative_name = query[HEADER_BYTES:key_offset].lower()
+        origin = query[origin_offset:name_end].lower()
+        sample_name = relative_name + _SAMPLE_KEY + origin
+        if not origin.endswith(ROOT) or len(sample_name) > DNS_NAME_BYTES:
             return None
-        form, source = self._form(query, name_end), locate(self._view, name, A)
-        # The key's label may be part of a longer origin, which wins.
-        if form is None or not isinstance(source, KeySource) or source.key_offset != len(relative):
-            return None
-        if form.dnssec_ok and source.origin.name in self._view.online.zones:
-            if form.in_zones:
-                self._signed_keys.learn(around, relative, form.qtype, len(query) - name_end - 4)
-            return None
-        authority = source.origin.authority(HEADER_BYTES + source.origin_offset)
-        return _KeyForm(form, relative, authority, len(query) - name_end - 4)
 
-    def _from_signed_origin(self, around: bytes, query: bytes, key_at: int) -> bytes | None:
-        reply = self._signed_keys.find(around, query, key_at)
+        base = self._get_template(query, name_end)
+        source = locate(self._view, sample_name, A)
+        # The label may also be part of a longer origin, which takes precedence.
+        if base is None or not isinstance(source, KeySource) or source.key_offset != len(relative_name):
+            return None
+
+        trailer_bytes = len(query) - name_end - QUESTION_FIXED_BYTES
+        if base.dnssec_ok and source.origin.name in self._view.online.zones:
+            if base.is_plain_type:
+                self._signed_packets.add_shape(shape, relative_name, base.qtype, trailer_bytes)
+            return None
+        soa = source.origin.authority(HEADER_BYTES + source.origin_offset)
+        return _PacketTemplate(base, relative_name, soa, trailer_bytes)
+
+    def _answer_from_signed_origin(self, shape: bytes, query: bytes, key_offset: int) -> bytes | None:
+        reply = self._signed_packets.answer(shape, query, key_offset)
         if reply is not None:
-            self.packets = (self._signed_keys.public_key,)
+            self.packets = (self._signed_packets.public_key,)
         return reply
 
     # --- names in zones -----------------------------------------------------------------------
 
-    def _from_zone(self, query: bytes, name_end: int, form: _Form) -> bytes | None:
-        name = query[HEADER_BYTES:name_end]
-        owner = name.lower()
-        parent = owner[1 + owner[0] :]  # empty for the root
-        place = self._places.get(parent)
-        if place is None or place.seen != self._round:
-            place = self._look_at(parent, place)
-        if not place.is_open or owner in self._apexes or self._has_zone(owner):
-            return None  # closed, or a zone of its own
-        zone = self._zone_of(place.apex) if place.zone is None else place.zone
-        found = None if zone is None else zone.ready(owner, form.qtype)
-        if zone is None or found is None:
-            return None  # deleted just now; an alias or a delegation
-        signed = None
-        if form.dnssec_ok:
-            if place.apex in self._view.online.zones:
+    def _answer_from_zone(self, query: bytes, name_end: int, template: _Template) -> bytes | None:
+        qname = query[HEADER_BYTES:name_end]
+        owner = qname.lower()
+        label_length = owner[0]
+        parent = owner[1 + label_length :]  # Empty if the query is for the root.
+
+        lookup = self._zone_lookups.get(parent)
+        if lookup is None or lookup.generation != self._generation:
+            lookup = self._refresh_zone_lookup(parent, lookup)
+        if not lookup.allows_fast_path:
+            return None
+        if owner in self._configured_apexes or self._has_zone(owner):
+            return None  # The name is the apex of another zone.
+
+        zone = self._get_zone(lookup.apex) if lookup.zone is None else lookup.zone
+        if zone is None:
+            return None  # The zone has just been deleted.
+        stored_answer = zone.ready(owner, template.qtype)
+        if stored_answer is None:
+            return None  # The name is an alias or a delegation.
+        count, records = stored_answer
+
+        signed_zone = None
+        if template.dnssec_ok:
+            if lookup.apex in self._view.online.zones:
                 return None
-            signed = zone.signed if place.is_signed else None
-        count, records = found
+            if lookup.is_signed:
+                signed_zone = zone.signed
+
         if count > 0:
-            if signed is not None:
-                rrsig = signed.rrsig(owner, form.qtype)
+            if signed_zone is not None:
+                rrsig = signed_zone.rrsig(owner, template.qtype)
                 if not rrsig or seconds_left(rrsig, self._view.status.now_s) < 0:
                     return None
-                signature = _RRSIG + records[_TTL_AT : _TTL_AT + 4] + len(rrsig).to_bytes(2, "big") + rrsig
-                count, records = count + 1, records + signature
-            head = form.head(count)
-        elif (
-            (count < 0 and place.has_wildcard)
-            or owner in place.names
-            or owner in place.soa_names
-            or (name != owner and (signed is not None or parent_of(name) != parent))
-        ):
-            return None
+                ttl = records[_TTL_START:_TTL_END]
+                records += _RRSIG_PREFIX + ttl + len(rrsig).to_bytes(2, "big") + rrsig
+                count += 1
+            header = template.answer_header(count)
         else:
-            head = form.no_name if count < 0 else form.no_data
-            if signed is None:
-                records = place.denials.get(owner[0]) or place.denial(owner[0], parent)
+            name_exists = count != _NXDOMAIN_COUNT
+            if (lookup.has_wildcard and not name_exists) or owner in lookup.member_names:
+                return None  # The pipeline may synthesize an answer.
+            # The cached authority sections assume lower-case names and no pointer to the first label.
+            if owner in lookup.soa_names:
+                return None
+            if qname != owner and (signed_zone is not None or parent_of(qname) != parent):
+                return None
+
+            header = template.nodata_header if name_exists else template.nxdomain_header
+            if signed_zone is None:
+                records = lookup.soa_by_label_length.get(label_length) or lookup.build_soa(
+                    label_length, parent
+                )
             else:
-                proof = self._proof(signed, place, owner, count == 0)
+                proof = self._get_denial_proof(signed_zone, lookup, owner, name_exists)
                 if proof is None:
                     return None
-                count, records = proof
-                head = head[:6] + count.to_bytes(2, "big") + head[8:]
-        reply = head + query[HEADER_BYTES : name_end + 4] + records + form.opt
-        if len(reply) > form.limit:
+                nscount, records = proof
+                header = (
+                    header[:NO_ID_NSCOUNT_OFFSET] + nscount.to_bytes(2, "big") + header[NO_ID_ARCOUNT_OFFSET:]
+                )
+
+        reply = header + query[HEADER_BYTES : name_end + QUESTION_FIXED_BYTES] + records + template.opt
+        if len(reply) > template.max_reply_bytes:
             return None
         self.packets = ()
         return reply
 
-    def _proof(self, zone: SignedZone, place: _Place, owner: bytes, exists: bool) -> tuple[int, bytes] | None:
-        """Number and octets of the records that deny a folded name or its type; None if they have expired.
+    def _get_denial_proof(
+        self, zone: SignedZone, lookup: _ZoneLookup, owner: bytes, name_exists: bool
+    ) -> tuple[int, bytes] | None:
+        """Return the record count and bytes of the authority section for a signed negative answer.
 
-        The NSEC of an existing name is its own. Other names are denied by the NSEC records around them and
-        around the wildcard, so those of a place in one gap of the chain have the same proof. Its octets
-        depend on the length of their first label alone.
+        Return None if one of its signatures has expired.
+
+        An existing name is proved by its own NSEC record, so that proof is cached per name. A nonexistent
+        name is proved by the NSEC records that cover the name and the wildcard. All siblings in the same gap
+        of the NSEC chain share that proof, and its bytes depend only on the length of their first label.
         """
         now_s = self._view.status.now_s
-        key = (place, owner, 0) if exists else (place, zone.gap(owner), owner[0])
-        known = self._proofs.get(key)
-        if known is not None and now_s < known[1]:
-            return known[0]
+        label_length = owner[0]
+        cache_key = (lookup, owner, 0) if name_exists else (lookup, zone.gap(owner), label_length)
+        cached = self._proofs.get(cache_key)
+        if cached is not None:
+            proof, expires_s = cached
+            if now_s < expires_s:
+                return proof
+
         proofs = Proofs(zone, now_s)
-        section = list(proofs.authority((_negative_soa(zone),), owner, exists=exists))
+        section = list(proofs.authority((_negative_soa(zone),), owner, exists=name_exists))
         if proofs.expired:
             return None
         if len(self._proofs) >= DNS_PROOFS:
             self._proofs.clear()
-        name = owner if exists else _any_name(owner[0], parent_of(owner))
-        proof = sum([len(each.rdatas) for each in section]), _behind_question(name, section)
-        rrsigs = [rdata for each in section if each.rrtype == RRSIG for rdata in each.rdatas]
-        left_s = min([seconds_left(rrsig, now_s) for rrsig in rrsigs], default=0)
-        self._proofs[key] = proof, now_s + left_s
+        qname = owner if name_exists else _placeholder_name(label_length, parent_of(owner))
+        nscount = sum([len(records.rdatas) for records in section])
+        proof = (nscount, _serialize_records(qname, section))
+        rrsigs = [rdata for records in section if records.rrtype == RRSIG for rdata in records.rdatas]
+        remaining_s = min([seconds_left(rrsig, now_s) for rrsig in rrsigs], default=0)
+        self._proofs[cache_key] = (proof, now_s + remaining_s)
         return proof
 
-    def _look_at(self, parent: bytes, known: _Place | None) -> _Place:
-        """The place below a name as it is now."""
-        # The edition first: what is read after it may be newer, not older.
-        at = self._view.zones.find(parent or ROOT)
-        edition = b"" if at is None else at.edition
-        if known is not None and known.edition == edition:
-            known.seen = self._round
-            return known
-        if len(self._places) >= DNS_PLACES:
-            self._places.clear()
-        place = self._places[parent] = _Place(edition, self._round)
-        found = locate(self._view, parent, 0) if 0 < len(parent) <= _PARENT_BYTES else None
-        if found is None or isinstance(found, KeySource) or found.reads_keys:
-            return place  # with keys, nothing that is known here would hold
-        zone, origin = found.own, self._view.origins.get(found.apex)
+    def _refresh_zone_lookup(self, parent: bytes, cached: _ZoneLookup | None) -> _ZoneLookup:
+        """Return an up-to-date lookup for the children of `parent`, reusing `cached` if it is still valid."""
+        # Read the edition first. If the zone changes during the reads below, the entry has an old edition
+        # and is rebuilt later. In the opposite order, old data could be cached under the new edition.
+        stored_zone = self._view.zones.find(parent or ROOT)
+        edition = b"" if stored_zone is None else stored_zone.edition
+        if cached is not None and cached.edition == edition:
+            cached.generation = self._generation
+            return cached
+
+        if len(self._zone_lookups) >= DNS_PLACES:
+            self._zone_lookups.clear()
+        lookup = _ZoneLookup(edition, self._generation)
+        self._zone_lookups[parent] = lookup
+        if not 0 < len(parent) <= _MAX_PARENT_BYTES:
+            return lookup
+        source = locate(self._view, parent, 0)
+        # Packets and the key-value store change without a new edition, so their names can't be cached here.
+        if source is None or isinstance(source, KeySource) or source.reads_kv_store:
+            return lookup
+
+        zone = source.base
         settings = zone.settings
-        is_plain = settings.consistency == "stale" and not settings.query_acl and not zone.expired
-        place.is_open = is_plain and _is_open(found, parent)
-        place.has_wildcard = found.node(WILDCARD + parent) is not None
-        place.apex = zone.apex
-        place.is_signed = zone.signed is not None
-        place.soa = _negative_soa(zone)
-        place.soa_names = place.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
+        is_unrestricted = settings.consistency == "stale" and not settings.query_acl and not zone.expired
+        lookup.allows_fast_path = is_unrestricted and _is_ordinary_parent(source, parent)
+        lookup.has_wildcard = source.node(WILDCARD + parent) is not None
+        lookup.apex = zone.apex
+        lookup.is_signed = zone.signed is not None
+        lookup.soa = _negative_soa(zone)
+        lookup.soa_names = lookup.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
+        origin = self._view.origins.get(source.apex)
         if origin is not None:
-            place.names = self._view.live.names(origin.name)
-            place.zone = zone if zone is origin.zone else None
-        return place
+            lookup.member_names = self._view.live.names(origin.name)
+            lookup.zone = zone if zone is origin.zone else None
+        return lookup
 
 
-def _is_open(zone: ServedZone, parent: bytes) -> bool:
-    """Whether a name in the zone exists, with neither cut nor DNAME at it or between it and the apex."""
+def _is_ordinary_parent(zone: ServedZone, parent: bytes) -> bool:
+    """Return True if `parent` exists and there is no delegation or DNAME on the path from it to the apex."""
     while True:
         node = zone.node(parent)
         if node is None or DNAME in node:

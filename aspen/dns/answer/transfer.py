@@ -1,12 +1,13 @@
-"""Makes zone transfers: AXFR (RFC 5936) and IXFR (RFC 1995).
+"""Builds the replies to zone transfer requests: AXFR (RFC 5936) and IXFR (RFC 1995).
 
-An AXFR consists of the SOA, all other records, and the SOA again. An IXFR begins and ends with the new SOA.
-Between them, each difference has the old SOA, the removed records, the next SOA, and the added records. If
-the differences aren't stored any more, the secondary receives the whole zone in the form of an AXFR (RFC 1995
-§4). If it has the current serial or a later one, or asks by datagram, it receives only the SOA.
+An AXFR consists of the SOA, all other records, and the SOA again. An IXFR starts and ends with the new SOA.
+In between, each diff consists of the old SOA, the removed records, the next SOA and the added records.
 
-Messages are made one after the other, as they are sent, so only one is in memory. They have about 16 KiB,
-because compression pointers reach no further.
+If the required diffs are no longer stored, an IXFR request gets the whole zone in AXFR format (RFC 1995 §4).
+If the secondary is already up to date, or sent its request over UDP, it gets only the SOA.
+
+Messages are built lazily as they are sent, so only one is in memory at a time. Each is about 16 KiB, which is
+as far as compression pointers can reach.
 """
 
 from __future__ import annotations
@@ -17,7 +18,17 @@ from typing import Final, Protocol
 
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.dnssec.records import RRSIG, original_ttl
-from aspen.dns.wire.message import FLAG_AA, SOA, Query, Rcode, opt_record, read_records, reply_header
+from aspen.dns.wire.message import (
+    ANCOUNT_OFFSET,
+    FLAG_AA,
+    NSCOUNT_OFFSET,
+    SOA,
+    Query,
+    Rcode,
+    opt_record,
+    read_records,
+    reply_header,
+)
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.rules import ZoneRecord
@@ -30,7 +41,7 @@ _SERIAL_HALF: Final = 1 << 31
 
 
 class Difference(Protocol):
-    """The difference between two serials. The SOA records are among the records."""
+    """The diff between two versions of a zone. Both lists include the respective SOA record."""
 
     @property
     def removed(self) -> Sequence[ZoneRecord]: ...
@@ -39,69 +50,77 @@ class Difference(Protocol):
 
 
 class TransferZone(ZoneReader, Protocol):
-    """A zone with its stored differences."""
+    """A zone with its stored diffs."""
 
     def walk_served(self) -> Iterator[tuple[bytes, Node]]:
-        """As `walk`, with signatures and other DNSSEC records."""
+        """Like `walk`, but include signatures and other DNSSEC records."""
         ...
 
     def differences(self, serial: int) -> Iterable[Difference] | None:
-        """The differences from `serial` to the current one, the oldest first; None if they aren't stored any
-        more."""
+        """Return the diffs from `serial` to the current version, oldest first, or None if they are no longer
+        stored."""
         ...
 
 
 def ixfr_serial(message: bytes, query: Query) -> int:
-    """The serial that the sender of an IXFR query has (RFC 1995 §3): of the SOA in its authority section.
+    """Return the secondary's serial, from the SOA in the authority section of an IXFR query (RFC 1995 §3).
 
-    Raises `DnsWireError` carrying FORMERR.
+    Raises `DnsWireError` with the response code FORMERR.
     """
     serial = serial_in(message, query, in_answer=False)
     if serial is None:
-        raise DnsWireError("an IXFR query without the SOA that its sender has")
+        raise DnsWireError("an IXFR query must include the client's current SOA")
     return serial
 
 
 def serial_in(message: bytes, query: Query, *, in_answer: bool) -> int | None:
-    """The serial of the zone's SOA in the authority section, or in the answer section, where a NOTIFY may
-    have the new one (RFC 1996 §3.7). Raises `DnsWireError`."""
-    answers = int.from_bytes(message[6:8], "big")  # ANCOUNT
-    for index, record in enumerate(read_records(message, 2)):
-        if (index < answers) is in_answer and record.rrtype == SOA and record.owner.lower() == query.name:
+    """Return the serial of the zone's SOA in a message, or None if there is no such record.
+
+    Search the answer section if `in_answer` is set, and the authority section otherwise. A NOTIFY may carry
+    the new SOA in its answer section (RFC 1996 §3.7). Raises `DnsWireError`.
+    """
+    answer_count = int.from_bytes(message[ANCOUNT_OFFSET:NSCOUNT_OFFSET], "big")
+    for index, record in enumerate(read_records(message, sections=2)):
+        is_in_section = (index < answer_count) == in_answer
+        if is_in_section and record.rrtype == SOA and record.owner.lower() == query.name:
             if record.rdata_end - record.rdata_start < SOA_NUMBERS_BYTES:
-                raise DnsWireError("an SOA that is too short")
+                raise DnsWireError("the SOA record is too short")
             return soa_serial(message[record.rdata_start : record.rdata_end])
     return None
 
 
 def may_be_newer(serial: int, than: int) -> bool:
-    """RFC 1982 §3.2. Serials exactly half the circle apart count as newer: a transfer then settles it."""
+    """Return True if `serial` is greater than `than` in serial number arithmetic (RFC 1982 §3.2).
+
+    The RFC leaves the result undefined for serials exactly 2**31 apart. We return True, which causes a
+    transfer.
+    """
     return 0 < (serial - than) & _SERIAL_MASK <= _SERIAL_HALF
 
 
 class Form(Enum):
-    """The content of an answer to a transfer query."""
+    """The kind of reply to a transfer request."""
 
     SOA = "SOA"
     """Only the SOA."""
     AXFR = "AXFR"
     """The whole zone."""
     IXFR = "IXFR"
-    """The differences between serials."""
+    """The diffs since the secondary's serial."""
 
 
 def plan_transfer(
     zone: TransferZone, serial: int | None, transport: DnsTransport
 ) -> tuple[Form, Iterable[ZoneRecord]]:
-    """The answer to an AXFR query, or to an IXFR query whose sender has `serial`."""
+    """Return the kind and the records of a transfer. `serial` is the secondary's serial, or None for AXFR."""
     soa = soa_of(zone)
     if serial is not None:
         if transport is DnsTransport.UDP or not may_be_newer(zone.serial, serial):
             return Form.SOA, (soa,)
-        steps = zone.differences(serial)
-        if steps is not None:
-            return Form.IXFR, _incremental(soa, steps)
-    return Form.AXFR, _whole(zone, soa)
+        diffs = zone.differences(serial)
+        if diffs is not None:
+            return Form.IXFR, _ixfr_records(soa, diffs)
+    return Form.AXFR, _axfr_records(zone, soa)
 
 
 def soa_of(zone: ZoneReader) -> ZoneRecord:
@@ -109,8 +128,8 @@ def soa_of(zone: ZoneReader) -> ZoneRecord:
     return ZoneRecord(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
 
 
-def _whole(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
-    """RFC 5936 §2.2."""
+def _axfr_records(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
+    """Yield the records of a full transfer (RFC 5936 §2.2)."""
     yield soa
     for owner, node in zone.walk_served():
         for rrtype, rrset in node.items():
@@ -121,11 +140,11 @@ def _whole(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
     yield soa
 
 
-def _incremental(soa: ZoneRecord, steps: Iterable[Difference]) -> Iterator[ZoneRecord]:
-    """RFC 1995 §4."""
+def _ixfr_records(soa: ZoneRecord, diffs: Iterable[Difference]) -> Iterator[ZoneRecord]:
+    """Yield the records of an incremental transfer (RFC 1995 §4)."""
     yield soa
-    for step in steps:
-        for records in (step.removed, step.added):
+    for diff in diffs:
+        for records in (diff.removed, diff.added):
             yield next(record for record in records if record.rrtype == SOA)
             yield from (record for record in records if record.rrtype != SOA)
     yield soa
@@ -134,30 +153,36 @@ def _incremental(soa: ZoneRecord, steps: Iterable[Difference]) -> Iterator[ZoneR
 def transfer_steps(
     message: bytes, query: Query, records: Iterable[ZoneRecord], room: int = 0
 ) -> Iterator[bytes]:
-    """The records in reply messages to a query; each leaves `room` octets for a signature. The question and
-    OPT stand in the first message alone (RFC 5936 §2.2.1, §2.2.5). At empty ones others may have their turn.
+    """Pack records into reply messages, leaving `room` bytes in each for a TSIG record.
+
+    Only the first message has the question and the OPT record (RFC 5936 §2.2.1, §2.2.5). The generator also
+    yields `b""` at regular intervals, so that the caller can yield to the event loop.
     """
     limit = DNS_TCP_MESSAGE_BYTES - room
     question = message[HEADER_BYTES : query.question_end]
     opt = b"" if query.edns is None else opt_record(query.edns)
-    soft = min(DNS_TRANSFER_MESSAGE_BYTES, limit)
-    writer, count = ReplyWriter(question, soft - len(opt)), 0
+    preferred_limit = min(DNS_TRANSFER_MESSAGE_BYTES, limit)
+    writer = ReplyWriter(question, preferred_limit - len(opt))
+    count = 0
     for number, record in enumerate(records, 1):
         if number % DNS_TRANSFER_RECORDS == 0:
             yield b""
         entry = Records(record.owner, record.rrtype, record.ttl, (record.rdata,))
         if not writer.add(entry):
             if count:
-                yield _message(message, question, writer, count, opt)
-                question = opt = b""
-                writer, count = ReplyWriter(b"", soft), 0
+                yield _finish_message(message, question, writer, count, opt)
+                question = b""
+                opt = b""
+                writer = ReplyWriter(b"", preferred_limit)
+                count = 0
             if not writer.add(entry):
-                writer = ReplyWriter(question, limit - len(opt))  # one large record, alone
+                # The record exceeds the preferred message size by itself, so use the hard limit.
+                writer = ReplyWriter(question, limit - len(opt))
                 invariant(writer.add(entry), "a record larger than a message")
         count += 1
-    yield _message(message, question, writer, count, opt)
+    yield _finish_message(message, question, writer, count, opt)
 
 
-def _message(message: bytes, question: bytes, writer: ReplyWriter, count: int, opt: bytes) -> bytes:
+def _finish_message(message: bytes, question: bytes, writer: ReplyWriter, count: int, opt: bytes) -> bytes:
     counts = (1 if question else 0, count, 0, 1 if opt else 0)
     return reply_header(message, Rcode.NOERROR, FLAG_AA, counts) + writer.finish() + opt

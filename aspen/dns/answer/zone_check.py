@@ -1,13 +1,13 @@
-"""Finds problems in a stored zone: records that Aspen would refuse today, and probable mistakes.
+"""Checks a stored zone for invalid records and likely mistakes.
 
-A problem breaks a rule of Aspen, or makes BIND refuse the zone. A warning is what `named-checkzone` or
-`kzonecheck` reports beside that, or a name that seems to lack its final dot.
+A *problem* violates one of Aspen's current rules, or would make BIND reject the zone. A *warning* is anything
+else that `named-checkzone` or `kzonecheck` would report, or a name that seems to lack its trailing dot.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from typing import Final, Literal, NamedTuple
 
@@ -30,21 +30,25 @@ from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGET
 
 Level = Literal["problem", "warning"]
 
-_TWICE: Final = "ends in the zone's name twice: was a final dot left out?"
-_NO_SUCH_NAME: Final = "there is no such name in this zone: was a final dot left out?"
-_HOST_NAME: Final = "host-name"
-_NO_HOST: Final = "isn't a host name (RFC 1123 §2.1), which BIND's `check-names` refuses"
+_REPEATED_APEX: Final = "ends in the zone's name twice: is a trailing dot missing?"
+_NO_SUCH_NAME: Final = "there is no such name in this zone: is a trailing dot missing?"
+_NOT_A_HOST_NAME: Final = "isn't a valid host name (RFC 1123 §2.1), so BIND's `check-names` rejects it"
+_OBSOLETE_SPF: Final = "mail servers read the policy only from a TXT record (RFC 7208 §3.1)"
+_STALE_DIGEST: Final = (
+    "the digest is for another serial, so servers will reject the zone: delete it (RFC 8976 §4)"
+)
+
+_HOST_NAME_RULE: Final = "host-name"
 _HOST_LABEL: Final = re.compile(rb"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?", re.IGNORECASE)
-_OF_HOSTS: Final = frozenset({A, AAAA, MX})
-"""Their owners are hosts."""
+_HOST_OWNER_TYPES: Final = frozenset({A, AAAA, MX})
+"""Types whose owner must be a valid host name."""
 _GLUE: Final = frozenset({A, AAAA})
 _SPF: Final = 99
-_UNREAD_SPF: Final = "mail servers read the policy in a TXT record only (RFC 7208 §3.1)"
-_OLD_DIGEST: Final = "it is of another serial, so servers refuse the zone: delete it (RFC 8976 §4)"
-_REFERRING: Final = {CNAME: 0, PTR: 0, DNAME: 0, SVCB: 2, HTTPS: 2}
-"""Type → offset of the name in the RDATA."""
-_TARGETS: Final = {NS: 0, MX: 2, SRV: 6}
-"""Type → offset of the host name in the RDATA."""
+_SPF_VERSION: Final = b"v=spf1"
+_NAME_OFFSETS: Final = {CNAME: 0, PTR: 0, DNAME: 0, SVCB: 2, HTTPS: 2}
+"""Types that refer to another name, and the offset of that name in their RDATA."""
+_HOST_OFFSETS: Final = {NS: 0, MX: 2, SRV: 6}
+"""Types that refer to a host, which needs an address, and the offset of the host name in their RDATA."""
 
 
 class ZoneFinding(msgspec.Struct, frozen=True):
@@ -52,84 +56,132 @@ class ZoneFinding(msgspec.Struct, frozen=True):
 
     level: Level
     name: str
-    """Absolute."""
+    """The fully qualified owner name."""
     type: str
-    """Empty if the finding is about the name."""
+    """The record type, or empty if the finding concerns the name as a whole."""
     rule: str
-    """A short name for the kind of finding, for programs."""
+    """A short, machine-readable identifier of the check."""
     reason: str
 
 
 def check_zone(zone: ZoneReader, only: bytes | None = None) -> Iterator[ZoneFinding | None]:
-    """All findings, or those of one name, in canonical order of their names. Yields None after each name, so
-    that the caller can let other tasks have their turn."""
+    """Yield the findings for a zone in canonical name order, or only the findings for the name `only`.
+
+    The generator yields None after each name, so that the caller can yield to the event loop.
+    """
     apex = zone.apex
-    twice = apex[:-1] + apex if apex != ROOT else None
-    fault_of = lru_cache(ZONE_CHECK_TARGETS)(partial(_fault_of, zone))
-    signed: set[int] = set()
+    # A missing trailing dot in a zone file turns `www.example.com` into `www.example.com.example.com.`.
+    repeated_apex = apex[:-1] + apex if apex != ROOT else None
+    check_host = lru_cache(ZONE_CHECK_TARGETS)(partial(_check_host, zone))
+    reported_dnssec_types: set[int] = set()
     cut = None if only is None else _cut_above(zone, only)
-    for owner, node in zone.walk() if only is None else [(only, zone.node(only) or {})]:
-        try:
-            check_node(owner, node, apex, lenient=True)
-        except ZoneRuleError as error:
-            yield ZoneFinding("problem", name_to_text(owner), "", error.rule, error.reason)
-        try:
-            check_delegation(owner, node, apex)
-        except ZoneRuleError as error:
-            yield ZoneFinding("warning", name_to_text(owner), "", error.rule, error.reason)
-        if twice is not None and relative_to(owner, twice) is not None:
-            yield ZoneFinding("warning", name_to_text(owner), "", "missing-dot", f"the name {_TWICE}")
+    nodes = zone.walk() if only is None else [(only, zone.node(only) or {})]
+    for owner, node in nodes:
         if cut is not None and relative_to(owner, cut) is None:
             cut = None
-        if cut is not None and (node.keys() - _GLUE or (only and node and not _is_server(zone, cut, owner))):
-            reason = f"the name lies below the delegation of {name_to_text(cut)}, whose servers answer for it"
-            yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
-        if _OF_HOSTS & node.keys() and not _is_host(_host_part(relative_to(owner, apex) or b"")):
-            yield ZoneFinding("warning", name_to_text(owner), "", _HOST_NAME, f"the name {_NO_HOST}")
-        if _SPF in node and not any(text[1:7].lower() == b"v=spf1" for text in _rdatas(node, TXT)):
-            yield ZoneFinding("warning", name_to_text(owner), type_name(_SPF), "spf", _UNREAD_SPF)
-        digests = _rdatas(node, ZONEMD) if owner == apex else ()
-        if digests and all(int.from_bytes(each[:4]) != zone.serial for each in digests):
-            yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _OLD_DIGEST)
-        if reason := doubt_of_texts(owner, _rdatas(node, TXT)):
-            yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "doubt", reason)
+        yield from _check_owner(zone, owner, node, repeated_apex, cut, is_only_name=bool(only))
         for rrtype, rrset in sorted(node.items()):
-            if rrtype not in signed:  # such a zone has them at every name: told once
-                yield from _refused(owner, rrtype, rrset, apex)
-                signed |= SIGNED_TYPES & {rrtype}
+            # A zone that contains DNSSEC records has them at every name, so each type is reported only once.
+            if rrtype not in reported_dnssec_types:
+                yield from _check_rules(owner, rrtype, rrset, apex)
+                if rrtype in SIGNED_TYPES:
+                    reported_dnssec_types.add(rrtype)
             for rdata in rrset.rdatas:
                 if reason := doubt(owner, rrtype, rdata):
-                    yield _of_record("warning", owner, rrtype, rdata, "doubt", reason)
-                if twice is not None and twice in rdata.lower():
-                    yield _of_record("warning", owner, rrtype, rdata, "missing-dot", f"it {_TWICE}")
-                elif rrtype in _REFERRING and _is_missing(zone, rdata[_REFERRING[rrtype] :].lower()):
-                    yield _of_record("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
-                if rrtype not in _TARGETS:
-                    continue
-                try:
-                    check_target(ZoneRecord(owner, rrtype, rrset.ttl, rdata), apex)
-                except ZoneRuleError as error:
-                    yield _of_record("warning", owner, rrtype, rdata, error.rule, error.reason)
-                    continue
-                target = rdata[_TARGETS[rrtype] :].lower()
-                if not _is_host(target):
-                    yield _of_record("warning", owner, rrtype, rdata, _HOST_NAME, f"its target {_NO_HOST}")
-                if cut is not None or target == ROOT or relative_to(target, apex) is None:
-                    continue
-                fault = fault_of(target)
-                delegates = rrtype == NS and owner != apex
-                if fault is None and _is_foreign(zone, target):
-                    yield _of_record("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
-                elif fault is not None and (delegates or not fault.is_glue):
-                    level: Level = "problem" if rrtype == NS and not delegates else "warning"
-                    yield _of_record(level, owner, rrtype, rdata, fault.rule, fault.reason)
+                    yield _record_finding("warning", owner, rrtype, rdata, "doubt", reason)
+                if repeated_apex is not None and repeated_apex in rdata.lower():
+                    yield _record_finding(
+                        "warning", owner, rrtype, rdata, "missing-dot", f"it {_REPEATED_APEX}"
+                    )
+                elif rrtype in _NAME_OFFSETS and _is_missing(zone, rdata[_NAME_OFFSETS[rrtype] :].lower()):
+                    yield _record_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
+                if rrtype in _HOST_OFFSETS:
+                    record = ZoneRecord(owner, rrtype, rrset.ttl, rdata)
+                    yield from _check_host_record(zone, record, check_host, is_below_cut=cut is not None)
         if NS in node and owner != apex and cut is None:
             cut = owner
         yield None
 
 
+def _check_owner(
+    zone: ZoneReader,
+    owner: bytes,
+    node: Node,
+    repeated_apex: bytes | None,
+    cut: bytes | None,
+    *,
+    is_only_name: bool,
+) -> Iterator[ZoneFinding]:
+    """Yield the findings that concern a name as a whole. `cut` is the delegation above it, if any."""
+    apex = zone.apex
+    try:
+        check_node(owner, node, apex, lenient=True)
+    except ZoneRuleError as error:
+        yield ZoneFinding("problem", name_to_text(owner), "", error.rule, error.reason)
+    try:
+        check_delegation(owner, node, apex)
+    except ZoneRuleError as error:
+        yield ZoneFinding("warning", name_to_text(owner), "", error.rule, error.reason)
+
+    if repeated_apex is not None and relative_to(owner, repeated_apex) is not None:
+        yield ZoneFinding("warning", name_to_text(owner), "", "missing-dot", f"the name {_REPEATED_APEX}")
+    if cut is not None:
+        has_non_glue = bool(node.keys() - _GLUE)
+        if has_non_glue or (is_only_name and node and not _is_nameserver(zone, cut, owner)):
+            reason = f"the name is below the delegation of {name_to_text(cut)}, whose servers answer for it"
+            yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
+    if _HOST_OWNER_TYPES & node.keys() and not _is_host_name(
+        _strip_exempt_labels(relative_to(owner, apex) or b"")
+    ):
+        yield ZoneFinding("warning", name_to_text(owner), "", _HOST_NAME_RULE, f"the name {_NOT_A_HOST_NAME}")
+
+    texts = _rdatas(node, TXT)
+    # TXT RDATA starts with the length byte of its first string.
+    if _SPF in node and not any(text[1:].lower().startswith(_SPF_VERSION) for text in texts):
+        yield ZoneFinding("warning", name_to_text(owner), type_name(_SPF), "spf", _OBSOLETE_SPF)
+    # ZONEMD RDATA starts with the four-byte serial that the digest was computed for.
+    digests = _rdatas(node, ZONEMD) if owner == apex else ()
+    if digests and all(int.from_bytes(digest[:4]) != zone.serial for digest in digests):
+        yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _STALE_DIGEST)
+    if lint_warning := doubt_of_texts(owner, texts):
+        yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "doubt", lint_warning)
+
+
+def _check_host_record(
+    zone: ZoneReader,
+    record: ZoneRecord,
+    check_host: Callable[[bytes], _HostError | None],
+    *,
+    is_below_cut: bool,
+) -> Iterator[ZoneFinding]:
+    """Yield the findings for the host that an NS, MX or SRV record refers to."""
+    owner = record.owner
+    rrtype = record.rrtype
+    rdata = record.rdata
+    try:
+        check_target(record, zone.apex)
+    except ZoneRuleError as error:
+        yield _record_finding("warning", owner, rrtype, rdata, error.rule, error.reason)
+        return
+    target = rdata[_HOST_OFFSETS[rrtype] :].lower()
+    if not _is_host_name(target):
+        yield _record_finding(
+            "warning", owner, rrtype, rdata, _HOST_NAME_RULE, f"its target {_NOT_A_HOST_NAME}"
+        )
+    if is_below_cut or target == ROOT or relative_to(target, zone.apex) is None:
+        return
+    fault = check_host(target)
+    is_delegation = rrtype == NS and owner != zone.apex
+    if fault is None and _looks_external(zone, target):
+        yield _record_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
+    elif fault is not None and (is_delegation or not fault.is_glue):
+        level: Level = "problem" if rrtype == NS and not is_delegation else "warning"
+        yield _record_finding(level, owner, rrtype, rdata, fault.rule, fault.reason)
+
+
 def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterator[ZoneFinding | None]:
-    """As `check_zone`, for the DNSSEC records of a signed zone. `renewed`: Aspen replaces its signatures."""
+    """Like `check_zone`, but for DNSSEC records. Set `renewed` if Aspen renews the zone's signatures
+    itself."""
     verifier = ZoneVerifier(zone, now_s)
     for fault in verifier.faults():
         if fault is None:
@@ -139,49 +191,54 @@ def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterat
             yield ZoneFinding("problem", name_to_text(fault.owner), rrtype, "dnssec", fault.reason)
     if renewed and (reason := expire_fault(zone.apex, (zone.node(zone.apex) or {})[SOA])):
         yield ZoneFinding("warning", name_to_text(zone.apex), type_name(SOA), "expire", reason)
-    left_s = verifier.expires_s - now_s
-    if left_s < DNSSEC_WARN_S and not renewed:
-        reason = f"the first signature expires in {left_s / 86_400:.1f} days: import the zone again"
+    remaining_s = verifier.expires_s - now_s
+    if remaining_s < DNSSEC_WARN_S and not renewed:
+        reason = f"the first signature expires in {remaining_s / 86_400:.1f} days: import the zone again"
         yield ZoneFinding("warning", name_to_text(zone.apex), type_name(RRSIG), "dnssec", reason)
 
 
-def _refused(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterator[ZoneFinding]:
-    """Records that would be refused now."""
+def _check_rules(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterator[ZoneFinding]:
+    """Yield a finding for each record that the current rules would reject."""
     check = check_place if rrtype in CHECKED_BY_FORM else check_entry
     for rdata in rrset.rdatas:
         try:
             check(ZoneRecord(owner, rrtype, rrset.ttl, rdata), apex)
         except ZoneRuleError as error:
-            if error.rule != RDATA:  # it is the same with all of them
+            if error.rule != RDATA:  # The error applies to the whole RRset.
                 yield ZoneFinding("problem", name_to_text(owner), type_name(rrtype), error.rule, error.reason)
                 return
-            yield _of_record("problem", owner, rrtype, rdata, error.rule, error.reason)
+            yield _record_finding("problem", owner, rrtype, rdata, error.rule, error.reason)
 
 
-def _host_part(owner: bytes) -> bytes:
-    """Labels that must be a host's: not those of wildcards and of Active Directory's global catalog."""
+def _strip_exempt_labels(owner: bytes) -> bytes:
+    """Strip the prefixes that are exempt from host name rules: `*` and Active Directory's `gc._msdcs`."""
     return owner.removeprefix(b"\1*").removeprefix(b"\2gc\6_msdcs")
 
 
-def _is_host(name: bytes) -> bool:
-    """Whether all labels of a name, which may lack its root, are those of a host name (RFC 1123 §2.1)."""
-    at = 0
-    while at < len(name) and name[at]:
-        end = at + 1 + name[at]
-        if not _HOST_LABEL.fullmatch(name, at + 1, end):
+def _is_host_name(name: bytes) -> bool:
+    """Return True if every label of a relative or absolute name is valid in a host name (RFC 1123 §2.1)."""
+    offset = 0
+    while offset < len(name) and name[offset]:
+        end = offset + 1 + name[offset]
+        if not _HOST_LABEL.fullmatch(name, offset + 1, end):
             return False
-        at = end
+        offset = end
     return True
 
 
 def _cut_above(zone: ZoneReader, owner: bytes) -> bytes | None:
-    """The delegation that a name lies below."""
-    above = label_offsets(owner)[1 : -len(label_offsets(zone.apex))]
-    return next((owner[at:] for at in above if NS in (zone.node(owner[at:]) or {})), None)
+    """Return the nearest delegation above a name, or None."""
+    ancestor_offsets = label_offsets(owner)[1 : -len(label_offsets(zone.apex))]
+    return next(
+        (owner[offset:] for offset in ancestor_offsets if NS in (zone.node(owner[offset:]) or {})), None
+    )
 
 
-def _is_server(zone: ZoneReader, cut: bytes, name: bytes) -> bool:
-    """Whether a delegation needs a name's address. Others may, too: that takes longer to find out."""
+def _is_nameserver(zone: ZoneReader, cut: bytes, name: bytes) -> bool:
+    """Return True if `name` is a nameserver of the delegation at `cut`.
+
+    Other delegations might also use the name as glue, but checking them all would take too long.
+    """
     return name in map(bytes.lower, _rdatas(zone.node(cut) or {}, NS))
 
 
@@ -190,48 +247,54 @@ def _rdatas(node: Node, rrtype: int) -> tuple[bytes, ...]:
 
 
 def _is_missing(zone: ZoneReader, rdata: bytes) -> bool:
-    """Whether the name that `rdata` begins with is in the zone, but doesn't exist."""
+    """Return True if the name at the start of `rdata` belongs to the zone but doesn't exist."""
     target = rdata[: label_offsets(rdata)[-1] + 1]
     if relative_to(target, zone.apex) is None:
         return False
-    return _is_foreign(zone, target) or search(zone, target, ANY).verdict is Verdict.NXDOMAIN
+    return _looks_external(zone, target) or search(zone, target, ANY).verdict is Verdict.NXDOMAIN
 
 
-def _is_foreign(zone: ZoneReader, target: bytes) -> bool:
-    """Whether not even the last label before the apex exists, as in `mail.example.net`. A wildcard at
-    the apex may stand for it."""
+def _looks_external(zone: ZoneReader, target: bytes) -> bool:
+    """Return True if `target` looks like an external name to which the apex was appended by mistake.
+
+    For `mail.example.net.<apex>`, this tests whether `net.<apex>` is missing. A normal lookup wouldn't reveal
+    the mistake if a wildcard at the apex matches the name.
+    """
     offsets = label_offsets(target)
     below_apex = len(offsets) - len(label_offsets(zone.apex))
     return below_apex > 1 and zone.node(target[offsets[below_apex - 1] :]) is None
 
 
-class _Fault(NamedTuple):
-    """Why a host name has no address."""
+class _HostError(NamedTuple):
+    """The reason why a host name has no address."""
 
     rule: str
     reason: str
     is_glue: bool = False
-    """The name is below a delegation, so only delegations need its address."""
+    """True if the host is below a delegation, in which case only delegations need its address."""
 
 
-def _fault_of(zone: ZoneReader, target: bytes) -> _Fault | None:
+def _check_host(zone: ZoneReader, target: bytes) -> _HostError | None:
+    """Return None if a host in the zone has an address, or else the reason why it doesn't."""
     for qtype in (A, AAAA):
-        found = search(zone, target, qtype)
-        if found.verdict is Verdict.DATA:
+        result = search(zone, target, qtype)
+        if result.verdict is Verdict.DATA:
             return None
-        if found.verdict is Verdict.ALIAS:
-            return _Fault("target-alias", "the name is an alias (RFC 2181 §10.3)")
-        if found.verdict is Verdict.REDIRECT:
-            return _Fault("target-alias", "the name lies below a DNAME (RFC 2181 §10.3)")
-        if found.verdict is Verdict.REFERRAL:
+        if result.verdict is Verdict.ALIAS:
+            return _HostError("target-alias", "the name is an alias (RFC 2181 §10.3)")
+        if result.verdict is Verdict.REDIRECT:
+            return _HostError("target-alias", "the name is below a DNAME (RFC 2181 §10.3)")
+        if result.verdict is Verdict.REFERRAL:
             if _GLUE & (zone.node(target) or {}).keys():
                 return None
-            return _Fault("no-glue", "the name lies below a delegation and has no A or AAAA", is_glue=True)
-    return _Fault("no-address", "the name is in this zone and has no A or AAAA")
+            return _HostError("no-glue", "the name is below a delegation and has no A or AAAA", is_glue=True)
+    return _HostError("no-address", "the name is in this zone and has no A or AAAA")
 
 
-def _of_record(level: Level, owner: bytes, rrtype: int, rdata: bytes, rule: str, reason: str) -> ZoneFinding:
-    shown = format_rdata(rrtype, rdata)
-    if len(shown) > ZONE_CHECK_DATA_CHARS:
-        shown = shown[:ZONE_CHECK_DATA_CHARS] + "…"
-    return ZoneFinding(level, name_to_text(owner), type_name(rrtype), rule, f"{shown}: {reason}")
+def _record_finding(
+    level: Level, owner: bytes, rrtype: int, rdata: bytes, rule: str, reason: str
+) -> ZoneFinding:
+    text = format_rdata(rrtype, rdata)
+    if len(text) > ZONE_CHECK_DATA_CHARS:
+        text = text[:ZONE_CHECK_DATA_CHARS] + "…"
+    return ZoneFinding(level, name_to_text(owner), type_name(rrtype), rule, f"{text}: {reason}")

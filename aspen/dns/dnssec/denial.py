@@ -1,9 +1,11 @@
-"""Which NSEC or NSEC3 records prove that a name or type doesn't exist (RFC 4035 §3.1.3, RFC 5155 §7.2).
+"""Selects the NSEC or NSEC3 records that prove that a name or type doesn't exist.
 
-The names of an NSEC3 chain are hashes of the zone's names. With opt-out, unsigned delegations may be missing
-from it, and names that lead to nothing else. Then the proof is about the nearest name above with an NSEC3.
+Section numbers refer to RFC 4035 for NSEC (§3.1.3) and to RFC 5155 for NSEC3 (§7.2). All names in this module
+are lower-cased.
 
-Names are folded.
+An NSEC3 chain links the hashes of a zone's names. With opt-out, it may omit unsigned delegations and the
+empty non-terminals that lead only to them. The proof for such a name uses the closest ancestor that has an
+NSEC3.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import base64
 import hashlib
 from collections.abc import Generator, Iterator
 from functools import lru_cache
+from typing import Final
 
 from aspen.dns.dnssec.records import NSEC, NSEC3
 from aspen.dns.wire.name import label_offsets, relative_to
@@ -19,131 +22,158 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 from aspen.limits import DNSSEC_HASHES
 
+# Field offsets in NSEC3 and NSEC3PARAM RDATA, which start the same way (RFC 5155 §3.2, §4.2).
+NSEC3_HASH_ALGORITHM_OFFSET: Final = 0
+NSEC3_FLAGS_OFFSET: Final = 1
+NSEC3_ITERATIONS_OFFSET: Final = 2
+NSEC3_SALT_LENGTH_OFFSET: Final = 4
+NSEC3_SALT_OFFSET: Final = 5
+
 Link = tuple[bytes, Node]
-"""The owner of an NSEC or NSEC3, and its DNSSEC records."""
+"""One link of the chain: the owner of an NSEC or NSEC3 record, and that owner's DNSSEC records."""
 
 
-def denial_of(zone: SignedZone) -> _NsecDenial | _HashedDenial:
-    """The proofs of a zone; both kinds have the same methods. A record may come twice."""
-    return _HashedDenial(zone) if zone.nsec3param else _NsecDenial(zone)
+def denial_of(zone: SignedZone) -> _NsecDenial | _Nsec3Denial:
+    """Return the proof builder for a zone's kind of chain. Its methods may yield the same link twice."""
+    return _Nsec3Denial(zone) if zone.nsec3param else _NsecDenial(zone)
 
 
 class _NsecDenial:
+    """Builds proofs from an NSEC chain."""
+
     rrtype: int = NSEC
 
     def __init__(self, zone: SignedZone) -> None:
         self._zone = zone
 
     def encloser(self, name: bytes) -> bytes:
-        """The longest existing name above one that doesn't exist."""
-        return closest_encloser(name, *self._before(name))
+        """Return the closest encloser of a nonexistent name, which is its longest existing ancestor."""
+        return closest_encloser(name, *self._predecessor(name))
 
     def no_closer(self, name: bytes) -> Iterator[Link]:
-        """§3.1.3.3: nothing is closer to a name than the wildcard that stands for it."""
-        yield self._before(name)
+        """Prove that no closer match exists for a name that was answered from a wildcard (§3.1.3.3)."""
+        yield self._predecessor(name)
 
     def no_data(self, name: bytes) -> Iterator[Link]:
-        """A name lacks the type. §3.1.3.1: its NSEC, or the one before an empty non-terminal; §3.1.3.4: if
-        only a wildcard matches, its NSEC and the proof that nothing closer does."""
+        """Prove that a name lacks the queried type.
+
+        The proof is the name's own NSEC, or the preceding NSEC for an empty non-terminal (§3.1.3.1). For a
+        wildcard match, it is the wildcard's NSEC and the proof that no closer match exists (§3.1.3.4).
+        """
         dnssec = self._zone.dnssec_node(name)
         if NSEC in dnssec:
             yield name, dnssec
             return
-        before, covering = self._before(name)
-        yield before, covering
+        previous, covering = self._predecessor(name)
+        yield previous, covering
         if relative_to(next_name(covering[NSEC]), name) is None:
-            wildcard = WILDCARD + closest_encloser(name, before, covering)
-            if wildcard not in (before, name):
+            wildcard = WILDCARD + closest_encloser(name, previous, covering)
+            if wildcard not in (previous, name):
                 yield from self.no_data(wildcard)
 
     def no_name(self, name: bytes) -> Iterator[Link]:
-        """§3.1.3.2: neither a name exists nor a wildcard for it."""
-        before, covering = self._before(name)
-        yield before, covering
-        yield self._before(WILDCARD + closest_encloser(name, before, covering))
+        """Prove that neither a name nor a matching wildcard exists (§3.1.3.2)."""
+        previous, covering = self._predecessor(name)
+        yield previous, covering
+        yield self._predecessor(WILDCARD + closest_encloser(name, previous, covering))
 
-    def _before(self, name: bytes) -> Link:
-        """The previous name with an NSEC. Those of a followed zone may lack where its primary has a fault."""
-        link = self._zone.previous_in_chain(name)
-        while NSEC not in link[1] and link[0] != self._zone.apex:
-            link = self._zone.previous_in_chain(link[0])
-        return link
+    def _predecessor(self, name: bytes) -> Link:
+        """Return the closest preceding name that has an NSEC.
+
+        A secondary zone can have names without one if its primary signed it incorrectly.
+        """
+        owner, dnssec = self._zone.previous_in_chain(name)
+        while NSEC not in dnssec and owner != self._zone.apex:
+            owner, dnssec = self._zone.previous_in_chain(owner)
+        return owner, dnssec
 
 
 def next_name(nsec: RRset) -> bytes:
+    """Return the Next Domain Name field of an NSEC record."""
     rdata = nsec.rdatas[0]
     return rdata[: label_offsets(rdata)[-1] + 1]
 
 
-def closest_encloser(name: bytes, before: bytes, dnssec: Node) -> bytes:
-    """The longest existing name above one that doesn't exist. The NSEC that covers that one tells: whatever
-    exists above it is also above one of the NSEC's two names."""
-    above = {each[offset:] for each in (before, next_name(dnssec[NSEC])) for offset in label_offsets(each)}
-    return next(name[offset:] for offset in label_offsets(name) if name[offset:] in above)
+def closest_encloser(name: bytes, previous: bytes, dnssec: Node) -> bytes:
+    """Return the longest existing ancestor of a nonexistent name, given the NSEC record that covers it.
+
+    Every existing ancestor of the name is also an ancestor of the NSEC's owner or of its next name.
+    """
+    neighbors = (previous, next_name(dnssec[NSEC]))
+    ancestors = {neighbor[offset:] for neighbor in neighbors for offset in label_offsets(neighbor)}
+    return next(name[offset:] for offset in label_offsets(name) if name[offset:] in ancestors)
 
 
 # --- NSEC3 --------------------------------------------------------------------------------------
 
 
 def iterations_of(nsec3param: bytes) -> int:
-    return nsec3param[2] << 8 | nsec3param[3]
+    return nsec3param[NSEC3_ITERATIONS_OFFSET] << 8 | nsec3param[NSEC3_ITERATIONS_OFFSET + 1]
 
 
 @lru_cache(DNSSEC_HASHES)
 def hash_name(name: bytes, nsec3param: bytes) -> bytes:
-    """The label of a name's NSEC3, without its length (RFC 5155 §5), in lower case."""
-    salt = nsec3param[5:]
+    """Return the NSEC3 hash of a name (RFC 5155 §5) as a lower-case label without a length byte."""
+    salt = nsec3param[NSEC3_SALT_OFFSET:]
     digest = hashlib.sha1(name + salt, usedforsecurity=False).digest()
     for _ in range(iterations_of(nsec3param)):
         digest = hashlib.sha1(digest + salt, usedforsecurity=False).digest()
     return base64.b32hexencode(digest).lower()
 
 
-class _HashedDenial:
+class _Nsec3Denial:
+    """Builds proofs from an NSEC3 chain. It has the same methods as `_NsecDenial`."""
+
     rrtype: int = NSEC3
 
     def __init__(self, zone: SignedZone) -> None:
         self._zone = zone
 
     def encloser(self, name: bytes) -> bytes:
-        above = (name[offset:] for offset in label_offsets(name)[1:])
-        return next(each for each in above if self._zone.node(each) is not None)
+        ancestors = (name[offset:] for offset in label_offsets(name)[1:])
+        return next(ancestor for ancestor in ancestors if self._zone.node(ancestor) is not None)
 
     def no_closer(self, name: bytes) -> Iterator[Link]:
-        """§7.2.6."""
-        *_, closer = self._below_encloser(name)
-        yield closer
+        """Prove that no closer match exists for a name that was answered from a wildcard (§7.2.6)."""
+        *_, next_closer = self._closest_encloser_proof(name)
+        yield next_closer
 
     def no_data(self, name: bytes) -> Iterator[Link]:
-        """§7.2.3: the NSEC3 of the name; §7.2.4, §7.2.7: with opt-out, the proof that it may be an unsigned
-        delegation; §7.2.5: that of a wildcard."""
-        link, has_name = self._find(name)
-        if has_name:
+        """Prove that a name lacks the queried type.
+
+        The proof is normally the name's own NSEC3 (§7.2.3). With opt-out, it may instead show that the name
+        can be an unsigned delegation (§7.2.4, §7.2.7). For a wildcard match, it includes the wildcard's NSEC3
+        (§7.2.5).
+        """
+        link, is_match = self._find(name)
+        if is_match:
             yield link
             return
-        encloser = yield from self._below_encloser(name)
+        encloser = yield from self._closest_encloser_proof(name)
         if self._zone.node(name) is None:
             yield self._find(WILDCARD + encloser)[0]
 
     def no_name(self, name: bytes) -> Iterator[Link]:
-        """§7.2.2."""
-        encloser = yield from self._below_encloser(name)
+        """Prove that neither a name nor a matching wildcard exists (§7.2.2)."""
+        encloser = yield from self._closest_encloser_proof(name)
         yield self._find(WILDCARD + encloser)[0]
 
-    def _below_encloser(self, name: bytes) -> Generator[Link, None, bytes]:
-        """§7.2.1: the nearest name above with an NSEC3, which is returned, and the one that covers the next
-        name below it."""
-        closer = self._find(name)[0]
+    def _closest_encloser_proof(self, name: bytes) -> Generator[Link, None, bytes]:
+        """Yield the closest encloser proof for a name (§7.2.1), and return the closest provable encloser.
+
+        The proof consists of the encloser's NSEC3 and the NSEC3 that covers the next closer name.
+        """
+        next_closer = self._find(name)[0]
         for offset in label_offsets(name)[1:]:
-            above = name[offset:]
-            link, has_name = self._find(above)
-            if has_name or above == self._zone.apex:
+            ancestor = name[offset:]
+            link, is_match = self._find(ancestor)
+            if is_match or ancestor == self._zone.apex:
                 yield link
-                yield closer
-                return above
-            closer = link
+                yield next_closer
+                return ancestor
+            next_closer = link
         return name
 
     def _find(self, name: bytes) -> tuple[Link, bool]:
-        """The NSEC3 of a name, or the one that covers its hash, and whether it is the name's own."""
+        """Return the NSEC3 that matches or covers a name's hash, and True if it is an exact match."""
         return self._zone.nsec3(hash_name(name, self._zone.nsec3param))

@@ -1,5 +1,8 @@
-"""Files with the keys of signed zones: BIND's pairs `K….private` and `K….key`, which PowerDNS and others
-write and read, too, and PEM, as Knot keeps them."""
+"""Reads and writes DNSSEC private key files.
+
+Two formats can be read: BIND's `K….private` and `K….key` pairs, which PowerDNS and others also use, and PEM,
+which Knot uses. Keys are written in BIND's format.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,7 @@ from aspen.dns.dnssec.keys import (
 )
 from aspen.errors import InputError
 
+# The fields of an RSA key in a `.private` file, and their names in the `cryptography` package.
 _RSA_FIELDS: Final = {
     "Modulus": "n",
     "PublicExponent": "e",
@@ -36,19 +40,23 @@ _RSA_FIELDS: Final = {
     "Exponent2": "dmq1",
     "Coefficient": "iqmp",
 }
-_P256: Final = bytes.fromhex("06082a8648ce3d030107")
-_EC_KEY: Final = bytes.fromhex("02010104")
-"""The version of an ECPrivateKey and the tag of the number that follows (RFC 5915 §3)."""
-_FLAGS: Final = re.compile(r"\sDNSKEY\s+([0-9]+)\s", re.IGNORECASE)
-_UNREADABLE: Final = (ValueError, TypeError, UnsupportedAlgorithm)
-"""TypeError: the key is encrypted."""
-_UNKNOWN: Final = f"the key's algorithm is none of {', '.join(ALGORITHMS.values())}"
+_P256_OID: Final = bytes.fromhex("06082a8648ce3d030107")
+_P256_SECRET_BYTES: Final = 32
+_EC_KEY_PREFIX: Final = bytes.fromhex("02010104")
+"""The DER of an ECPrivateKey's version field, followed by the tag of its private key field (RFC 5915 §3)."""
+_DNSKEY_FLAGS: Final = re.compile(r"\sDNSKEY\s+([0-9]+)\s", re.IGNORECASE)
+_LOAD_ERRORS: Final = (ValueError, TypeError, UnsupportedAlgorithm)
+"""The errors raised for a key that can't be loaded. TypeError means that it is encrypted."""
+_UNSUPPORTED_ALGORITHM: Final = f"the key's algorithm must be one of {', '.join(ALGORITHMS.values())}"
 
 
 def read_key(text: str, public: str = "", role: Role = Role.KSK) -> StoredKey:
-    """The key in a `.private` or PEM file. `public` is the content of the `.key` file beside it, which says
-    whether the key is a KSK or a ZSK; otherwise it has this `role`. Raises `InputError`."""
-    flags = _FLAGS.search(public)
+    """Parse the contents of a `.private` or PEM file. Raises `InputError`.
+
+    `public` is the contents of the matching `.key` file, whose flags determine whether the key is a KSK or a
+    ZSK. Without it, the key gets the given `role`.
+    """
+    flags = _DNSKEY_FLAGS.search(public)
     if flags is not None:
         role = {SECURE_ENTRY_POINT: Role.KSK, ZONE_KEY: Role.ZSK}.get(int(flags[1]), role)
     key = _read_pem(text) if "-----BEGIN" in text else _read_private(text)
@@ -58,22 +66,27 @@ def read_key(text: str, public: str = "", role: Role = Role.KSK) -> StoredKey:
 
 
 def check_key(key: StoredKey) -> None:
-    """Raises `InputError` for octets that aren't a private key."""
+    """Raise `InputError` unless `key` is a valid private key of a supported algorithm."""
     if key.algorithm not in ALGORITHMS:
-        raise InputError(_UNKNOWN)
+        raise InputError(_UNSUPPORTED_ALGORITHM)
     try:
         ZoneKey(key)
-    except _UNREADABLE:
+    except _LOAD_ERRORS:
         raise InputError(f"not a private key of algorithm {key.algorithm}") from None
 
 
 def with_roles(keys: list[StoredKey]) -> tuple[StoredKey, ...]:
-    """The keys of a zone: a CSK, or a KSK and a ZSK. Raises `InputError`."""
+    """Check that imported keys are either one KSK and one ZSK, or a single key, which becomes a CSK.
+
+    Return the keys with their final roles. Raises `InputError`.
+    """
     roles = sorted(key.role for key in keys)
     if roles in ([Role.KSK], [Role.CSK]):
         return (StoredKey(keys[0].secret, keys[0].algorithm),)
     if roles != [Role.KSK, Role.ZSK]:
-        raise InputError("a zone has one KSK and one ZSK, or one key for both: finish a rollover first")
+        raise InputError(
+            "a zone needs one KSK and one ZSK, or one key for both roles: finish any rollover first"
+        )
     if keys[0].algorithm != keys[1].algorithm:
         raise InputError("the KSK and the ZSK must have the same algorithm")
     return tuple(keys)
@@ -83,9 +96,9 @@ def _read_private(text: str) -> tuple[bytes, int]:
     fields = dict(re.findall(r"^(\w+): *(\S+)", text, re.MULTILINE))
     algorithm = fields.get("Algorithm", "")
     if not algorithm:
-        raise InputError("neither a .private file nor PEM")
+        raise InputError("the file is neither a .private file nor PEM")
     if algorithm not in map(str, ALGORITHMS):
-        raise InputError(_UNKNOWN)
+        raise InputError(_UNSUPPORTED_ALGORITHM)
     try:
         if algorithm != str(RSASHA256):
             return base64.b64decode(fields["PrivateKey"], validate=True), int(algorithm)
@@ -100,27 +113,30 @@ def _read_private(text: str) -> tuple[bytes, int]:
 
 
 def _read_pem(text: str) -> tuple[bytes, int]:
-    der = _der_of(text)
-    if _P256 in der and (at := der.find(_EC_KEY)) >= 0:
-        # GnuTLS, and so Knot, writes 33 octets for half of all keys, which OpenSSL refuses.
-        size, secret = der[at + len(_EC_KEY) :][:1], der[at + len(_EC_KEY) + 1 :]
-        number = secret[: int.from_bytes(size, "big")].lstrip(b"\0")
-        if len(secret) < int.from_bytes(size, "big") or not 0 < len(number) <= 32:
+    der = _decode_pem(text)
+    if _P256_OID in der and (offset := der.find(_EC_KEY_PREFIX)) >= 0:
+        # Parse P-256 keys by hand. GnuTLS, which Knot uses, encodes half of all keys with a leading zero as
+        # 33 bytes, and OpenSSL rejects those.
+        field = der[offset + len(_EC_KEY_PREFIX) :]
+        length = int.from_bytes(field[:1], "big")
+        value = field[1 : 1 + length]
+        number = value.lstrip(b"\0")
+        if len(value) < length or not 0 < len(number) <= _P256_SECRET_BYTES:
             raise InputError("the PEM file is damaged")
-        return number.rjust(32, b"\0"), ECDSAP256SHA256
+        return number.rjust(_P256_SECRET_BYTES, b"\0"), ECDSAP256SHA256
     try:
         key = serialization.load_pem_private_key(text.encode(), None)
-    except _UNREADABLE:
+    except _LOAD_ERRORS:
         raise InputError("the PEM file has no private key, or it is encrypted") from None
     if isinstance(key, rsa.RSAPrivateKey):
         return _pkcs8(key), RSASHA256
     if isinstance(key, ed25519.Ed25519PrivateKey):
         return key.private_bytes_raw(), ED25519
-    raise InputError(_UNKNOWN)
+    raise InputError(_UNSUPPORTED_ALGORITHM)
 
 
-def _der_of(text: str) -> bytes:
-    """The first key in a PEM file; empty if it can't be read."""
+def _decode_pem(text: str) -> bytes:
+    """Return the DER of the first private key in a PEM file, or empty bytes if there is no valid one."""
     body = re.search(r"-----BEGIN [A-Z ]*PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END", text)
     try:
         return b"" if body is None else base64.b64decode("".join(body[1].split()), validate=True)
@@ -129,8 +145,8 @@ def _der_of(text: str) -> bytes:
 
 
 def new_rsa_secret() -> bytes:
-    """The secret of a new RSA key, which follows one that was imported."""
-    return _pkcs8(rsa.generate_private_key(65_537, 2_048))
+    """Generate an RSA key. This is needed only to roll over an imported RSA key."""
+    return _pkcs8(rsa.generate_private_key(public_exponent=65_537, key_size=2_048))
 
 
 def _pkcs8(key: rsa.RSAPrivateKey) -> bytes:
@@ -138,10 +154,10 @@ def _pkcs8(key: rsa.RSAPrivateKey) -> bytes:
 
 
 def private_file(key: StoredKey) -> str:
-    """The content of a `.private` file."""
+    """Format a key as the contents of a `.private` file."""
     if key.algorithm == RSASHA256:
         private = serialization.load_der_private_key(key.secret, None)
-        assert isinstance(private, rsa.RSAPrivateKey)  # `check_key` has seen it
+        assert isinstance(private, rsa.RSAPrivateKey)  # Guaranteed by `check_key`.
         numbers = private.private_numbers()
         values = {field: getattr(numbers, name, 0) for field, name in _RSA_FIELDS.items()}
         values |= {"Modulus": numbers.public_numbers.n, "PublicExponent": numbers.public_numbers.e}
@@ -149,7 +165,7 @@ def private_file(key: StoredKey) -> str:
     else:
         fields = {"PrivateKey": key.secret}
     lines = [f"{field}: {base64.b64encode(value).decode()}\n" for field, value in fields.items()]
-    since = datetime.fromtimestamp(max(key.since_s, 1), UTC).strftime("%Y%m%d%H%M%S")
-    lines += [f"{event}: {since}\n" for event in ("Created", "Publish", "Activate")]
-    head = f"Private-key-format: v1.3\nAlgorithm: {key.algorithm} ({ALGORITHMS[key.algorithm]})\n"
-    return head + "".join(lines)
+    timestamp = datetime.fromtimestamp(max(key.since_s, 1), UTC).strftime("%Y%m%d%H%M%S")
+    lines += [f"{event}: {timestamp}\n" for event in ("Created", "Publish", "Activate")]
+    header = f"Private-key-format: v1.3\nAlgorithm: {key.algorithm} ({ALGORITHMS[key.algorithm]})\n"
+    return header + "".join(lines)

@@ -1,7 +1,10 @@
-"""Keys that sign zones: ECDSA P-256 with SHA-256 (RFC 6605) and Ed25519 (RFC 8080), with their DNSKEY and DS
-records (RFC 4034 §2, §5). RSA with SHA-256 (RFC 5702) is for keys that were made elsewhere.
+"""DNSSEC signing keys, and their DNSKEY and DS records (RFC 4034 §2, §5).
 
-A nonce is derived from key and data (RFC 6979): the same data has the same signature.
+Aspen generates ECDSA P-256 (RFC 6605) and Ed25519 (RFC 8080) keys. RSA with SHA-256 (RFC 5702) is supported
+for zones whose keys were imported.
+
+ECDSA uses deterministic nonces (RFC 6979) where OpenSSL supports them, so the same data always gets the same
+signature.
 """
 
 from __future__ import annotations
@@ -28,63 +31,69 @@ RSASHA256: Final = 8
 ECDSAP256SHA256: Final = 13
 ED25519: Final = 15
 ALGORITHMS: Final = {RSASHA256: "RSASHA256", ECDSAP256SHA256: "ECDSAP256SHA256", ED25519: "ED25519"}
-"""By their names (RFC 8624)."""
+"""The mnemonics of the supported algorithms (RFC 8624), by number."""
+
+# The values of the DNSKEY flags field: a plain zone key, and a zone key with the SEP flag.
 ZONE_KEY: Final = 256
 SECURE_ENTRY_POINT: Final = 257
-"""Flags of a DNSKEY: the key signs the zone; with SEP, the parent's DS refers to it."""
+# Offsets in DNSKEY RDATA, after the flags and protocol fields.
+DNSKEY_ALGORITHM_OFFSET: Final = 3
+DNSKEY_PUBLIC_KEY_OFFSET: Final = 4
+
 RANDOM_BYTES: Final = 48
-"""What `new_secret` takes: 128 bits more than the order, so that no number is likelier (FIPS 186-5 A.2.1)."""
+"""The input size of `new_secret`. The 128 extra bits make the modulo bias negligible (FIPS 186-5 A.2.1)."""
 
 _PROTOCOL: Final = 3
-_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+_P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _NUMBER_BYTES: Final = 32
 _DIGEST_SHA256: Final = 2
+_DS_DIGEST_TYPE_OFFSET: Final = 3
 _DIGESTS: Final = {1: hashlib.sha1, _DIGEST_SHA256: hashlib.sha256, 4: hashlib.sha384}
 
 
 class Role(IntEnum):
-    """What a key signs. A CSK has both roles."""
+    """The role of a key, as a bit mask. A combined signing key (CSK) has both roles."""
 
     KSK = 1
-    """The DNSKEY RRset. The parent's DS refers to it."""
+    """The key-signing key signs the DNSKEY RRset. The parent's DS record refers to it."""
     ZSK = 2
-    """All other RRsets."""
+    """The zone-signing key signs all other RRsets."""
     CSK = 3
 
 
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):
-    """A private key."""
+    """A private key in its stored form."""
 
     secret: bytes
-    """32 octets: for ECDSA a number, for Ed25519 the seed. For RSA the key in PKCS #8."""
+    """The 32-byte ECDSA scalar or Ed25519 seed, or an RSA key in PKCS #8 format."""
     algorithm: int = ECDSAP256SHA256
     role: Role = Role.CSK
     since_s: int = 0
-    """Since when it has been in use."""
+    """The Unix time at which the key came into use, or 0 if it was imported."""
 
 
 def as_zsk(key: StoredKey) -> StoredKey:
-    """The same key without the SEP flag."""
+    """Return the same key as a ZSK, so that its DNSKEY record lacks the SEP flag."""
     return msgspec.structs.replace(key, role=Role.ZSK)
 
 
-def _scheme() -> ec.ECDSA:
+def _ecdsa_scheme() -> ec.ECDSA:
     try:
         return ec.ECDSA(hashes.SHA256(), deterministic_signing=True)
-    except UnsupportedAlgorithm:  # OpenSSL before 3.2: its nonces are random, and validators don't mind
+    except UnsupportedAlgorithm:  # OpenSSL before 3.2 only has random nonces, which are equally valid.
         return ec.ECDSA(hashes.SHA256())
 
 
-_SCHEME: Final = _scheme()
+_ECDSA_SCHEME: Final = _ecdsa_scheme()
 
 
 def new_secret(random: bytes) -> bytes:
-    """A private key for any algorithm, made of `RANDOM_BYTES` random octets."""
-    return (int.from_bytes(random, "big") % (_ORDER - 1) + 1).to_bytes(_NUMBER_BYTES, "big")
+    """Derive an ECDSA or Ed25519 private key from `RANDOM_BYTES` random bytes."""
+    return (int.from_bytes(random, "big") % (_P256_ORDER - 1) + 1).to_bytes(_NUMBER_BYTES, "big")
 
 
 class ZoneKey:
-    """A private key that is ready to sign, with its DNSKEY record."""
+    """A loaded private key that can sign, together with its DNSKEY record."""
 
     __slots__ = ("algorithm", "dnskey", "role", "sign", "stored", "tag")
 
@@ -92,37 +101,38 @@ class ZoneKey:
         self.stored = stored
         self.algorithm = stored.algorithm
         self.role = stored.role
-        public, self.sign = _OPEN[stored.algorithm](stored.secret)
+        public, self.sign = _LOADERS[stored.algorithm](stored.secret)
         flags = SECURE_ENTRY_POINT if stored.role & Role.KSK else ZONE_KEY
         self.dnskey = flags.to_bytes(2, "big") + bytes((_PROTOCOL, stored.algorithm)) + public
-        """RDATA."""
+        """The RDATA of the key's DNSKEY record."""
         self.tag = key_tag(self.dnskey)
 
 
 Sign = Callable[[bytes], bytes]
 
 
-def _open_ecdsa(secret: bytes) -> tuple[bytes, Sign]:
-    """The public key as a DNSKEY has it (RFC 6605 §4), and what signs."""
+def _load_ecdsa(secret: bytes) -> tuple[bytes, Sign]:
+    """Return the public key in DNSKEY format (RFC 6605 §4) and a signing function."""
     private = ec.derive_private_key(int.from_bytes(secret, "big"), ec.SECP256R1())
     public = private.public_key().public_numbers()
 
     def sign(data: bytes) -> bytes:
-        r, s = decode_dss_signature(private.sign(data, _SCHEME))
+        r, s = decode_dss_signature(private.sign(data, _ECDSA_SCHEME))
         return r.to_bytes(_NUMBER_BYTES, "big") + s.to_bytes(_NUMBER_BYTES, "big")
 
     return public.x.to_bytes(_NUMBER_BYTES, "big") + public.y.to_bytes(_NUMBER_BYTES, "big"), sign
 
 
-def _open_ed25519(secret: bytes) -> tuple[bytes, Sign]:
-    """RFC 8080 §3, §4."""
+def _load_ed25519(secret: bytes) -> tuple[bytes, Sign]:
+    """Return the public key in DNSKEY format (RFC 8080 §3) and a signing function (§4)."""
     private = Ed25519PrivateKey.from_private_bytes(secret)
     return private.public_key().public_bytes_raw(), private.sign
 
 
-@lru_cache(DNSSEC_RSA_KEYS)  # checking a key takes a tenth of a second, at each step of a rollover
-def _open_rsa(secret: bytes) -> tuple[bytes, Sign]:
-    """RFC 3110 §2, §3."""
+# Validating an RSA key takes about 100 ms, and keys are reloaded at every stage of a rollover.
+@lru_cache(DNSSEC_RSA_KEYS)
+def _load_rsa(secret: bytes) -> tuple[bytes, Sign]:
+    """Return the public key in DNSKEY format (RFC 3110 §2) and a signing function (§3)."""
     private = load_der_private_key(secret, None)
     if not isinstance(private, RSAPrivateKey):
         raise ValueError("not an RSA key")
@@ -133,25 +143,27 @@ def _open_rsa(secret: bytes) -> tuple[bytes, Sign]:
     return public, lambda data: private.sign(data, PKCS1v15(), hashes.SHA256())
 
 
-_OPEN: Final[dict[int, Callable[[bytes], tuple[bytes, Sign]]]] = {
-    RSASHA256: _open_rsa,
-    ECDSAP256SHA256: _open_ecdsa,
-    ED25519: _open_ed25519,
+_LOADERS: Final[dict[int, Callable[[bytes], tuple[bytes, Sign]]]] = {
+    RSASHA256: _load_rsa,
+    ECDSAP256SHA256: _load_ecdsa,
+    ED25519: _load_ed25519,
 }
 
 
 def key_tag(dnskey: bytes) -> int:
-    """RFC 4034 appendix B."""
+    """Compute the key tag of a DNSKEY record (RFC 4034 appendix B)."""
     total = sum(octet if index & 1 else octet << 8 for index, octet in enumerate(dnskey))
     return (total + (total >> 16)) & 0xFFFF
 
 
 def ds_of(apex: bytes, dnskey: bytes, digest_type: int = _DIGEST_SHA256) -> bytes:
-    """RDATA of the DS that the parent needs: by default with a SHA-256 digest (RFC 4509)."""
+    """Build the RDATA of the DS record for a key. The default digest is SHA-256 (RFC 4509)."""
     digest = _DIGESTS[digest_type](apex + dnskey).digest()
-    return key_tag(dnskey).to_bytes(2, "big") + bytes((dnskey[3], digest_type)) + digest
+    algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
+    return key_tag(dnskey).to_bytes(2, "big") + bytes((algorithm, digest_type)) + digest
 
 
 def refers_to(ds: bytes, apex: bytes, dnskey: bytes) -> bool:
-    """Whether a DS is for this key, by any digest."""
-    return ds[3] in _DIGESTS and ds == ds_of(apex, dnskey, ds[3])
+    """Return True if a DS record, with any supported digest type, matches a key."""
+    digest_type = ds[_DS_DIGEST_TYPE_OFFSET]
+    return digest_type in _DIGESTS and ds == ds_of(apex, dnskey, digest_type)

@@ -1,11 +1,13 @@
-"""Signs answers while answering (RFC 4470), for names that exist only then: published keys under an origin,
-the cluster's nodes, and keys of the key-value store.
+"""Online signing (RFC 4470) for pkarr origins.
 
-What doesn't exist is denied compactly (RFC 9824): by one NSEC record for the very name. It denies no other
-name, so a key that is published a second later is found at once.
+The names under an origin (public keys, cluster members and the key-value store) are synthesized at query
+time, so they can't be signed in advance. Their signatures are created on demand and cached.
 
-Signatures are valid for two days and replaced every day, for each name at another time. They depend on the
-name, its data and the day only, so all nodes send the same ones.
+Negative answers use compact denial of existence (RFC 9824), which is a single NSEC record for the queried
+name. It covers no other names, so a resolver can't use it to deny a key that is published a moment later.
+
+Signatures are valid for two days and are renewed daily, at a time of day that depends on the name. A
+signature depends only on the name, its data and the day, so all nodes produce the same one.
 """
 
 from __future__ import annotations
@@ -31,84 +33,93 @@ from aspen.limits import (
     DNSSEC_ONLINE_STEP_S,
 )
 
-if TYPE_CHECKING:  # the import takes time and memory, which processes without signed origins do without
+if TYPE_CHECKING:  # Processes without signed origins shouldn't pay for this import.
     from aspen.dns.dnssec.rollover import ZoneKeys
 
-_WITHOUT_NAMES: Final = frozenset({A, AAAA, TXT})
-"""Frequent types whose data has one spelling."""
+_TYPES_WITHOUT_NAMES: Final = frozenset({A, AAAA, TXT})
+"""Common types whose RDATA contains no names and is therefore already in canonical form."""
 
 
 class _Signatures(NamedTuple):
-    """The RRSIG records of an RRset, and when they are sent."""
+    """The RRSIG records of an RRset, and the period in which they are served."""
 
     since_s: int
     until_s: int
     rdatas: tuple[bytes, ...]
 
 
-_Key = tuple[bytes, int, RRset]
+_CacheKey = tuple[bytes, int, RRset]
 
 
 class OnlineSigning:
-    """The origins that are signed while answering, and the signatures made so far. All copies of a view share
-    this object."""
+    """The origins that use online signing, and their signature cache. All copies of a view share this
+    object."""
 
     def __init__(self, cache: int = DNSSEC_ONLINE_CACHE, per_s: int = DNSSEC_ONLINE_PER_S) -> None:
-        """`cache` is the number of signatures that are kept, `per_s` that of new ones by datagram."""
+        """`cache` is the number of cached signatures. `per_s` limits new signatures per second for UDP."""
         self.zones: dict[bytes, OnlineZone] = {}
-        """By the origin's folded name."""
+        """The signed origins, by lower-cased name."""
         self.signed = 0
-        """New signatures."""
+        """The number of RRsets signed so far."""
         self.delayed = 0
-        """Answers that weren't sent by UDP because there were too many new signatures."""
+        """The number of UDP answers that were truncated because of the signing rate limit."""
         self.until_s = 0
-        """When the first signature of the last answer is replaced."""
-        self._cache, self._per_s = cache, per_s
+        """The earliest time at which a signature in the last answer is due for renewal."""
+        self._cache_size = cache
+        self._per_s = per_s
         self._now_s = 0
         self._is_limited = False
-        self._left = 0
-        # What is used again moves to the recent ones. When these are many, the earlier ones are dropped.
-        self._recent: dict[_Key, _Signatures] = {}
-        self._earlier: dict[_Key, _Signatures] = {}
+        self._budget = 0
+        # Two generations approximate an LRU cache. A hit in the older one is copied to the recent one. When
+        # the recent generation is full, it replaces the older one.
+        self._recent: dict[_CacheKey, _Signatures] = {}
+        self._older: dict[_CacheKey, _Signatures] = {}
 
     def replace(self, keys: Mapping[bytes, ZoneKeys | None]) -> None:
-        """Sign for these origins from now on. None stands for keys that this process doesn't have yet."""
-        self.zones = {apex: OnlineZone(apex, found, self) for apex, found in keys.items()}
-        self._recent, self._earlier = {}, {}
+        """Set the signed origins and their keys. None means that this process hasn't got the keys yet."""
+        self.zones = {apex: OnlineZone(apex, zone_keys, self) for apex, zone_keys in keys.items()}
+        self._recent = {}
+        self._older = {}
 
     def without_keys(self) -> list[bytes]:
-        """The origins whose keys this process doesn't have."""
+        """Return the signed origins for which this process has no keys."""
         return [apex for apex, zone in self.zones.items() if zone.keys is None]
 
     def begin(self, now_s: int, *, is_limited: bool) -> None:
-        """The next answer is made at this time (seconds since 1970). `is_limited` if it is sent by datagram:
-        clients can give false addresses there."""
+        """Start a new answer at the Unix time `now_s`.
+
+        Set `is_limited` for UDP, where the signing rate must be limited because addresses can be spoofed.
+        """
         if now_s != self._now_s:
-            self._now_s, self._left = now_s, self._per_s
+            self._now_s = now_s
+            self._budget = self._per_s
         self._is_limited = is_limited
         self.until_s = now_s + DNSSEC_ONLINE_STEP_S
 
     def rrsigs(
         self, apex: bytes, keys: ZoneKeys | None, owner: bytes, rrtype: int, rrset: RRset
     ) -> tuple[bytes, ...]:
-        """The RRSIG records of a folded owner's RRset. Raises `CannotSign`."""
-        if rrtype not in _WITHOUT_NAMES or len(rrset.rdatas) > 1:  # answers may rotate
+        """Return the RRSIG RDATA for an RRset at a lower-cased owner. Raises `CannotSign`."""
+        # Canonicalize the RRset, so that rotated answers share a cache entry and are signed in the right
+        # order.
+        if rrtype not in _TYPES_WITHOUT_NAMES or len(rrset.rdatas) > 1:
             rrset = make_rrset(rrtype, rrset.ttl, rrset.rdatas)
         key = owner, rrtype, rrset
-        found = self._recent.get(key)
-        if found is None:
-            found = self._earlier.get(key)
-            if found is not None:
-                self._keep(key, found)
-        if found is None or not found.since_s <= self._now_s < found.until_s:
-            found = self._sign(apex, keys, owner, rrtype, rrset)
-            self._keep(key, found)
-        self.until_s = min(self.until_s, found.until_s)
-        return found.rdatas
+        signatures = self._recent.get(key)
+        if signatures is None:
+            signatures = self._older.get(key)
+            if signatures is not None:
+                self._store(key, signatures)
+        if signatures is None or not signatures.since_s <= self._now_s < signatures.until_s:
+            signatures = self._sign(apex, keys, owner, rrtype, rrset)
+            self._store(key, signatures)
+        self.until_s = min(self.until_s, signatures.until_s)
+        return signatures.rdatas
 
-    def _keep(self, key: _Key, signatures: _Signatures) -> None:
-        if len(self._recent) >= self._cache // 2:
-            self._recent, self._earlier = {}, self._recent
+    def _store(self, key: _CacheKey, signatures: _Signatures) -> None:
+        if len(self._recent) >= self._cache_size // 2:
+            self._older = self._recent
+            self._recent = {}
         self._recent[key] = signatures
 
     def _sign(
@@ -116,13 +127,14 @@ class OnlineSigning:
     ) -> _Signatures:
         now_s = self._now_s
         if keys is None or not now_s:
-            raise CannotSign("this process doesn't have the key that signs the origin")
+            raise CannotSign("this process doesn't have the origin's signing key")
         if self._is_limited:
-            if self._left <= 0:
+            if self._budget <= 0:
                 self.delayed += 1
-                raise CannotSign("too many new signatures in this second")
-            self._left -= 1
+                raise CannotSign("the rate limit for new signatures was exceeded")
+            self._budget -= 1
         self.signed += 1
+        # Hashing the name spreads renewals evenly over the day.
         since_s = now_s - (now_s + crc32(owner)) % DNSSEC_ONLINE_STEP_S
         valid_s = since_s - DNSSEC_INCEPTION_S, since_s + DNSSEC_ONLINE_S
         rdatas = []
@@ -133,69 +145,77 @@ class OnlineSigning:
 
 
 class OnlineZone:
-    """Signs the sections of answers from one origin. Each method may raise `CannotSign`."""
+    """Signs the answers from one origin. Any method may raise `CannotSign`."""
 
     def __init__(self, apex: bytes, keys: ZoneKeys | None, signing: OnlineSigning) -> None:
         self.apex = apex
         self.keys = keys
         self._signing = signing
-        self._own_records: Node = {} if keys is None else keys.apex_records(apex)
+        self._key_records: Node = {} if keys is None else keys.apex_records(apex)
 
-    def over(self, own: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
-        """A layer with the records of the keys, at the apex."""
-        return node if owner != self.apex else {**(node or {}), **self._own_records}
+    def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
+        """Add the DNSKEY, CDS and CDNSKEY records at the apex, as a `Layer`."""
+        return node if owner != self.apex else {**(node or {}), **self._key_records}
 
     def signatures(self, records: Records, ttl: int | None = None) -> Records:
-        """The RRSIG records of an RRset. `ttl` is its own TTL, if it is sent with a lower one."""
+        """Return the RRSIG records for an RRset. Pass its original `ttl` if it is served with a lower one."""
         rrset = RRset(records.ttl if ttl is None else ttl, records.rdatas)
         rdatas = self._signing.rrsigs(self.apex, self.keys, records.owner.lower(), records.rrtype, rrset)
         return Records(records.owner, RRSIG, records.ttl, rdatas)
 
-    def answer(self, before: Sequence[Records], sent: Iterable[Records]) -> Iterator[Records]:
-        """The answer section with signatures. `before` is what it has already. The CNAME that a DNAME makes
-        has no signature (RFC 6672 §5.3.1)."""
-        dnames = [records.owner.lower() for records in before if records.rrtype == DNAME]
-        for records in sent:
+    def answer(self, preceding: Sequence[Records], rrsets: Iterable[Records]) -> Iterator[Records]:
+        """Yield `rrsets` with their signatures. `preceding` is the part of the answer section before them.
+
+        A CNAME synthesized from a DNAME is not signed (RFC 6672 §5.3.1).
+        """
+        dnames = [records.owner.lower() for records in preceding if records.rrtype == DNAME]
+        for records in rrsets:
             yield records
             if records.rrtype == DNAME:
                 dnames.append(records.owner.lower())
-            elif records.rrtype == CNAME and any(relative_to(records.owner.lower(), each) for each in dnames):
+            elif records.rrtype == CNAME and any(
+                relative_to(records.owner.lower(), dname) for dname in dnames
+            ):
                 continue
             yield self.signatures(records)
 
     def denial(self, name: bytes, types: Iterable[int] | None, ttl: int) -> Iterator[Records]:
-        """The NSEC of a name (RFC 9824 §3.1, §3.2). `types` are those it has; None if it doesn't exist."""
-        listed = (RRSIG, NSEC, NXNAME) if types is None else (RRSIG, NSEC, *types)
-        yield from self._nsec(name, next_name(name.lower(), self.apex), listed, ttl)
+        """Yield the signed NSEC of a name that has `types`, or doesn't exist if None (RFC 9824 §3.1,
+        §3.2)."""
+        bitmap_types = (RRSIG, NSEC, NXNAME) if types is None else (RRSIG, NSEC, *types)
+        yield from self._nsec(name, next_name(name.lower(), self.apex), bitmap_types, ttl)
 
     def no_ds(self, cut: bytes, ttl: int) -> Iterator[Records]:
-        """The proof that a delegation is unsigned. It covers no name below (§3.4)."""
+        """Yield the signed NSEC that proves a delegation unsigned. It skips the names below (RFC 9824
+        §3.4)."""
         yield from self._nsec(cut, next_sibling(cut.lower(), self.apex), (NS, RRSIG, NSEC), ttl)
 
-    def _nsec(self, owner: bytes, following: bytes, types: Iterable[int], ttl: int) -> Iterator[Records]:
-        nsec = records_of(owner, NSEC, RRset(ttl, (nsec_rdata(following, types),)))
+    def _nsec(self, owner: bytes, successor: bytes, types: Iterable[int], ttl: int) -> Iterator[Records]:
+        nsec = records_of(owner, NSEC, RRset(ttl, (nsec_rdata(successor, types),)))
         yield nsec
         yield self.signatures(nsec)
 
 
 def next_name(name: bytes, apex: bytes) -> bytes:
-    """The name directly after a folded one in canonical order (RFC 4470 §4)."""
-    below = b"\x01\x00" + name
-    return below if len(below) <= DNS_NAME_BYTES else next_sibling(name, apex)
+    """Return the immediate successor of a lower-cased name in canonical order (RFC 4470 §4)."""
+    first_child = b"\x01\x00" + name
+    return first_child if len(first_child) <= DNS_NAME_BYTES else next_sibling(name, apex)
 
 
 def next_sibling(name: bytes, apex: bytes) -> bytes:
-    """The first name after a folded one and all below it; the apex after the last of the zone."""
+    """Return the first name after a lower-cased name and all its descendants, wrapping around to the apex."""
     if len(name) <= len(apex):
         return apex
     end = 1 + name[0]
-    label, above = name[1:end], name[end:]
+    label = name[1:end]
+    parent = name[end:]
     if len(label) < DNS_LABEL_BYTES and len(name) < DNS_NAME_BYTES:
-        return bytes((len(label) + 1,)) + label + b"\x00" + above
+        return bytes((len(label) + 1,)) + label + b"\x00" + parent
+    # The label can't grow, so increment its last byte, carrying if necessary.
     label = label.rstrip(b"\xff")
     if not label:
-        return next_sibling(above, apex)
+        return next_sibling(parent, apex)
     last = label[-1] + 1
-    if last == ord("A"):  # capitals are sorted as small letters
+    if last == ord("A"):  # Capital letters sort as lower-case letters, so skip them.
         last = ord("Z") + 1
-    return bytes((len(label),)) + label[:-1] + bytes((last,)) + above
+    return bytes((len(label),)) + label[:-1] + bytes((last,)) + parent

@@ -1,7 +1,7 @@
-"""What an answer from a signed zone has beside its data: signatures, and proofs of what there isn't
-(RFC 4035 §3.1).
+"""Adds signatures and denial-of-existence proofs to an answer from a signed zone.
 
-`Proofs` goes over the sections that were made as for an unsigned zone, and adds what belongs to them.
+The answer is first built as if the zone were unsigned. `Proofs` then goes through its sections and adds the
+stored DNSSEC records that belong with them. Section numbers refer to RFC 4035.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 
 
 class Proofs:
-    """Completes the sections of one answer from a zone. `expired` says whether a signature had expired."""
+    """Adds the DNSSEC records to one answer. Afterwards, `expired` is True if any signature has expired."""
 
     def __init__(self, zone: SignedZone, now_s: int) -> None:
         self._zone = zone
@@ -24,10 +24,13 @@ class Proofs:
         self._now_s = now_s
         self.expired = False
 
-    def answer(self, sent: Iterable[Records], authority: list[Records]) -> Iterator[Records]:
-        """The answer section with its signatures. What a wildcard stands for also needs a proof that nothing
-        closer matches (§3.1.3.3), for the authority section."""
-        for records in sent:
+    def answer(self, rrsets: Iterable[Records], authority: list[Records]) -> Iterator[Records]:
+        """Yield the answer section with its signatures.
+
+        A wildcard match also needs proof that no closer match exists (§3.1.3.3), which is appended to
+        `authority`.
+        """
+        for records in rrsets:
             yield records
             owner = records.owner.lower()
             dnssec = self._zone.dnssec_node(owner)
@@ -35,55 +38,59 @@ class Proofs:
                 yield from self._signatures(records, dnssec)
                 continue
             dnssec = self._zone.dnssec_node(WILDCARD + self._denial.encloser(owner))
-            # None for the CNAME that a DNAME makes (RFC 6672 §5.3.1).
-            found = list(self._signatures(records, dnssec))
-            if found:
-                yield from found
-                authority += self._links(self._denial.no_closer(owner))
+            # A CNAME synthesized from a DNAME has no signature (RFC 6672 §5.3.1).
+            signatures = list(self._signatures(records, dnssec))
+            if signatures:
+                yield from signatures
+                authority += self._signed_links(self._denial.no_closer(owner))
 
-    def authority(self, sent: Iterable[Records], name: bytes, *, exists: bool) -> Iterator[Records]:
-        """The authority section with its signatures: with an SOA, the proof that there is no such name or
-        type; with the NS of a delegation, its DS or the proof that there is none (§3.1.4)."""
-        zone, denial = self._zone, self._denial
-        for records in sent:
+    def authority(self, rrsets: Iterable[Records], name: bytes, *, exists: bool) -> Iterator[Records]:
+        """Yield the authority section with its signatures and proofs.
+
+        An SOA is followed by the proof that `name` or the queried type doesn't exist. The NS records of a
+        delegation are followed by its DS records, or by the proof that it has none (§3.1.4).
+        """
+        zone = self._zone
+        denial = self._denial
+        for records in rrsets:
             yield records
             owner = records.owner.lower()
             if records.rrtype == SOA:
                 yield from self._signatures(records, zone.dnssec_node(owner))
-                yield from self._links(denial.no_data(name) if exists else denial.no_name(name))
+                yield from self._signed_links(denial.no_data(name) if exists else denial.no_name(name))
             elif records.rrtype == NS:
                 ds = (zone.node(owner) or {}).get(DS)
                 if ds is None:
-                    yield from self._links(denial.no_data(owner))
+                    yield from self._signed_links(denial.no_data(owner))
                 else:
                     yield records_of(records.owner, DS, ds)
                     yield from self._signatures(records_of(records.owner, DS, ds), zone.dnssec_node(owner))
 
-    def additional(self, sent: Iterable[Records]) -> Iterator[Records]:
-        """The additional section with the signatures there are; addresses below a delegation have none."""
-        for records in sent:
+    def additional(self, rrsets: Iterable[Records]) -> Iterator[Records]:
+        """Yield the additional section with its signatures. Glue below a delegation has none."""
+        for records in rrsets:
             yield records
             owner = records.owner.lower()
-            if self._zone.node(owner) is None:  # a wildcard stands for it
+            if self._zone.node(owner) is None:  # The records came from a wildcard.
                 owner = WILDCARD + self._denial.encloser(owner)
             yield from self._signatures(records, self._zone.dnssec_node(owner))
 
     def _signatures(self, records: Records, dnssec: Node) -> Iterator[Records]:
-        """The RRSIG records of an RRset. They are sent with its owner and TTL."""
-        there = dnssec.get(RRSIG)
-        if there is None:
+        """Yield the RRSIG records for an RRset, with the same owner and TTL as the RRset."""
+        rrsigs = dnssec.get(RRSIG)
+        if rrsigs is None:
             return
-        covered = records.rrtype.to_bytes(2, "big")
-        rdatas = tuple([rdata for rdata in there.rdatas if rdata.startswith(covered)])
+        type_prefix = records.rrtype.to_bytes(2, "big")
+        rdatas = tuple([rdata for rdata in rrsigs.rdatas if rdata.startswith(type_prefix)])
         if rdatas:
             self.expired = self.expired or any(seconds_left(rdata, self._now_s) < 0 for rdata in rdatas)
             yield Records(records.owner, RRSIG, records.ttl, rdatas)
 
-    def _links(self, links: Iterable[Link]) -> Iterator[Records]:
-        """NSEC or NSEC3 records, each once, with their signatures."""
+    def _signed_links(self, links: Iterable[Link]) -> Iterator[Records]:
+        """Yield the distinct NSEC or NSEC3 records in `links`, with their signatures."""
         rrtype = self._denial.rrtype
         for owner, dnssec in dict(links).items():
             if rrtype in dnssec:
-                denying = records_of(owner, rrtype, dnssec[rrtype])
-                yield denying
-                yield from self._signatures(denying, dnssec)
+                nsec = records_of(owner, rrtype, dnssec[rrtype])
+                yield nsec
+                yield from self._signatures(nsec, dnssec)

@@ -1,4 +1,4 @@
-"""RRSIG and NSEC records: their fields, and what a signature covers (RFC 4034 §3, §4, §6)."""
+"""Reads and builds RRSIG and NSEC records, and the data that a signature covers (RFC 4034 §3, §4, §6)."""
 
 from __future__ import annotations
 
@@ -20,36 +20,52 @@ NSEC3PARAM: Final = 51
 CDS: Final = 59
 CDNSKEY: Final = 60
 KEY_TYPES: Final = frozenset({DNSKEY, CDS, CDNSKEY})
-"""What a KSK signs (RFC 7344 §4.1)."""
+"""The types that are signed with the KSK (RFC 7344 §4.1)."""
 GENERATED_TYPES: Final = frozenset({RRSIG, NSEC, NSEC3PARAM, *KEY_TYPES})
-"""What a signer makes: kept apart from the records that an author wrote."""
+"""The types that the signer generates. They are stored separately from a zone's ordinary records."""
 
 
 class Part(Enum):
-    """The contents of a signed zone."""
+    """The three separately stored parts of a signed zone."""
 
     RECORDS = 0
-    """What its author wrote."""
+    """The ordinary records."""
     SIGNATURES = 1
-    """What the signer made (`GENERATED_TYPES`), by the same names."""
+    """The records that the signer generates for those names (`GENERATED_TYPES`)."""
     NSEC3 = 2
-    """NSEC3 records and their signatures, whose names are hashes (RFC 5155 §3)."""
+    """NSEC3 records and their signatures, whose owner names are hashes (RFC 5155 §3)."""
 
 
-_FIXED: Final = struct.Struct(">HBBIIIH")  # covered, algorithm, labels, TTL, expiration, inception, key tag
-_OWNER: Final = struct.Struct(">HHI")  # type, class, TTL
+# RRSIG RDATA starts with these fields: type covered, algorithm, labels, original TTL, expiration, inception
+# and key tag. The signer's name and the signature follow (RFC 4034 §3.1).
+_RRSIG_FIXED: Final = struct.Struct(">HBBIIIH")
+RRSIG_ALGORITHM_OFFSET: Final = 2
+RRSIG_LABELS_OFFSET: Final = 3
+_TTL_OFFSET: Final = 4
+_EXPIRATION_OFFSET: Final = 8
+_INCEPTION_OFFSET: Final = 12
+_KEY_TAG_OFFSET: Final = 16
+RRSIG_SIGNER_OFFSET: Final = 18
+
+_RR_FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
 _CLASS_IN: Final = 1
-_HALF: Final = 1 << 31
-_MASK: Final = (1 << 32) - 1
+# Timestamps are compared with 32-bit serial number arithmetic (RFC 4034 §3.1.5).
+_SERIAL_HALF: Final = 1 << 31
+_SERIAL_MASK: Final = (1 << 32) - 1
+# An NSEC type bitmap is divided into windows of 256 types.
+_WINDOW_BYTES: Final = 32
 
 
 def covered(rrsig: bytes) -> int:
-    """The type that a signature is for."""
+    """Return the type that an RRSIG covers."""
     return rrsig[0] << 8 | rrsig[1]
 
 
 def part_of(record: ZoneRecord, apex: bytes) -> Part:
-    """Where a record of a signed zone belongs. CDS below the apex is about others (RFC 9615)."""
+    """Return the part of a signed zone that a record is stored in.
+
+    CDS records below the apex describe other zones (RFC 9615), so they count as ordinary records.
+    """
     rrtype = record.rrtype
     if rrtype == NSEC3 or (rrtype == RRSIG and covered(record.rdata) == NSEC3):
         return Part.NSEC3
@@ -59,60 +75,72 @@ def part_of(record: ZoneRecord, apex: bytes) -> Part:
 
 
 def expiration(rrsig: bytes) -> int:
-    """When a signature expires, in seconds since 1970 modulo 2^32."""
-    return int.from_bytes(rrsig[8:12], "big")
+    """Return the expiration time of an RRSIG, as a Unix time modulo 2**32."""
+    return int.from_bytes(rrsig[_EXPIRATION_OFFSET:_INCEPTION_OFFSET], "big")
 
 
 def signing_tag(rrsig: bytes) -> int:
-    """The tag of the key that made a signature."""
-    return rrsig[16] << 8 | rrsig[17]
+    """Return the tag of the key that created an RRSIG."""
+    return rrsig[_KEY_TAG_OFFSET] << 8 | rrsig[_KEY_TAG_OFFSET + 1]
 
 
 def original_ttl(rrsig: bytes) -> int:
-    """The TTL of the signed RRset, which the RRSIG has as well (RFC 4034 §3)."""
-    return int.from_bytes(rrsig[4:8], "big")
+    """Return the TTL of the signed RRset, which is also the TTL of the RRSIG itself (RFC 4034 §3)."""
+    return int.from_bytes(rrsig[_TTL_OFFSET:_EXPIRATION_OFFSET], "big")
 
 
 def seconds_left(rrsig: bytes, now_s: int) -> int:
-    """Until a signature expires; negative after that (serial arithmetic, RFC 4034 §3.1.5)."""
-    left = (int.from_bytes(rrsig[8:12], "big") - now_s) & _MASK
-    return left if left < _HALF else left - _MASK - 1
+    """Return the number of seconds until an RRSIG expires. The result is negative if it has expired."""
+    remaining = (int.from_bytes(rrsig[_EXPIRATION_OFFSET:_INCEPTION_OFFSET], "big") - now_s) & _SERIAL_MASK
+    return remaining if remaining < _SERIAL_HALF else remaining - _SERIAL_MASK - 1
 
 
 def seconds_valid(rrsig: bytes, now_s: int) -> int:
-    """Since a signature began to be valid; negative before that."""
-    since = (now_s - int.from_bytes(rrsig[12:16], "big")) & _MASK
-    return since if since < _HALF else since - _MASK - 1
+    """Return the number of seconds since an RRSIG's inception. The result is negative if it isn't valid
+    yet."""
+    elapsed = (now_s - int.from_bytes(rrsig[_INCEPTION_OFFSET:_KEY_TAG_OFFSET], "big")) & _SERIAL_MASK
+    return elapsed if elapsed < _SERIAL_HALF else elapsed - _SERIAL_MASK - 1
 
 
 def signer_name(rrsig: bytes) -> bytes:
-    return rrsig[_FIXED.size : _FIXED.size + label_offsets(rrsig[_FIXED.size :])[-1] + 1]
+    """Return the signer's name in an RRSIG."""
+    remainder = rrsig[RRSIG_SIGNER_OFFSET:]
+    return remainder[: label_offsets(remainder)[-1] + 1]
+
+
+def label_count(owner: bytes) -> int:
+    """Return the value of the RRSIG labels field, which excludes the root and a leading wildcard."""
+    count = len(label_offsets(owner)) - 1
+    return count - 1 if owner.startswith(WILDCARD) else count
 
 
 def rrsig_fields(
     owner: bytes, rrtype: int, ttl: int, algorithm: int, tag: int, apex: bytes, valid_s: tuple[int, int]
 ) -> bytes:
-    """The RDATA of an RRSIG without its signature. `valid_s` are its inception and expiration."""
-    labels = len(label_offsets(owner)) - 1 - owner.startswith(WILDCARD)
-    times = valid_s[1] & _MASK, valid_s[0] & _MASK
-    return _FIXED.pack(rrtype, algorithm, labels, ttl, *times, tag) + apex
+    """Build the RDATA of an RRSIG up to the signature. `valid_s` is the pair (inception, expiration)."""
+    inception = valid_s[0] & _SERIAL_MASK
+    expiry = valid_s[1] & _SERIAL_MASK
+    return _RRSIG_FIXED.pack(rrtype, algorithm, label_count(owner), ttl, expiry, inception, tag) + apex
 
 
 def signed_data(fields: bytes, owner: bytes, rrtype: int, rrset: RRset) -> bytes:
-    """What is signed: the fields, then the RRset in canonical form and order (RFC 4034 §3.1.8.1)."""
-    head = owner + _OWNER.pack(rrtype, _CLASS_IN, rrset.ttl)
-    rdatas = [canonical_rdata(rrtype, rdata) for rdata in rrset.rdatas]  # an RRset stands in this order
+    """Return the data to sign: the RRSIG fields, then the RRset in canonical form (RFC 4034 §3.1.8.1)."""
+    head = owner + _RR_FIXED.pack(rrtype, _CLASS_IN, rrset.ttl)
+    # An `RRset` is already in canonical order.
+    rdatas = [canonical_rdata(rrtype, rdata) for rdata in rrset.rdatas]
     return fields + b"".join([head + len(rdata).to_bytes(2, "big") + rdata for rdata in rdatas])
 
 
-def nsec_rdata(following: bytes, types: Iterable[int]) -> bytes:
-    """The next name of the chain, and the types there are (RFC 4034 §4.1)."""
+def nsec_rdata(next_name: bytes, types: Iterable[int]) -> bytes:
+    """Build NSEC RDATA from the next name in the chain and the types at the owner (RFC 4034 §4.1)."""
     windows: dict[int, bytearray] = {}
     for rrtype in types:
-        bits = windows.setdefault(rrtype >> 8, bytearray(32))
-        bits[(rrtype & 0xFF) >> 3] |= 0x80 >> (rrtype & 7)
-    pieces = [following]
+        # The high byte of a type selects the window, and the low byte selects a bit within it.
+        bits = windows.setdefault(rrtype >> 8, bytearray(_WINDOW_BYTES))
+        bit_index = rrtype & 0xFF
+        bits[bit_index >> 3] |= 0x80 >> (bit_index & 7)
+    fields = [next_name]
     for window in sorted(windows):
         bits = windows[window].rstrip(b"\0")
-        pieces.append(bytes((window, len(bits))) + bits)
-    return b"".join(pieces)
+        fields.append(bytes((window, len(bits))) + bits)
+    return b"".join(fields)

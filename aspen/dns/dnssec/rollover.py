@@ -1,27 +1,32 @@
-"""The keys of a zone: what each does now, and how others take their place (RFC 6781 §4.1, RFC 7583).
+"""The keys of a zone, and the state machine of key rollovers (RFC 6781 §4.1, RFC 7583).
 
-A rollover goes through stages. Each lasts until no cache holds anything that the next one would contradict,
-so that validators accept every answer at every moment. What the keys do meanwhile:
+A rollover proceeds in stages. Each stage lasts until no resolver can still have cached data that conflicts
+with the next one, so that every answer validates at all times. At each stage, a key may be published in the
+DNSKEY RRset, may sign the zone, and may have a DS record in the parent zone:
 
-| stage | the old keys | the new keys | it ends |
+| stage | old keys | new keys | ends when |
 |---|---|---|---|
-| `PRESIGN` | all | sign ahead, as said below | when everything is signed so |
-| `PUBLISH` | all | are published | when caches have the new DNSKEY RRset |
-| `SUBMIT` | are published, sign | are published, have the DS | when caches have the new DS |
-| `RESIGN` | are published | all | when caches have no signature of the old keys |
-| `WITHDRAW` | sign | all | when caches have the DNSKEY RRset without the old keys |
+| `PRESIGN` | published, signing, DS | pre-signing (see below) | the whole zone has the new signatures |
+| `PUBLISH` | published, signing, DS | published | caches have the new DNSKEY RRset |
+| `SUBMIT` | published, signing | published, DS | caches have the new DS |
+| `RESIGN` | published | published, signing, DS | the old signatures have left all caches |
+| `WITHDRAW` | signing | published, signing, DS | the old DNSKEY RRset has left all caches |
 
-- A ZSK goes through `PUBLISH` and `RESIGN` (pre-publication), a KSK through `PUBLISH` and `SUBMIT` (double
-  KSK), and a CSK through all three.
-- If a CSK is among the old or new keys, a ZSK signs, too, from `PRESIGN` to the end: the new ZSK, or the new
-  CSK without the SEP flag. It is for Knot 3.2 as a secondary that validates: while several keys are
-  published, that ignores data signed by one with SEP. Resolvers don't need it, so no cache has to have it.
-- For another algorithm all keys go together, through all stages but `RESIGN`: a validator may insist on
-  signatures of every algorithm that it has seen (RFC 6781 §4.1.4). The new keys sign in all of them, and
-  `PRESIGN` lasts until caches have both signatures of everything.
+- A ZSK rollover uses `PUBLISH` and `RESIGN` (the pre-publication method). A KSK rollover uses `PUBLISH` and
+  `SUBMIT` (the double-KSK method). A CSK rollover uses all three.
+- An algorithm rollover replaces all keys together and uses every stage except `RESIGN`, because a validator
+  may require signatures for every algorithm that it has seen (RFC 6781 §4.1.4). The new keys sign throughout,
+  and `PRESIGN` lasts until caches have both signatures for every RRset.
+- If any old or new key is a CSK, an extra ZSK signs from `PRESIGN` onwards. It is either the new ZSK, or the
+  new CSK without the SEP flag. This works around Knot 3.2 as a validating secondary, which ignores zone data
+  signed by a SEP key while several keys are published. Resolvers don't need these signatures, so there is no
+  need to wait for caches.
 
-Three more stages have no new keys. They are about the parent zone alone: `SETTLE`, while caches may have
-answers from before the zone was signed; `JOIN`, until the parent has the DS; `LEAVE`, until it is gone.
+Three further stages involve no new keys and only concern the chain of trust from the parent zone:
+
+- `SETTLE`: the zone has just been signed, and caches may still hold unsigned answers.
+- `JOIN`: the zone is waiting for the parent to publish its DS.
+- `LEAVE`: the zone is about to become unsigned, and is waiting for the parent to remove its DS.
 """
 
 from __future__ import annotations
@@ -42,6 +47,8 @@ from aspen.errors import ZoneError
 
 
 class Stage(IntEnum):
+    """The stages of a rollover. See the module docstring."""
+
     PRESIGN = 1
     PUBLISH = 2
     SUBMIT = 3
@@ -53,47 +60,54 @@ class Stage(IntEnum):
 
 
 AT_PARENT: Final = frozenset({Stage.SUBMIT, Stage.JOIN, Stage.LEAVE})
-"""They end when the parent zone has the right DS, and the TTL of the old one has passed."""
+"""Stages that end once the parent zone has the right DS records and the TTL of the old ones has passed."""
 
-_PUBLISHED, _SIGNS, _HAS_DS = 1, 2, 4
+# The uses of a key, as a bit mask.
+_PUBLISHED: Final = 1
+_SIGNS: Final = 2
+_HAS_DS: Final = 4
 _ALL: Final = _PUBLISHED | _SIGNS | _HAS_DS
-_TASKS: Final = {
+_USES_BY_STAGE: Final = {
     Stage.PRESIGN: (_ALL, 0),
     Stage.PUBLISH: (_ALL, _PUBLISHED),
     Stage.SUBMIT: (_PUBLISHED | _SIGNS, _PUBLISHED | _HAS_DS),
     Stage.RESIGN: (_PUBLISHED, _ALL),
     Stage.WITHDRAW: (_SIGNS, _ALL),
 }
-"""Of the old keys, and of the new ones."""
+"""The uses of the old keys and of the new keys at each stage."""
+
+# The RDATA that asks the parent zone to delete the DS records (RFC 8078 §4).
 _DELETE_CDS: Final = bytes(5)
 _DELETE_CDNSKEY: Final = bytes((0, 0, 3, 0, 0))
-"""RFC 8078 §4."""
 
 
 class Rollover(msgspec.Struct, frozen=True, array_like=True):
+    """The stored state of a rollover in progress."""
+
     stage: Stage
     new: tuple[StoredKey, ...] = ()
     changes_algorithm: bool = False
     until_s: int = 0
-    """When the stage ends; 0: that isn't known yet."""
+    """The Unix time at which the stage ends, or 0 if that isn't known yet."""
     waits_for: str = ""
-    """Which server lacks what the next stage needs, for people."""
+    """A human-readable description of the server that the rollover is waiting for."""
     others_ttl_s: int = 0
-    """The longest TTL so far of what other servers have: the parent's DS, or the zone's DNSKEY records."""
+    """The longest TTL seen so far on other servers, for the parent's DS or for the zone's DNSKEY records."""
     zsk: StoredKey | None = None
-    """Signs at every stage."""
+    """The extra ZSK that signs at every stage of a rollover that involves a CSK."""
     spread_s: int = 0
-    """When secondaries should have the change that the stage began with; 0: they have it."""
+    """The time by which the secondaries should have the change that started the stage, or 0 if they have
+    it."""
     expires_s: int = 0
-    """When the copies of those that lack it have expired."""
+    """The time at which the zone expires on any secondary that still lacks that change."""
     serial: int = 0
-    """Of the zone with that change."""
+    """The serial of the zone version that contains that change."""
     seen: bool = False
-    """An operator says that other servers have what the next stage needs."""
+    """True if an operator has confirmed that the other servers are ready for the next stage."""
 
     @property
     def roles(self) -> int:
-        """Those of the keys that are replaced."""
+        """The roles of the keys being replaced, as a bit mask."""
         roles = 0
         for key in self.new:
             roles |= key.role
@@ -101,20 +115,26 @@ class Rollover(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def stages(self) -> list[Stage]:
-        """All that it goes through."""
+        """All stages of this rollover, in order."""
         if not self.new:
             return [Stage.LEAVE] if self.stage is Stage.LEAVE else [Stage.SETTLE, Stage.JOIN]
-        stages = [Stage.PRESIGN, Stage.PUBLISH, *([Stage.SUBMIT] if self.roles & Role.KSK else [])]
-        if self.changes_algorithm or self.roles & Role.ZSK:
-            stages.append(Stage.WITHDRAW if self.changes_algorithm else Stage.RESIGN)
+        stages = [Stage.PRESIGN, Stage.PUBLISH]
+        if self.roles & Role.KSK:
+            stages.append(Stage.SUBMIT)
+        if self.changes_algorithm:
+            stages.append(Stage.WITHDRAW)
+        elif self.roles & Role.ZSK:
+            stages.append(Stage.RESIGN)
         return stages
 
 
 class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """The stored settings for a zone's rollovers."""
+
     parents: tuple[str, ...] = ()
-    """The servers of the parent zone (`host:port`); empty: those that DNS names."""
+    """The parent zone's servers, as `host:port`. If empty, they are looked up in DNS."""
     ksk_lifetime_s: int = 0
-    """After this time a KSK or CSK is exchanged; 0: never."""
+    """The age at which a KSK or CSK is rolled over automatically. 0 means never."""
     zsk_lifetime_s: int = 0
 
 
@@ -122,38 +142,42 @@ _Lifetime = Annotated[int, msgspec.Meta(ge=0, le=limits.DNSSEC_LIFETIME_MAX_S)]
 
 
 class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What an operator wants for a zone. What is left out stays as it is."""
+    """A change to a zone's DNSSEC policy. Omitted fields keep their current value."""
 
     algorithm: Literal[13, 15] | None = None
-    """13 (ECDSAP256SHA256) unless told otherwise, or 15 (ED25519)."""
+    """The signing algorithm: 13 (ECDSAP256SHA256, the default) or 15 (ED25519)."""
     single_type_signing: bool | None = None
-    """One key for everything (CSK) unless told otherwise; `false`: a KSK and a ZSK."""
+    """Whether to use one combined key (CSK, the default) instead of a separate KSK and ZSK."""
     ksk_lifetime_s: _Lifetime | None = None
-    """After this time a KSK or CSK is exchanged; 0: never."""
+    """The age at which a KSK or CSK is rolled over automatically. 0 means never."""
     zsk_lifetime_s: _Lifetime | None = None
     parents: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.DNSSEC_PARENT_SERVERS)] | None = None
-    """The servers of the parent zone (`host:port`) to ask for the DS; empty: those that DNS names."""
+    """The parent zone's servers to query for the DS, as `host:port`. If empty, they are looked up in DNS."""
 
     def policy(self, before: KeyPolicy) -> KeyPolicy:
-        """Raises `ZoneError.RuleBroken`."""
-        given = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
-        changes = {name: value for name, value in given.items() if value is not None}
+        """Return the policy `before` with this change applied. Raises `ZoneError.RuleBroken`."""
+        values = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
+        changes = {name: value for name, value in values.items() if value is not None}
         lifetimes_s = filter(None, (self.ksk_lifetime_s, self.zsk_lifetime_s))
-        if any(each < limits.DNSSEC_LIFETIME_S for each in lifetimes_s):
+        if any(lifetime_s < limits.DNSSEC_LIFETIME_S for lifetime_s in lifetimes_s):
             days = limits.DNSSEC_LIFETIME_S // 86_400
-            raise ZoneError.RuleBroken(f"a key lives at least {days} days, or for ever (0)", rule="lifetime")
+            raise ZoneError.RuleBroken(
+                f"a key's lifetime must be at least {days} days, or 0 for no limit", rule="lifetime"
+            )
         return msgspec.structs.replace(before, **changes)
 
     def kinds(self, keys: Collection[StoredKey]) -> set[tuple[Role, int]]:
-        """Role and algorithm of the keys that are to follow these."""
+        """Return the role and algorithm of each key that the zone should have, given its current `keys`."""
         algorithm: int = self.algorithm or max([key.algorithm for key in keys], default=ECDSAP256SHA256)
         single = self.single_type_signing
         if single is None:
             single = all(key.role is Role.CSK for key in keys)
-        return {(role, algorithm) for role in ((Role.CSK,) if single else (Role.KSK, Role.ZSK))}
+        roles = (Role.CSK,) if single else (Role.KSK, Role.ZSK)
+        return {(role, algorithm) for role in roles}
 
 
 def when_text(at_s: int) -> str:
+    """Format a Unix time for messages."""
     return datetime.datetime.fromtimestamp(at_s, datetime.UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
@@ -162,168 +186,206 @@ _DEFAULT_POLICY: Final = KeyPolicy()
 
 
 class KeyRing(msgspec.Struct, frozen=True, array_like=True):
-    """The private keys of a zone and their rollovers, as they are stored."""
+    """The stored form of a zone's private keys, rollovers and policy."""
 
     keys: tuple[StoredKey, ...]
     rollovers: tuple[Rollover, ...] = ()
-    """At most one of each role."""
+    """The rollovers in progress. There is at most one per role."""
     policy: KeyPolicy = _DEFAULT_POLICY
     foreign_ttl_s: int = 0
-    """Of the DNSKEY records of the server that the zone came from, while caches may have them."""
+    """The TTL of the DNSKEY records on the zone's previous server, for as long as caches may hold them."""
 
     @property
     def came_along(self) -> bool:
-        """Whether another server has signed with these keys, and perhaps still does."""
+        """True if the keys were imported from another server, which may still be signing with them."""
         return any(not key.since_s for key in self.keys)
 
     @property
     def may_have_ds(self) -> bool:
-        """Whether the parent zone may have the DS from before `SETTLE`: the keys came along, or the zone was
-        about to become unsigned."""
+        """True if the parent zone may already have had a DS record before the `SETTLE` stage.
+
+        This is the case if the keys were imported, or if the zone was about to become unsigned.
+        """
         settle = self.at(Stage.SETTLE)
         return self.came_along or (settle is not None and settle.others_ttl_s > 0)
 
     def rollover(self, roles: int) -> Rollover | None:
-        """The one that replaces keys of these roles."""
-        return next((each for each in self.rollovers if each.roles & roles), None)
+        """Return the rollover that replaces a key with any of these roles, or None."""
+        return next((rollover for rollover in self.rollovers if rollover.roles & roles), None)
 
     @property
     def planned(self) -> tuple[StoredKey, ...]:
-        """The keys after all rollovers."""
-        kept = [key for key in self.keys if self.rollover(key.role) is None]
-        return (*kept, *(key for each in self.rollovers for key in each.new))
+        """The keys that the zone will have once all rollovers have finished."""
+        unchanged = [key for key in self.keys if self.rollover(key.role) is None]
+        new = [key for rollover in self.rollovers for key in rollover.new]
+        return (*unchanged, *new)
 
     def expired(self, now_s: int) -> StoredKey | None:
-        """A key whose lifetime is over, and that can be exchanged now."""
+        """Return a key that has reached the end of its lifetime and can be rolled over now, or None."""
         for key in self.keys:
-            has_ds = key.role & Role.KSK
-            lifetime_s = self.policy.ksk_lifetime_s if has_ds else self.policy.zsk_lifetime_s
-            blocked = (Stage.SETTLE, Stage.LEAVE, *((Stage.JOIN,) if has_ds else ()))
-            is_over = lifetime_s and now_s >= key.since_s + lifetime_s
-            if is_over and self.rollover(key.role) is None and self.at(*blocked) is None:
+            blocking_stages = [Stage.SETTLE, Stage.LEAVE]
+            if key.role & Role.KSK:
+                lifetime_s = self.policy.ksk_lifetime_s
+                blocking_stages.append(Stage.JOIN)
+            else:
+                lifetime_s = self.policy.zsk_lifetime_s
+            has_expired = lifetime_s and now_s >= key.since_s + lifetime_s
+            if has_expired and self.rollover(key.role) is None and self.at(*blocking_stages) is None:
                 return key
         return None
 
     def at(self, *stages: Stage) -> Rollover | None:
-        """The first one at such a stage."""
-        return next((each for each in self.rollovers if each.stage in stages), None)
+        """Return the first rollover that is at one of these stages, or None."""
+        return next((rollover for rollover in self.rollovers if rollover.stage in stages), None)
 
 
 def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, online: bool) -> KeyRing:
-    """Begin to replace the keys that have the roles of these. `online` as in `ZoneKeys`. Raises
-    `ZoneError.RuleBroken`."""
+    """Return the ring with a rollover to the `new` keys started. They replace the keys with the same roles.
+
+    `online` has the same meaning as for `ZoneKeys`. Raises `ZoneError.RuleBroken`.
+    """
     changes_algorithm = {key.algorithm for key in new} != {key.algorithm for key in ring.keys}
     has_csk = Role.CSK in {key.role for key in (*ring.keys, *new)}
     zsk = as_zsk(new[-1]) if has_csk and not online else None
-    begun = Rollover(Stage.PRESIGN, new, changes_algorithm, zsk=zsk)
-    if ring.rollover(begun.roles) is not None:
-        raise ZoneError.RuleBroken("the key is being exchanged already", rule="rollover")
+    started = Rollover(Stage.PRESIGN, new, changes_algorithm, zsk=zsk)
+    if ring.rollover(started.roles) is not None:
+        raise ZoneError.RuleBroken("a rollover of this key is already in progress", rule="rollover")
     if ring.at(Stage.LEAVE) is not None:
         raise ZoneError.RuleBroken("the zone is about to become unsigned", rule="rollover")
-    ring = msgspec.structs.replace(ring, rollovers=(*ring.rollovers, begun))
-    return ring if changes_algorithm or zsk else with_next_stage(ring, begun, now_s)
+    ring = msgspec.structs.replace(ring, rollovers=(*ring.rollovers, started))
+    # Skip `PRESIGN` if no key has to sign in advance.
+    return ring if changes_algorithm or zsk else with_next_stage(ring, started, now_s)
 
 
 def put(ring: KeyRing, old: Rollover, *new: Rollover) -> KeyRing:
-    """The ring with another state of a rollover, or without it."""
-    rollovers = tuple(now for each in ring.rollovers for now in (new if each == old else (each,)))
-    return msgspec.structs.replace(ring, rollovers=rollovers)
+    """Return the ring with the rollover `old` replaced by `new`, or removed if `new` isn't given."""
+    rollovers: list[Rollover] = []
+    for rollover in ring.rollovers:
+        if rollover == old:
+            rollovers.extend(new)
+        else:
+            rollovers.append(rollover)
+    return msgspec.structs.replace(ring, rollovers=tuple(rollovers))
 
 
 def with_alone(ring: KeyRing, stage: Stage) -> KeyRing:
-    """The ring of a zone that is being signed (`SETTLE`), or is to become unsigned (`LEAVE`). Its keys aren't
-    exchanged meanwhile."""
-    exchanges = tuple(each for each in ring.rollovers if each.new)
-    return msgspec.structs.replace(ring, rollovers=(Rollover(stage), *exchanges))
+    """Return the ring at a stage that involves no new keys, replacing any previous such stage.
+
+    `SETTLE` is for a zone that is being signed, and `LEAVE` for one that is about to become unsigned. No
+    automatic rollover starts during either.
+    """
+    key_rollovers = tuple(rollover for rollover in ring.rollovers if rollover.new)
+    return msgspec.structs.replace(ring, rollovers=(Rollover(stage), *key_rollovers))
 
 
 def with_next_stage(ring: KeyRing, ended: Rollover, now_s: int) -> KeyRing:
-    if later := [stage for stage in ended.stages if stage > ended.stage]:
-        return put(ring, ended, Rollover(later[0], ended.new, ended.changes_algorithm, zsk=ended.zsk))
-    kept = [key for key in ring.keys if not key.role & ended.roles]
-    used = [msgspec.structs.replace(key, since_s=now_s) for key in ended.new]
-    foreign_ttl_s = 0 if used else ring.foreign_ttl_s
-    return msgspec.structs.replace(put(ring, ended), keys=(*kept, *used), foreign_ttl_s=foreign_ttl_s)
+    """Return the ring with the rollover `ended` advanced. After its last stage, its keys replace the old
+    ones."""
+    if later_stages := [stage for stage in ended.stages if stage > ended.stage]:
+        return put(ring, ended, Rollover(later_stages[0], ended.new, ended.changes_algorithm, zsk=ended.zsk))
+    unchanged = [key for key in ring.keys if not key.role & ended.roles]
+    activated = [msgspec.structs.replace(key, since_s=now_s) for key in ended.new]
+    foreign_ttl_s = 0 if activated else ring.foreign_ttl_s
+    return msgspec.structs.replace(
+        put(ring, ended), keys=(*unchanged, *activated), foreign_ttl_s=foreign_ttl_s
+    )
 
 
 def others_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
-    """The DNSKEY, CDS and CDNSKEY records that other providers have at the apex of a signed zone (RFC 8901
-    §2.1.2). `dnssec` are the apex' DNSSEC records, and `keys` those that signed them."""
-    ours = keys.apex_records(apex)
-    rest = {
-        rrtype: RRset(dnssec[rrtype].ttl, tuple([each for each in dnssec[rrtype].rdatas if each not in own]))
-        for rrtype in KEY_TYPES & dnssec.keys()
-        for own in (ours[rrtype].rdatas if rrtype in ours else (),)
-    }
-    return {rrtype: rrset for rrtype, rrset in rest.items() if rrset.rdatas}
+    """Return the DNSKEY, CDS and CDNSKEY records of other providers in a multi-signer zone (RFC 8901 §2.1.2).
+
+    `dnssec` contains the DNSSEC records at the apex, and `keys` are our keys that signed them.
+    """
+    our_records = keys.apex_records(apex)
+    foreign_records: dict[int, RRset] = {}
+    for rrtype in KEY_TYPES & dnssec.keys():
+        our_rdatas = our_records[rrtype].rdatas if rrtype in our_records else ()
+        rdatas = tuple([rdata for rdata in dnssec[rrtype].rdatas if rdata not in our_rdatas])
+        if rdatas:
+            foreign_records[rrtype] = RRset(dnssec[rrtype].ttl, rdatas)
+    return foreign_records
 
 
-def lacking(keys: ZoneKeys, apex: bytes, server: str, found: Collection[bytes]) -> str:
-    """What is wrong with the DS records that a server of the parent zone has; empty if nothing is."""
-    ring, wrong = keys.ring, list(found)
+def lacking(keys: ZoneKeys, apex: bytes, server: str, ds_records: Collection[bytes]) -> str:
+    """Describe what is wrong with the DS records on one of the parent's servers. Return "" if they are
+    correct."""
+    ring = keys.ring
+    obsolete = list(ds_records)
     if ring.at(Stage.LEAVE) is None:
         for key in keys.submitted:
-            if not any(refers_to(ds, apex, key.dnskey) for ds in found):
-                ours = [each.dnskey for each in keys.published]
-                if found and not any(refers_to(ds, apex, dnskey) for ds in found for dnskey in ours):
-                    return f"{server} has that of another key instead: resolvers refuse the zone"
+            if not any(refers_to(ds, apex, key.dnskey) for ds in ds_records):
+                our_dnskeys = [published.dnskey for published in keys.published]
+                has_our_ds = any(refers_to(ds, apex, dnskey) for ds in ds_records for dnskey in our_dnskeys)
+                if ds_records and not has_our_ds:
+                    return f"{server} has the DS of another key instead, so resolvers reject the zone"
                 return f"{server} doesn't have it"
-        # Others may be for keys of another signer.
-        old = [key for key in keys.published if key not in keys.submitted] if ring.at(Stage.SUBMIT) else []
-        wrong = [ds for ds in found if any(refers_to(ds, apex, key.dnskey) for key in old)]
-    tags = sorted(int.from_bytes(ds[:2], "big") for ds in wrong)
-    return f"{server} still has that of key {tags[0]}" if tags else ""
+        # Only a DS for one of our outgoing keys is obsolete. Any other may belong to another signer.
+        outgoing = (
+            [key for key in keys.published if key not in keys.submitted] if ring.at(Stage.SUBMIT) else []
+        )
+        obsolete = [ds for ds in ds_records if any(refers_to(ds, apex, key.dnskey) for key in outgoing)]
+    tags = sorted(int.from_bytes(ds[:2], "big") for ds in obsolete)
+    return f"{server} still has the DS of key {tags[0]}" if tags else ""
 
 
-def _tasks(ring: KeyRing) -> dict[StoredKey, int]:
-    """Each key with what it does."""
-    found: dict[StoredKey, int] = {}
+def _key_uses(ring: KeyRing) -> dict[StoredKey, int]:
+    """Return the current uses of each key as a bit mask."""
+    uses: dict[StoredKey, int] = {}
     for key in ring.keys:
         rollover = ring.rollover(key.role)
-        found[key] = _ALL if rollover is None else _TASKS[rollover.stage][0]
+        if rollover is None:
+            uses[key] = _ALL
+        else:
+            uses[key], _ = _USES_BY_STAGE[rollover.stage]
     for rollover in ring.rollovers:
+        if not rollover.new and rollover.zsk is None:
+            continue  # SETTLE, JOIN and LEAVE involve no keys.
+        _, new_key_uses = _USES_BY_STAGE[rollover.stage]
         for key in rollover.new:
-            found[key] = _TASKS[rollover.stage][1] | (_SIGNS if rollover.changes_algorithm else 0)
-        if rollover.zsk is not None:  # perhaps one of the new keys
-            found[rollover.zsk] = _TASKS[rollover.stage][1] | _SIGNS
-    return found
+            uses[key] = new_key_uses | _SIGNS if rollover.changes_algorithm else new_key_uses
+        if rollover.zsk is not None:  # This may be one of the new keys.
+            uses[rollover.zsk] = new_key_uses | _SIGNS
+    return uses
 
 
 class ZoneKeys:
-    """The keys of a zone, ready to sign."""
+    """The loaded keys of a zone, grouped by their current use."""
 
     __slots__ = ("_apex_records", "key_signers", "online", "published", "ring", "submitted", "zone_signers")
 
     def __init__(self, ring: KeyRing, *, online: bool = False) -> None:
-        """`online` if answers are signed while they are made, so that there are no secondaries."""
-        keys = [(ZoneKey(stored), tasks) for stored, tasks in _tasks(ring).items()]
+        """Set `online` for an origin that uses online signing and therefore has no secondaries."""
+        keys = [(ZoneKey(stored), uses) for stored, uses in _key_uses(ring).items()]
 
-        def those(task: int, role: int) -> tuple[ZoneKey, ...]:
-            return tuple([key for key, tasks in keys if tasks & task and key.role & role])
+        def select(use: int, role: int) -> tuple[ZoneKey, ...]:
+            return tuple([key for key, uses in keys if uses & use and key.role & role])
 
         self.ring = ring
         self.online = online
-        self.published = those(_PUBLISHED, Role.CSK)
-        """In the DNSKEY RRset."""
-        self.key_signers = those(_PUBLISHED, Role.KSK)
-        """They sign that, and what is for the parent zone."""
-        self.zone_signers = those(_SIGNS, Role.ZSK)
-        """They sign everything else."""
-        self.submitted = those(_HAS_DS, Role.KSK)
-        """Those that the DS records in the parent zone should refer to."""
+        self.published = select(_PUBLISHED, Role.CSK)
+        """The keys in the DNSKEY RRset."""
+        self.key_signers = select(_PUBLISHED, Role.KSK)
+        """The keys that sign the DNSKEY, CDS and CDNSKEY RRsets."""
+        self.zone_signers = select(_SIGNS, Role.ZSK)
+        """The keys that sign all other RRsets."""
+        self.submitted = select(_HAS_DS, Role.KSK)
+        """The keys that should have a DS record in the parent zone."""
         self._apex_records: dict[int, RRset] = {}
 
     def signers(self, rrtype: int) -> tuple[ZoneKey, ...]:
         return self.key_signers if rrtype in KEY_TYPES else self.zone_signers
 
     def have_signed(self, dnssec: Node) -> bool:
-        """Whether the signatures of a name are those of the present signers."""
+        """Return True if the DNSSEC records of a name were signed by exactly the current zone-signing
+        keys."""
         tags = {signing_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if covered(rrsig) not in KEY_TYPES}
         return tags == {key.tag for key in self.zone_signers}
 
     def apex_records(self, apex: bytes) -> dict[int, RRset]:
-        """The DNSKEY RRset; and CDS and CDNSKEY, which ask the parent zone for a DS or for its deletion (RFC
-        7344 §4, RFC 8078 §4)."""
+        """Return the DNSKEY, CDS and CDNSKEY RRsets.
+
+        CDS and CDNSKEY ask the parent zone to publish or delete DS records (RFC 7344 §4, RFC 8078 §4).
+        """
         if not self._apex_records:
             records = {DNSKEY: [key.dnskey for key in self.published]}
             if self.ring.at(Stage.LEAVE) is not None:

@@ -1,11 +1,11 @@
-"""Signs a zone: makes the RRSIG, NSEC and DNSKEY records for its other records (RFC 4035 §2).
+"""Signs a zone by generating its RRSIG, NSEC and DNSKEY records (RFC 4035 §2).
 
-The DNSSEC records of a name are kept apart from its own, in a second node: its NSEC, the signatures (RRSIG)
-of all its RRsets, and at the apex DNSKEY, CDS and CDNSKEY. A name below a delegation has none (RFC 4035
-§2.2), nor has a name without records. So the names with DNSSEC records are the NSEC chain.
+A name's DNSSEC records are stored separately from its ordinary records, in a second node. That node contains
+the name's NSEC, the RRSIGs of all its RRsets and, at the apex, DNSKEY, CDS and CDNSKEY. Empty non-terminals
+and names below a delegation have no DNSSEC records (RFC 4035 §2.2), so the names that do form the NSEC chain.
 
-`sign_zone` signs a whole zone, `resign` what a change affects. Both keep the signatures of RRsets that are
-unchanged until they are due for renewal.
+`sign_zone` signs a whole zone, and `resign` signs only the names that a change affects. Both reuse the
+signatures of unchanged RRsets until they are due for renewal.
 """
 
 from __future__ import annotations
@@ -27,61 +27,67 @@ from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl, soa_timers
 
-_NOTHING: Final[Node] = {}
+_EMPTY_NODE: Final[Node] = {}
 Before = Callable[[bytes], tuple[Node, Node]]
-"""A name's own and its DNSSEC records when it was last signed."""
+"""A function that returns a name's ordinary records and DNSSEC records as they were when it was last
+signed."""
 
 
 class ChangedZone(Protocol):
-    """The records of a zone, with changes that aren't written yet."""
+    """The records of a zone, including changes that haven't been committed yet."""
 
     @property
     def apex(self) -> bytes: ...
 
     def get(self, owner: bytes) -> Node:
-        """Empty for a name without records."""
+        """Return the records of a name after the changes. The result is empty if there are none."""
 
     def stored(self, owner: bytes) -> Node:
-        """As it was when it was signed."""
+        """Return the records of a name as they were when it was last signed."""
 
     def below(self, owner: bytes) -> Iterable[bytes]:
-        """The names below that have records, or had some."""
+        """Return the descendants of a name that have records before or after the changes."""
 
 
 class Chain(Protocol):
-    """The DNSSEC records that a zone has so far."""
+    """The existing DNSSEC records of a zone."""
 
     def get(self, owner: bytes) -> Node: ...
 
     def before(self, owner: bytes) -> bytes | None:
-        """The name before this one in canonical order."""
+        """Return the preceding name in canonical order."""
 
     def after(self, owner: bytes) -> bytes | None: ...
 
 
 class ZoneSigner:
-    """Signs for one zone with its keys, at one moment (seconds since 1970)."""
+    """Signs the names of one zone with its keys, as of the Unix time `now_s`."""
 
-    def __init__(self, apex: bytes, keys: ZoneKeys, now_s: int, others: Node = _NOTHING) -> None:
-        """`others` are the DNSKEY, CDS and CDNSKEY records of other providers, published with our own."""
+    def __init__(self, apex: bytes, keys: ZoneKeys, now_s: int, others: Node = _EMPTY_NODE) -> None:
+        """`others` contains other providers' DNSKEY, CDS and CDNSKEY records, which are published with
+        ours."""
         self._apex = apex
         self._keys = keys
         self._now_s = now_s
         self._key_records = dict(keys.apex_records(apex))
-        leaves = keys.ring.at(Stage.LEAVE) is not None
+        is_going_unsigned = keys.ring.at(Stage.LEAVE) is not None
         for rrtype, rrset in others.items():
-            if leaves and rrtype != DNSKEY:
-                continue  # what asks for the deletion of the DS stands alone (RFC 8078 §4)
-            ours = self._key_records.get(rrtype, RRset(limits.DNSSEC_DNSKEY_TTL_S, ()))
-            self._key_records[rrtype] = make_rrset(rrtype, ours.ttl, (*ours.rdatas, *rrset.rdatas))
+            if is_going_unsigned and rrtype != DNSKEY:
+                continue  # A request to delete the DS must be the only record in its RRset (RFC 8078 §4).
+            our_rrset = self._key_records.get(rrtype, RRset(limits.DNSSEC_DNSKEY_TTL_S, ()))
+            self._key_records[rrtype] = make_rrset(rrtype, our_rrset.ttl, (*our_rrset.rdatas, *rrset.rdatas))
 
     def sign_name(
-        self, owner: bytes, node: Node, following: bytes, nsec_ttl: int, signed: Node, dnssec: Node
+        self, owner: bytes, node: Node, following: bytes, nsec_ttl: int, old_node: Node, old_dnssec: Node
     ) -> Node:
-        """The DNSSEC records of a name, whose own are `node`. `following` is the next name of the chain;
-        `signed` and `dnssec` are the name's own and its DNSSEC records when it was last signed."""
+        """Return the DNSSEC records for a name whose ordinary records are `node`.
+
+        `following` is the next name in the NSEC chain. `old_node` and `old_dnssec` are the name's records
+        from when it was last signed, whose signatures are reused where possible.
+        """
         at_cut = NS in node and owner != self._apex
         at_apex = owner == self._apex
+        # At a delegation, only DS is signed. At the apex, the key RRsets come from `_key_records` instead.
         rrsets = {
             rrtype: rrset
             for rrtype, rrset in node.items()
@@ -90,22 +96,25 @@ class ZoneSigner:
         types = {NS, *rrsets} if at_cut else set(rrsets)
         result = dict(self._key_records) if at_apex else {}
         result[NSEC] = RRset(nsec_ttl, (nsec_rdata(following, {RRSIG, *types, NSEC, *result}),))
-        there = dnssec[RRSIG].rdatas if dnssec else ()
-        fresh = (rrsig for rrsig in there if not is_due(rrsig, self._now_s))
-        known = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in fresh}
+
+        old_rrsigs = old_dnssec[RRSIG].rdatas if old_dnssec else ()
+        fresh_rrsigs = (rrsig for rrsig in old_rrsigs if not is_due(rrsig, self._now_s))
+        reusable = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in fresh_rrsigs}
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *result.items()):
-            is_same = rrset == (dnssec if rrtype in result else signed).get(rrtype)
-            for key in self._keys.signers(rrtype) if at_apex else self._keys.zone_signers:
-                rrsig = known.get((rrtype, key.tag)) if is_same else None
+            old_rrsets = old_dnssec if rrtype in result else old_node
+            is_unchanged = rrset == old_rrsets.get(rrtype)
+            keys = self._keys.signers(rrtype) if at_apex else self._keys.zone_signers
+            for key in keys:
+                rrsig = reusable.get((rrtype, key.tag)) if is_unchanged else None
                 rrsigs.append(rrsig or self._sign(key, owner, rrtype, rrset))
-        # Each signature has the TTL of the RRset that it signs: the TTL is in its data.
+        # The TTL here is a placeholder. Each RRSIG is served with the original TTL in its RDATA.
         result[RRSIG] = RRset(0, tuple(sorted(rrsigs)))
         return result
 
     def _sign(self, key: ZoneKey, owner: bytes, rrtype: int, rrset: RRset) -> bytes:
-        # The signatures of a name expire at its own time in each period, whenever they were made. Otherwise a
-        # zone that was signed at once would always be renewed at once.
+        # Stagger expiration times by a hash of the name. Otherwise, all signatures of a zone that was signed
+        # in one go would always be due for renewal at the same time.
         latest_s = self._now_s + limits.DNSSEC_SIGNATURE_S
         expiration_s = latest_s - (latest_s - crc32(owner)) % limits.DNSSEC_SPREAD_S
         valid_s = self._now_s - limits.DNSSEC_INCEPTION_S, expiration_s
@@ -114,7 +123,7 @@ class ZoneSigner:
 
 
 def is_due(rrsig: bytes, now_s: int) -> bool:
-    """Whether a signature must be replaced: it expires soon, or a clock that was ahead has postdated it."""
+    """Return True if a signature expires soon, or isn't valid yet because the signer's clock was ahead."""
     expires_soon = records.seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
     return expires_soon or records.seconds_valid(rrsig, now_s) < 0
 
@@ -122,84 +131,101 @@ def is_due(rrsig: bytes, now_s: int) -> bool:
 def sign_zone(
     apex: bytes, nodes: Iterable[tuple[bytes, Node]], signer: ZoneSigner, before: Before | None = None
 ) -> Iterator[tuple[bytes, Node]]:
-    """The DNSSEC records of each name of a zone, whose `nodes` come in canonical order."""
-    before = before or (lambda _: (_NOTHING, _NOTHING))
+    """Yield the DNSSEC records for each name of a zone. `nodes` must be in canonical order."""
+
+    def sign(owner: bytes, node: Node, following: bytes) -> tuple[bytes, Node]:
+        old_node, old_dnssec = (_EMPTY_NODE, _EMPTY_NODE) if before is None else before(owner)
+        return owner, signer.sign_name(owner, node, following, nsec_ttl, old_node, old_dnssec)
+
     cut: bytes | None = None
-    last: tuple[bytes, Node] | None = None
+    # A name can only be signed once its successor in the chain is known.
+    pending: tuple[bytes, Node] | None = None
     nsec_ttl = 0
     for owner, node in nodes:
         if cut is not None and relative_to(owner, cut) is not None:
             continue
         cut = owner if NS in node and owner != apex else None
-        if last is None:
+        if pending is None:
             nsec_ttl = negative_ttl(node[SOA])  # RFC 9077
         else:
-            yield last[0], signer.sign_name(*last, owner, nsec_ttl, *before(last[0]))
-        last = owner, node
-    if last is not None:
-        yield last[0], signer.sign_name(*last, apex, nsec_ttl, *before(last[0]))
+            yield sign(*pending, following=owner)
+        pending = (owner, node)
+    if pending is not None:
+        yield sign(*pending, following=apex)
 
 
 def resign(
     zone: ChangedZone, chain: Chain, changed: Iterable[bytes], signer: ZoneSigner
 ) -> dict[bytes, Node]:
-    """The new DNSSEC records by name, after these names have changed or their signatures are due. Empty for a
-    name that leaves the chain."""
-    apex = zone.apex
-    touched = {apex}  # the serial moves with every change
-    for owner in changed:
-        touched.add(owner)
-        if owner != apex and (NS in zone.stored(owner)) != (NS in zone.get(owner)):
-            touched.update(zone.below(owner))
-    present = {owner for owner in touched if zone.get(owner) and not _below_cut(zone, owner)}
-    known = {owner for owner in touched if chain.get(owner)}
-    gone = known - present
-    new = sorted(present - known, key=canonical_order)
-    new_keys = [canonical_order(owner) for owner in new]
-    previous: dict[bytes, bytes | None] = {}
-    for owner in sorted({*new, *gone}, key=canonical_order):
-        name = chain.before(owner)
-        previous[owner] = previous[name] if name in gone else name
-    relinked = present | {name for name in previous.values() if name is not None}
+    """Re-sign the `changed` names, which were modified or are due for renewal, and repair the NSEC chain.
 
-    def following(owner: bytes) -> bytes:
+    Return the new DNSSEC records by name. A name that leaves the chain maps to an empty node.
+    """
+    apex = zone.apex
+    affected = {apex}  # Every change increments the serial.
+    for owner in changed:
+        affected.add(owner)
+        # Adding or removing a delegation hides or exposes all names below it.
+        if owner != apex and (NS in zone.stored(owner)) != (NS in zone.get(owner)):
+            affected.update(zone.below(owner))
+
+    in_new_chain = {owner for owner in affected if zone.get(owner) and not _is_below_cut(zone, owner)}
+    in_old_chain = {owner for owner in affected if chain.get(owner)}
+    removed = in_old_chain - in_new_chain
+    added = sorted(in_new_chain - in_old_chain, key=canonical_order)
+    added_sort_keys = [canonical_order(owner) for owner in added]
+
+    # The closest remaining predecessor of each added or removed name needs a new NSEC, too.
+    predecessors: dict[bytes, bytes | None] = {}
+    for owner in sorted({*added, *removed}, key=canonical_order):
+        name = chain.before(owner)
+        predecessors[owner] = predecessors[name] if name in removed else name
+    to_sign = in_new_chain | {name for name in predecessors.values() if name is not None}
+
+    def successor(owner: bytes) -> bytes:
+        """Return the next name in the new chain, which is either a remaining name or an added one."""
         name = chain.after(owner)
-        while name in gone:
+        while name in removed:
             name = chain.after(name)
-        place = bisect_right(new_keys, canonical_order(owner))
-        if place < len(new) and (name is None or new_keys[place] < canonical_order(name)):
-            return new[place]
+        index = bisect_right(added_sort_keys, canonical_order(owner))
+        if index < len(added) and (name is None or added_sort_keys[index] < canonical_order(name)):
+            return added[index]
         return apex if name is None else name
 
     nsec_ttl = negative_ttl(zone.get(apex)[SOA])
-    dnssec: dict[bytes, Node] = dict.fromkeys(gone, _NOTHING)
-    for owner in relinked:
+    dnssec: dict[bytes, Node] = dict.fromkeys(removed, _EMPTY_NODE)
+    for owner in to_sign:
         dnssec[owner] = signer.sign_name(
-            owner, zone.get(owner), following(owner), nsec_ttl, zone.stored(owner), chain.get(owner)
+            owner, zone.get(owner), successor(owner), nsec_ttl, zone.stored(owner), chain.get(owner)
         )
     return dnssec
 
 
-def _below_cut(zone: ChangedZone, owner: bytes) -> bool:
+def _is_below_cut(zone: ChangedZone, owner: bytes) -> bool:
     depth = len(label_offsets(zone.apex))
-    above = label_offsets(owner)[1:-depth]
-    return any(NS in zone.get(owner[offset:]) for offset in above)
+    ancestor_offsets = label_offsets(owner)[1:-depth]
+    return any(NS in zone.get(owner[offset:]) for offset in ancestor_offsets)
 
 
 def fitting_soa(rdata: bytes) -> bytes:
-    """An SOA's RDATA with an EXPIRE that signatures outlast (RFC 6781 §4.4.1). A secondary that is cut off
-    has to stop in time: resolvers refuse expired signatures, but ask another server if it has no answer."""
+    """Return SOA RDATA with EXPIRE set to a time that signatures are sure to outlast (RFC 6781 §4.4.1).
+
+    An isolated secondary must stop serving the zone before its signatures expire. Resolvers reject expired
+    signatures, whereas they try another server if they get no answer.
+    """
+    # The RDATA ends with EXPIRE and MINIMUM, which have four bytes each.
     return rdata[:-8] + limits.DNSSEC_EXPIRE_S.to_bytes(4, "big") + rdata[-4:]
 
 
 def expire_fault(apex: bytes, soa: RRset) -> str:
-    """Says that EXPIRE is too long, and which command shortens it; empty if it isn't."""
+    """Return a warning with a command to fix it if the SOA's EXPIRE is too long, or else an empty string."""
     (rdata,) = soa.rdatas
     *_, expire_s = soa_timers(rdata)
     if expire_s <= limits.DNSSEC_EXPIRE_S:
         return ""
-    name, data = quote(name_to_text(apex)), quote(format_rdata(SOA, fitting_soa(rdata)))
+    name = quote(name_to_text(apex))
+    data = quote(format_rdata(SOA, fitting_soa(rdata)))
     return (
-        f"the SOA's EXPIRE is {expire_s} seconds, but signatures last {limits.DNSSEC_EXPIRE_S} for a "
-        f"secondary that is cut off: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"
+        f"the SOA's EXPIRE is {expire_s} seconds, but signatures may last only {limits.DNSSEC_EXPIRE_S} on an "
+        f"isolated secondary: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"
     )

@@ -1,7 +1,7 @@
-"""Verifies a zone that another server has signed, as `dnssec-verify` does.
+"""Verifies a zone that was signed by another server, like BIND's `dnssec-verify`.
 
-Each RRset must have a valid signature of each algorithm in use (RFC 4035 §2.2), and the chain of NSEC (§2.3)
-or NSEC3 records (RFC 5155 §7.1) must be complete.
+Every RRset must have a valid signature for each algorithm in use (RFC 4035 §2.2), and the NSEC chain
+(RFC 4035 §2.3) or NSEC3 chain (RFC 5155 §7.1) must be complete.
 """
 
 from __future__ import annotations
@@ -17,23 +17,42 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, paddin
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
 from aspen.dns.dnssec import records
-from aspen.dns.dnssec.denial import hash_name, iterations_of, next_name
-from aspen.dns.dnssec.keys import ED25519, ZONE_KEY, key_tag
+from aspen.dns.dnssec.denial import (
+    NSEC3_FLAGS_OFFSET,
+    NSEC3_HASH_ALGORITHM_OFFSET,
+    NSEC3_ITERATIONS_OFFSET,
+    NSEC3_SALT_LENGTH_OFFSET,
+    NSEC3_SALT_OFFSET,
+    hash_name,
+    iterations_of,
+    next_name,
+)
+from aspen.dns.dnssec.keys import (
+    DNSKEY_ALGORITHM_OFFSET,
+    DNSKEY_PUBLIC_KEY_OFFSET,
+    ED25519,
+    ZONE_KEY,
+    key_tag,
+)
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3, NSEC3PARAM, RRSIG, covered, nsec_rdata, original_ttl
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
+from aspen.dns.zones.zone import Node, SignedZone
 from aspen.limits import DNSSEC_ITERATIONS
 
 Verify = Callable[[bytes, bytes], None]
-"""Takes signature and data. Raises `InvalidSignature`."""
+"""A function that takes a signature and the signed data, and raises `InvalidSignature` if they don't
+match."""
 
+# DNSKEY flags.
 _REVOKED: Final = 0x0080
 _SEP: Final = 0x0001
+
+# Verification parameters by algorithm number.
 _RSA: Final[dict[int, hashes.HashAlgorithm]] = {
-    5: hashes.SHA1(),  # noqa: S303  deprecated, and still in use
+    5: hashes.SHA1(),  # noqa: S303 -- deprecated, but still in use
     7: hashes.SHA1(),  # noqa: S303
     8: hashes.SHA256(),
     10: hashes.SHA512(),
@@ -43,31 +62,45 @@ _ECDSA: Final[dict[int, tuple[ec.EllipticCurve, ec.ECDSA]]] = {
     14: (ec.SECP384R1(), ec.ECDSA(hashes.SHA384())),
 }
 _ED448: Final = 16
-_SHA1: Final = 1
-_OPT_OUT: Final = 1
-_MISSING: Final = "it is missing"
-_WRONG_NEXT: Final = "its next name isn't that of the zone"
+_UNCOMPRESSED_POINT: Final = b"\x04"
+
+_NSEC3_SHA1: Final = 1
+_NSEC3_OPT_OUT: Final = 1
+
+_MISSING: Final = "the record is missing"
+_WRONG_NEXT: Final = "its next name isn't the next name in the zone"
+_WRONG_TYPES: Final = "its type bitmap doesn't match the types at the name"
 
 
-def verifier_of(dnskey: bytes) -> Verify | None:
-    """How signatures of a DNSKEY are verified. None for an unknown algorithm. Raises `ValueError` for a key
-    that isn't one."""
-    algorithm, public = dnskey[3], dnskey[4:]
+def _load_verifier(dnskey: bytes) -> Verify | None:
+    """Return a function that verifies signatures made by a DNSKEY, or None if its algorithm is unsupported.
+
+    Raises `ValueError` or `IndexError` if the key is malformed.
+    """
+    algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
+    public = dnskey[DNSKEY_PUBLIC_KEY_OFFSET:]
     if algorithm in _RSA:
         digest = _RSA[algorithm]
-        # RFC 3110 §2
-        start, size = (1, public[0]) if public[:1] != b"\0" else (3, int.from_bytes(public[1:3], "big"))
-        exponent, modulus = public[start : start + size], public[start + size :]
+        # The exponent's length is either one byte, or a zero byte followed by two bytes (RFC 3110 §2).
+        if public[0]:
+            start = 1
+            size = public[0]
+        else:
+            start = 3
+            size = int.from_bytes(public[1:3], "big")
+        exponent = public[start : start + size]
+        modulus = public[start + size :]
         numbers = rsa.RSAPublicNumbers(int.from_bytes(exponent, "big"), int.from_bytes(modulus, "big"))
         rsa_key = numbers.public_key()
         return lambda signature, data: rsa_key.verify(signature, data, padding.PKCS1v15(), digest)
     if algorithm in _ECDSA:
         curve, scheme = _ECDSA[algorithm]
-        ec_key = ec.EllipticCurvePublicKey.from_encoded_point(curve, b"\x04" + public)
+        ec_key = ec.EllipticCurvePublicKey.from_encoded_point(curve, _UNCOMPRESSED_POINT + public)
 
         def verify(signature: bytes, data: bytes) -> None:
             middle = len(signature) // 2
-            r, s = (int.from_bytes(half, "big") for half in (signature[:middle], signature[middle:]))
+            r = int.from_bytes(signature[:middle], "big")
+            s = int.from_bytes(signature[middle:], "big")
             ec_key.verify(encode_dss_signature(r, s), data, scheme)
 
         return verify
@@ -79,7 +112,7 @@ def verifier_of(dnskey: bytes) -> Verify | None:
 
 
 class VerifiedZone(SignedZone, Protocol):
-    """The part of a stored zone that is read."""
+    """The interface of a stored zone that the verifier needs."""
 
     def walk(self) -> Iterator[tuple[bytes, Node]]: ...
 
@@ -89,72 +122,85 @@ class VerifiedZone(SignedZone, Protocol):
 
 
 class Fault(NamedTuple):
-    """What is wrong with a name, or with its records of one type."""
+    """A DNSSEC error at a name or in one of its RRsets."""
 
     owner: bytes
     rrtype: int
-    """0: with the name."""
+    """The type of the RRset, or 0 if the error concerns the name as a whole."""
     reason: str
 
     def __str__(self) -> str:
-        what = f" {type_name(self.rrtype)}" if self.rrtype else ""
-        return f"{name_to_text(self.owner)}{what}: {self.reason}"
+        type_text = f" {type_name(self.rrtype)}" if self.rrtype else ""
+        return f"{name_to_text(self.owner)}{type_text}: {self.reason}"
 
 
 class ZoneVerifier:
-    """Verifies one zone at one moment (seconds since 1970)."""
+    """Verifies one zone as of the Unix time `now_s`."""
 
     def __init__(self, zone: VerifiedZone, now_s: int) -> None:
         self._zone = zone
         self._now_s = now_s
         self._keys: dict[tuple[int, int], list[Verify]] = {}
-        """Algorithm and tag → keys."""
+        """The verification functions of the zone's keys, by algorithm and key tag."""
         self._algorithms: set[int] = set()
-        """Those that must sign every RRset."""
-        self._hashed = 0
-        """Names that have an NSEC3."""
-        self._missing: list[bytes] = []
-        """Names that lack an NSEC3 because only unsigned delegations are below them, as far as known."""
+        """The algorithms that must sign every RRset."""
+        self._nsec3_name_count = 0
+        """The number of names found so far that have an NSEC3 record."""
+        self._opted_out: list[bytes] = []
+        """Names without an NSEC3 record. Opt-out permits this unless a signed name turns up below them."""
         self.expires_s = now_s + (1 << 31) - 1
-        """When the first RRset has no valid signature any more."""
+        """The earliest time at which some RRset will no longer be validly signed."""
 
     def faults(self) -> Iterator[Fault | None]:
-        """Yields None after each name, so that the caller can let other tasks have their turn."""
-        zone, apex = self._zone, self._zone.apex
-        fault = self._read_keys() or self._refused_hashing()
+        """Yield all errors, and None after each name so that the caller can yield to the event loop."""
+        zone = self._zone
+        apex = zone.apex
+        fault = self._read_keys() or self._check_nsec3_parameters()
         if fault is not None:
             yield fault
             return
+
         cut: bytes | None = None
-        signed, last, last_types = 0, apex, set[int]()
+        signed_names = 0
+        previous = apex
+        previous_types: set[int] = set()
         for owner, node in zone.walk():
             if cut is not None and relative_to(owner, cut) is not None:
                 continue
             cut = owner if NS in node and owner != apex else None
             dnssec = zone.dnssec_node(owner)
-            signed += bool(dnssec)
-            yield from self._signatures(owner, node, dnssec, at_cut=cut is not None)
+            if dnssec:
+                signed_names += 1
+            yield from self._check_signatures(owner, node, dnssec, at_cut=cut is not None)
             types = set(node) if cut is None else {NS, DS} & node.keys()
             if zone.nsec3param:
                 is_unsigned = cut is not None and DS not in types
-                yield from self._hashed_names(owner, last, types | dnssec.keys(), is_unsigned=is_unsigned)
+                yield from self._check_nsec3_with_ancestors(
+                    owner, previous, types | dnssec.keys(), is_unsigned=is_unsigned
+                )
             elif owner != apex:
-                yield from self._link(last, last_types, owner)
-            last, last_types = owner, types | dnssec.keys()
+                yield from self._check_nsec(previous, previous_types, owner)
+            previous = owner
+            previous_types = types | dnssec.keys()
             yield None
         if zone.nsec3param:
-            yield from self._hashed_chain()
+            yield from self._check_nsec3_chain()
         else:
-            yield from self._link(last, last_types, apex)
+            yield from self._check_nsec(previous, previous_types, apex)
+
+        # The walk above only visits names with ordinary records, so look for signatures at any other names.
+        names_with_signatures = 0
         for _ in zone.walk_dnssec():
-            signed -= 1
+            names_with_signatures += 1
             yield None
-        if signed:
-            yield Fault(apex, RRSIG, f"{-signed} names have signatures, and no records that could have one")
+        if orphaned := names_with_signatures - signed_names:
+            yield Fault(apex, RRSIG, f"{orphaned} names have signatures but no records to sign")
 
     # --- keys and signatures ------------------------------------------------------------------
 
     def _read_keys(self) -> Fault | None:
+        """Load the zone's keys and determine the algorithms in use. Return an error if the keys are
+        unusable."""
         apex = self._zone.apex
         dnssec = self._zone.dnssec_node(apex)
         if DNSKEY not in dnssec:
@@ -164,146 +210,189 @@ class ZoneVerifier:
             flags = int.from_bytes(dnskey[:2], "big")
             if flags & ZONE_KEY and not flags & _REVOKED:
                 try:
-                    verify = verifier_of(dnskey)
+                    verify = _load_verifier(dnskey)
                 except (ValueError, IndexError):
-                    return Fault(apex, DNSKEY, f"the key {key_tag(dnskey)} is not one of its algorithm")
+                    return Fault(apex, DNSKEY, f"the key {key_tag(dnskey)} is not valid for its algorithm")
                 if verify is not None:
-                    key = dnskey[3], key_tag(dnskey)
+                    key = (dnskey[DNSKEY_ALGORITHM_OFFSET], key_tag(dnskey))
                     self._keys.setdefault(key, []).append(verify)
                     if flags & _SEP:
                         entry_points.setdefault(key, []).append(verify)
         if not self._keys:
-            return Fault(apex, DNSKEY, "Aspen knows none of the algorithms that the zone is signed with")
-        # The parent zone's DS refers to a key with SEP, so such a key must have signed them, if there is one.
-        keys, self._keys = self._keys, entry_points or self._keys
+            return Fault(apex, DNSKEY, "Aspen supports none of the algorithms that the zone is signed with")
+        # The parent's DS refers to a SEP key, so if there are any, one of them must sign the DNSKEY RRset.
+        keys = self._keys
+        self._keys = entry_points or keys
         algorithms = {algorithm for algorithm, _ in self._keys}
-        good, reason = self._valid(apex, DNSKEY, dnssec[DNSKEY], dnssec, algorithms)
+        expiry_by_algorithm, reason = self._verify_rrset(apex, DNSKEY, dnssec[DNSKEY], dnssec, algorithms)
         self._keys = keys
-        self._algorithms = set(good)
-        return None if good else Fault(apex, DNSKEY, reason)
+        self._algorithms = set(expiry_by_algorithm)
+        return None if expiry_by_algorithm else Fault(apex, DNSKEY, reason)
 
-    def _signatures(self, owner: bytes, node: Node, dnssec: Node, *, at_cut: bool) -> Iterator[Fault]:
+    def _check_signatures(self, owner: bytes, node: Node, dnssec: Node, *, at_cut: bool) -> Iterator[Fault]:
         rrsets = {rrtype: rrset for rrtype, rrset in node.items() if not at_cut or rrtype == DS}
         rrsets |= {rrtype: rrset for rrtype, rrset in dnssec.items() if rrtype != RRSIG}
         for rrtype, rrset in rrsets.items():
-            good, reason = self._valid(owner, rrtype, rrset, dnssec, self._algorithms)
-            if len(good) < len(self._algorithms):
+            expiry_by_algorithm, reason = self._verify_rrset(owner, rrtype, rrset, dnssec, self._algorithms)
+            if len(expiry_by_algorithm) < len(self._algorithms):
                 yield Fault(owner, rrtype, reason)
             else:
-                self.expires_s = min(self.expires_s, *good.values())
-        for rrtype in {covered(rrsig) for rrsig in dnssec[RRSIG].rdatas} if RRSIG in dnssec else ():
+                self.expires_s = min(self.expires_s, *expiry_by_algorithm.values())
+        covered_types = {covered(rrsig) for rrsig in _rrsigs(dnssec)}
+        for rrtype in covered_types:
             if rrtype not in rrsets:
-                yield Fault(owner, rrtype, "there is a signature, and no such RRset that could have one")
+                yield Fault(owner, rrtype, "there is a signature but no RRset to sign")
 
-    def _valid(
+    def _verify_rrset(
         self, owner: bytes, rrtype: int, rrset: RRset, dnssec: Node, algorithms: set[int]
     ) -> tuple[dict[int, int], str]:
-        """The algorithms with a valid signature, with its expiry, and what is wrong with other ones."""
-        good: dict[int, int] = {}
+        """Verify the signatures of an RRset.
+
+        Return the latest expiry time for each algorithm that has a valid signature, and the reason why the
+        last invalid signature was rejected.
+        """
+        expiry_by_algorithm: dict[int, int] = {}
         reason = "its signature is missing"
-        labels = len(label_offsets(owner)) - 1 - owner.startswith(WILDCARD)
-        for rrsig in dnssec[RRSIG].rdatas if RRSIG in dnssec else ():
-            algorithm = rrsig[2]
+        labels = records.label_count(owner)
+        for rrsig in _rrsigs(dnssec):
+            algorithm = rrsig[records.RRSIG_ALGORITHM_OFFSET]
             if covered(rrsig) != rrtype or algorithm not in algorithms:
                 continue
             expires_s = self._now_s + records.seconds_left(rrsig, self._now_s)
-            if expires_s <= good.get(algorithm, 0):
+            if expires_s <= expiry_by_algorithm.get(algorithm, 0):
                 continue
             if expires_s <= self._now_s:
                 reason = "its signature has expired"
             elif records.seconds_valid(rrsig, self._now_s) < 0:
                 reason = "its signature isn't valid yet"
             elif original_ttl(rrsig) != rrset.ttl:
-                reason = f"its TTL is {rrset.ttl}, and {original_ttl(rrsig)} was signed"
-            elif rrsig[3] != labels or records.signer_name(rrsig).lower() != self._zone.apex:
-                reason = "its signature is for another name or of another zone"
-            elif not self._has_signed(rrsig, owner, rrtype, rrset):
-                reason = "its signature doesn't fit its data, or none of the zone's keys made it"
+                reason = f"its TTL is {rrset.ttl}, but it was signed with the TTL {original_ttl(rrsig)}"
+            elif (
+                rrsig[records.RRSIG_LABELS_OFFSET] != labels
+                or records.signer_name(rrsig).lower() != self._zone.apex
+            ):
+                reason = "its signature is for another name or another zone"
+            elif not self._is_valid_signature(rrsig, owner, rrtype, rrset):
+                reason = "its signature doesn't match its data, or wasn't made with a key of the zone"
             else:
-                good[algorithm] = expires_s
-        return good, reason
+                expiry_by_algorithm[algorithm] = expires_s
+        return expiry_by_algorithm, reason
 
-    def _has_signed(self, rrsig: bytes, owner: bytes, rrtype: int, rrset: RRset) -> bool:
-        end = 18 + len(records.signer_name(rrsig))
-        data = records.signed_data(rrsig[:18] + rrsig[18:end].lower(), owner, rrtype, rrset)
-        for verify in self._keys.get((rrsig[2], records.signing_tag(rrsig)), ()):
+    def _is_valid_signature(self, rrsig: bytes, owner: bytes, rrtype: int, rrset: RRset) -> bool:
+        signer = records.signer_name(rrsig)
+        fields = rrsig[: records.RRSIG_SIGNER_OFFSET] + signer.lower()
+        signature = rrsig[len(fields) :]
+        data = records.signed_data(fields, owner, rrtype, rrset)
+        key = (rrsig[records.RRSIG_ALGORITHM_OFFSET], records.signing_tag(rrsig))
+        for verify in self._keys.get(key, ()):
             with suppress(InvalidSignature, ValueError):
-                verify(rrsig[end:], data)
+                verify(signature, data)
                 return True
         return False
 
-    # --- the chain ----------------------------------------------------------------------------
+    # --- the NSEC and NSEC3 chains ------------------------------------------------------------
 
-    def _refused_hashing(self) -> Fault | None:
+    def _check_nsec3_parameters(self) -> Fault | None:
         nsec3param = self._zone.nsec3param
-        if nsec3param and (nsec3param[0] != _SHA1 or iterations_of(nsec3param) > DNSSEC_ITERATIONS):
-            reason = f"names are hashed by SHA-1, at most 1 + {DNSSEC_ITERATIONS} times (RFC 9276 §3)"
+        if not nsec3param:
+            return None
+        if (
+            nsec3param[NSEC3_HASH_ALGORITHM_OFFSET] != _NSEC3_SHA1
+            or iterations_of(nsec3param) > DNSSEC_ITERATIONS
+        ):
+            reason = (
+                f"NSEC3 must use SHA-1 with at most {DNSSEC_ITERATIONS} additional iterations (RFC 9276 §3)"
+            )
             return Fault(self._zone.apex, NSEC3PARAM, reason)
         return None
 
-    def _link(self, owner: bytes, types: set[int], following: bytes) -> Iterator[Fault]:
+    def _check_nsec(self, owner: bytes, types: set[int], following: bytes) -> Iterator[Fault]:
         nsec = self._zone.dnssec_node(owner).get(NSEC)
         if nsec is None:
             yield Fault(owner, NSEC, _MISSING)
             return
-        rdata, end = nsec.rdatas[0], len(next_name(nsec))
+        rdata = nsec.rdatas[0]
+        end = len(next_name(nsec))
         if len(nsec.rdatas) > 1 or rdata[:end].lower() != following:
             yield Fault(owner, NSEC, _WRONG_NEXT)
         elif rdata[end:] != nsec_rdata(b"", types):
-            yield Fault(owner, NSEC, "it has other types than its name")
+            yield Fault(owner, NSEC, _WRONG_TYPES)
 
-    def _hashed_names(
+    def _check_nsec3_with_ancestors(
         self, owner: bytes, previous: bytes, types: set[int], *, is_unsigned: bool
     ) -> Iterator[Fault]:
-        """Check the NSEC3 of a name, and of those above it that have no records."""
+        """Check the NSEC3 of a name, and of the empty non-terminals above it that haven't been checked
+        yet."""
         for offset in label_offsets(owner)[1 : -len(label_offsets(self._zone.apex))]:
             if relative_to(previous, owner[offset:]) is None:
-                yield from self._hashed_name(owner[offset:], set(), may_lack=True)
-        yield from self._hashed_name(owner, types, may_lack=is_unsigned)
+                yield from self._check_nsec3(owner[offset:], set(), may_opt_out=True)
+        yield from self._check_nsec3(owner, types, may_opt_out=is_unsigned)
         if not is_unsigned:
-            needed = [name for name in self._missing if relative_to(owner, name) is not None]
-            yield from (Fault(name, NSEC3, _MISSING) for name in needed)
-            self._missing.clear()
+            required = [name for name in self._opted_out if relative_to(owner, name) is not None]
+            yield from (Fault(name, NSEC3, _MISSING) for name in required)
+            self._opted_out.clear()
 
-    def _hashed_name(self, name: bytes, types: set[int], *, may_lack: bool) -> Iterator[Fault]:
-        (_, dnssec), is_own = self._zone.nsec3(hash_name(name, self._zone.nsec3param))
-        if NSEC3 not in dnssec:  # there is only its signature
+    def _check_nsec3(self, name: bytes, types: set[int], *, may_opt_out: bool) -> Iterator[Fault]:
+        (_, dnssec), is_match = self._zone.nsec3(hash_name(name, self._zone.nsec3param))
+        if NSEC3 not in dnssec:  # Only its signature is present.
             yield Fault(name, NSEC3, _MISSING)
             return
         nsec3 = dnssec[NSEC3].rdatas[0]
-        if is_own:
-            self._hashed += 1
-            if nsec3[_hash_end(nsec3) :] != nsec_rdata(b"", types):
-                yield Fault(name, NSEC3, "it has other types than its name")
-        elif may_lack and nsec3[1] & _OPT_OUT:  # RFC 5155 §6
-            self._missing.append(name)
+        if is_match:
+            self._nsec3_name_count += 1
+            _, type_bitmap = _split_nsec3(nsec3)
+            if type_bitmap != nsec_rdata(b"", types):
+                yield Fault(name, NSEC3, _WRONG_TYPES)
+        elif may_opt_out and nsec3[NSEC3_FLAGS_OFFSET] & _NSEC3_OPT_OUT:  # RFC 5155 §6
+            self._opted_out.append(name)
         else:
             yield Fault(name, NSEC3, _MISSING)
 
-    def _hashed_chain(self) -> Iterator[Fault | None]:
-        """Check that each NSEC3 leads to the next one, and that none is of another chain."""
-        nsec3param, count, first, wanted = self._zone.nsec3param, 0, b"", b""
+    def _check_nsec3_chain(self) -> Iterator[Fault | None]:
+        """Check that the NSEC3 records form one closed chain with the parameters in NSEC3PARAM."""
+        nsec3param = self._zone.nsec3param
+        # The flags are left out, because they may differ between NSEC3 and NSEC3PARAM.
+        expected_parameters = (nsec3param[:NSEC3_FLAGS_OFFSET], nsec3param[NSEC3_ITERATIONS_OFFSET:])
+        count = 0
+        first_label = b""
+        expected_label = b""
         for owner, dnssec in self._zone.walk_nsec3():
             count += 1
-            yield from self._signatures(owner, {}, dnssec, at_cut=False)
+            yield from self._check_signatures(owner, {}, dnssec, at_cut=False)
             if NSEC3 not in dnssec:
                 continue
-            label, nsec3 = owner[1 : 1 + owner[0]], dnssec[NSEC3].rdatas[0]
-            hashing = nsec3[:1], nsec3[2 : 5 + nsec3[4]]  # without the flags
-            if len(dnssec[NSEC3].rdatas) > 1 or hashing != (nsec3param[:1], nsec3param[2:]):
-                yield Fault(owner, NSEC3, "it isn't of the chain that the zone's NSEC3PARAM is about")
-            elif wanted and wanted != label:
+            label = owner[1 : 1 + owner[0]]
+            nsec3 = dnssec[NSEC3].rdatas[0]
+            parameters = (nsec3[:NSEC3_FLAGS_OFFSET], nsec3[NSEC3_ITERATIONS_OFFSET : _salt_end(nsec3)])
+            if len(dnssec[NSEC3].rdatas) > 1 or parameters != expected_parameters:
+                yield Fault(owner, NSEC3, "its parameters don't match the zone's NSEC3PARAM")
+            elif expected_label and expected_label != label:
                 yield Fault(owner, NSEC3, _WRONG_NEXT)
-            end = _hash_end(nsec3)
-            wanted = base64.b32hexencode(nsec3[end - nsec3[5 + nsec3[4]] : end]).lower()
-            first = first or label
+            next_hash, _ = _split_nsec3(nsec3)
+            expected_label = base64.b32hexencode(next_hash).lower()
+            first_label = first_label or label
             yield None
-        if wanted != first:
+        if expected_label != first_label:
             yield Fault(self._zone.apex, NSEC3, _WRONG_NEXT)
-        if count > self._hashed:
-            yield Fault(self._zone.apex, NSEC3, f"{count - self._hashed} are of names that don't exist")
+        if count > self._nsec3_name_count:
+            yield Fault(
+                self._zone.apex,
+                NSEC3,
+                f"{count - self._nsec3_name_count} records are for names that don't exist",
+            )
 
 
-def _hash_end(nsec3: bytes) -> int:
-    """The offset of the types."""
-    return 6 + nsec3[4] + nsec3[5 + nsec3[4]]
+def _rrsigs(dnssec: Node) -> tuple[bytes, ...]:
+    return dnssec[RRSIG].rdatas if RRSIG in dnssec else ()
+
+
+def _salt_end(nsec3: bytes) -> int:
+    return NSEC3_SALT_OFFSET + nsec3[NSEC3_SALT_LENGTH_OFFSET]
+
+
+def _split_nsec3(nsec3: bytes) -> tuple[bytes, bytes]:
+    """Return the next hashed owner name and the type bitmap of an NSEC3 record (RFC 5155 §3.2)."""
+    length_offset = _salt_end(nsec3)
+    hash_start = length_offset + 1
+    hash_end = hash_start + nsec3[length_offset]
+    return nsec3[hash_start:hash_end], nsec3[hash_end:]

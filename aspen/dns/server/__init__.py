@@ -1,1 +1,1 @@
-"""DNS listeners: UDP workers, TCP and TLS streams, and what they share."""
+"""The DNS servers: UDP worker processes, the TCP and TLS server, and the code that they share."""

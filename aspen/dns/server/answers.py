@@ -1,7 +1,7 @@
-"""Answers to messages over TCP, TLS, QUIC and HTTPS.
+"""Answering logic shared by the connection-based transports: TCP, TLS, QUIC and HTTPS.
 
-Most are answered from the replica at once. `defer` answers the others: transfers, updates, and queries that
-must wait for a read barrier or a lookup.
+Most queries are answered immediately from the replica. Transfers, updates, and queries that must wait for a
+read barrier or a DHT lookup go to an asynchronous `defer` handler.
 """
 
 from __future__ import annotations
@@ -28,73 +28,78 @@ log = structlog.get_logger("aspen.dns.answers")
 
 Send = Callable[[bytes], Awaitable[None]]
 Defer = Callable[[bytes, Any, Send], Awaitable[None]]
-"""Answers a client's message with one or more messages. If it raises, the connection is closed."""
+"""A handler that answers a client's message with one or more messages. If it raises, the connection is
+closed."""
 
 
 class Padding(Enum):
-    """Which answers are padded (RFC 7830 §4, RFC 8467)."""
+    """The policy for padding replies (RFC 7830 §4, RFC 8467)."""
 
     NONE = 0
-    """Not encrypted: padding would hide nothing."""
+    """Never pad. On an unencrypted transport, padding hides nothing."""
     ASKED = 1
-    """For clients that pad their queries."""
+    """Pad the reply if the query was padded."""
     EDNS = 2
-    """For all clients with EDNS (RFC 9250 §5.4)."""
+    """Pad every reply to an EDNS query (RFC 9250 §5.4)."""
 
 
 class MessageAnswers:
-    """Answers messages from `view`, to which another view can be assigned."""
+    """Answers queries from `view`, with cookies, padding and metrics. `view` may be replaced at any time."""
 
     def __init__(self, view: View, padding: Padding = Padding.NONE, *, defer: Defer | None = None) -> None:
-        """`defer` answers messages that can't be answered at once (`needs_time`, `must_wait`)."""
+        """`defer` handles messages that can't be answered immediately (see `needs_time` and `must_wait`)."""
         self.view = view
         self.padding = padding
         self.defer = defer
         self.cookies: Callable[[], CookieMaker | None] = lambda: None
-        """Makes the cluster's DNS cookies; None if cookies are off."""
+        """Returns the cluster's current cookie maker, or None if DNS cookies are disabled."""
         self.must_wait = False
-        """Whether the last query must wait: for the read barrier that its zone requires, or for the lookup of
-        a key."""
+        """True if the last query must be deferred, because it needs a read barrier or a DHT lookup."""
         self.tally = ResponseTally()
-        """Response times. An answer of several messages counts once, when the first is ready."""
+        """Response times. A response with several messages is counted once, when its first message is
+        ready."""
         self.slow = SlowLog()
-        """For answers over connections. UDP workers send too many to time each."""
+        """Logs slow answers. UDP workers have no equivalent, because timing each of their answers costs too
+        much."""
         self.on_answer: Callable[[bytes, bytes], None] | None = None
-        """Called with the client's packed address and the answer."""
+        """A callback that receives the client's packed address and each reply."""
         self._failure_logged_at = -float("inf")
 
     def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN) -> bytes | None:
-        """The reply; None for what must not be answered, unless `must_wait`. `client` is a packed
-        address."""
-        began_ns = time.perf_counter_ns()
+        """Return the reply to a query from `client`, a packed IP address.
+
+        Return None if the message must be ignored or deferred. `must_wait` distinguishes the two cases.
+        """
+        started_ns = time.perf_counter_ns()
         reply = self._answer(query_untrusted, client)
         if reply is None:
             return None
         reply = self.pad(query_untrusted, reply)
-        self._note(reply, began_ns)
+        self._record_latency(reply, started_ns)
         if self.on_answer is not None:
             self.on_answer(client, reply)
         return reply
 
-    def _note(self, reply: bytes, began_ns: int) -> None:
-        elapsed_ns = time.perf_counter_ns() - began_ns
+    def _record_latency(self, reply: bytes, started_ns: int) -> None:
+        elapsed_ns = time.perf_counter_ns() - started_ns
         rcode = self.tally.note(reply, elapsed_ns)
         self.slow.note("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
 
     def _answer(self, query_untrusted: bytes, client: bytes) -> bytes | None:
-        """The reply without padding; None as `answer`."""
+        """Like `answer`, but without padding and metrics."""
         self.must_wait = False
-        maker, cookie = self.cookies(), None
+        maker = self.cookies()
+        cookie = None
         reply: bytes | None
         try:
             if maker is not None and client != UNKNOWN:
                 cookie = take_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
             if cookie is None:
-                reply = self._message(query_untrusted, client)
+                reply = self._run_pipeline(query_untrusted, client)
             elif cookie.reply is not None:
                 reply = cookie.reply
-            elif (reply := self._message(cookie.plain, client)) is not None:
-                reply = add_cookie(reply, cookie.octets, DNS_TCP_MESSAGE_BYTES)
+            elif (reply := self._run_pipeline(cookie.stripped_query, client)) is not None:
+                reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
         except DnsWireError as error:
             reply = error_reply(query_untrusted, error.rcode)
         except UnknownKey:
@@ -103,7 +108,7 @@ class MessageAnswers:
                 return None
             reply = servfail(query_untrusted)
         except Exception as error:
-            # Not the query's fault (`answer` is total): the replica can't be read just now.
+            # No query can make the pipeline raise, so the replica must be unreadable at the moment.
             now = asyncio.get_running_loop().time()
             if now - self._failure_logged_at >= DNS_FAILURE_LOG_MS / 1_000:
                 self._failure_logged_at = now
@@ -111,18 +116,18 @@ class MessageAnswers:
             reply = servfail(query_untrusted)
         return reply
 
-    def _message(self, query_untrusted: bytes, client: bytes) -> bytes | None:
-        """The reply without cookie and padding; None for what must not be answered, or waits."""
-        conditional = answer(query_untrusted, self.view, DnsTransport.TCP, client)
-        if conditional is None:
+    def _run_pipeline(self, query_untrusted: bytes, client: bytes) -> bytes | None:
+        """Like `_answer`, but for a query whose cookie has been removed."""
+        result = answer(query_untrusted, self.view, DnsTransport.TCP, client)
+        if result is None:
             return None
-        if conditional.consistency != "stale" and self.defer is not None:
+        if result.consistency != "stale" and self.defer is not None:
             self.must_wait = True
             return None
-        return conditional.message
+        return result.message
 
     async def answer_in_time(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
-        """As `answer`, with the barrier waited for. `peer` is the client as the socket spells it."""
+        """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
         reply = self.answer(query_untrusted, client)
         if reply is not None or not self.must_wait or self.defer is None:
             return reply
@@ -135,21 +140,21 @@ class MessageAnswers:
         return None if reply is None else self.pad(query_untrusted, reply)
 
     def noting(self, send: Send) -> Send:
-        """`send` for one deferred answer that begins now: its first message is counted."""
-        began_ns = time.perf_counter_ns()
-        is_noted = False
+        """Wrap `send` to record the time from now until the first message of a deferred response."""
+        started_ns = time.perf_counter_ns()
+        is_recorded = False
 
-        async def note_and_send(message: bytes) -> None:
-            nonlocal is_noted
-            if not is_noted:
-                is_noted = True
-                self._note(message, began_ns)
+        async def record_and_send(message: bytes) -> None:
+            nonlocal is_recorded
+            if not is_recorded:
+                is_recorded = True
+                self._record_latency(message, started_ns)
             await send(message)
 
-        return note_and_send
+        return record_and_send
 
     def pad(self, query_untrusted: bytes, reply: bytes) -> bytes:
-        """The reply, padded if that is due."""
+        """Pad the reply if the padding policy requires it."""
         if self.padding is not Padding.NONE:
             codes = option_codes(query_untrusted)
             if codes is not None and (self.padding is Padding.EDNS or PADDING in codes):

@@ -1,8 +1,8 @@
-"""The secret of DNS cookies that all members share: read from the settings, rolled by the leader.
+"""Reads and rotates the DNS cookie secret, which all members share through the replicated settings.
 
-RFC 7873 §7.1 wants a secret used for no more than 26 hours; ours rolls every 24. `CookieSecrets` holds
-the next and the previous one beside it, so a member that is a whole roll behind still agrees with
-the others on every cookie that is alive.
+RFC 7873 §7.1 limits the use of a secret to 26 hours, and the leader rotates ours every 24. `CookieSecrets`
+also holds the next and the previous secret, so a member that lags by one rotation still accepts all valid
+cookies.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SETTING: Final = "dns/cookie-secret"
 
 
 def read_cookie_maker(settings: LmdbSettings) -> CookieMaker | None:
-    """The cluster's cookies; None while there is no secret yet, or none of a form known here."""
+    """Return a cookie maker for the stored secrets, or None if they are missing or can't be decoded."""
     value = settings.get(SETTING)
     if value is None:
         return None
@@ -40,13 +40,13 @@ def read_cookie_maker(settings: LmdbSettings) -> CookieMaker | None:
 
 
 def cluster_cookies(stored: LmdbSettings, generation: Callable[[], int]) -> Callable[[], CookieMaker | None]:
-    """The cookies as of now, for the node process: read again when `generation` has moved."""
+    """Return a function that gives the current cookie maker, reloading it whenever `generation()` changes."""
     read = lru_cache(1)(lambda _generation: read_cookie_maker(stored))
     return lambda: read(generation())
 
 
 class CookieSecretDuty:
-    """Makes the first secret, and rolls it (`aspen.cluster.duties.Duty`)."""
+    """The periodic leader task that creates and rotates the secret (see `aspen.cluster.duties.Duty`)."""
 
     name = "dns_cookie_secret"
     interval_ms = DNS_COOKIE_CHECK_MS
@@ -56,13 +56,13 @@ class CookieSecretDuty:
         self._settings = settings
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        """One turn. Raises `ProposalError`."""
+        """Propose new secrets if there are none or a rotation is due. Raises `ProposalError`."""
         maker = read_cookie_maker(self._settings)
         fresh = secrets.token_bytes(SECRET_BYTES)
         if maker is None:
             value = CookieSecrets(secrets.token_bytes(SECRET_BYTES), fresh, rolled_at_ms=now_ms)
         elif abs(now_ms - maker.secrets.rolled_at_ms) >= DNS_COOKIE_SECRET_MS:
-            value = maker.secrets.rolled(fresh, now_ms)
+            value = maker.secrets.rotate(fresh, now_ms)
         else:
             return False
         await self._proposer.propose(SettingPut(SETTING, msgspec.msgpack.encode(value)))

@@ -1,9 +1,16 @@
-"""Receives and sends many datagrams with one system call (recvmmsg(2), sendmmsg(2)).
+"""Batched UDP I/O with recvmmsg(2) and sendmmsg(2).
 
-The kernel writes queries and their clients' addresses into memory that is allocated once. A reply overwrites
-its query after the id, and is sent with the same headers. So it goes to the client, from the address that the
-client has used; a socket on a wildcard address receives this address with each datagram (IP_PKTINFO; RFC 3542
-§6.1 for IPv6).
+Python's `socket` module has neither call, so this module invokes them through ctypes. All buffers are
+allocated once, in one memory area that consists of five arrays with one element per datagram::
+
+    payload slots | client addresses | control messages | struct mmsghdr | struct iovec
+
+The kernel writes each query into a slot and fills in the client's address. The server writes the reply over
+the query, keeping the ID, and sends it with the same `mmsghdr`, so no addresses have to be parsed or copied.
+
+A reply must come from the address that the query was sent to. On a socket bound to a wildcard address, the
+kernel reports that address in a control message (IP_PKTINFO, or RFC 3542 §6.1 for IPv6), and passing the
+control message back selects it as the source address.
 """
 
 from __future__ import annotations
@@ -23,20 +30,38 @@ from aspen.dns.wire.networks import unmapped
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_EDNS_BYTES
 
 SLOT_BYTES: Final = 4_160
-"""Size of a slot: larger than the largest query, so that longer datagrams are recognized."""
+"""The size of a payload slot. It exceeds the largest valid query, so oversized datagrams can be detected."""
 assert max(DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES) < SLOT_BYTES
 
-# As C lays them out: `struct mmsghdr` (name and its size, vectors and their number, control data and its
-# size, flags, size of the datagram) and `struct iovec`.
-_MESSAGE: Final = "@PIPNPNi0P"
-_HEADER: Final = struct.Struct(_MESSAGE + "I0P")
-_VECTOR: Final = struct.Struct("@PN")
-_NAME_BYTES: Final = 28  # sockaddr_in6, the larger of the two
-_CONTROL_BYTES: Final = socket.CMSG_SPACE(20)  # in6_pktinfo
-_INFO_AT: Final = socket.CMSG_LEN(0)
-_ANY_INTERFACE: Final = bytes(4)
+# struct msghdr: name, name length, iovecs, iovec count, control data, control length, flags.
+_MSGHDR_FORMAT: Final = "@PIPNPNi0P"
+# struct mmsghdr: a msghdr followed by the length of the datagram.
+_MMSGHDR: Final = struct.Struct(_MSGHDR_FORMAT + "I0P")
+# struct iovec: base address, length.
+_IOVEC: Final = struct.Struct("@PN")
+_UINT_BYTES: Final = 4
+
+# Field offsets in sockaddr_in and sockaddr_in6. Address buffers are sized for the latter, which is larger.
+_SOCKADDR_BYTES: Final = 28
+_PORT_START: Final = 2
+_PORT_END: Final = 4
+_V4_ADDRESS_START: Final = 4
+_V4_ADDRESS_END: Final = 8
+_V6_FLOW_START: Final = 4
+_V6_ADDRESS_START: Final = 8
+_V6_ADDRESS_END: Final = 24
+
+# in_pktinfo is (interface, local address, destination address). in6_pktinfo is (address, interface).
+_V4_PKTINFO_BYTES: Final = 12
+_V6_PKTINFO_BYTES: Final = 20
+_V6_INTERFACE_START: Final = 16
+_INTERFACE_BYTES: Final = 4
+_ANY_INTERFACE: Final = bytes(_INTERFACE_BYTES)
+_CONTROL_BYTES: Final = socket.CMSG_SPACE(_V6_PKTINFO_BYTES)
+_PKTINFO_OFFSET: Final = socket.CMSG_LEN(0)
+
 _MSG_WAITFORONE: Final = 0x10000
-_CLOSED: Final = frozenset({errno.EBADF, errno.ENOTSOCK})
+_CLOSED_ERRNOS: Final = frozenset({errno.EBADF, errno.ENOTSOCK})
 
 _libc: Final[Any] = ctypes.CDLL(None, use_errno=True)
 _recvmmsg: Final[Any] = _libc.recvmmsg
@@ -46,103 +71,130 @@ _sendmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int
 
 
 class Datagrams:
-    """Up to `DNS_UDP_BATCH` datagrams of a socket, each in a slot of `area`."""
+    """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams. Each datagram occupies one slot of
+    `area`."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._descriptor = sock.fileno()
         self._is_v6 = sock.family == socket.AF_INET6
         self._is_wildcard = is_wildcard(sock)
         count = DNS_UDP_BATCH
-        self._names_at = count * SLOT_BYTES
-        self._controls_at = self._names_at + count * _NAME_BYTES
-        headers_at = self._controls_at + count * _CONTROL_BYTES
-        vectors_at = headers_at + count * _HEADER.size
-        end = vectors_at + count * _VECTOR.size
-        self.area = area = mmap.mmap(-1, end)
-        self._base = base = ctypes.addressof(ctypes.c_char.from_buffer(area))
-        self._headers = base + headers_at
+        self._addresses_offset = count * SLOT_BYTES
+        self._controls_offset = self._addresses_offset + count * _SOCKADDR_BYTES
+        headers_offset = self._controls_offset + count * _CONTROL_BYTES
+        iovecs_offset = headers_offset + count * _MMSGHDR.size
+        end = iovecs_offset + count * _IOVEC.size
+        area = mmap.mmap(-1, end)
+        self.area = area
+        base = ctypes.addressof(ctypes.c_char.from_buffer(area))
+        self._headers = base + headers_offset
         for slot in range(count):
-            vector = vectors_at + slot * _VECTOR.size
-            _VECTOR.pack_into(area, vector, base + slot * SLOT_BYTES, SLOT_BYTES)
-            name, control = base + self._names_at + slot * _NAME_BYTES, 0
+            iovec = iovecs_offset + slot * _IOVEC.size
+            _IOVEC.pack_into(area, iovec, base + slot * SLOT_BYTES, SLOT_BYTES)
+            address = base + self._addresses_offset + slot * _SOCKADDR_BYTES
+            control = 0
+            control_bytes = 0
             if self._is_wildcard:
-                control = base + self._controls_at + slot * _CONTROL_BYTES
-            _HEADER.pack_into(
-                area,
-                headers_at + slot * _HEADER.size,
-                *(name, _NAME_BYTES, base + vector, 1, control, _CONTROL_BYTES if control else 0, 0, 0),
-            )
+                control = base + self._controls_offset + slot * _CONTROL_BYTES
+                control_bytes = _CONTROL_BYTES
+            header = (address, _SOCKADDR_BYTES, base + iovec, 1, control, control_bytes, 0, 0)
+            _MMSGHDR.pack_into(area, headers_offset + slot * _MMSGHDR.size, *header)
+
+        # Receiving and sending modify the headers and iovecs, so each batch restores them from a copy.
         view = memoryview(area)
-        # Both calls change them; each batch begins with them as they are now.
-        self._in_use, self._fresh = view[headers_at:end], area[headers_at:end]
-        sizes = view[headers_at:vectors_at].cast("I")
-        self._sizes = sizes[struct.calcsize(_MESSAGE) // 4 :: _HEADER.size // 4]
-        self.reply_sizes = view[vectors_at:end].cast("L")[1::2]
-        """To be set for each reply, the id included."""
+        self._live_headers = view[headers_offset:end]
+        self._initial_headers = area[headers_offset:end]
+
+        # Strided views that select one field from every struct: mmsghdr.msg_len and iovec.iov_len.
+        header_words = view[headers_offset:iovecs_offset].cast("I")
+        msg_len_index = struct.calcsize(_MSGHDR_FORMAT) // _UINT_BYTES
+        self._sizes = header_words[msg_len_index :: _MMSGHDR.size // _UINT_BYTES]
+        self.reply_sizes = view[iovecs_offset:end].cast("L")[1::2]
+        """The length of the reply in each slot, including the ID. The caller must set it before `send`."""
 
     def receive(self) -> list[int]:
-        """Wait for a datagram, and take up those that came with it: their sizes, by slot. There are none if
-        the socket's time-out passed, or a signal came. Raises `OSError` if the socket is closed."""
-        self._in_use[:] = self._fresh
+        """Block until a datagram arrives, receive a batch, and return the size of the datagram in each slot.
+
+        The list is empty after a socket timeout or a signal. Raises `OSError` if the socket is closed.
+        """
+        self._live_headers[:] = self._initial_headers
         count: int = _recvmmsg(self._descriptor, self._headers, DNS_UDP_BATCH, _MSG_WAITFORONE, None)
         if count < 0:
-            if ctypes.get_errno() in _CLOSED:
+            if ctypes.get_errno() in _CLOSED_ERRNOS:
                 raise _last_error()
             return []
         if self._is_wildcard:
             for slot in range(count):
-                self._forget_interface(slot)
+                self._clear_interface(slot)
         sizes: list[int] = self._sizes[:count].tolist()
         return sizes
 
     def send(self, first: int, end: int) -> int:
-        """Send the replies of some slots; how many the kernel refused. Raises `OSError` if the socket is
-        closed."""
-        refused = 0
+        """Send the replies in slots `first` to `end - 1`, and return how many the kernel rejected.
+
+        Raises `OSError` if the socket is closed.
+        """
+        rejected = 0
         while first < end:
-            sent: int = _sendmmsg(self._descriptor, self._headers + first * _HEADER.size, end - first, 0)
+            sent: int = _sendmmsg(self._descriptor, self._headers + first * _MMSGHDR.size, end - first, 0)
             if sent < 0:
                 code = ctypes.get_errno()
-                if code in _CLOSED:
+                if code in _CLOSED_ERRNOS:
                     raise _last_error()
-                sent = int(code != errno.EINTR)
-                refused += sent
-            first += sent
-        return refused
+                if code != errno.EINTR:
+                    # Skip the datagram that failed and continue with the next one.
+                    rejected += 1
+                    first += 1
+            else:
+                first += sent
+        return rejected
 
     def client(self, slot: int) -> bytes:
-        """The octets of a client's address: four for IPv4, also when mapped into IPv6."""
-        at = self._names_at + slot * _NAME_BYTES
-        return unmapped(self.area[at + 8 : at + 24]) if self._is_v6 else self.area[at + 4 : at + 8]
+        """Return the packed address of a slot's client. IPv4-mapped addresses are returned as four bytes."""
+        offset = self._addresses_offset + slot * _SOCKADDR_BYTES
+        if self._is_v6:
+            return unmapped(self.area[offset + _V6_ADDRESS_START : offset + _V6_ADDRESS_END])
+        return self.area[offset + _V4_ADDRESS_START : offset + _V4_ADDRESS_END]
 
     def forwarded(self, slot: int, size: int) -> Forwarded:
-        """A datagram that somebody else is to answer."""
-        at = self._names_at + slot * _NAME_BYTES
-        name = self.area[at : at + _NAME_BYTES]
-        port = int.from_bytes(name[2:4], "big")
+        """Copy a query and its addresses out of a slot, so that the node process can answer it."""
+        offset = self._addresses_offset + slot * _SOCKADDR_BYTES
+        sockaddr = self.area[offset : offset + _SOCKADDR_BYTES]
+        port = int.from_bytes(sockaddr[_PORT_START:_PORT_END], "big")
         client: tuple[Any, ...]
         if self._is_v6:
-            flow, scope = int.from_bytes(name[4:8], "big"), int.from_bytes(name[24:28], sys.byteorder)
-            client = socket.inet_ntop(socket.AF_INET6, name[8:24]), port, flow, scope
+            host = socket.inet_ntop(socket.AF_INET6, sockaddr[_V6_ADDRESS_START:_V6_ADDRESS_END])
+            flow_info = int.from_bytes(sockaddr[_V6_FLOW_START:_V6_ADDRESS_START], "big")
+            scope_id = int.from_bytes(sockaddr[_V6_ADDRESS_END:], sys.byteorder)
+            client = (host, port, flow_info, scope_id)
         else:
-            client = socket.inet_ntop(socket.AF_INET, name[4:8]), port
+            host = socket.inet_ntop(socket.AF_INET, sockaddr[_V4_ADDRESS_START:_V4_ADDRESS_END])
+            client = (host, port)
         source: Ancillary = []
         if self._is_wildcard:
-            info = self._controls_at + slot * _CONTROL_BYTES + _INFO_AT
+            info = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
             if self._is_v6:
-                source = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, self.area[info : info + 20])]
+                source = [
+                    (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, self.area[info : info + _V6_PKTINFO_BYTES])
+                ]
             else:
-                source = [(socket.IPPROTO_IP, IP_PKTINFO, self.area[info : info + 12])]
+                source = [(socket.IPPROTO_IP, IP_PKTINFO, self.area[info : info + _V4_PKTINFO_BYTES])]
         return Forwarded(self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size], client, source)
 
-    def _forget_interface(self, slot: int) -> None:
-        """Leave the way back to the routing table, unless the address that was asked means nothing without
-        its interface: a link-local one."""
-        area, info = self.area, self._controls_at + slot * _CONTROL_BYTES + _INFO_AT
+    def _clear_interface(self, slot: int) -> None:
+        """Clear the interface in a slot's control message, so that the routing table chooses it for the
+        reply.
+
+        An IPv6 link-local address is meaningless without its interface, so in that case it is kept.
+        """
+        area = self.area
+        info = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
         if not self._is_v6:
-            area[info : info + 4] = _ANY_INTERFACE  # in_pktinfo: interface, local address, destination
-        elif area[info] != 0xFE or area[info + 1] & 0xC0 != 0x80:
-            area[info + 16 : info + 20] = _ANY_INTERFACE  # in6_pktinfo: address, interface
+            area[info : info + _INTERFACE_BYTES] = _ANY_INTERFACE
+            return
+        is_link_local = area[info] == 0xFE and area[info + 1] & 0xC0 == 0x80  # fe80::/10
+        if not is_link_local:
+            area[info + _V6_INTERFACE_START : info + _V6_PKTINFO_BYTES] = _ANY_INTERFACE
 
 
 def _last_error() -> OSError:

@@ -1,8 +1,7 @@
-"""Answers queries that a UDP worker has passed on because it doesn't know the key: looks up the key in the
-DHT first.
+"""Answers queries for public keys that must first be looked up in the DHT.
 
-This runs in the node process. Answers are made as in a worker, DNS cookies included, and marked if their data
-comes from the DHT. Queries that need more than that (updates, for instance) are passed to `otherwise`.
+This code runs in the node process, because UDP workers can't wait for a lookup. It answers in the same way as
+a worker, including DNS cookies, and adds an Extended DNS Error if the data came from the DHT.
 """
 
 from __future__ import annotations
@@ -22,44 +21,46 @@ from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_err
 from aspen.dns.wire.networks import packed_address, unmapped
 from aspen.limits import DNS_TCP_MESSAGE_BYTES
 
-_FOREIGN: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
+_EDE_FROM_DHT: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
 
 
 def waiting_stream(stream: Defer) -> Defer:
-    """Wrap a function that answers messages of connections, so that it waits for the lookup of unknown
-    keys."""
+    """Wrap the deferred handler of a stream transport so that it waits for DHT lookups of unknown keys."""
 
-    async def waiting(message_untrusted: bytes, client: Any, send: Send) -> None:
+    async def handler(message_untrusted: bytes, client: Any, send: Send) -> None:
         async def send_marked(reply: bytes) -> None:
-            await send(marked(reply, DNS_TCP_MESSAGE_BYTES) if is_foreign() else reply)
+            await send(_mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if is_foreign() else reply)
 
-        # An unknown key shows before anything is sent.
+        # Retrying is safe, because `UnknownKey` is raised before anything is sent.
         await answering(lambda: stream(message_untrusted, client, send_marked), client)
 
-    return waiting
+    return handler
 
 
-def marked(reply: bytes, limit: int) -> bytes:
-    """The reply with an extended error that says that the data is from the DHT (RFC 8914 §4.1), if the reply
-    has an OPT record and there is room."""
-    return reply if len(reply) + len(_FOREIGN) > limit else add_option(reply, _FOREIGN)
+def _mark_as_from_dht(reply: bytes, limit: int) -> bytes:
+    """Add an Extended DNS Error (RFC 8914 §4.1) stating that the data came from the DHT.
+
+    The reply is returned unchanged if it has no OPT record or would exceed `limit`.
+    """
+    return reply if len(reply) + len(_EDE_FROM_DHT) > limit else add_option(reply, _EDE_FROM_DHT)
 
 
 class WaitingAnswers:
-    """Answers the datagrams from the workers. Its `datagram` is a `forward.Answer`."""
+    """Answers datagrams forwarded by UDP workers. The `datagram` method is a `forward.Answer`."""
 
     def __init__(
         self, view: View, settings: DnsSettings, cookies: Callable[[], CookieMaker | None], otherwise: Answer
     ) -> None:
-        """`view` is over `FallbackRecords`."""
+        """`view` must read from `FallbackRecords`. `otherwise` handles all other requests, such as
+        updates."""
         self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
         self._cookies = cookies
         self._otherwise = otherwise
 
     async def datagram(self, query_untrusted: bytes, client: Any) -> bytes | None:
-        """The reply; None if the datagram must not be answered."""
+        """Return the reply to a datagram, or None if it must be ignored."""
 
-        async def once() -> bytes | None:
+        async def attempt() -> bytes | None:
             answers = self.answers
             if not needs_node(query_untrusted):
                 answers.use_cookies(self._cookies())
@@ -67,10 +68,12 @@ class WaitingAnswers:
                 if reply is not None:
                     reply = query_untrusted[:ID_BYTES] + reply
                     if is_foreign():
-                        return marked(reply, size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP))
+                        return _mark_as_from_dht(
+                            reply, size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP)
+                        )
                     return reply
                 if not answers.must_pass_on:
                     return None
             return await self._otherwise(query_untrusted, client)
 
-        return await answering(once, client)
+        return await answering(attempt, client)

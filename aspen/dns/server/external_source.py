@@ -1,11 +1,12 @@
-"""Looks up keys in an external source, the DHT, if they aren't in the replica.
+"""Falls back to an external source, the DHT, for public keys that aren't in the replica.
 
-A DNS answer is made synchronously, but a lookup takes time. So the records raise `UnknownKey` for a key that
-wasn't looked up yet. `answering`, in the node process, catches it, waits for the lookup, and makes the answer
-again from the start. If there is no result by then, the answer is SERVFAIL: the key may have a packet. A UDP
-worker can't wait and passes the query to the node process (`forward`).
+The answer pipeline is synchronous, but a DHT lookup takes time. The packet source therefore raises
+`UnknownKey` for a key that hasn't been looked up yet. In the node process, `answering` catches the exception,
+waits for the lookup, and runs the pipeline again. A UDP worker can't wait, so it forwards the query instead
+(see `forward`).
 
-This module never writes what it has found to the replica.
+If the lookup fails or times out, the answer is SERVFAIL rather than NXDOMAIN, because the key may have a
+packet. This module never writes lookup results to the replica.
 """
 
 from __future__ import annotations
@@ -24,118 +25,125 @@ from aspen.limits import DNS_CNAME_CHAIN, DNS_ELSEWHERE_MS
 
 T = TypeVar("T")
 
-_TRIES: Final = DNS_CNAME_CHAIN + 2
-"""Each alias of a chain may lead to another key."""
+_MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2
+"""Every alias in a CNAME chain can lead to another unknown key."""
 
 
 class UnknownKey(Exception):
-    """A key isn't in the replica and wasn't looked up recently."""
+    """A public key isn't in the replica and hasn't been looked up recently."""
 
-    def __init__(self, public_key: bytes, elsewhere: ExternalSource | None = None) -> None:
-        """`elsewhere` is the source to ask; None in a UDP worker, which can't wait for it."""
+    def __init__(self, public_key: bytes, source: ExternalSource | None = None) -> None:
+        """`source` is where to look the key up. It is None in a UDP worker, which can't wait for lookups."""
         super().__init__(public_key.hex())
         self.public_key = public_key
-        self.elsewhere = elsewhere
+        self.source = source
 
 
 class ExternalSource(Protocol):
     """Looks up keys that aren't in the replica."""
 
     def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Whether there is a recent result, and the prepared answers if a packet was found."""
+        """Return whether a recent lookup result is cached, and the answer block if it found a packet."""
         ...
 
     def served(self, public_key: bytes) -> None:
-        """Answers from the replica were sent. The source may look for a more recent packet in the
-        background."""
+        """Report that a key was answered from the replica. The source may then check for a newer packet."""
         ...
 
     async def look_up(self, public_key: bytes, client: str) -> None:
-        """Look up a key for a client (`peer_of`). Then it is `known`, unless the source can't be reached, or
-        the client has too many lookups. Never raises."""
+        """Look up a key on behalf of a client, as identified by `peer_of`. This method never raises.
+
+        Afterwards `known` has a result, unless the source was unreachable or the client was rate limited.
+        """
         ...
 
 
 @dataclass(slots=True)
 class RaisingRecords:
-    """The records of a UDP worker. Raises `UnknownKey` for keys that aren't in the replica, and for stored
-    ones that are due for a check: the node process then answers from the replica and looks for a more recent
-    packet."""
+    """The packet source of a UDP worker. It raises `UnknownKey` to have the query forwarded.
+
+    That happens for keys that aren't in the replica, and for stored packets that are due for a refresh. In
+    the second case, the node process answers from the replica and checks for a newer packet in the
+    background.
+    """
 
     _records: PacketSource
     _is_due: Callable[[bytes], bool]
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
-        answers = self._records.packet_answers(public_key)
-        if answers is None or self._is_due(public_key):
+        block = self._records.packet_answers(public_key)
+        if block is None or self._is_due(public_key):
             raise UnknownKey(public_key)
-        return answers
+        return block
 
 
 @dataclass(slots=True)
 class FallbackRecords:
-    """The records of the node process: the replica, then the results of the external source."""
+    """The packet source of the node process. It reads the replica first, then the external source's cache."""
 
     _records: PacketSource
-    _elsewhere: ExternalSource
+    _source: ExternalSource
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
-        """Raises `UnknownKey` if the key must be looked up first, `NetworkError` if that has failed."""
-        answers = self._records.packet_answers(public_key)
-        if answers is not None:
-            self._elsewhere.served(public_key)
-            return answers
-        known, answers = self._elsewhere.known(public_key)
-        waiting = _waiting.get()
-        if waiting is None:
-            # Only `answering` can wait, and only there is an answer marked as external.
-            if not known or answers is not None:
-                raise UnknownKey(public_key, self._elsewhere)
+        """Raises `UnknownKey` if the key must be looked up first, and `NetworkError` if the lookup failed."""
+        block = self._records.packet_answers(public_key)
+        if block is not None:
+            self._source.served(public_key)
+            return block
+        known, block = self._source.known(public_key)
+        state = _lookup_state.get()
+        if state is None:
+            # Outside `answering`, we can neither wait for a lookup nor mark the answer as external.
+            if not known or block is not None:
+                raise UnknownKey(public_key, self._source)
             return None
         if not known:
-            if public_key in waiting.given_up:
+            if public_key in state.attempted_keys:
                 raise NetworkError("network_unreachable", "the key couldn't be looked up")
-            raise UnknownKey(public_key, self._elsewhere)
-        waiting.foreign |= answers is not None
-        return answers
+            raise UnknownKey(public_key, self._source)
+        if block is not None:
+            state.used_external_data = True
+        return block
 
 
-class _Waiting:
-    """The state of one call of `answering`."""
+class _LookupState:
+    """The state of one `answering` call."""
 
     def __init__(self) -> None:
-        self.given_up: set[bytes] = set()
-        """Keys that were looked up, with or without a result."""
-        self.foreign = False
-        """Whether the answer uses data from the external source."""
+        self.attempted_keys: set[bytes] = set()
+        """The keys for which a lookup was attempted, whether or not it succeeded."""
+        self.used_external_data = False
+        """True if the answer uses data from the external source."""
 
 
-_waiting: ContextVar[_Waiting | None] = ContextVar("waiting", default=None)
+_lookup_state: ContextVar[_LookupState | None] = ContextVar("waiting", default=None)
 
 
 def is_foreign() -> bool:
-    """Whether the current answer uses data from the external source. For use within `answering`."""
-    waiting = _waiting.get()
-    return waiting is not None and waiting.foreign
+    """Return True if the answer being built within `answering` uses data from the external source."""
+    state = _lookup_state.get()
+    return state is not None and state.used_external_data
 
 
 async def answering(answer: Callable[[], Awaitable[T]], client: Any, wait_ms: int = DNS_ELSEWHERE_MS) -> T:
-    """Call `answer` and return its result. If it raises `UnknownKey`, look up the key for the client, whose
-    address is in the form of the socket, and call it again. All lookups together take at most `wait_ms`."""
-    ends_at = asyncio.get_running_loop().time() + wait_ms / 1_000
-    waiting = _Waiting()
-    token = _waiting.set(waiting)
+    """Call `answer` and return its result, looking up the key and retrying whenever it raises `UnknownKey`.
+
+    `client` is a socket address. All lookups together are limited to `wait_ms`.
+    """
+    deadline = asyncio.get_running_loop().time() + wait_ms / 1_000
+    state = _LookupState()
+    token = _lookup_state.set(state)
     try:
-        for _ in range(_TRIES):
-            waiting.foreign = False
+        for _ in range(_MAX_ATTEMPTS):
+            state.used_external_data = False
             try:
                 return await answer()
             except UnknownKey as unknown:
-                waiting.given_up.add(unknown.public_key)
+                state.attempted_keys.add(unknown.public_key)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(ends_at):
-                        if unknown.elsewhere is not None:
-                            await unknown.elsewhere.look_up(unknown.public_key, peer_of(client[0]))
-        raise InvariantViolation("more unknown keys than a chain of aliases can have")
+                    async with asyncio.timeout_at(deadline):
+                        if unknown.source is not None:
+                            await unknown.source.look_up(unknown.public_key, peer_of(client[0]))
+        raise InvariantViolation("a query referred to more unknown keys than a CNAME chain can contain")
     finally:
-        _waiting.reset(token)
+        _lookup_state.reset(token)

@@ -1,6 +1,6 @@
-"""The file by which the node process tells the UDP workers the addresses of the cluster's nodes.
+"""The file through which the node process passes the cluster members' addresses to the UDP workers.
 
-These addresses come from discovery and aren't part of the replicated data.
+The addresses come from discovery, so the workers can't read them from the replica.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ _DECODER: Final = msgspec.msgpack.Decoder(tuple[PublishedNode, ...])
 
 
 def write_nodes(data_dir: Path, nodes: Sequence[PublishedNode]) -> None:
-    """Replace the file. Raises `OSError`; what was there before stays then."""
-    aside = data_dir / f"{_FILE}.new"
-    aside.write_bytes(msgspec.msgpack.encode(tuple(nodes)))
-    os.replace(aside, data_dir / _FILE)
+    """Replace the file atomically. Raises `OSError`, in which case the old file is left intact."""
+    temporary = data_dir / f"{_FILE}.new"
+    temporary.write_bytes(msgspec.msgpack.encode(tuple(nodes)))
+    os.replace(temporary, data_dir / _FILE)
 
 
 def read_nodes(data_dir: Path) -> tuple[PublishedNode, ...]:
-    """The nodes in the file; none if it is missing or invalid."""
+    """Return the members listed in the file, or an empty tuple if it is missing or invalid."""
     try:
         return _DECODER.decode(read_bounded(data_dir / _FILE, STATE_FILE_BYTES))
     except (OSError, *UNDECODABLE):

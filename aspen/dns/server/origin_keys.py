@@ -1,9 +1,9 @@
-"""How the keys of signed origins reach the processes that answer DNS.
+"""Distributes the DNSSEC keys of pkarr origins to the processes that answer queries.
 
-The replicated settings say which origins are signed while answering, and have their keys, encrypted with the
-cluster secret. Only the node process knows that secret. It sends the opened keys to the UDP workers through
-their socket pairs, so they are never in a file, an argument or an environment. A worker that doesn't have a
-key yet sends clients to TCP, where the node process answers.
+The replicated settings list the origins that use online signing and hold their keys, encrypted with the
+cluster secret. Only the node process knows that secret. It sends the decrypted keys to the UDP workers over
+their socket pairs, so that they never appear in a file, a command line or the environment. A worker that
+doesn't have a key yet sets TC, which sends the client to the node process over TCP.
 """
 
 from __future__ import annotations
@@ -29,35 +29,35 @@ if TYPE_CHECKING:
 log = structlog.get_logger("aspen.dnssec")
 
 SIGNED_ORIGIN: Final = "dnssec/origin/{}"
-"""A setting that is there if the origin of this name is signed."""
+"""The name of the setting that exists for each signed origin."""
 
 _MESSAGE: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw])
-"""An origin, and its keys as they are stored."""
+"""Decodes a message to a worker: an origin's name and its encoded `KeyRing`."""
 
 
 def signed_origins(settings: LmdbSettings) -> frozenset[bytes]:
-    """The origins that are signed, also those that this node doesn't have."""
+    """Return all signed origins in the cluster, including any that this node doesn't serve."""
     prefix = SIGNED_ORIGIN.format("")
     return frozenset(name_from_text(name.removeprefix(prefix)) for name in settings.under(prefix))
 
 
 class ReceivedKeys:
-    """The keys in a UDP worker."""
+    """Receives signing keys in a UDP worker."""
 
     def __init__(self, online: OnlineSigning, node: socket.socket) -> None:
-        """`node` is the worker's end of its pair with the node process."""
+        """`node` is the worker's end of the socket pair to the node process."""
         self._online = online
         self._node = node
         self._signed: frozenset[bytes] = frozenset()
         self._keys: dict[bytes, ZoneKeys] = {}
 
-    def look(self, signed: frozenset[bytes]) -> bool:
-        """Take the keys that have arrived, and sign for these origins. Returns whether anything is new."""
+    def update(self, signed: frozenset[bytes]) -> bool:
+        """Receive any pending keys and sign for the origins in `signed`. Return True if anything changed."""
         has_changed = signed != self._signed
         self._signed = signed
-        with suppress(OSError):  # BlockingIOError: none left
+        with suppress(OSError):  # BlockingIOError means that there are no more messages.
             while message := self._node.recv(SETTING_VALUE_BYTES, socket.MSG_DONTWAIT):
-                # Importing it takes 8 MB, which a worker without signed origins does without.
+                # This import costs 8 MB, which workers without signed origins shouldn't pay.
                 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 
                 origin, ring = _MESSAGE.decode(message)
@@ -70,35 +70,38 @@ class ReceivedKeys:
 
 @dataclass
 class OriginKeys:
-    """The keys in the node process."""
+    """Loads signing keys in the node process."""
 
     _online: OnlineSigning
     _settings: LmdbSettings
     _origins: Collection[bytes]
-    _keys_of: Callable[[bytes], ZoneKeys | None]
-    """Returns the keys of an origin, or raises `SigningKeyUnusable`."""
-    _known: dict[bytes, ZoneKeys | None] = field(default_factory=dict, repr=False)
+    _load_keys: Callable[[bytes], ZoneKeys | None]
+    """Returns the decrypted keys of an origin, or raises `SigningKeyUnusable`."""
+    _current_keys: dict[bytes, ZoneKeys | None] = field(default_factory=dict, repr=False)
     messages: tuple[bytes, ...] = field(default=(), repr=False)
-    """For the UDP workers."""
+    """The encoded keys to send to the UDP workers."""
 
     def look(self) -> bool:
-        """Sign with the present keys from now on. Returns whether anything has changed."""
+        """Reload the keys and start signing with them. Return True if anything changed."""
         signed = signed_origins(self._settings).intersection(self._origins)
-        found = {origin: self._open(origin) for origin in signed}
-        if found == self._known:
+        keys_by_origin = {origin: self._try_load_keys(origin) for origin in signed}
+        if keys_by_origin == self._current_keys:
             return False
-        self._known = found
-        for origin in (each for each, keys in found.items() if keys is None):
-            log.error(
-                "origin_not_signed", origin=name_to_text(origin), reason="this node can't open its keys"
-            )
-        self._online.replace(found)
-        rings = [(origin, keys.ring) for origin, keys in found.items() if keys is not None]
+        self._current_keys = keys_by_origin
+        for origin, keys in keys_by_origin.items():
+            if keys is None:
+                log.error(
+                    "origin_not_signed",
+                    origin=name_to_text(origin),
+                    reason="this node can't decrypt the signing keys",
+                )
+        self._online.replace(keys_by_origin)
+        rings = [(origin, keys.ring) for origin, keys in keys_by_origin.items() if keys is not None]
         self.messages = tuple(map(msgspec.msgpack.encode, rings))
         return True
 
-    def _open(self, origin: bytes) -> ZoneKeys | None:
+    def _try_load_keys(self, origin: bytes) -> ZoneKeys | None:
         try:
-            return self._keys_of(origin)
+            return self._load_keys(origin)
         except SigningKeyUnusable:
             return None

@@ -1,4 +1,9 @@
-"""One of every so many UDP answers, sent by a worker to the node process for the query log."""
+"""Samples UDP replies in a worker and sends them to the node process for the query log.
+
+Each sample is one datagram::
+
+    address length (u8) | client address | reply size (u16) | first SAMPLE_BYTES of the reply
+"""
 
 from __future__ import annotations
 
@@ -6,44 +11,47 @@ import socket
 from typing import Final
 
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
-from aspen.dns.wire.message import FLAG_QR
+from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, QUESTION_FIXED_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.limits import DNS_NAME_BYTES, QUERY_SAMPLES_PER_S
 
-SAMPLE_BYTES: Final = HEADER_BYTES + DNS_NAME_BYTES + 4
-"""Header and question of an answer."""
+SAMPLE_BYTES: Final = HEADER_BYTES + DNS_NAME_BYTES + QUESTION_FIXED_BYTES
+"""Enough bytes for the header and question of any reply."""
 
 
 class QuerySampler:
+    """Sends one in `every` replies to a socket, up to `QUERY_SAMPLES_PER_S` per second."""
+
     def __init__(self, sock: socket.socket, every: int) -> None:
         self._socket = sock
         self._every = every
-        self._left = every
-        self._may_send = QUERY_SAMPLES_PER_S
+        self._until_next_sample = every
+        self._budget = QUERY_SAMPLES_PER_S
 
-    def take(self, datagrams: Datagrams, count: int) -> None:
-        """Take samples from a batch that was answered."""
-        self._left -= count
-        while self._left <= 0:
-            slot = count - 1 + self._left
-            self._left += self._every
+    def sample_batch(self, datagrams: Datagrams, count: int) -> None:
+        """Sample a batch of `count` datagrams that has just been answered."""
+        self._until_next_sample -= count
+        while self._until_next_sample <= 0:
+            slot = count - 1 + self._until_next_sample
+            self._until_next_sample += self._every
             start = slot * SLOT_BYTES
-            answer = datagrams.area[start : start + SAMPLE_BYTES]
-            if self._may_send > 0 and answer[2] & FLAG_QR:  # others weren't answered
-                self._may_send -= 1
+            reply = datagrams.area[start : start + SAMPLE_BYTES]
+            # A slot without the QR flag still holds its query, which wasn't answered.
+            if self._budget > 0 and reply[FLAGS_OFFSET] & FLAG_QR:
+                self._budget -= 1
                 client = datagrams.client(slot)
                 size = datagrams.reply_sizes[slot]
                 try:
-                    self._socket.send(bytes((len(client),)) + client + size.to_bytes(2, "big") + answer)
+                    self._socket.send(bytes((len(client),)) + client + size.to_bytes(2, "big") + reply)
                 except OSError:
-                    pass  # the node process is busy: samples may be lost
+                    pass  # The node process is busy. Losing a sample is acceptable.
 
     def tick(self) -> None:
-        """Called every second."""
-        self._may_send = QUERY_SAMPLES_PER_S
+        """Reset the rate limit. Call this once per second."""
+        self._budget = QUERY_SAMPLES_PER_S
 
 
-def read_sample(octets: bytes) -> tuple[bytes, int, bytes]:
-    """The client's packed address, the size of the answer, and its header and question."""
-    end = 1 + octets[0]
-    return octets[1:end], int.from_bytes(octets[end : end + 2], "big"), octets[end + 2 :]
+def read_sample(sample: bytes) -> tuple[bytes, int, bytes]:
+    """Decode a sample into the client's packed address, the reply's size, and the start of the reply."""
+    end = 1 + sample[0]
+    return sample[1:end], int.from_bytes(sample[end : end + 2], "big"), sample[end + 2 :]

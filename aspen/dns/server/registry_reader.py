@@ -1,6 +1,7 @@
-"""Reads registered services for DNS from the replica, at most a few times a second for each service.
+"""Reads registered services from the replica for DNS, with a short-lived cache.
 
-An instance is read again only if its key has changed: health checks and new instances change a few of many.
+Each service is read at most once per `SERVICE_CACHE_MS`. Health checks and registrations usually change only
+a few of a service's instances, so an instance is decoded again only if its key or value has changed.
 """
 
 from __future__ import annotations
@@ -15,50 +16,52 @@ from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.state.kv.reader import LmdbTexts
 
 
-class _Read(NamedTuple):
-    at_s: float
+class _CacheEntry(NamedTuple):
+    read_at_s: float
     by_pair: dict[tuple[bytes, bytes], Instance | None]
-    """Key and value → the instance; None if they are of another form."""
+    """The decoded instance for each key-value pair, or None if the pair doesn't describe an instance."""
     instances: Instances
 
 
 class RegistryReader:
-    def __init__(self, texts: LmdbTexts, monotonic_s: Callable[[], float] | None = None) -> None:
-        self._texts = texts
+    """A caching implementation of `service_names.Registry`."""
+
+    def __init__(self, store: LmdbTexts, monotonic_s: Callable[[], float] | None = None) -> None:
+        self._store = store
         self._monotonic_s = monotonic_s or time.monotonic
-        self._read: dict[bytes, _Read] = {}
+        self._cache: dict[bytes, _CacheEntry] = {}
         self._count = 0
-        """The keys in `_read`."""
+        """The total number of key-value pairs in the cache."""
 
     def instances(self, service: bytes) -> Instances:
         now_s = self._monotonic_s()
-        known = self._read.get(service)
-        if known is not None and now_s - known.at_s < SERVICE_CACHE_MS / 1_000:
-            return known.instances
-        pairs = self._texts.first_under(PREFIX + service + b"/", SERVICE_KEYS)
-        before = {} if known is None else known.by_pair
-        by_pair = {pair: before[pair] if pair in before else _instance(pair) for pair in pairs}
-        if known is not None and by_pair.keys() == before.keys():
-            instances = known.instances
+        cached = self._cache.get(service)
+        if cached is not None and now_s - cached.read_at_s < SERVICE_CACHE_MS / 1_000:
+            return cached.instances
+        pairs = self._store.first_under(PREFIX + service + b"/", SERVICE_KEYS)
+        previous = {} if cached is None else cached.by_pair
+        by_pair = {pair: previous[pair] if pair in previous else _decode_instance(pair) for pair in pairs}
+        if cached is not None and by_pair.keys() == previous.keys():
+            instances = cached.instances
         else:
             drained = {key for key, _ in pairs if key.endswith(DRAINED)}
             instances = Instances(
                 [
-                    each._replace(passing=False) if key + DRAINED in drained else each
-                    for (key, _), each in by_pair.items()
-                    if each is not None
+                    instance._replace(passing=False) if key + DRAINED in drained else instance
+                    for (key, _), instance in by_pair.items()
+                    if instance is not None
                 ]
             )
-        self._count += len(by_pair) - len(before)
-        if len(self._read) >= SERVICE_CACHE_NAMES or self._count > SERVICE_CACHE_INSTANCES:
-            self._read.clear()
+        self._count += len(by_pair) - len(previous)
+        if len(self._cache) >= SERVICE_CACHE_NAMES or self._count > SERVICE_CACHE_INSTANCES:
+            self._cache.clear()
             self._count = len(by_pair)
-        self._read[service] = _Read(now_s, by_pair, instances)
+        self._cache[service] = _CacheEntry(now_s, by_pair, instances)
         return instances
 
     def any(self) -> bool:
-        return self._texts.any_under(PREFIX)
+        return self._store.any_under(PREFIX)
 
 
-def _instance(pair: tuple[bytes, bytes]) -> Instance | None:
+def _decode_instance(pair: tuple[bytes, bytes]) -> Instance | None:
     return next((prepared(name, instance) for name, instance in read_instances([pair])), None)

@@ -1,9 +1,11 @@
-"""UDP sockets that share a port, and replies from the address that the client has used.
+"""Creates and configures the sockets of the DNS server.
 
-Each worker has its own socket on the same port (SO_REUSEPORT). The node process binds it, so port and queue
-survive if the worker crashes. A client ignores replies from other addresses than the one that it has used. So
-a socket on a wildcard address receives the destination of each datagram (IP_PKTINFO; RFC 3542 §6.1 for IPv6),
-which becomes the source of the reply.
+Each UDP worker has its own socket, and all of them share one port through SO_REUSEPORT. The node process
+binds the sockets, so the port and any queued queries survive a worker crash.
+
+Clients ignore a reply that doesn't come from the address they queried. A socket bound to a wildcard address
+therefore asks for each datagram's destination address (IP_PKTINFO, or RFC 3542 §6.1 for IPv6), which becomes
+the source address of the reply.
 """
 
 from __future__ import annotations
@@ -19,45 +21,47 @@ from aspen.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
 
 Ancillary = list[tuple[int, int, bytes]]
 
-# Python 3.11 has no name for this one on Linux.
+# The `socket` module of Python 3.11 lacks this constant. Its value on Linux is 8.
 IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
-_ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 -- recognised here, not bound
+_ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 -- only used for comparisons
 _BIND_RETRY_S: Final = 0.05
 _EPHEMERAL_TRIES: Final = 32
 
 
 def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
-    """Bind `count` UDP sockets (at least one) to the same address; port 0 picks a free one.
+    """Bind `count` UDP sockets, but at least one, to the same address. Port 0 picks a free port.
 
-    Raises `OSError` if the port is taken, also by a process that would share it.
+    Raises `OSError` if the port is in use, even by a process that would allow sharing it.
     """
     family, address = _resolve(host, port)
     if port:
         _wait_until_free(family, address)
-    with ExitStack() as opened:
-        sockets = [opened.enter_context(socket.socket(family, socket.SOCK_DGRAM)) for _ in range(count or 1)]
+    with ExitStack() as cleanup:
+        sockets = [cleanup.enter_context(socket.socket(family, socket.SOCK_DGRAM)) for _ in range(count or 1)]
         for sock in sockets:
             if count > 1:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            _prepare(sock, address)
+            _configure_udp(sock, address)
             _bind(sock, address)
             address = sock.getsockname()
-        opened.pop_all()
+        cleanup.pop_all()
     return sockets
 
 
-def adopt_udp(given: Sequence[socket.socket], count: int) -> list[socket.socket]:
-    """Prepare sockets that systemd has bound, as `bind_udp` does. If there are fewer than `count`, several
-    workers share one. Raises `OSError`."""
-    for sock in given:
-        _prepare(sock, sock.getsockname())
-    return [*given, *(given[at % len(given)].dup() for at in range(len(given), count))]
+def adopt_udp(inherited: Sequence[socket.socket], count: int) -> list[socket.socket]:
+    """Configure sockets inherited from systemd in the same way as `bind_udp`. Raises `OSError`.
+
+    If there are fewer than `count` sockets, they are duplicated so that several workers share one.
+    """
+    for sock in inherited:
+        _configure_udp(sock, sock.getsockname())
+    return [*inherited, *(inherited[index % len(inherited)].dup() for index in range(len(inherited), count))]
 
 
 def bind_udp_and_tcp(host: str, port: int, count: int) -> tuple[list[socket.socket], socket.socket]:
-    """UDP sockets as `bind_udp`, and a TCP socket on the same port, not listening yet.
+    """Bind UDP sockets like `bind_udp`, and a TCP socket on the same port that isn't listening yet.
 
-    For port 0, a port is picked that is free for both. Raises `OSError`.
+    Port 0 picks a port that is free for both protocols. Raises `OSError`.
     """
     for attempt in range(_EPHEMERAL_TRIES):
         udp = bind_udp(host, port, count)
@@ -72,7 +76,7 @@ def bind_udp_and_tcp(host: str, port: int, count: int) -> tuple[list[socket.sock
 
 
 def bind_tcp(host: str, port: int) -> socket.socket:
-    """A TCP socket, not listening yet. On `::` it takes IPv4 too, as the UDP sockets do. Raises `OSError`."""
+    """Bind a TCP socket without listening on it. On `::`, it also accepts IPv4. Raises `OSError`."""
     family, address = _resolve(host, port)
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -85,31 +89,31 @@ def bind_tcp(host: str, port: int) -> socket.socket:
 
 
 def is_wildcard(sock: socket.socket) -> bool:
-    """Whether a socket is bound to all addresses of this machine."""
+    """Return True if a socket is bound to all local addresses."""
     return sock.getsockname()[0] in (_ANY_IPV4, "::")
 
 
 def reply_source(received: Ancillary) -> Ancillary:
-    """Ancillary data for a reply, so that it is sent from the address that the datagram was sent to."""
+    """Return the ancillary data that sends a reply from the address at which a datagram was received."""
     for level, kind, info in received:
         if level == socket.IPPROTO_IP and kind == IP_PKTINFO:
-            # in_pktinfo: interface (4), local address (4), header's destination (4). Only the
-            # local address is named: the way back is the routing table's business.
+            # in_pktinfo is interface (4 bytes), local address (4) and destination address (4). Set only the
+            # local address, and let the routing table choose the interface.
             return [(level, kind, bytes(4) + info[4:8] + bytes(4))]
         if level == socket.IPPROTO_IPV6 and kind == socket.IPV6_PKTINFO:
-            # in6_pktinfo: address (16), interface (4). A link-local address means nothing without.
-            link_local = info[0] == 0xFE and info[1] & 0xC0 == 0x80
+            # in6_pktinfo is address (16 bytes) and interface (4). A link-local address needs its interface.
+            link_local = info[0] == 0xFE and info[1] & 0xC0 == 0x80  # fe80::/10
             return [(level, kind, info if link_local else info[:16] + bytes(4))]
     return []
 
 
 def _bind(sock: socket.socket, address: Any) -> None:
-    if address[0] == "::":  # IPv4 then shows as mapped addresses, in packet info too
+    if address[0] == "::":  # Accept IPv4 too. It appears as mapped addresses, including in the packet info.
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     sock.bind(address)
 
 
-def _prepare(udp: socket.socket, address: Any) -> None:
+def _configure_udp(udp: socket.socket, address: Any) -> None:
     udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, DNS_UDP_BUFFER_BYTES)
     udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DNS_UDP_BUFFER_BYTES)
     if address[0] == "::":
@@ -127,9 +131,10 @@ def _resolve(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
 
 
 def _wait_until_free(family: socket.AddressFamily, address: Any) -> None:
-    """Raise `OSError` if another program uses the port: with SO_REUSEPORT alone, both would share it.
+    """Wait up to `DNS_BIND_MS` for the port to be free, and raise `OSError` if it isn't.
 
-    If the workers of a killed node still use it, wait up to `DNS_BIND_MS` for them to end.
+    The workers of a killed node may hold the port briefly. The probe doesn't set SO_REUSEPORT, because we
+    would otherwise silently share the port with any other program that does.
     """
     deadline = time.monotonic() + DNS_BIND_MS / 1_000
     while True:

@@ -1,13 +1,14 @@
 """DNS over TCP and TLS (RFC 1035 §4.2.2, RFC 7766, RFC 7858).
 
-Each message follows its length in two octets. A client may send further queries before it has the answers
-(RFC 7766 §6.2.1.1). Limits apply to the number of connections, in total and for each client; to the time
-without a query, and from the first octet of a message to its last; and to the answers that wait for a client
-to read them. When the server is full, the longest idle connection makes room (RFC 7766 §6.2.3). A client that
-has closed its sending side still receives its answers.
+Each message is preceded by its two-byte length, and clients may pipeline queries (RFC 7766 §6.2.1.1). A
+client that half-closes its connection still receives the outstanding replies.
 
-For TLS, the caller accepts the connections (`new_connection`). Answers are then padded for clients that pad
-their queries, and the connection can't be half closed.
+The server limits the number of connections (in total and per client), idle time, the time to receive one
+message, and the amount of unread reply data. At the connection limit, it closes the connection that has been
+idle the longest (RFC 7766 §6.2.3).
+
+For TLS, the caller accepts connections and creates their protocol with `new_connection`. TLS connections
+can't be half-closed, and replies are padded if the query was.
 """
 
 from __future__ import annotations
@@ -30,17 +31,18 @@ from aspen.tcp.pool import ConnectionPool
 log = structlog.get_logger("aspen.dns.stream")
 
 _LENGTH_BYTES: Final = 2
-_LAST_TURNS: Final = 8
-"""Turns of `DNS_TCP_PIPELINE` answers that are still sent after a client has closed a TLS connection."""
+_FINAL_BATCHES: Final = 8
+"""The number of batches of `DNS_TCP_PIPELINE` queries still answered after a client closes a TLS
+connection."""
 
 
 class TcpServer(MessageAnswers):
-    """A DNS server for TCP and TLS, on the event loop."""
+    """An asyncio DNS server for TCP and TLS."""
 
     def __init__(self, view: View, *, defer: Defer | None = None, encrypted: bool = False) -> None:
-        """`defer` answers what can't be answered at once (`needs_time`): transfers, updates, …
+        """`defer` handles requests that can't be answered immediately, such as transfers and updates.
 
-        `encrypted`: connections come by TLS, so that padding makes sense, and EOF ends them.
+        Set `encrypted` if the connections use TLS. This enables padding, and makes EOF close the connection.
         """
         super().__init__(view, Padding.ASKED if encrypted else Padding.NONE, defer=defer)
         self.encrypted = encrypted
@@ -50,7 +52,7 @@ class TcpServer(MessageAnswers):
         self._acceptor = Acceptor(self.new_connection)
 
     async def start_on(self, sock: socket.socket) -> tuple[str, int]:
-        """Listen on a bound socket, which `close` closes. Returns its address."""
+        """Listen on a bound socket and return its address. The server takes ownership of the socket."""
         return self._acceptor.start(sock)
 
     def new_connection(self) -> asyncio.Protocol:
@@ -63,10 +65,11 @@ class TcpServer(MessageAnswers):
 
 
 class _Connection(asyncio.Protocol):
-    """One client's connection.
+    """A client connection.
 
-    At any time it waits for one thing: a first octet (idle), the rest of a message, or the client
-    to take answers. `_deadline` is when that waiting ends; one timer looks at it.
+    A connection is always waiting for one of three things: the start of a query, the rest of a query, or for
+    the client to read its replies. `_deadline` is the timeout of the current wait, enforced by a single
+    timer.
     """
 
     def __init__(self, server: TcpServer) -> None:
@@ -76,13 +79,13 @@ class _Connection(asyncio.Protocol):
         self._received = bytearray()
         self._deadline = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._turn: asyncio.Handle | None = None
+        self._next_batch: asyncio.Handle | None = None
         self._reading = True
         self._inside_message = False
-        self._blocked = False
-        """The client doesn't read its answers, so no more are made until it does."""
-        self._ended = False
-        """The client has closed its sending side."""
+        self._write_paused = False
+        """True while the write buffer is full. No queries are answered until the client catches up."""
+        self._eof_received = False
+        """True once the client has closed its sending side."""
         self._deferred: set[asyncio.Task[None]] = set()
         self._writable = asyncio.Event()
         self._writable.set()
@@ -97,11 +100,11 @@ class _Connection(asyncio.Protocol):
             self.transport.abort()
             return
         self.transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
-        self._wait(limits.DNS_TCP_IDLE_MS)
+        self._set_timeout(limits.DNS_TCP_IDLE_MS)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.connections.release(self)
-        for handle in (self._timer, self._turn):
+        for handle in (self._timer, self._next_batch):
             if handle is not None:
                 handle.cancel()
         for task in self._deferred:
@@ -111,65 +114,70 @@ class _Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._server.connections.mark_active(self)
         self._received += data
-        if self._turn is None and not self._blocked:
-            self._answer_some()
+        if self._next_batch is None and not self._write_paused:
+            self._answer_batch()
 
     def eof_received(self) -> bool:
-        self._ended = True
+        self._eof_received = True
         if self._server.encrypted:
-            # The transport ends a TLS connection when this returns, after what has been written.
-            for _ in range(_LAST_TURNS):
-                if self._blocked or self.transport.is_closing() or not self._has_message():
+            # The TLS transport flushes and closes when this method returns, so answer pending queries now.
+            for _ in range(_FINAL_BATCHES):
+                if self._write_paused or self.transport.is_closing() or not self._has_message():
                     break
-                self._answer_some()
+                self._answer_batch()
         self._close_when_done()
-        return not self._server.encrypted  # keep our side open: answers may still be on their way
+        return not self._server.encrypted  # True keeps our side open for the outstanding replies.
 
     def waits_for_client(self) -> bool:
-        return self._blocked or not self._deferred
+        return self._write_paused or not self._deferred
 
     def evict(self) -> None:
-        self.transport.close()  # with TLS, this sends close_notify
+        self.transport.close()  # With TLS, this sends close_notify.
         self.transport.abort()
 
     def pause_writing(self) -> None:
-        self._blocked = True
+        self._write_paused = True
         self._writable.clear()
-        self._read(False)
-        self._wait(limits.DNS_TCP_WRITE_MS)
+        self._set_reading(False)
+        self._set_timeout(limits.DNS_TCP_WRITE_MS)
 
     def resume_writing(self) -> None:
-        self._blocked = False
+        self._write_paused = False
         self._writable.set()
-        self._answer_some()
+        self._answer_batch()
 
-    def _answer_some(self) -> None:
-        """Answer the complete messages that were received, at most `DNS_TCP_PIPELINE` in one turn."""
-        if self._turn is not None:
-            self._turn.cancel()
-            self._turn = None
-        replies, taken, understood = self._answer_received()
-        del self._received[:taken]
+    def _answer_batch(self) -> None:
+        """Answer up to `DNS_TCP_PIPELINE` buffered queries, and schedule the next batch if more remain."""
+        if self._next_batch is not None:
+            self._next_batch.cancel()
+            self._next_batch = None
+        replies, consumed, all_were_queries = self._process_buffer()
+        del self._received[:consumed]
         if replies:
-            self.transport.write(b"".join(replies))  # may call pause_writing
-        if not understood:
-            self.transport.close()  # who sends what is no query doesn't speak DNS
-        if self._blocked or self.transport.is_closing():
+            self.transport.write(b"".join(replies))  # This may call `pause_writing`.
+        if not all_were_queries:
+            self.transport.close()  # The peer isn't a DNS client.
+        if self._write_paused or self.transport.is_closing():
             return
-        if taken and self._has_message():
-            self._read(False)
-            self._turn = self._loop.call_soon(self._answer_some)
+        if consumed and self._has_message():
+            self._set_reading(False)
+            self._next_batch = self._loop.call_soon(self._answer_batch)
             return
-        self._read(len(self._deferred) < limits.DNS_TCP_DEFERRED)
-        self._set_deadline(bool(replies))
+        self._set_reading(len(self._deferred) < limits.DNS_TCP_DEFERRED)
+        self._update_read_timeout(bool(replies))
         if not (self._received or self._deferred or self.transport.get_write_buffer_size()):
             self._server.connections.mark_idle(self)
         self._close_when_done()
 
-    def _answer_received(self) -> tuple[list[bytes], int, bool]:
-        """The replies to the received messages, with their lengths; the number of octets handled; whether all
-        were queries."""
-        received, offset, size = self._received, 0, 0
+    def _process_buffer(self) -> tuple[list[bytes], int, bool]:
+        """Process a batch of buffered messages.
+
+        Return the length-prefixed replies, the number of bytes consumed, and whether all messages were
+        queries.
+        """
+        received = self._received
+        offset = 0
+        size = 0
         replies: list[bytes] = []
         while (
             len(replies) < limits.DNS_TCP_PIPELINE
@@ -186,9 +194,9 @@ class _Connection(asyncio.Protocol):
                 if len(self._deferred) >= limits.DNS_TCP_DEFERRED:
                     break
                 offset = end
-                task = self._loop.create_task(self._deferred_answer(defer, message))
+                task = self._loop.create_task(self._answer_deferred(defer, message))
                 self._deferred.add(task)
-                task.add_done_callback(self._deferred_ended)
+                task.add_done_callback(self._on_deferred_done)
                 continue
             offset = end
             if reply is None:
@@ -197,73 +205,74 @@ class _Connection(asyncio.Protocol):
             size += len(reply)
         return replies, offset, True
 
-    # --- answers that take their time ---------------------------------------------------------
+    # --- deferred answers ---------------------------------------------------------------------
 
-    async def _deferred_answer(self, defer: Defer, message: bytes) -> None:
+    async def _answer_deferred(self, defer: Defer, message: bytes) -> None:
         try:
             await defer(message, self._peer, self._server.noting(self._send))
         except Exception as error:
-            # Half an answer must not look like a whole one.
+            # Abort, so that the client can't mistake a partial response for a complete one.
             log.warning("answer_cut_off", client=client_of(self._peer), error=repr(error))
             self.transport.abort()
 
     async def _send(self, reply: bytes) -> None:
-        """Send a message when the client has read the earlier ones."""
+        """Send a message, waiting first if the write buffer is full."""
         await self._writable.wait()
         self.transport.write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
 
-    def _deferred_ended(self, task: asyncio.Task[None]) -> None:
+    def _on_deferred_done(self, task: asyncio.Task[None]) -> None:
         self._deferred.discard(task)
-        if not self.transport.is_closing() and not self._blocked and self._turn is None:
-            self._wait(limits.DNS_TCP_IDLE_MS)
-            self._answer_some()
+        if not self.transport.is_closing() and not self._write_paused and self._next_batch is None:
+            self._set_timeout(limits.DNS_TCP_IDLE_MS)
+            self._answer_batch()
 
-    # --- the rest -----------------------------------------------------------------------------
+    # --- flow control and timeouts ------------------------------------------------------------
 
     def _has_message(self, offset: int = 0) -> bool:
-        """Whether there is a complete message at `offset` of the received data."""
+        """Return True if the receive buffer has a complete message at `offset`."""
         received = self._received
         size = len(received) - offset - _LENGTH_BYTES
         return size >= 0 and size >= (received[offset] << 8 | received[offset + 1])
 
-    def _read(self, wanted: bool) -> None:
-        if wanted != self._reading:
-            self._reading = wanted
-            if wanted:
+    def _set_reading(self, enabled: bool) -> None:
+        if enabled != self._reading:
+            self._reading = enabled
+            if enabled:
                 self.transport.resume_reading()
             else:
                 self.transport.pause_reading()
 
-    def _set_deadline(self, answered: bool) -> None:
-        """Set the deadline for the next query, or for the rest of a message since its first octet."""
+    def _update_read_timeout(self, answered: bool) -> None:
+        """Start the idle timeout, or the read timeout if a partial message has just begun."""
         if not self._received:
             if answered or self._inside_message:
-                self._wait(limits.DNS_TCP_IDLE_MS)
+                self._set_timeout(limits.DNS_TCP_IDLE_MS)
             self._inside_message = False
         elif answered or not self._inside_message:
-            self._wait(limits.DNS_TCP_READ_MS)
+            self._set_timeout(limits.DNS_TCP_READ_MS)
             self._inside_message = True
 
     def _close_when_done(self) -> None:
-        """After the client has closed its side, close the connection when all queries are answered."""
-        if self._ended and not self._blocked and self._turn is None and not self._deferred:
-            self.transport.close()  # sends what is buffered first
-            self._wait(limits.DNS_TCP_WRITE_MS)
+        """Close a half-closed connection once all its queries have been answered."""
+        if self._eof_received and not self._write_paused and self._next_batch is None and not self._deferred:
+            self.transport.close()  # This flushes the write buffer first.
+            self._set_timeout(limits.DNS_TCP_WRITE_MS)
 
-    def _wait(self, wait_ms: int) -> None:
-        """Set the deadline. A running timer isn't changed: when it ends, it checks the deadline again."""
-        self._deadline = self._loop.time() + wait_ms / 1_000
+    def _set_timeout(self, timeout_ms: int) -> None:
+        """Set the deadline. A timer that fires earlier is left running, because it will reschedule itself."""
+        self._deadline = self._loop.time() + timeout_ms / 1_000
         if self._timer is None or self._timer.when() > self._deadline:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = self._loop.call_at(self._deadline, self._watch)
+            self._timer = self._loop.call_at(self._deadline, self._check_deadline)
 
-    def _watch(self) -> None:
-        """Close the connection at its deadline. The timer also limits the time to close it."""
+    def _check_deadline(self) -> None:
+        """Abort the connection if its deadline has passed. This also limits how long closing can take."""
         now = self._loop.time()
         if now >= self._deadline:
-            if self._blocked or not self._deferred:
+            if self._write_paused or not self._deferred:
                 self.transport.abort()
                 return
-            self._deadline = now + limits.DNS_TCP_IDLE_MS / 1_000  # the client waits for us
-        self._timer = self._loop.call_at(self._deadline, self._watch)
+            # The client is waiting for a deferred answer, so it isn't idle.
+            self._deadline = now + limits.DNS_TCP_IDLE_MS / 1_000
+        self._timer = self._loop.call_at(self._deadline, self._check_deadline)

@@ -1,7 +1,7 @@
-"""DNS over UDP in the node process.
+"""The node process's side of DNS over UDP.
 
-`UdpWorkers` starts a worker process for each socket, and starts it again if it crashes. `InProcessUdp`
-answers on the event loop instead: slower, but without other processes, for tests and embedded nodes.
+`UdpWorkers` starts one worker process per socket and restarts it if it crashes. `InProcessUdp` answers on the
+event loop instead. It is slower but needs no subprocesses, which suits tests and embedded nodes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ log = structlog.get_logger("aspen.dns.udp")
 
 
 def sample_pair(every: int) -> tuple[socket.socket, socket.socket] | None:
-    """Sockets for samples of answers: the query log reads from the first. None if there is no log."""
+    """Create the (reader, writer) socket pair for query log samples, or return None if `every` is 0."""
     if not every:
         return None
     pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -44,8 +44,11 @@ def sample_pair(every: int) -> tuple[socket.socket, socket.socket] | None:
 
 
 class UdpWorkers:
-    """One worker process for each bound socket. The node keeps the sockets open, so a worker that replaces a
-    crashed one finds the waiting queries. `close` ends the workers and closes the sockets."""
+    """Supervises one worker process per bound socket.
+
+    The node process keeps the sockets open, so queries that arrive while a worker restarts aren't lost.
+    `close` stops the workers and closes the sockets.
+    """
 
     def __init__(
         self,
@@ -58,13 +61,15 @@ class UdpWorkers:
         log_level: LogLevel = LogLevel.INFO,
         on_end: Callable[[], None] = lambda: None,
     ) -> None:
-        """Queries that workers can't answer wait for `serve_forwarded`. `on_end` is called when a worker has
-        crashed: its read transaction may still be open."""
+        """`on_end` is called after a worker has crashed, because it may have left a read transaction open.
+
+        Queries that the workers forward are queued until `serve_forwarded` is called.
+        """
         self._on_end = on_end
         self._sockets = list(sockets)
         self._pairs = [forward_pair() for _ in self._sockets]
         self.forwarded: ForwardedQueries | None = None
-        """Answers the queries from the workers, and counts them."""
+        """Answers and counts the queries that workers forward."""
         self.samples = sample_pair(settings.log_every)
         samples_descriptor = -1 if self.samples is None else self.samples[1].fileno()
         self._options = [
@@ -83,14 +88,14 @@ class UdpWorkers:
             for index, sock in enumerate(self._sockets)
         ]
         self._processes: dict[int, asyncio.subprocess.Process] = {}
-        self._given: dict[int, Sequence[bytes]] = {}
-        """The keys that each worker has."""
-        self._keepers = Tasks()
+        self._sent_keys: dict[int, Sequence[bytes]] = {}
+        """The signing key messages last sent to each worker."""
+        self._supervisors = Tasks()
         self.restarts = 0
 
     @property
     def pids(self) -> list[int]:
-        """Process ids of the running workers, in the order of their sockets."""
+        """The process IDs of the running workers, in the order of their sockets."""
         return [process.pid for _, process in sorted(self._processes.items())]
 
     async def start(self) -> None:
@@ -103,30 +108,33 @@ class UdpWorkers:
             await self.close()
             raise
         for options in self._options:
-            self._keepers.start(self._keep(options))
+            self._supervisors.start(self._supervise(options))
 
     def serve_forwarded(self, answer: Answer) -> None:
-        """Answer the queries from the workers by `answer` from now on."""
+        """Start answering forwarded queries with `answer`."""
         ends = [(node, sock) for (node, _), sock in zip(self._pairs, self._sockets, strict=True)]
         self.forwarded = ForwardedQueries(answer, ends)
 
     def give_keys(self, messages: Sequence[bytes]) -> None:
-        """Send the keys of signed origins (`origin_keys`) to workers that don't have them. Call this often: a
-        restarted worker has none."""
+        """Send the signing keys of pkarr origins (see `origin_keys`) to workers that don't have them yet.
+
+        Call this regularly, because a restarted worker has no keys.
+        """
         for index, (node, _) in enumerate(self._pairs):
-            if self._given.get(index, ()) is not messages:
-                with suppress(OSError):  # the worker is busy: try again next time
+            if self._sent_keys.get(index, ()) is not messages:
+                with suppress(OSError):  # The worker's queue is full. The next call retries.
                     for message in messages:
                         node.send(message)
-                    self._given[index] = messages
+                    self._sent_keys[index] = messages
 
     async def close(self) -> None:
-        await self._keepers.stop()
-        await asyncio.gather(*(self._end(process) for process in self._processes.values()))
+        await self._supervisors.stop()
+        await asyncio.gather(*(self._stop_process(process) for process in self._processes.values()))
         self._processes.clear()
         if self.forwarded is not None:
             await self.forwarded.close()
-        for sock in (*self._sockets, *(end for pair in self._pairs for end in pair), *(self.samples or ())):
+        pair_ends = [end for pair in self._pairs for end in pair]
+        for sock in (*self._sockets, *pair_ends, *(self.samples or ())):
             sock.close()
 
     async def _spawn(self, options: WorkerOptions) -> asyncio.subprocess.Process:
@@ -141,32 +149,32 @@ class UdpWorkers:
             pass_fds=[descriptor for descriptor in descriptors if descriptor >= 0],
         )
 
-    async def _keep(self, options: WorkerOptions) -> None:
-        """Restart a worker whenever it ends. The pause is longer if it ended soon after its start."""
-        pause_ms = limits.DNS_WORKER_RESTART_MIN_MS
+    async def _supervise(self, options: WorkerOptions) -> None:
+        """Restart a worker whenever it exits, with exponential backoff if it keeps exiting early."""
+        delay_ms = limits.DNS_WORKER_RESTART_MIN_MS
         started_at = time.monotonic()
         while True:
             process = self._processes.get(options.index)
             status = await process.wait() if process is not None else None
             if time.monotonic() - started_at > limits.DNS_WORKER_RESTART_MAX_MS / 1_000:
-                pause_ms = limits.DNS_WORKER_RESTART_MIN_MS
+                delay_ms = limits.DNS_WORKER_RESTART_MIN_MS
             self._on_end()
-            log.warning("worker_ended", worker=options.index, status=status, restart_ms=pause_ms)
-            await asyncio.sleep(pause_ms / 1_000)
-            pause_ms = min(2 * pause_ms, limits.DNS_WORKER_RESTART_MAX_MS)
+            log.warning("worker_ended", worker=options.index, status=status, restart_ms=delay_ms)
+            await asyncio.sleep(delay_ms / 1_000)
+            delay_ms = min(2 * delay_ms, limits.DNS_WORKER_RESTART_MAX_MS)
             started_at = time.monotonic()
             try:
-                self._given.pop(options.index, None)
+                self._sent_keys.pop(options.index, None)
                 self._processes[options.index] = await self._spawn(options)
                 self.restarts += 1
-            except OSError as error:  # out of processes or memory: they may come back
+            except OSError as error:  # Running out of processes or memory may be temporary, so keep trying.
                 self._processes.pop(options.index, None)
                 log.error("worker_cannot_start", worker=options.index, error=str(error))
 
-    async def _end(self, process: asyncio.subprocess.Process) -> None:
+    async def _stop_process(self, process: asyncio.subprocess.Process) -> None:
         if process.returncode is not None:
             return
-        with suppress(ProcessLookupError):  # it ended by itself just now
+        with suppress(ProcessLookupError):  # The process has just exited.
             process.terminate()
         try:
             await asyncio.wait_for(process.wait(), limits.DNS_WORKER_STOP_MS / 1_000)
@@ -178,37 +186,39 @@ class UdpWorkers:
 
 @dataclass
 class WorkerHeartbeats:
-    """Detects workers that run but are stuck: each changes a word of shared memory every second."""
+    """Detects stuck workers. A healthy worker increments a counter in shared memory every second."""
 
     last_restart_ms: int | None = None
     _restarts: int = 0
-    _moved: list[tuple[int, int]] = field(default_factory=list)
-    """For each worker, its last heartbeat and the time when that was first seen."""
+    _heartbeats: list[tuple[int, int]] = field(default_factory=list)
+    """Each worker's last heartbeat value, and the time at which it was first seen."""
 
     def look(self, pulses: Sequence[int], restarts: int, now_ms: int) -> None:
-        """Compare the heartbeats with the last ones. Call this several times within `DNS_WORKER_SILENT_MS`.
+        """Record the current heartbeat counters. Call this several times per `DNS_WORKER_SILENT_MS`.
 
-        `restarts` is the number of restarts of all workers.
+        `restarts` is the total number of worker restarts so far.
         """
         if restarts != self._restarts:
-            self._restarts, self.last_restart_ms = restarts, now_ms
-        before = self._moved or [(-1, now_ms)] * len(pulses)
-        self._moved = [
-            seen if seen[0] == pulse else (pulse, now_ms) for seen, pulse in zip(before, pulses, strict=True)
+            self._restarts = restarts
+            self.last_restart_ms = now_ms
+        previous = self._heartbeats or [(-1, now_ms)] * len(pulses)
+        self._heartbeats = [
+            (pulse, since_ms if pulse == last_pulse else now_ms)
+            for (last_pulse, since_ms), pulse in zip(previous, pulses, strict=True)
         ]
 
     @property
     def workers(self) -> int:
-        return len(self._moved)
+        return len(self._heartbeats)
 
     def silent(self, now_ms: int) -> list[int]:
-        """The workers that are stuck."""
-        silent_before_ms = now_ms - limits.DNS_WORKER_SILENT_MS
-        return [worker for worker, (_, since_ms) in enumerate(self._moved) if since_ms < silent_before_ms]
+        """Return the indexes of the workers whose heartbeat has stopped."""
+        cutoff_ms = now_ms - limits.DNS_WORKER_SILENT_MS
+        return [worker for worker, (_, since_ms) in enumerate(self._heartbeats) if since_ms < cutoff_ms]
 
 
 class InProcessUdp:
-    """Answers datagrams on the event loop. `close` closes the sockets."""
+    """Answers UDP queries on the event loop. `close` closes the sockets."""
 
     def __init__(
         self,
@@ -219,7 +229,7 @@ class InProcessUdp:
         cookies: Callable[[], CookieMaker | None],
         settings: DnsSettings,
     ) -> None:
-        """`answer` is called for queries that need more than the replica."""
+        """`answer` handles the requests that need more than the local replica."""
         self._sockets = list(sockets)
         self.forwarded = ForwardedQueries(answer)
         self.answers = UdpAnswers(
@@ -234,7 +244,7 @@ class InProcessUdp:
         loop = asyncio.get_running_loop()
         for sock in self._sockets:
             sock.setblocking(False)
-            loop.add_reader(sock.fileno(), self._take, sock, Datagrams(sock))
+            loop.add_reader(sock.fileno(), self._on_readable, sock, Datagrams(sock))
         self._tick()
 
     async def close(self) -> None:
@@ -254,11 +264,11 @@ class InProcessUdp:
             self._sampler.tick()
         self._ticker = asyncio.get_running_loop().call_later(1, self._tick)
 
-    def _take(self, sock: socket.socket, datagrams: Datagrams) -> None:
-        """Answer all waiting datagrams. If the send queue is full, replies are dropped, as UDP permits."""
+    def _on_readable(self, sock: socket.socket, datagrams: Datagrams) -> None:
+        """Answer one batch of datagrams. If the send buffer is full, the replies are dropped."""
         self.answers.use_cookies(self._cookies())
         sizes = datagrams.receive()
         for slot in self.answers.serve(datagrams, sizes):
             self.forwarded.submit(sock, datagrams.forwarded(slot, sizes[slot]))
         if self._sampler is not None:
-            self._sampler.take(datagrams, len(sizes))
+            self._sampler.sample_batch(datagrams, len(sizes))

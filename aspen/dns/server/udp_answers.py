@@ -1,6 +1,20 @@
-"""Answers to DNS queries by datagram. `UdpAnswers.serve` answers a batch, `reply_to` one query, step by step.
+"""Answers UDP queries: reply cache, fast path, DNS cookies and response rate limiting.
 
-Each worker has one `UdpAnswers`. So has a node process that answers UDP itself; it caches no replies.
+Each UDP worker has one `UdpAnswers`. A node process that serves UDP itself also has one, with caching
+disabled. A query is answered by the first of these stages that can handle it:
+
+1. The reply cache, which maps the exact bytes of a query, without its ID, to the reply.
+2. A template (`aspen.dns.answer.templates`).
+3. The general pipeline (`aspen.dns.answer.respond`).
+4. The node process, for requests that need more than the local replica (`aspen.dns.server.forward`).
+
+`UdpAnswers.serve` handles a batch of datagrams and tries the first two stages directly. All other queries go
+through `UdpAnswers.reply_to`, which also handles cookies, rate limiting and errors. Replies in this module
+never include the two ID bytes, because a reply is written over its query and the ID stays in place.
+
+The cache only pays off if queries repeat. When most names are new, filling it costs about a fifth of the
+throughput, so a busy worker with a low hit rate skips stage 1 for a while. It tries the cache again with
+exponential backoff.
 """
 
 from __future__ import annotations
@@ -24,126 +38,156 @@ from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.external_source import UnknownKey
 from aspen.dns.server.forward import needs_node
 from aspen.dns.wire.cookies import Cookie, CookieMaker, Standing, add_cookie, cookie_alone, take_cookie
-from aspen.dns.wire.message import FLAG_TC, ID_BYTES, has_options
+from aspen.dns.wire.message import (
+    ARCOUNT_LOW_OFFSET,
+    FLAG_TC,
+    ID_BYTES,
+    NO_ID_FLAGS_OFFSET,
+    NO_ID_QUESTION_OFFSET,
+    NO_ID_RCODE_OFFSET,
+    RCODE_MASK,
+    has_options,
+)
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import DnsWireError, NetworkError
 
+log = structlog.get_logger("aspen.dns.udp")
+
+# The cache identifies a pkarr packet by this many leading bytes of its public key. Packets with the same
+# prefix are invalidated together.
 MARK_BYTES: Final = 8
-"""Length of the prefix of a public key that identifies its packet here. Packets with the same prefix are
-removed together."""
+
+# Below this query rate, it doesn't matter whether the cache saves time, so its hit rate is not evaluated.
+_BUSY_QUERIES_PER_TICK: Final = 10_000
+_NO_LIMIT: Final = RrlSettings()
 
 
 class ReplyCache:
+    """Complete replies by query. Both are stored without their ID. A full cache is simply cleared."""
+
     def __init__(self) -> None:
-        self.truncated: dict[bytes, bytes] = {}
-        """As `replies`, by the query in lower case: replies from zones that didn't fit. They are short, and
-        take long to make, because all records of an RRset are read for them."""
         self.replies: dict[bytes, bytes] = {}
-        """Without their ids, by the query after its id."""
-        self._by_mark: dict[bytes, list[bytes]] = {}
-        """The queries that were answered from a packet."""
+        self.truncated: dict[bytes, bytes] = {}
+        """Truncated replies from zones, by lower-cased query.
+
+        They are small but expensive to produce, because the whole oversized RRset has to be read.
+        """
+        self._queries_by_key_prefix: dict[bytes, list[bytes]] = {}
+        """The cached queries that depend on each pkarr packet."""
         self.hits = 0
-        """How often one of `replies` was used since the cache was last cleared."""
+        """The number of hits in `replies` since the cache was last cleared."""
 
     def is_thrashing(self) -> bool:
-        """Whether the cache has filled up before its replies were used once each, on average."""
+        """Return True if the cache has filled up with less than one hit per entry on average."""
         return self.hits < limits.DNS_CACHE_ENTRIES <= len(self.replies)
 
-    def keep(self, query: bytes, reply: bytes, packets: Iterable[bytes]) -> None:
-        """Keep a reply that was made from the packets of these public keys."""
+    def put(self, query: bytes, reply: bytes, public_keys: Iterable[bytes]) -> None:
+        """Cache a reply that depends on the packets of `public_keys`."""
         if len(query) + len(reply) > limits.DNS_CACHE_ENTRY_BYTES:
             return
         if len(self.replies) >= limits.DNS_CACHE_ENTRIES:
             self.clear()
         self.replies[query] = reply
-        for packet in packets:
-            self._by_mark.setdefault(packet[:MARK_BYTES], []).append(query)
+        for public_key in public_keys:
+            self._queries_by_key_prefix.setdefault(public_key[:MARK_BYTES], []).append(query)
 
-    def forget(self, marks: Iterable[bytes]) -> None:
-        """Forget every reply made from packets whose keys begin so."""
-        for mark in marks:
-            for query in self._by_mark.pop(mark, ()):
+    def forget(self, key_prefixes: Iterable[bytes]) -> None:
+        """Invalidate all replies that depend on a packet whose public key has one of these prefixes."""
+        for prefix in key_prefixes:
+            for query in self._queries_by_key_prefix.pop(prefix, ()):
                 self.replies.pop(query, None)
 
-    def keep_truncated(self, folded_query: bytes, reply: bytes) -> None:
+    def put_truncated(self, lowercase_query: bytes, reply: bytes) -> None:
         if len(self.truncated) >= limits.DNS_CACHE_TRUNCATED:
             self.truncated.clear()
-        self.truncated[folded_query] = reply
+        self.truncated[lowercase_query] = reply
 
     def clear(self) -> None:
         self.truncated.clear()
         self.replies.clear()
-        self._by_mark.clear()
+        self._queries_by_key_prefix.clear()
         self.hits = 0
 
 
-log = structlog.get_logger("aspen.dns.udp")
-
-_MANY: Final = 10_000  # queries a second for which it matters whether the cache saves time
-_NO_LIMIT: Final = RrlSettings()
-_NAME_AT: Final = HEADER_BYTES - ID_BYTES
-
-
 class WorkerMetric(IntEnum):
-    """Words of a worker's block on the status page. Each counts since the node started. Behind them are those
-    of `ResponseTally`."""
+    """The index of each counter in a worker's block on the status page.
+
+    The counters run from the start of the node. The counters of `ResponseTally` follow them in the block.
+    """
 
     HITS = 0
-    """Queries answered from ready replies."""
+    """Queries answered from the reply cache."""
     MISSES = 1
     """Queries looked up in the replica."""
     IGNORED = 2
-    """Datagrams that must not be answered (of the misses)."""
+    """Datagrams that must not be answered. These also count as misses."""
     FAILURES = 3
-    """SERVFAIL for want of the replica (of the misses)."""
+    """SERVFAIL replies because the replica couldn't be read. These also count as misses."""
     SEND_ERRORS = 4
     FORWARDED = 5
-    """Datagrams passed on to the node process (of the misses)."""
+    """Datagrams forwarded to the node process. These also count as misses."""
     TRUNCATED = 6
-    """Replies under TC, slips included."""
+    """Replies with the TC flag, including slipped replies."""
     COOKIES_NEW = 7
-    """Queries with a client cookie alone."""
+    """Queries with a client cookie but no server cookie."""
     COOKIES_GOOD = 8
     COOKIES_BAD = 9
     LIMITED = 10
-    """Replies over the rate that were not sent."""
+    """Replies dropped by the rate limiter."""
     SLIPPED = 11
-    """Replies over the rate that were sent empty, under TC."""
+    """Replies that the rate limiter replaced with an empty, truncated reply."""
     FORGOTTEN = 12
-    """Changed packets whose ready replies were forgotten."""
+    """Packet changes that were invalidated in the reply cache individually."""
     FLUSHED = 13
-    """Changes beside packets, after which all ready replies are forgotten."""
+    """Other changes, each of which clears the whole reply cache."""
     SIGNATURES = 14
-    """New ones, for answers from signed origins."""
+    """Signatures created by online signing."""
     UNSIGNED = 15
-    """Answers under TC because there were too many new signatures."""
+    """Replies truncated because online signing exceeded its rate limit."""
 
 
 COUNTERS: Final = len(WorkerMetric) + RESPONSE_WORDS
 
 
-class _NotedRecords:
-    """Records that note whose packets are read."""
+class _TrackingPacketSource:
+    """Wraps a `PacketSource` and records which public keys are read, for cache invalidation."""
 
     def __init__(self, records: PacketSource, keys: list[bytes]) -> None:
-        self._records, self._keys = records, keys
+        self._records = records
+        self._keys = keys
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         self._keys.append(public_key)
         return self._records.packet_answers(public_key)
 
 
-def _folded(query: bytes) -> tuple[bytes, bytes]:
-    """The name in a query without its id, and the query with that name in lower case. Resolvers write it in
-    random case. Queries of another form stay as they are."""
-    end = query.find(b"\0", _NAME_AT) + 1  # a zero octet inside a label only makes the name end early
-    if not end:  # compiled, a slice that ends before it begins is an error
+def _lowercase_qname(query: bytes) -> tuple[bytes, bytes]:
+    """Return the name in a query without ID, and a copy of the query with that name in lower case.
+
+    Resolvers randomize the case of names, which would defeat the cache. A malformed query is returned as is.
+    """
+    # A zero byte inside a label ends the name early. That is harmless: the remainder just keeps its case.
+    end = query.find(b"\0", NO_ID_QUESTION_OFFSET) + 1
+    if not end:  # In compiled code, a slice whose end precedes its start raises an error.
         return b"", query
-    name = query[_NAME_AT:end]
-    return name, query[:_NAME_AT] + name.lower() + query[end:]
+    name = query[NO_ID_QUESTION_OFFSET:end]
+    return name, query[:NO_ID_QUESTION_OFFSET] + name.lower() + query[end:]
 
 
 class UdpAnswers:
+    """Answers the UDP queries of one process.
+
+    Args:
+        view: The data and settings to answer from.
+        processes: The number of processes that share the rate limit in `rrl`.
+        forwards: Set this in a worker, which can forward requests to the node process.
+        waiting: Let `UnknownKey` propagate, so that the caller can wait for a DHT lookup (see
+            `external_source.answering`).
+
+    Raises:
+        ConfigError: If `rrl` is invalid.
+    """
+
     def __init__(
         self,
         view: View,
@@ -158,109 +202,116 @@ class UdpAnswers:
         wall_s: Callable[[], float] | None = None,
         monotonic_s: Callable[[], float] | None = None,
     ) -> None:
-        """`processes` share the rate of `rrl`. `forwards`: there is a node process to pass on to, which
-        answers what needs more than the replica. `waiting`: unknown keys are raised, for the caller to wait
-        for them (`external_source.answering`). Raises `ConfigError`."""
         self.tally = [0] * len(WorkerMetric)
-        """Rare events by `WorkerMetric`; `totals` returns all counters."""
+        """Counters of infrequent events, indexed by `WorkerMetric`. Use `totals` to get all counters."""
         self.cache = ReplyCache()
         self.limiter = ResponseRateLimiter(rrl, processes)
         self.must_pass_on = False
-        """Whether the node process must answer the last query (`forward`)."""
+        """True if the last query must be forwarded to the node process."""
         self._responses = ResponseTally()
-        self._untimed = [0] * EXTENDED_RCODES
-        """Replies by response code that `_responses` doesn't count yet."""
+        self._pending_rcodes = [0] * EXTENDED_RCODES
+        """Reply counts by response code that have not been added to `_responses` yet."""
         self._policy = policy
         self._cookie_required = policy is CookiePolicy.REQUIRED
-        self._standings = [0] * len(Standing)
-        """Queries with cookies, by `Standing`."""
-        self._hits = self._misses = 0
+        self._cookie_counts = [0] * len(Standing)
+        """Counts of queries with cookies, indexed by `Standing`."""
+        self._hits = 0
+        self._misses = 0
         self._caching = caching
-        self._cache_first = caching
-        """Whether to look into the cache before trying a template. With many different names, templates alone
-        are faster."""
+        self._use_cache = caching
+        """False while the cache is bypassed. Templates alone are faster when most names are new."""
         self._cache_ticks = cache_life_ms // limits.DNS_TICK_MS
         self._ticks = 0
         self._bypass_ticks = 0
-        """How many more busy ticks pass before the cache is tried first again."""
+        """The number of busy ticks left before the cache is tried again."""
         self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
-        self._was_filled = False  # at the last tick: an empty cache has no hits at first
-        self._before = (0, 0)  # hits and misses at the last tick
+        # A cache that was empty at the last tick is still warming up, so a low hit rate means nothing.
+        self._was_warm = False
+        self._hits_at_last_tick = 0
+        self._misses_at_last_tick = 0
         self._forwards = forwards
         self._waiting = waiting
         self._failure_logged_at_s = -float("inf")
-        self._maker: CookieMaker | None = None
-        self._wall_s, self._monotonic_s = wall_s or time.time, monotonic_s or time.monotonic
+        self._cookie_maker: CookieMaker | None = None
+        self._wall_s = wall_s or time.time
+        self._monotonic_s = monotonic_s or time.monotonic
         self._keys_read: list[bytes] = []
         self.replace_view(view)
 
     def replace_view(self, view: View) -> None:
         self.cache.clear()
         self._templates = Templates(view)
-        self._view = view._replace(records=_NotedRecords(view.records, self._keys_read))
+        self._view = view._replace(records=_TrackingPacketSource(view.records, self._keys_read))
 
     def look_again(self, *, origins: bool) -> None:
-        """Zones may have changed: forget what depends on them. `origins`: the SOA of an origin has
-        changed."""
+        """Invalidate everything that depends on zones. Set `origins` if a pkarr origin's SOA has changed."""
         self.cache.clear()
         self._templates.look_again(origins=origins)
 
     def use_cookies(self, maker: CookieMaker | None) -> None:
-        """Use the cluster's current secrets. Without a maker, cookies are ignored like unknown options."""
-        if maker is not self._maker and self._policy is not CookiePolicy.OFF:
-            self._maker = maker
+        """Switch to the cluster's current cookie secrets. If `maker` is None, cookies are ignored."""
+        if maker is not self._cookie_maker and self._policy is not CookiePolicy.OFF:
+            self._cookie_maker = maker
             self.cache.clear()
 
-    # --- a batch ------------------------------------------------------------------------------
+    # --- batches ------------------------------------------------------------------------------
 
     def serve(self, datagrams: Datagrams, sizes: list[int]) -> list[int]:
-        """Answer the datagrams that `Datagrams.receive` returned. Returns the slots of those that the node
-        process must answer."""
-        area, reply_sizes = datagrams.area, datagrams.reply_sizes
-        limiter, untimed = self.limiter, self._untimed
-        for_node: list[int] = []
-        began_ns = time.perf_counter_ns()
-        slot = start = unsent = 0
+        """Answer a batch from `Datagrams.receive`, and return the slots that must go to the node process."""
+        area = datagrams.area
+        reply_sizes = datagrams.reply_sizes
+        limiter = self.limiter
+        pending_rcodes = self._pending_rcodes
+        forwarded_slots: list[int] = []
+        started_ns = time.perf_counter_ns()
+        slot = 0
+        start = 0
+        first_unsent = 0
         for size in sizes:
             query = area[start : start + size]
             reply = None
             if not limiter.watched:
                 try:
-                    reply = self._at_once(query)
-                except Exception:  # noqa: S110 -- `reply_to` meets it again, and handles it
+                    reply = self._try_fast_path(query)
+                except Exception:  # noqa: S110 -- `reply_to` will hit the same error and handle it
                     pass
             if reply is not None:
-                untimed[reply[1] & 0x0F] += 1
+                pending_rcodes[reply[NO_ID_RCODE_OFFSET] & RCODE_MASK] += 1
             else:
                 reply = self.reply_to(query, datagrams.client(slot))
             if reply is None:
                 if self.must_pass_on:
-                    for_node.append(slot)
-                self._send(datagrams, unsent, slot)
-                unsent = slot + 1
+                    forwarded_slots.append(slot)
+                # Only consecutive slots can be sent together, so flush the replies before this gap.
+                self._send(datagrams, first_unsent, slot)
+                first_unsent = slot + 1
             else:
                 end = len(reply) + ID_BYTES
                 area[start + ID_BYTES : start + end] = reply
                 reply_sizes[slot] = end
             slot += 1
             start += SLOT_BYTES
-        self._responses.note_all(self._untimed, time.perf_counter_ns() - began_ns)
-        self._send(datagrams, unsent, slot)
+        self._responses.note_all(self._pending_rcodes, time.perf_counter_ns() - started_ns)
+        self._send(datagrams, first_unsent, slot)
         if limiter.rate:
             for slot in limiter.sampled(len(sizes)):
                 limiter.sample(datagrams.client(slot))
-        return for_node
+        return forwarded_slots
 
     def _send(self, datagrams: Datagrams, first: int, end: int) -> None:
         if first < end:
             self.tally[WorkerMetric.SEND_ERRORS] += datagrams.send(first, end)
 
-    # --- one datagram -------------------------------------------------------------------------
+    # --- single queries -----------------------------------------------------------------------
 
     def reply_to(self, query_untrusted: bytes, client: bytes) -> bytes | None:
-        """The reply to a query without its id. None if there must be no reply, or if the node process must
-        answer (`must_pass_on`). SERVFAIL if the store can't be read. `client` is a packed address. Raises
-        `UnknownKey` if `waiting`."""
+        """Return the reply to a query, without its ID. `client` is a packed IP address.
+
+        Return None if no reply should be sent, or if the node process must answer, in which case
+        `must_pass_on` is set. The reply is SERVFAIL if the replica can't be read.
+
+        Raises `UnknownKey` if this object was created with `waiting`.
+        """
         query = query_untrusted
         self.must_pass_on = False
         cookie = None
@@ -271,10 +322,10 @@ class UdpAnswers:
             elif cookie.reply is not None:
                 reply = cookie.reply[ID_BYTES:]
             else:
-                reply = self._answer(cookie.plain, client)
+                reply = self._answer(cookie.stripped_query, client)
                 if reply is not None:
                     limit = min(max(cookie.udp_bytes, limits.DNS_UDP_PLAIN_BYTES), limits.DNS_UDP_EDNS_BYTES)
-                    reply = add_cookie(query[:ID_BYTES] + reply, cookie.octets, limit)[ID_BYTES:]
+                    reply = add_cookie(query[:ID_BYTES] + reply, cookie.value, limit)[ID_BYTES:]
         except DnsWireError as error:
             reply = error_reply(query, error.rcode)[ID_BYTES:]
         except UnknownKey:
@@ -285,30 +336,32 @@ class UdpAnswers:
         except Exception as error:
             reply = self._fail(query, error)
         if reply is not None and self.limiter.watched:
-            reply = self._limit(query, reply, client, cookie)
+            reply = self._apply_rate_limit(query, reply, client, cookie)
         if reply is not None:
-            if reply[0] & FLAG_TC:
+            if reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
                 self.tally[WorkerMetric.TRUNCATED] += 1
-            self._untimed[response_code(reply)] += 1
+            self._pending_rcodes[response_code(reply)] += 1
         return reply
 
     def _take_cookie(self, query: bytes, client: bytes) -> Cookie | None:
-        """Call `take_cookie`, and count what it found."""
-        if self._maker is None or len(query) <= HEADER_BYTES or not query[11]:
+        """Extract and validate the query's DNS cookie, if it has one, and count the result."""
+        if self._cookie_maker is None or len(query) <= HEADER_BYTES or not query[ARCOUNT_LOW_OFFSET]:
             return None
         required = self._cookie_required
-        cookie = take_cookie(query, client, int(self._wall_s()), self._maker, required=required)
+        cookie = take_cookie(query, client, int(self._wall_s()), self._cookie_maker, required=required)
         if cookie is not None:
-            self._standings[cookie.standing] += 1
+            self._cookie_counts[cookie.standing] += 1
         return cookie
 
-    def _at_once(self, query: bytes) -> bytes | None:
-        """The reply to a query without a cookie, if the cache or a template has it. Only the header tells its
-        response code."""
+    def _try_fast_path(self, query: bytes) -> bytes | None:
+        """Return a reply from the cache or a template, or None. Queries with EDNS options always get None.
+
+        These replies never have an extended response code, so the caller can count them by their header.
+        """
         if has_options(query):
             return None
         key = query[ID_BYTES:]
-        if self._cache_first:
+        if self._use_cache:
             reply = self.cache.replies.get(key)
             if reply is not None:
                 self._hits += 1
@@ -317,25 +370,24 @@ class UdpAnswers:
         reply = self._templates.answer(query)
         if reply is not None:
             self._misses += 1
-            if self._cache_first:
+            if self._use_cache:
                 if self.cache.is_thrashing():
                     self._bypass_cache()
                 else:
-                    self.cache.keep(key, reply, self._templates.packets)
+                    self.cache.put(key, reply, self._templates.packets)
         return reply
 
     def _bypass_cache(self) -> None:
-        """Try templates first for a while. Filling the cache in vain costs a fifth of the rate, so the
-        attempts to use it again back off exponentially."""
-        self._cache_first = False
+        """Bypass the cache for a while, and double the duration of the next bypass."""
+        self._use_cache = False
         self._bypass_ticks = self._next_bypass_ticks
         self._next_bypass_ticks = min(2 * self._bypass_ticks, limits.DNS_CACHE_BYPASS_MAX_TICKS)
 
     def _answer(self, query: bytes, client: bytes) -> bytes | None:
-        """The reply to a query without a cookie; None as in `reply_to`."""
+        """Answer a query whose cookie, if any, has been removed. The result is the same as for `reply_to`."""
         try:
-            reply = self._at_once(query)
-        except NetworkError:  # `answer` says so
+            reply = self._try_fast_path(query)
+        except NetworkError:  # The pipeline turns this error into SERVFAIL.
             reply = None
         if reply is not None:
             return reply
@@ -345,31 +397,35 @@ class UdpAnswers:
             self._hits += 1
             return reply
         self._misses += 1
-        name, folded = _folded(key)
-        reply = self.cache.truncated.get(folded)
+        name, lowercase_query = _lowercase_qname(key)
+        reply = self.cache.truncated.get(lowercase_query)
         if reply is not None:
-            return reply[:_NAME_AT] + name + reply[_NAME_AT + len(name) :]
+            # Restore the client's letter case in the question.
+            return reply[:NO_ID_QUESTION_OFFSET] + name + reply[NO_ID_QUESTION_OFFSET + len(name) :]
         self._keys_read.clear()
         if self._forwards and needs_node(query):
             self.must_pass_on = True
             return None
-        found = answer(query, self._view, DnsTransport.UDP, client)
-        if found is None:
+        result = answer(query, self._view, DnsTransport.UDP, client)
+        if result is None:
             self.tally[WorkerMetric.IGNORED] += 1
             return None
-        if found.consistency != "stale" and self._forwards:
+        if result.consistency != "stale" and self._forwards:
             self.must_pass_on = True
             return None
-        reply = found.message[ID_BYTES:]
-        if self._caching and found.shared and found.consistency == "stale":
-            if not reply[0] & FLAG_TC:
-                self.cache.keep(key, reply, self._keys_read)
+        reply = result.message[ID_BYTES:]
+        if self._caching and result.shared and result.consistency == "stale":
+            if not reply[NO_ID_FLAGS_OFFSET] & FLAG_TC:
+                self.cache.put(key, reply, self._keys_read)
             elif not self._keys_read:
-                self.cache.keep_truncated(folded, reply)
+                self.cache.put_truncated(lowercase_query, reply)
         return reply
 
     def _fail(self, query_untrusted: bytes, error: Exception) -> bytes | None:
-        """SERVFAIL. Not the query's fault (the pipeline is total): the replica can't be read just now."""
+        """Log an unexpected error and return SERVFAIL.
+
+        No query can make the pipeline raise, so the error means that the replica is currently unreadable.
+        """
         self.tally[WorkerMetric.FAILURES] += 1
         now_s = self._monotonic_s()
         if now_s - self._failure_logged_at_s >= limits.DNS_FAILURE_LOG_MS / 1_000:
@@ -378,9 +434,13 @@ class UdpAnswers:
         reply = servfail(query_untrusted)
         return None if reply is None else reply[ID_BYTES:]
 
-    def _limit(self, query: bytes, reply: bytes, client: bytes, cookie: Cookie | None) -> bytes | None:
-        """The reply, or what a network that is over the rate gets instead. A good cookie shows that the
-        client is where it says it is: it is never limited."""
+    def _apply_rate_limit(
+        self, query: bytes, reply: bytes, client: bytes, cookie: Cookie | None
+    ) -> bytes | None:
+        """Apply response rate limiting: return the reply, a short substitute, or None to drop it.
+
+        A valid cookie proves that the source address isn't spoofed, so such clients are never limited.
+        """
         if cookie is not None and cookie.standing is Standing.GOOD:
             return reply
         decision = self.limiter.judge(client, reply, self._monotonic_s())
@@ -390,36 +450,41 @@ class UdpAnswers:
             self.tally[WorkerMetric.LIMITED] += 1
             return None
         self.tally[WorkerMetric.SLIPPED] += 1
-        if cookie is not None:  # the client learns ours, and is not limited when it shows it
-            return cookie_alone(query, cookie.octets)[ID_BYTES:]
+        if cookie is not None:
+            # Send a server cookie, which exempts the client from the limit when it retries.
+            return cookie_alone(query, cookie.value)[ID_BYTES:]
         return truncated(reply)
 
-    # --- every second -------------------------------------------------------------------------
+    # --- periodic work ------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """`DNS_TICK_MS` have passed."""
+        """Expire the cache and decide whether to bypass it. Call this every `DNS_TICK_MS`."""
         self.limiter.tick()
         self._ticks += 1
         if self._ticks % self._cache_ticks == 0:
             self.cache.clear()
-        hits, misses = self._hits - self._before[0], self._misses - self._before[1]
-        self._before = self._hits, self._misses
-        if self._caching and hits + misses > _MANY:
+        hits = self._hits - self._hits_at_last_tick
+        misses = self._misses - self._misses_at_last_tick
+        self._hits_at_last_tick = self._hits
+        self._misses_at_last_tick = self._misses
+        if self._caching and hits + misses > _BUSY_QUERIES_PER_TICK:
             if self._bypass_ticks:
                 self._bypass_ticks -= 1
-                self._cache_first = not self._bypass_ticks
+                self._use_cache = not self._bypass_ticks
             elif hits >= misses:
                 self._next_bypass_ticks = limits.DNS_CACHE_BYPASS_MIN_TICKS
-            elif self._was_filled:
+            elif self._was_warm:
                 self._bypass_cache()
-        self._was_filled = bool(self.cache.replies)
+        self._was_warm = bool(self.cache.replies)
 
     def totals(self) -> list[int]:
-        """What was counted since the beginning: by `WorkerMetric`, then the words of a `ResponseTally`."""
-        self._responses.note_all(self._untimed, 0)
+        """Return all counters: first those of `WorkerMetric`, then those of `ResponseTally`."""
+        self._responses.note_all(self._pending_rcodes, 0)
         totals = [*self.tally, *self._responses.words()]
-        totals[WorkerMetric.HITS], totals[WorkerMetric.MISSES] = self._hits, self._misses
+        totals[WorkerMetric.HITS] = self._hits
+        totals[WorkerMetric.MISSES] = self._misses
         online = self._view.online
-        totals[WorkerMetric.SIGNATURES], totals[WorkerMetric.UNSIGNED] = online.signed, online.delayed
-        totals[WorkerMetric.COOKIES_NEW : WorkerMetric.COOKIES_BAD + 1] = self._standings
+        totals[WorkerMetric.SIGNATURES] = online.signed
+        totals[WorkerMetric.UNSIGNED] = online.delayed
+        totals[WorkerMetric.COOKIES_NEW : WorkerMetric.COOKIES_BAD + 1] = self._cookie_counts
         return totals

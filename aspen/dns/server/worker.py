@@ -1,14 +1,14 @@
-"""A UDP worker: a process that only answers DNS queries (`python -m aspen.dns.server.worker`).
+"""The UDP worker, a process that does nothing but answer DNS queries (`python -m aspen.dns.server.worker`).
 
-`Worker.run` is a blocking loop: receive datagrams, drop outdated data, answer, send. `UdpAnswers` makes the
-answers from the replica, which is opened read-only. The status page tells the worker what the node has
-changed. After a change of a packet, the cached replies for its key are dropped; after any other change that
-concerns DNS, all are.
+The node process binds the socket and starts the worker, which exits when the node process does. `Worker.run`
+is a blocking loop that receives a batch of datagrams, invalidates outdated cache entries, and has
+`UdpAnswers` answer the batch from a read-only view of the replica.
 
-A read transaction is kept for many queries: until the node has changed something that concerns DNS, or for a
-second.
+The worker learns of changes through the status page, a small file that both processes map into memory. When a
+pkarr packet changes, only the cached replies for its key are dropped. Any other change that affects DNS
+clears the whole cache.
 
-The node process binds the socket and starts the worker, which ends with it.
+One read transaction serves many queries. It is released after every such change, and once per second.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from typing import Final, NoReturn
 
 if __name__ == "__main__":
     if sys.platform == "linux":
-        # The kernel ends this process with its parent. Ask before the imports: they take up to a second,
-        # in which the worker of a killed node would keep the port.
+        # Have the kernel terminate this process when its parent dies. Do this before the imports, which take
+        # up to a second, during which the worker of a killed node would keep the port open.
         PR_SET_PDEATHSIG: Final = 1
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
-    # structlog loads it, if it is there, to print errors in colour: 4 MB in each worker.
+    # Keep structlog from importing rich for colored tracebacks, which would cost 4 MB per worker.
     sys.modules["rich"] = None  # type: ignore[assignment]
 
 import msgspec
@@ -65,19 +65,19 @@ log = structlog.get_logger("aspen.dns.worker")
 
 _TICK_S: Final = DNS_TICK_MS / 1_000
 _TIMEVAL: Final = struct.Struct("@ll")
-invariant(COUNTERS <= PULSE, "the counters of a worker fit into its part of the status page")
+invariant(COUNTERS <= PULSE, "a worker's counters fit in its block of the status page")
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The worker's only argument, as JSON."""
+    """The worker's configuration, passed as JSON in its only command-line argument."""
 
     index: int
     descriptor: int
-    """The bound UDP socket, inherited."""
+    """The inherited file descriptor of the bound UDP socket."""
     forward_descriptor: int
-    """The worker's end of its pair with the node process, inherited."""
+    """The inherited file descriptor of the socket pair that connects the worker to the node process."""
     samples_descriptor: int = -1
-    """Where samples of answers go, inherited; none if negative."""
+    """The inherited file descriptor for query log samples, or -1 if the query log is disabled."""
     parent_pid: int
     data_dir: str
     status_page: str
@@ -87,28 +87,30 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Worker:
+    """The state and main loop of a worker process."""
+
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
         self._page = StatusPage.open(Path(options.status_page))
         self._counters = self._page.worker(options.index)
         self._published = [0] * COUNTERS
         self._epoch = -1
-        self._changes = 0
+        self._seen_changes = 0
         self._store: Store | None = None
-        self._moments: tuple[SnapshotRecords | MomentZones, ...] = ()
+        self._readers: tuple[SnapshotRecords | MomentZones, ...] = ()
         """Readers that keep a read transaction open."""
         self._view: View
         self._live = LiveNodes()
-        self._members = -1
+        self._members_version = -1
         self._answers: UdpAnswers
-        self._node = socket.socket(fileno=options.forward_descriptor)
+        self._node_socket = socket.socket(fileno=options.forward_descriptor)
         self._online = OnlineSigning()
-        self._keys = ReceivedKeys(self._online, self._node)
+        self._keys = ReceivedKeys(self._online, self._node_socket)
         self._refresh()
         self._read_nodes()
         self._socket = socket.socket(fileno=options.descriptor)
         self._socket.setblocking(True)
-        # `receive` returns after this time, so that `_tick` runs without queries, too.
+        # Make `receive` time out, so that `_tick` also runs when no queries arrive.
         timeout = _TIMEVAL.pack(0, int(_TICK_S * 1e6 / 2))
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
         self._datagrams = Datagrams(self._socket)
@@ -118,89 +120,93 @@ class Worker:
             self._sampler = QuerySampler(samples, options.settings.log_every)
 
     def run(self) -> NoReturn:
-        """Answer until a signal raises `SystemExit`."""
-        datagrams, answers, words = self._datagrams, self._answers, self._page.words
+        """Answer queries until a signal handler raises `SystemExit`."""
+        datagrams = self._datagrams
+        answers = self._answers
+        words = self._page.words
         sampler = self._sampler
-        awaits_data = self._view.status.staleness is Staleness.NO_DATA
-        self._counters.add(PULSE, 1)  # the worker answers from now on
-        tick_at_s = time.monotonic() + _TICK_S
+        is_waiting_for_data = self._view.status.staleness is Staleness.NO_DATA
+        self._counters.add(PULSE, 1)  # The first heartbeat signals that the worker is ready.
+        next_tick_s = time.monotonic() + _TICK_S
         try:
             while True:
                 sizes = datagrams.receive()
-                if awaits_data and self._page.dns_staleness != Staleness.NO_DATA.value:
-                    awaits_data = False
-                    self._tick()  # the node reports itself ready already, so don't wait for the next one
-                if words[CHANGES] != self._changes:
+                if is_waiting_for_data and self._page.dns_staleness != Staleness.NO_DATA.value:
+                    is_waiting_for_data = False
+                    self._tick()  # The node already reports that it is ready, so start answering now.
+                if words[CHANGES] != self._seen_changes:
                     self._refresh()
                 for slot in answers.serve(datagrams, sizes):
-                    passed_on = pass_on(self._node, datagrams.forwarded(slot, sizes[slot]))
-                    answers.tally[WorkerMetric.FORWARDED] += passed_on
+                    was_forwarded = pass_on(self._node_socket, datagrams.forwarded(slot, sizes[slot]))
+                    answers.tally[WorkerMetric.FORWARDED] += was_forwarded
                 if sampler is not None:
-                    sampler.take(datagrams, len(sizes))
+                    sampler.sample_batch(datagrams, len(sizes))
                 now_s = time.monotonic()
-                if now_s >= tick_at_s:
-                    tick_at_s = now_s + _TICK_S
+                if now_s >= next_tick_s:
+                    next_tick_s = now_s + _TICK_S
                     self._tick()
         finally:
-            self._publish()
+            self._publish_counters()
             if self._store is not None:
                 self._store.close()
 
     def _refresh(self) -> None:
-        """Drop what the node has changed, and read it again."""
-        # Read the status page before the data: cached replies may be newer than its changes, but never older.
+        """Invalidate cached data that the node process has changed."""
+        # Read the list of changes before the data, so that cached replies are never older than the list.
         page = self._page
-        self._changes, marks = page.changes_since(self._changes)
-        self._release()
+        self._seen_changes, key_prefixes = page.changes_since(self._seen_changes)
+        self._release_readers()
         epoch = int(page.words[EPOCH])
         if epoch != self._epoch:
             self._reopen()
             self._epoch = epoch
-        elif marks is None:
+        # `changes_since` returns None if the change wasn't limited to a few known packets.
+        elif key_prefixes is None:
             self._answers.tally[WorkerMetric.FLUSHED] += 1
             self._answers.look_again(origins=self._view.renew())
-            self._answers.use_cookies(read_cookie_maker(self._replicated))
-            self._look_at_keys()
+            self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
+            self._update_signing_keys()
         else:
-            self._answers.tally[WorkerMetric.FORGOTTEN] += len(marks)
-            self._answers.cache.forget(marks)
+            self._answers.tally[WorkerMetric.FORGOTTEN] += len(key_prefixes)
+            self._answers.cache.forget(key_prefixes)
 
-    def _release(self) -> None:
-        """End the read transactions. The next query begins new ones."""
-        for moment in self._moments:
-            moment.release()
+    def _release_readers(self) -> None:
+        """End the read transactions. The next query starts new ones."""
+        for reader in self._readers:
+            reader.release()
 
     def _reopen(self) -> None:
-        """Open the current environment of the store. Raises `StorageError` if the first one can't be
-        opened."""
-        before, options = self._store, self._options
+        """Open the store's current LMDB environment. Raises `StorageError` only if none was open before."""
+        old_store = self._store
+        options = self._options
         try:
-            self._store = store = Store.open(Path(options.data_dir), read_only=True)
+            store = Store.open(Path(options.data_dir), read_only=True)
         except StorageError as error:
-            if before is None:
+            if old_store is None:
                 raise
-            # It was replaced meanwhile. The epoch changes again, and so this is called again.
+            # The store was replaced again. That changes the epoch, which triggers another attempt.
             log.warning("store_not_reopened", worker=options.index, error=str(error))
             return
-        self._replicated = LmdbSettings(store)
+        self._store = store
+        self._cluster_settings = LmdbSettings(store)
         zones = MomentZones(store)
         settings = options.settings
         clock = PacketClock(self._page.wall_ms, lambda: self._page.packet_cutoff_ms)
         records: PacketSource
-        self._moments = (zones,)
+        self._readers = (zones,)
         if settings.packet_ttl_strict:
             records = LmdbRecords(store, clock, strict_ttl=True)
         else:
-            records = moment = SnapshotRecords(store, clock)
-            self._moments = (zones, moment)
+            records = SnapshotRecords(store, clock)
+            self._readers = (zones, records)
         if settings.ask_elsewhere:
             records = RaisingRecords(records, OverduePackets(LmdbPackets(store), clock.wall_ms).is_due)
-        texts = LmdbTexts(store)
-        registry = RegistryReader(texts)
-        self._view = View.build(records, settings, zones, self._live, texts, self._online, registry)
+        kv_store = LmdbTexts(store)
+        registry = RegistryReader(kv_store)
+        self._view = View.build(records, settings, zones, self._live, kv_store, self._online, registry)
         self._view.status.staleness = Staleness(self._page.dns_staleness)
         self._view.status.now_s = self._page.wall_ms() // 1_000
-        if before is None:
+        if old_store is None:
             self._answers = UdpAnswers(
                 self._view,
                 policy=settings.cookies,
@@ -211,25 +217,25 @@ class Worker:
             )
         else:
             self._answers.replace_view(self._view)
-            before.close()
-        self._answers.use_cookies(read_cookie_maker(self._replicated))
-        self._look_at_keys()
+            old_store.close()
+        self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
+        self._update_signing_keys()
 
-    def _look_at_keys(self) -> None:
-        """Look which origins are signed, and for their keys."""
-        signed = signed_origins(self._replicated).intersection(self._view.origins)
-        if self._keys.look(signed):
+    def _update_signing_keys(self) -> None:
+        """Check which pkarr origins are signed, and receive any new signing keys."""
+        signed = signed_origins(self._cluster_settings).intersection(self._view.origins)
+        if self._keys.update(signed):
             self._answers.replace_view(self._view)
 
     def _tick(self) -> None:
-        """Periodic work, every second."""
-        self._release()
-        self._publish()
+        """Do the periodic work. This runs once per second."""
+        self._release_readers()
+        self._publish_counters()
         self._answers.tick()
         if self._sampler is not None:
             self._sampler.tick()
         self._read_nodes()
-        self._look_at_keys()
+        self._update_signing_keys()
         self._view.status.now_s = self._page.wall_ms() // 1_000
         staleness = Staleness(self._page.dns_staleness)
         if staleness is not self._view.status.staleness:
@@ -239,14 +245,15 @@ class Worker:
             raise SystemExit(0)
 
     def _read_nodes(self) -> None:
-        """Read the list of the cluster's nodes, if the node process has changed it."""
+        """Reload the list of cluster members if the node process has changed it."""
         members = self._page.members
-        if members != self._members:
-            self._members = members
+        if members != self._members_version:
+            self._members_version = members
             if self._live.replace(read_nodes(Path(self._options.data_dir))):
                 self._answers.replace_view(self._view)
 
-    def _publish(self) -> None:
+    def _publish_counters(self) -> None:
+        """Add the new counts to the status page, and send a heartbeat."""
         totals = self._answers.totals()
         for counter, total in enumerate(totals):
             self._counters.add(counter, total - self._published[counter])
@@ -261,13 +268,14 @@ def _stop(_signal: int, _frame: object) -> NoReturn:
 def main() -> None:
     options = msgspec.json.decode(sys.argv[1], type=WorkerOptions)
     signal.signal(signal.SIGTERM, _stop)
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole group; the parent decides
-    if os.getppid() != options.parent_pid:  # it ended before the kernel was asked
+    # Ctrl-C goes to the whole process group. Leave it to the parent to stop the workers.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    if os.getppid() != options.parent_pid:  # The parent died before PR_SET_PDEATHSIG took effect.
         raise SystemExit(0)
     configure(options.log_format, options.log_level)
     try:
         worker = Worker(options)
-        # All objects so far live as long as the process, and the loop makes no reference cycles.
+        # Disable the garbage collector. All existing objects are permanent, and the loop creates no cycles.
         gc.collect()
         gc.freeze()
         gc.disable()

@@ -1,1 +1,1 @@
-"""DNS messages: names, records, signatures, cookies. Sans-IO."""
+"""The DNS wire format: names, records, messages, TSIG and cookies. This package does no I/O."""

@@ -1,4 +1,4 @@
-"""The secrets that all members make and know DNS cookies by, as they are stored."""
+"""The stored format of the secrets that cluster members use to create and verify DNS cookies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SECRET_BYTES: Final = 16
 
 
 class CookieSecrets(msgspec.Struct, frozen=True, array_like=True):
-    """The setting `dns/cookie-secret`: what all members make and know cookies by."""
+    """The value of the replicated setting `dns/cookie-secret`. Only `current` is used to create cookies."""
 
     current: bytes
     next: bytes
@@ -20,8 +20,9 @@ class CookieSecrets(msgspec.Struct, frozen=True, array_like=True):
     def __post_init__(self) -> None:
         in_use = (self.current, self.next, self.previous or self.current)
         if any(len(secret) != SECRET_BYTES for secret in in_use):
-            raise ValueError(f"a cookie secret is {SECRET_BYTES} octets")
+            raise ValueError(f"a cookie secret must be {SECRET_BYTES} bytes long")
 
-    def rolled(self, fresh: bytes, now_ms: int) -> CookieSecrets:
-        """The next secret taken into use, and `fresh` made known."""
+    def rotate(self, fresh: bytes, now_ms: int) -> CookieSecrets:
+        """Return the secrets after a rotation: `next` becomes current, and `fresh` becomes the next
+        secret."""
         return CookieSecrets(self.next, fresh, self.current, now_ms)

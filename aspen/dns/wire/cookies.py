@@ -1,15 +1,16 @@
-"""DNS cookies (RFC 7873, RFC 9018), which show that a client really has its source address.
+"""DNS cookies (RFC 7873, RFC 9018), which prove that a client's source address isn't spoofed.
 
-A client sends eight octets of its choice. The server adds a *server cookie*: a MAC over them, the time and
-the client's address. A client that returns it has received a reply at that address. All members have the same
-secret, so each accepts the others' cookies.
+The client sends a *client cookie* of eight bytes. The server replies with a *server cookie*, which contains a
+MAC over the client cookie, a timestamp and the client's address. A client that echoes the server cookie must
+have received a reply at that address. All members share the secret, so they accept each other's cookies::
 
-The cookie is removed from a query before the cache and the pipeline see it, and added to the reply
-afterwards. So neither of them deals with cookies, and queries that differ only in their cookie share a cached
-reply.
+    server cookie:  version (1) | reserved (3) | timestamp (4) | SipHash-2-4 (8)
 
-Secrets are replaced as in RFC 9018 §5 for servers that share one: all accept the next secret before one of
-them uses it, and the previous one while its cookies are valid.
+The cookie is removed from a query before it reaches the cache or the pipeline, and is added to the reply
+afterwards. Queries that differ only in their cookie can therefore share a cached reply.
+
+Secrets are rotated as described in RFC 9018 §5. All members accept the next secret before any of them uses
+it, and they accept the previous secret for as long as its cookies are valid.
 """
 
 from __future__ import annotations
@@ -23,10 +24,20 @@ from nacl._sodium import ffi, lib
 
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.message import (
+    ARCOUNT_LOW_OFFSET,
+    ARCOUNT_OFFSET,
     FLAG_QR,
     FLAG_TC,
+    FLAGS_OFFSET,
+    ID_BYTES,
     OPCODE_MASK,
+    OPT_DO_BIT,
     OPT_FIXED_BYTES,
+    OPT_FLAGS_OFFSET,
+    OPT_PAYLOAD_SIZE_OFFSET,
+    QDCOUNT_OFFSET,
+    QUESTION_FIXED_BYTES,
+    RDLENGTH_BYTES,
     Edns,
     Rcode,
     add_option,
@@ -41,174 +52,222 @@ from aspen.limits import DNS_COOKIE_FUTURE_S, DNS_COOKIE_LIFE_S, DNS_COOKIE_RENE
 COOKIE_OPTION: Final = 10
 CLIENT_BYTES: Final = 8
 SERVER_BYTES: Final = 16
-_DIGEST_BYTES: Final = 8
-REPLY_OPTION_BYTES: Final = 4 + CLIENT_BYTES + SERVER_BYTES
+_OPTION_HEAD_BYTES: Final = 4  # An option starts with a 16-bit code and a 16-bit length.
+REPLY_OPTION_BYTES: Final = _OPTION_HEAD_BYTES + CLIENT_BYTES + SERVER_BYTES
 """The size of the cookie option in a reply."""
-_SHORTEST_BYTES: Final = CLIENT_BYTES + 8  # of client and server cookie together, RFC 7873 §4
-_LONGEST_BYTES: Final = CLIENT_BYTES + 32
-_VERSION: Final = b"\x01\x00\x00\x00"  # and three reserved octets, RFC 9018 §4.1, §4.2
-_OPTION_HEAD_BYTES: Final = 4
-_REPLY_OPTION: Final = struct.pack(">HH", COOKIE_OPTION, CLIENT_BYTES + SERVER_BYTES)
-_EMPTY_OPT: Final = b"\x00\x00\x29"
-_FULL_OPTIONS: Final = REPLY_OPTION_BYTES.to_bytes(2, "big") + _REPLY_OPTION
-_NO_RECORDS: Final = bytes(6)
+
+# The allowed size of an option that contains both a client and a server cookie (RFC 7873 §4).
+_MIN_FULL_COOKIE_BYTES: Final = CLIENT_BYTES + 8
+_MAX_FULL_COOKIE_BYTES: Final = CLIENT_BYTES + 32
+
+# The fields of our server cookies (RFC 9018 §4).
+_VERSION: Final = b"\x01\x00\x00\x00"  # Version 1 and the three reserved bytes.
+_TIMESTAMP_OFFSET: Final = 4
+_DIGEST_OFFSET: Final = 8
+_DIGEST_BYTES: Final = 8
+_TIMESTAMP_MASK: Final = 0xFFFFFFFF
+_TIMESTAMP_HALF_RANGE: Final = 0x80000000
+
+_REPLY_OPTION_HEAD: Final = struct.pack(">HH", COOKIE_OPTION, CLIENT_BYTES + SERVER_BYTES)
+# The RDLENGTH and option header of an OPT record whose only option is our cookie.
+_COOKIE_ONLY_RDATA_HEAD: Final = REPLY_OPTION_BYTES.to_bytes(2, "big") + _REPLY_OPTION_HEAD
+_OPT_PREFIX: Final = b"\x00\x00\x29"  # The root name and the type OPT.
+_ZERO_RDLENGTH: Final = b"\x00\x00"
+_THREE_ZERO_COUNTS: Final = bytes(6)
+_QUESTION_AND_OPT_COUNTS: Final = struct.pack(">HHHH", 1, 0, 0, 1)
 _QUERY_MASK: Final = FLAG_QR | OPCODE_MASK
 _siphash24: Final = lib.crypto_shorthash_siphash24
 
 
 class Standing(IntEnum):
-    """The result of the check of a query's cookie."""
+    """The result of validating a query's cookie."""
 
     NEW = 0
-    """Only a client cookie."""
+    """The query has only a client cookie."""
     GOOD = 1
-    """With a valid server cookie."""
+    """The server cookie is valid."""
     BAD = 2
-    """With an invalid or expired server cookie, which counts as none (RFC 7873 §5.2.3)."""
+    """The server cookie is invalid or has expired, and is treated as absent (RFC 7873 §5.2.3)."""
 
 
-_NEW: Final = Standing.NEW  # names of their own, as they are needed for nearly every query with a cookie
+# These aliases avoid an enum attribute lookup on the hot path.
+_NEW: Final = Standing.NEW
 _GOOD: Final = Standing.GOOD
 
 
 class Cookie:
-    """A query's cookie, removed from the query and checked."""
+    """A cookie that has been removed from its query and validated."""
 
     def __init__(
-        self, standing: Standing, octets: bytes, udp_bytes: int, plain: bytes, reply: bytes | None = None
+        self,
+        standing: Standing,
+        value: bytes,
+        udp_bytes: int,
+        stripped_query: bytes,
+        reply: bytes | None = None,
     ) -> None:
         self.standing = standing
-        self.octets = octets
-        """Client and server cookie for the reply."""
+        self.value = value
+        """The client and server cookie to send in the reply."""
         self.udp_bytes = udp_bytes
-        """The maximum size of a datagram for the client."""
-        self.plain = plain
-        """The query without the cookie: the pipeline's input."""
+        """The client's advertised UDP payload size."""
+        self.stripped_query = stripped_query
+        """The query with the cookie removed."""
         self.reply = reply
-        """The whole reply, if the cookie alone decides it."""
+        """The complete reply, if the cookie determines it and no lookup is needed."""
 
 
 class CookieMaker:
-    """Makes and checks server cookies with the cluster's secrets. Used by one thread at a time."""
+    """Creates and validates server cookies with the cluster's secrets. This class is not thread-safe."""
 
     def __init__(self, secrets: CookieSecrets) -> None:
         self.secrets = secrets
-        # libsodium's function itself, as PyNaCl's binding calls it: the binding takes five times as long,
-        # for an array made anew and lengths that are right here. In the middle of every query.
+        # We call libsodium directly and reuse one output buffer. PyNaCl's wrapper takes five times as long,
+        # because it allocates a buffer and checks lengths on each call, and this runs for every query.
         self._digest = ffi.new("unsigned char[]", _DIGEST_BYTES)
-        self._digest_octets = ffi.buffer(self._digest, _DIGEST_BYTES)
+        self._digest_buffer = ffi.buffer(self._digest, _DIGEST_BYTES)
         self._current = secrets.current
-        self._known = tuple(filter(None, (secrets.current, secrets.previous, secrets.next)))
-        self._proven: dict[bytes, int] = {}
-        """Until when a cookie that was found good needs no second check, by cookie and address. A resolver
-        sends the same one with each query."""
+        self._accepted_secrets = tuple(filter(None, (secrets.current, secrets.previous, secrets.next)))
+        self._verified_until: dict[bytes, int] = {}
+        """The time until which each verified cookie needs no new check, by cookie and client address.
 
-    def _siphash24(self, text: bytes, secret: bytes) -> bytes:
-        _siphash24(self._digest, text, len(text), secret)
-        digest: bytes = self._digest_octets[:]
+        This cache is effective because a resolver sends the same cookie with every query.
+        """
+
+    def _siphash24(self, data: bytes, secret: bytes) -> bytes:
+        _siphash24(self._digest, data, len(data), secret)
+        digest: bytes = self._digest_buffer[:]
         return digest
 
     def make(self, client: bytes, address: bytes, now_s: int) -> bytes:
-        """The server cookie for a client cookie from a packed address (RFC 9018 §4)."""
-        head = _VERSION + (now_s & 0xFFFFFFFF).to_bytes(4, "big")
+        """Create the server cookie for a client cookie and a packed client address (RFC 9018 §4)."""
+        head = _VERSION + (now_s & _TIMESTAMP_MASK).to_bytes(4, "big")
         return head + self._siphash24(client + head + address, self._current)
 
-    def judge(self, client: bytes, server: bytes, address: bytes, now_s: int) -> tuple[Standing, bytes]:
-        """Check a query's cookie. Returns the result, and the server cookie for the reply: the same one while
-        it is recent, else a new one (RFC 9018 §4.3)."""
+    def validate(self, client: bytes, server: bytes, address: bytes, now_s: int) -> tuple[Standing, bytes]:
+        """Validate a query's cookie, and return the result and the server cookie for the reply.
+
+        A valid, recent cookie is echoed. In all other cases, the client gets a new one (RFC 9018 §4.3).
+        """
         if not server:
             return _NEW, self.make(client, address, now_s)
-        shown = client + server + address
-        if len(server) == SERVER_BYTES and now_s < self._proven.get(shown, 0):
+        cache_key = client + server + address
+        if len(server) == SERVER_BYTES and now_s < self._verified_until.get(cache_key, 0):
             return _GOOD, server
         age = _age_s(server, now_s)
         if age is not None:
-            head = server[:8]
-            text = client + head + address
-            for secret in self._known:
-                if hmac.compare_digest(self._siphash24(text, secret), server[8:]):
-                    # Reserved octets are under the MAC, but not ours to repeat (RFC 9018 §4.2).
-                    young = age < DNS_COOKIE_RENEW_S and secret is self._current
-                    if young and head.startswith(_VERSION):
-                        if len(self._proven) >= DNS_COOKIES_PROVEN:
-                            self._proven.clear()
-                        self._proven[shown] = now_s - age + DNS_COOKIE_RENEW_S
+            head = server[:_DIGEST_OFFSET]
+            data = client + head + address
+            for secret in self._accepted_secrets:
+                if hmac.compare_digest(self._siphash24(data, secret), server[_DIGEST_OFFSET:]):
+                    # Nonzero reserved bytes are accepted, but we must not send them (RFC 9018 §4.2).
+                    is_recent = age < DNS_COOKIE_RENEW_S and secret is self._current
+                    if is_recent and head.startswith(_VERSION):
+                        if len(self._verified_until) >= DNS_COOKIES_PROVEN:
+                            self._verified_until.clear()
+                        self._verified_until[cache_key] = now_s - age + DNS_COOKIE_RENEW_S
                         return Standing.GOOD, server
                     return Standing.GOOD, self.make(client, address, now_s)
         return Standing.BAD, self.make(client, address, now_s)
 
 
 def _age_s(server: bytes, now_s: int) -> int | None:
-    """The age of a server cookie; None if it has another version, has expired, or is from the future."""
+    """Return a server cookie's age, or None if it has an unknown format, has expired, or is from the
+    future."""
     if len(server) != SERVER_BYTES or server[0] != _VERSION[0]:
         return None
-    # Serial number arithmetic (RFC 1982), so that 2106 passes unnoticed.
-    age = (now_s - int.from_bytes(server[4:8], "big") + 0x80000000 & 0xFFFFFFFF) - 0x80000000
+    # Use serial number arithmetic (RFC 1982), because the 32-bit timestamp wraps around in 2106.
+    timestamp = int.from_bytes(server[_TIMESTAMP_OFFSET:_DIGEST_OFFSET], "big")
+    age = ((now_s - timestamp + _TIMESTAMP_HALF_RANGE) & _TIMESTAMP_MASK) - _TIMESTAMP_HALF_RANGE
     return age if -DNS_COOKIE_FUTURE_S <= age <= DNS_COOKIE_LIFE_S else None
 
 
 def take_cookie(
     query_untrusted: bytes, address: bytes, now_s: int, maker: CookieMaker, *, required: bool = False
 ) -> Cookie | None:
-    """Take the cookie off a query from `address`. None if it has none, or is for the pipeline to judge as it
-    stands.
+    """Remove and validate the cookie of a query from `address`.
 
-    Signed messages (RFC 8945) stay whole: their cookie is under the signature. `required`: whoever sends a
-    cookie, but none of ours that is good, gets BADCOOKIE (RFC 7873 §5.2.3). Raises `DnsWireError` for a
-    cookie of a length that RFC 7873 §4 doesn't allow.
+    Return None if the message has no cookie, is malformed, or is not a standard query. Messages signed with
+    TSIG (RFC 8945) are also left alone, because the signature covers the cookie.
+
+    If `required` is set, a query with a cookie but without a valid server cookie gets BADCOOKIE
+    (RFC 7873 §5.2.3). Raises `DnsWireError` if the cookie has an invalid length (RFC 7873 §4).
     """
     query = query_untrusted
-    if len(query) < HEADER_BYTES or query[2] & _QUERY_MASK or not query[11]:
+    if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & _QUERY_MASK or not query[ARCOUNT_LOW_OFFSET]:
         return None
-    opt, end, is_signed = find_opt(query)
-    if not opt or is_signed:
+    opt_start, opt_end, is_signed = find_opt(query)
+    if not opt_start or is_signed:
         return None
-    options = start = opt + OPT_FIXED_BYTES
-    while start + _OPTION_HEAD_BYTES <= end:
-        stop = start + _OPTION_HEAD_BYTES + (query[start + 2] << 8 | query[start + 3])
-        if stop > end:
+
+    # Find the cookie option, which will be at `query[start:stop]`.
+    rdata_start = opt_start + OPT_FIXED_BYTES
+    start = rdata_start
+    while start + _OPTION_HEAD_BYTES <= opt_end:
+        code = query[start] << 8 | query[start + 1]
+        length = query[start + 2] << 8 | query[start + 3]
+        stop = start + _OPTION_HEAD_BYTES + length
+        if stop > opt_end:
             return None
-        if query[start] == 0 and query[start + 1] == COOKIE_OPTION:
+        if code == COOKIE_OPTION:
             break
         start = stop
     else:
         return None
+
     cookie = query[start + _OPTION_HEAD_BYTES : stop]
-    if len(cookie) != CLIENT_BYTES and not _SHORTEST_BYTES <= len(cookie) <= _LONGEST_BYTES:
-        raise DnsWireError("a cookie is 8 octets, or 16 to 40")
-    standing, server = maker.judge(cookie[:CLIENT_BYTES], cookie[CLIENT_BYTES:], address, now_s)
-    octets, udp_bytes = cookie[:CLIENT_BYTES] + server, query[opt + 3] << 8 | query[opt + 4]
-    if not query[5] and query[4:10] == _NO_RECORDS:  # RFC 7873 §5.4: only the cookie is asked for
+    if len(cookie) != CLIENT_BYTES and not _MIN_FULL_COOKIE_BYTES <= len(cookie) <= _MAX_FULL_COOKIE_BYTES:
+        raise DnsWireError("a cookie must be 8 bytes or 16 to 40 bytes long")
+    client = cookie[:CLIENT_BYTES]
+    standing, server = maker.validate(client, cookie[CLIENT_BYTES:], address, now_s)
+    value = client + server
+    size_offset = opt_start + OPT_PAYLOAD_SIZE_OFFSET
+    udp_bytes = query[size_offset] << 8 | query[size_offset + 1]
+
+    # A query without a question only requests a server cookie (RFC 7873 §5.4). Test one byte before slicing.
+    if not query[QDCOUNT_OFFSET + 1] and query[QDCOUNT_OFFSET:ARCOUNT_OFFSET] == _THREE_ZERO_COUNTS:
         rcode = Rcode.BADCOOKIE if standing is Standing.BAD else Rcode.NOERROR
-        return Cookie(standing, octets, udp_bytes, b"", cookie_alone(query, octets, rcode))
+        return Cookie(standing, value, udp_bytes, b"", cookie_alone(query, value, rcode))
     if required and standing is not _GOOD:
-        return Cookie(standing, octets, udp_bytes, b"", cookie_alone(query, octets))
-    if start == options and stop == len(query):  # nothing else, as nearly always
-        return Cookie(standing, octets, udp_bytes, query[: options - 2] + b"\x00\x00")
-    size = end - options - (stop - start)
-    plain = query[: options - 2] + size.to_bytes(2, "big") + query[options:start] + query[stop:]
-    return Cookie(standing, octets, udp_bytes, plain)
+        return Cookie(standing, value, udp_bytes, b"", cookie_alone(query, value))
+
+    before_rdlength = query[: rdata_start - RDLENGTH_BYTES]
+    if start == rdata_start and stop == len(query):
+        # The common case: the cookie is the only option, and the OPT record ends the message.
+        return Cookie(standing, value, udp_bytes, before_rdlength + _ZERO_RDLENGTH)
+    rdlength = opt_end - rdata_start - (stop - start)
+    stripped_query = (
+        before_rdlength + rdlength.to_bytes(RDLENGTH_BYTES, "big") + query[rdata_start:start] + query[stop:]
+    )
+    return Cookie(standing, value, udp_bytes, stripped_query)
 
 
 def add_cookie(reply: bytes, cookie: bytes, limit: int) -> bytes:
-    """The reply with a cookie, if it has an OPT record (`add_option`). One that would become longer than
-    `limit` loses its answer, under TC."""
+    """Add a cookie to a reply that has an OPT record (see `add_option`).
+
+    If the result would exceed `limit`, the reply's records are dropped and TC is set.
+    """
     if len(reply) + REPLY_OPTION_BYTES > limit:
-        opt, _, _ = find_opt(reply)
-        question = reply[HEADER_BYTES : skip_name(reply, HEADER_BYTES) + 4]
-        head = reply[:2] + bytes((reply[2] | FLAG_TC, reply[3])) + b"\x00\x01" + bytes(4) + b"\x00\x01"
-        reply = head + question + reply[opt : opt + OPT_FIXED_BYTES - 2] + b"\x00\x00"
-    if reply[-OPT_FIXED_BYTES:-8] == _EMPTY_OPT and reply.endswith(b"\x00\x00") and reply[11]:
-        # Whoever has a cookie has an OPT record, so that is it: no need to look for it.
-        return reply[:-2] + _FULL_OPTIONS + cookie
-    return add_option(reply, _REPLY_OPTION + cookie)
+        opt_start, _, _ = find_opt(reply)
+        flags = bytes((reply[FLAGS_OFFSET] | FLAG_TC, reply[FLAGS_OFFSET + 1]))
+        question = reply[HEADER_BYTES : skip_name(reply, HEADER_BYTES) + QUESTION_FIXED_BYTES]
+        empty_opt = reply[opt_start : opt_start + OPT_FIXED_BYTES - RDLENGTH_BYTES] + _ZERO_RDLENGTH
+        reply = reply[:ID_BYTES] + flags + _QUESTION_AND_OPT_COUNTS + question + empty_opt
+    # The reply to a query with a cookie normally ends with an empty OPT record, which saves searching for it.
+    owner_and_type = reply[-OPT_FIXED_BYTES : OPT_PAYLOAD_SIZE_OFFSET - OPT_FIXED_BYTES]
+    if owner_and_type == _OPT_PREFIX and reply.endswith(_ZERO_RDLENGTH) and reply[ARCOUNT_LOW_OFFSET]:
+        return reply[:-RDLENGTH_BYTES] + _COOKIE_ONLY_RDATA_HEAD + cookie
+    return add_option(reply, _REPLY_OPTION_HEAD + cookie)
 
 
 def cookie_alone(query: bytes, cookie: bytes, rcode: Rcode = Rcode.BADCOOKIE) -> bytes:
-    """A reply of question and OPT alone, to a query that has an OPT record."""
-    opt, _, _ = find_opt(query)
-    dnssec_ok = bool(query[opt + 7] & 0x80)  # echoed
-    questions = query[5]
-    end = read_name(query, HEADER_BYTES)[1] + 4 if questions else HEADER_BYTES
-    edns = opt_record(Edns(0, 0, dnssec_ok), rcode, _REPLY_OPTION + cookie)
-    return reply_header(query, rcode, counts=(questions, 0, 0, 1)) + query[HEADER_BYTES:end] + edns
+    """Build a reply that contains only the question and the cookie. The query must have an OPT record."""
+    opt_start, _, _ = find_opt(query)
+    dnssec_ok = bool(query[opt_start + OPT_FLAGS_OFFSET] & OPT_DO_BIT)
+    questions = query[QDCOUNT_OFFSET + 1]
+    question_end = HEADER_BYTES
+    if questions:
+        _, name_end = read_name(query, HEADER_BYTES)
+        question_end = name_end + QUESTION_FIXED_BYTES
+    opt = opt_record(Edns(0, 0, dnssec_ok), rcode, _REPLY_OPTION_HEAD + cookie)
+    return reply_header(query, rcode, counts=(questions, 0, 0, 1)) + query[HEADER_BYTES:question_end] + opt

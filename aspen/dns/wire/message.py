@@ -1,10 +1,12 @@
-"""Reads and checks DNS messages, and makes queries and parts of replies (RFC 1035 §4.1, RFC 6891 §6).
+"""Parsing and validation of DNS messages, and building blocks for queries and replies.
 
-`validate_message` checks a complete message, such as that in a packet: after it, all names, lengths and known
-RDATA are valid, and other code needn't check them again.
+See RFC 1035 §4.1 for the message format and RFC 6891 §6 for EDNS.
 
-`parse_query` reads a query into one flat tuple. It refuses malformed messages, but doesn't judge types,
-options and flags, which is the pipeline's task.
+`validate_message` checks a complete message, such as the one in a pkarr packet. Once a message has passed,
+all its names, lengths and RDATA of known types are well-formed, and other code needn't check them again.
+
+`parse_query` parses a query into a flat tuple. It rejects malformed messages, but leaves it to the answer
+pipeline to decide which types, options and flags are supported.
 """
 
 from __future__ import annotations
@@ -19,8 +21,43 @@ from aspen.dns.wire.rdata import read_rdata
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES
 
+# Offsets in the message header. All four counts are 16-bit big-endian integers.
 ID_BYTES: Final = 2
-FLAG_QR: Final = 0x80  # in octet 2
+FLAGS_OFFSET: Final = 2
+RCODE_OFFSET: Final = 3
+QDCOUNT_OFFSET: Final = 4
+ANCOUNT_OFFSET: Final = 6
+NSCOUNT_OFFSET: Final = 8
+ARCOUNT_OFFSET: Final = 10
+ARCOUNT_LOW_OFFSET: Final = 11
+
+# The same offsets in a message without its ID, which is how the UDP server passes replies around.
+NO_ID_FLAGS_OFFSET: Final = 0
+NO_ID_RCODE_OFFSET: Final = 1
+NO_ID_QDCOUNT_OFFSET: Final = 2
+NO_ID_ANCOUNT_OFFSET: Final = 4
+NO_ID_NSCOUNT_OFFSET: Final = 6
+NO_ID_ARCOUNT_OFFSET: Final = 8
+NO_ID_QUESTION_OFFSET: Final = 10
+
+# The header holds the low four bits of the response code. The OPT record holds the rest.
+RCODE_BITS: Final = 4
+RCODE_MASK: Final = 0x0F
+
+# The size of QTYPE and QCLASS, which follow the name in a question.
+QUESTION_FIXED_BYTES: Final = 4
+RDLENGTH_BYTES: Final = 2
+
+# The layout of an OPT record (RFC 6891 §6.1.2, §6.1.3). DO is the highest bit of its first flags byte.
+OPT_PAYLOAD_SIZE_OFFSET: Final = 3
+OPT_RCODE_OFFSET: Final = 5
+OPT_VERSION_OFFSET: Final = 6
+OPT_FLAGS_OFFSET: Final = 7
+OPT_DO_BIT: Final = 0x80
+OPT_FIXED_BYTES: Final = 11  # The size of the record without options.
+
+# Bits of the byte at FLAGS_OFFSET.
+FLAG_QR: Final = 0x80
 FLAG_AA: Final = 0x04
 FLAG_TC: Final = 0x02
 FLAG_RD: Final = 0x01
@@ -30,7 +67,8 @@ CLASS_IN: Final = 1
 CLASS_CHAOS: Final = 3
 CLASS_NONE: Final = 254
 CLASS_ANY: Final = 255
-ALIAS: Final = 1 << 16  # in changes of zones and their history; no message can have this type
+# A pseudo-type used only in zone changes and history. It is out of range for a type on the wire.
+ALIAS: Final = 1 << 16
 
 A: Final = 1
 NS: Final = 2
@@ -43,7 +81,7 @@ SRV: Final = 33
 DNAME: Final = 39
 OPT: Final = 41
 DS: Final = 43
-NXNAME: Final = 128  # only in the NSEC record of a name that doesn't exist (RFC 9824 §3.1)
+NXNAME: Final = 128  # Marks a nonexistent name in an NSEC type bitmap (RFC 9824 §3.1).
 SVCB: Final = 64
 HTTPS: Final = 65
 TSIG: Final = 250
@@ -51,7 +89,7 @@ IXFR: Final = 251
 AXFR: Final = 252
 ANY: Final = 255
 META_QTYPES: Final = frozenset({OPT, 249, TSIG, 253, 254})
-"""OPT, TKEY, TSIG, MAILB, MAILA: types that are neither data nor supported queries."""
+"""Meta types that are neither data nor supported in queries: OPT, TKEY, TSIG, MAILB and MAILA."""
 
 DNSSEC_OK: Final = 0x8000  # RFC 3225
 COMPACT_OK: Final = 0x4000  # RFC 9824 §5.1
@@ -71,7 +109,7 @@ EDE_INVALID_QUERY_TYPE: Final = 30
 
 
 class Rcode(IntEnum):
-    """Response codes. Those above 15 need EDNS."""
+    """Response codes. Values above 15 require EDNS."""
 
     NOERROR = 0
     FORMERR = 1
@@ -91,17 +129,15 @@ class Rcode(IntEnum):
 _COUNTS: Final = struct.Struct(">HHHH")
 _RR_FIXED: Final = struct.Struct(">HHIH")  # type, class, TTL, RDLENGTH
 _RR_FIXED_BYTES: Final = 10
+_RDLENGTH_OFFSET: Final = 8
 _QUESTION: Final = struct.Struct(">HH")
-_QUESTION_BYTES: Final = 4
 _HEADER: Final = struct.Struct(">HBBHHHH")
 _OPT_RECORD: Final = struct.Struct(">BHHBBHH")
 _OPTION: Final = struct.Struct(">HH")
-OPT_FIXED_BYTES: Final = _OPT_RECORD.size
-"""An OPT record before its options: the root's name, type, payload size, version and flags, length."""
 
 
 class RecordView(NamedTuple):
-    """A resource record and its place in the message. `owner` is uncompressed and keeps its case."""
+    """A resource record with the location of its RDATA. `owner` is decompressed and keeps its case."""
 
     owner: bytes
     rrtype: int
@@ -112,20 +148,23 @@ class RecordView(NamedTuple):
 
 
 def is_data_type(rrtype: int) -> bool:
-    """Whether a type is data, not a question's or a message's own (RFC 6895 §3.1). `apply` depends on it."""
+    """Return True for a data type, as opposed to a query type or meta type (RFC 6895 §3.1).
+
+    The state machine calls this function, so its result must never change.
+    """
     return 0 < rrtype < 65_536 and not 128 <= rrtype < 256 and rrtype != OPT
 
 
 def section_counts(message_untrusted: bytes) -> tuple[int, int, int, int]:
-    """QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT. Raises `DnsWireError`."""
+    """Return QDCOUNT, ANCOUNT, NSCOUNT and ARCOUNT. Raises `DnsWireError`."""
     if len(message_untrusted) < HEADER_BYTES:
         raise DnsWireError("shorter than a message header")
-    questions, answers, authority, additional = _COUNTS.unpack_from(message_untrusted, 4)
+    questions, answers, authority, additional = _COUNTS.unpack_from(message_untrusted, QDCOUNT_OFFSET)
     return questions, answers, authority, additional
 
 
 def skip_questions(message_untrusted: bytes, count: int) -> int:
-    """The offset after `count` questions. Raises `DnsWireError`."""
+    """Return the offset after the first `count` questions. Raises `DnsWireError`."""
     offset = HEADER_BYTES
     for _ in range(count):
         offset = read_name(message_untrusted, offset)[1] + _QUESTION.size
@@ -135,7 +174,7 @@ def skip_questions(message_untrusted: bytes, count: int) -> int:
 
 
 def read_record(message_untrusted: bytes, offset: int) -> RecordView:
-    """The resource record at `offset`, without reading its RDATA. The next one is at `rdata_end`.
+    """Read the resource record at `offset` without parsing its RDATA. The next record starts at `rdata_end`.
 
     Raises `DnsWireError`.
     """
@@ -151,7 +190,7 @@ def read_record(message_untrusted: bytes, offset: int) -> RecordView:
 
 
 def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[RecordView]:
-    """The records of the first sections after the question. Raises `DnsWireError`."""
+    """Yield the records of the first `sections` sections after the question. Raises `DnsWireError`."""
     questions, *counts = section_counts(message_untrusted)
     offset = skip_questions(message_untrusted, questions)
     for _ in range(sum(counts[:sections])):
@@ -161,48 +200,65 @@ def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[Record
 
 
 def rdata_of(message_untrusted: bytes, record: RecordView) -> bytes:
-    """A record's RDATA with its names uncompressed. Raises `DnsWireError`."""
+    """Return a record's RDATA with its names decompressed. Raises `DnsWireError`."""
     fields = read_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
     return b"".join([octets for _, octets in fields])
 
 
 def has_options(query_untrusted: bytes) -> bool:
-    """Whether a query seems to have EDNS options: an OPT record without ends with their length. One in 65,536
-    that have some looks as if it had none."""
+    """Guess, without parsing, whether a query has EDNS options.
+
+    An OPT record without options ends with an RDLENGTH of zero, so this only checks the last two bytes. It
+    wrongly returns False if the options happen to end with two zero bytes, which is 1 in 65,536 for random
+    data.
+    """
     query = query_untrusted
-    return len(query) > HEADER_BYTES and query[11] != 0 and (query[-1] != 0 or query[-2] != 0)
+    return len(query) > HEADER_BYTES and query[ARCOUNT_LOW_OFFSET] != 0 and (query[-1] != 0 or query[-2] != 0)
 
 
 def find_opt(message_untrusted: bytes) -> tuple[int, int, bool]:
-    """Where the OPT record of a message begins and ends (zeros if it has none, or can't be read), and whether
-    the message is signed (RFC 8945): then no octet of it may be changed."""
+    """Return the start and end offsets of a message's OPT record, and whether the message has a TSIG record.
+
+    Both offsets are 0 if there is no OPT record or the message is malformed. A message with a TSIG record
+    (RFC 8945) must not be modified.
+    """
     message = message_untrusted
-    if len(message) < HEADER_BYTES or not (message[10] or message[11]):
+    if len(message) < HEADER_BYTES or not (message[ARCOUNT_OFFSET] or message[ARCOUNT_LOW_OFFSET]):
         return 0, 0, False
-    # Without `struct`, which takes longer once this is compiled.
-    records = (message[6] + message[8] + message[10] << 8) + message[7] + message[9] + message[11]
-    offset, found, end, is_signed = HEADER_BYTES, 0, 0, False
+    # In compiled code, shifting bytes is faster than calling `struct`.
+    questions = message[QDCOUNT_OFFSET] << 8 | message[QDCOUNT_OFFSET + 1]
+    records = message[ANCOUNT_OFFSET] << 8 | message[ANCOUNT_OFFSET + 1]
+    records += message[NSCOUNT_OFFSET] << 8 | message[NSCOUNT_OFFSET + 1]
+    records += message[ARCOUNT_OFFSET] << 8 | message[ARCOUNT_OFFSET + 1]
+    offset = HEADER_BYTES
+    opt_start = 0
+    opt_end = 0
+    is_signed = False
     try:
-        for _ in range(message[4] << 8 | message[5]):
-            offset = skip_name(message, offset) + _QUESTION_BYTES
+        for _ in range(questions):
+            offset = skip_name(message, offset) + QUESTION_FIXED_BYTES
         for _ in range(records):
             start = offset
-            offset = skip_name(message, offset) + _RR_FIXED_BYTES
-            rrtype = message[offset - 10] << 8 | message[offset - 9]
-            offset += message[offset - 2] << 8 | message[offset - 1]
-            if rrtype == OPT and not found and not message[start]:
-                found, end = start, offset
+            offset = skip_name(message, offset)
+            rrtype = message[offset] << 8 | message[offset + 1]
+            rdlength = message[offset + _RDLENGTH_OFFSET] << 8 | message[offset + _RDLENGTH_OFFSET + 1]
+            offset += _RR_FIXED_BYTES + rdlength
+            if rrtype == OPT and not opt_start and message[start] == 0:  # The owner must be the root.
+                opt_start = start
+                opt_end = offset
             elif rrtype == TSIG:
                 is_signed = True
     except IndexError:
         return 0, 0, False
-    return (found, end, is_signed) if offset == len(message) else (0, 0, False)
+    if offset != len(message):
+        return 0, 0, False
+    return opt_start, opt_end, is_signed
 
 
 def validate_message(message_untrusted: bytes) -> set[int]:
-    """Check a whole message: header, all four sections, all names, RDATA, nothing after the end.
+    """Validate a complete message and return the types of its records.
 
-    Returns the types of its records. Raises `DnsWireError`.
+    Raises `DnsWireError` if the header, a name or any RDATA is malformed, or if there are trailing bytes.
     """
     questions, *others = section_counts(message_untrusted)
     offset = skip_questions(message_untrusted, questions)
@@ -218,7 +274,7 @@ def validate_message(message_untrusted: bytes) -> set[int]:
 
 
 def read_options(rdata: bytes) -> Iterator[tuple[int, bytes]]:
-    """The codes and data of an OPT record's options (RFC 6891 §6.1.2)."""
+    """Yield the code and data of each option in an OPT record's RDATA (RFC 6891 §6.1.2)."""
     offset = 0
     while offset + _OPTION.size <= len(rdata):
         code, length = _OPTION.unpack_from(rdata, offset)
@@ -233,37 +289,37 @@ class Edns(NamedTuple):
     version: int
     dnssec_ok: bool
     options: bytes = b""
-    """The RDATA. Only its form was checked."""
+    """The record's RDATA. Only the framing of the options has been validated."""
     compact_ok: bool = False
-    """Whether NXDOMAIN may come with a compact denial."""
+    """True if the client accepts NXDOMAIN together with a compact denial of existence."""
 
     def option(self, code: int) -> bytes | None:
-        """The data of the first option with this code."""
-        return next((data for found, data in read_options(self.options) if found == code), None)
+        """Return the data of the first option with this code, or None."""
+        return next((data for option_code, data in read_options(self.options) if option_code == code), None)
 
 
 class Query(NamedTuple):
     name: bytes
-    """QNAME, folded."""
+    """The QNAME in lower case."""
     qtype: int
     qclass: int
     question_end: int
-    """The question in the client's case is `query[HEADER_BYTES:question_end]`."""
+    """`query[HEADER_BYTES:question_end]` is the question exactly as the client sent it."""
     edns: Edns | None
 
 
 def parse_query(query_untrusted: bytes) -> Query:
-    """Read a message as a query with one question. Raises `DnsWireError` carrying FORMERR.
+    """Parse a query with exactly one question. Raises `DnsWireError` with the response code FORMERR.
 
-    Answer and authority sections are walked and ignored (IXFR has one, RFC 1995 §3); so are
-    additional records other than the one OPT allowed.
+    All records other than OPT are skipped. For example, an IXFR query has an SOA in its authority section
+    (RFC 1995 §3).
     """
     query = query_untrusted
     if not HEADER_BYTES <= len(query) <= DNS_QUERY_BYTES:
-        raise DnsWireError("not the size of a query")
-    questions, answers, authority, additional = _COUNTS.unpack_from(query, 4)
+        raise DnsWireError("the message is too short or too long for a query")
+    questions, answers, authority, additional = _COUNTS.unpack_from(query, QDCOUNT_OFFSET)
     if questions != 1:
-        raise DnsWireError("a query has one question")
+        raise DnsWireError("a query must have exactly one question")
     name, offset = read_name(query, HEADER_BYTES)
     end = offset + _QUESTION.size
     if end > len(query):
@@ -273,17 +329,19 @@ def parse_query(query_untrusted: bytes) -> Query:
     return Query(name.lower(), qtype, qclass, end, edns)
 
 
-def _read_edns(query: bytes, offset: int, plain: int, additional: int) -> Edns | None:
-    """Walk the records from `offset` to the message's end: `plain` of them, and then the additional ones,
-    among which one OPT may be."""
+def _read_edns(query: bytes, offset: int, before_additional: int, additional: int) -> Edns | None:
+    """Read all records from `offset` to the end of a query, and return its EDNS parameters, if any."""
     edns = None
-    for index in range(plain + additional):
+    for index in range(before_additional + additional):
         record = read_record(query, offset)
         offset = record.rdata_end
         if record.rrtype == OPT:
-            if index < plain or edns is not None or len(record.owner) != 1:
-                raise DnsWireError("one OPT record, owned by the root, in the additional section")
+            if index < before_additional or edns is not None or len(record.owner) != 1:
+                raise DnsWireError(
+                    "the OPT record must be unique, owned by the root, and in the additional section"
+                )
             read_rdata(query, OPT, record.rdata_start, offset)
+            # An OPT record stores its version and flags in the TTL field, and the payload size in the class.
             version = record.ttl >> 16 & 0xFF
             options = query[record.rdata_start : offset]
             ttl = record.ttl
@@ -294,59 +352,68 @@ def _read_edns(query: bytes, offset: int, plain: int, additional: int) -> Edns |
 
 
 def build_query(message_id: int, name: bytes, qtype: int, flags: int = 0) -> bytes:
-    """A query with EDNS for a wire name. `flags` are those of octet 2."""
+    """Build an EDNS query for a name in wire format. `flags` is a combination of the `FLAG_` constants."""
     opt = _OPT_RECORD.pack(0, OPT, DNS_UDP_EDNS_BYTES, 0, 0, 0, 0)
     return _HEADER.pack(message_id, flags, 0, 1, 0, 0, 1) + name + _QUESTION.pack(qtype, CLASS_IN) + opt
 
 
 def is_reply(reply_untrusted: bytes, query: bytes) -> bool:
-    """Whether a message is a response with the id and the opcode of a query."""
+    """Return True if a message is a response with the same ID and opcode as `query`."""
     if len(reply_untrusted) < HEADER_BYTES or reply_untrusted[:ID_BYTES] != query[:ID_BYTES]:
         return False
-    return reply_untrusted[2] & (FLAG_QR | OPCODE_MASK) == FLAG_QR | query[2] & OPCODE_MASK
+    expected = FLAG_QR | (query[FLAGS_OFFSET] & OPCODE_MASK)
+    return reply_untrusted[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK) == expected
 
 
 def reply_header(
     query: bytes, rcode: int, flags: int = 0, counts: tuple[int, int, int, int] = (0, 0, 0, 0)
 ) -> bytes:
-    """A reply's header: id, opcode and RD are copied from the query (RFC 1035 §4.1.1)."""
-    first = FLAG_QR | query[2] & (OPCODE_MASK | FLAG_RD) | flags
-    return _HEADER.pack(query[0] << 8 | query[1], first, rcode & 0x0F, *counts)
+    """Build a reply header, copying the ID, opcode and RD flag from the query (RFC 1035 §4.1.1)."""
+    message_id = query[0] << 8 | query[1]
+    reply_flags = FLAG_QR | (query[FLAGS_OFFSET] & (OPCODE_MASK | FLAG_RD)) | flags
+    return _HEADER.pack(message_id, reply_flags, rcode & RCODE_MASK, *counts)
 
 
 def opt_record(edns: Edns, rcode: int = 0, options: bytes = b"", flags: int = 0) -> bytes:
-    """The OPT record of a reply: this server's size, version 0, `flags`, and the query's DO (RFC 6891 §6.1.3,
-    RFC 3225 §3)."""
+    """Build the OPT record of a reply (RFC 6891 §6.1.3), copying the DO flag from the query (RFC 3225 §3)."""
     if edns.dnssec_ok:
         flags |= DNSSEC_OK
-    return _OPT_RECORD.pack(0, OPT, DNS_UDP_EDNS_BYTES, rcode >> 4, 0, flags, len(options)) + options
+    return _OPT_RECORD.pack(0, OPT, DNS_UDP_EDNS_BYTES, rcode >> RCODE_BITS, 0, flags, len(options)) + options
 
 
 def bare_reply(
     message: bytes, question_end: int, edns: Edns | None, rcode: int, options: bytes = b"", flags: int = 0
 ) -> bytes:
-    """The question (or zone section) echoed with a response code and, under EDNS, an OPT record."""
+    """Build a reply that contains only the question (or zone section) and, with EDNS, an OPT record."""
     opt = b"" if edns is None else opt_record(edns, rcode, options)
     header = reply_header(message, rcode, flags, (1, 0, 0, 1 if opt else 0))
     return header + message[HEADER_BYTES:question_end] + opt
 
 
 def option(code: int, data: bytes) -> bytes:
-    """An EDNS option (RFC 6891 §6.1.2)."""
+    """Encode an EDNS option (RFC 6891 §6.1.2)."""
     return _OPTION.pack(code, len(data)) + data
 
 
 def extended_error(info_code: int, text: str = "") -> bytes:
-    """An Extended DNS Error option (RFC 8914 §2)."""
+    """Encode an Extended DNS Error option (RFC 8914 §2)."""
     return option(EDE_OPTION, info_code.to_bytes(2, "big") + text.encode())
 
 
 def add_option(reply: bytes, option: bytes) -> bytes:
-    """Add an EDNS option to a reply of this server. The reply isn't changed if it has no OPT record, or if
-    that isn't its last record: a signature must be the last one, and covers all others."""
-    opt, end, _ = find_opt(reply)
-    if not opt or end != len(reply):
+    """Append an EDNS option to one of our replies.
+
+    The reply is returned unchanged unless its last record is an OPT record. In particular, this leaves signed
+    replies alone, because their TSIG record comes last and covers the whole message.
+    """
+    opt_start, opt_end, _ = find_opt(reply)
+    if not opt_start or opt_end != len(reply):
         return reply
-    options = opt + OPT_FIXED_BYTES
-    size = end - options + len(option)
-    return reply[: options - 2] + size.to_bytes(2, "big") + reply[options:] + option
+    rdata_start = opt_start + OPT_FIXED_BYTES
+    rdlength = opt_end - rdata_start + len(option)
+    return (
+        reply[: rdata_start - RDLENGTH_BYTES]
+        + rdlength.to_bytes(RDLENGTH_BYTES, "big")
+        + reply[rdata_start:]
+        + option
+    )

@@ -1,11 +1,13 @@
-"""Domain names on the wire (RFC 1035 §3.1, §4.1.4; case RFC 4343).
+"""Domain names in wire format (RFC 1035 §3.1, §4.1.4).
 
-A name here is `bytes` in uncompressed wire form: length octet and label, repeated, up to the
-root's zero octet. Folding a whole wire name with `bytes.lower()` is safe, because length octets
-are at most 63 and so never look like the letters A–Z.
+Aspen represents a name as `bytes` in uncompressed wire format: a sequence of length-prefixed labels that ends
+with the root's zero byte. Names are case-insensitive (RFC 4343). It is safe to call `bytes.lower()` on a
+whole name, because a length byte is at most 63 and is therefore never an ASCII letter.
 
-A *relative* name is the leading labels of a name without what comes below it in the tree (the
-origin or the key's label): the same bytes, without a closing zero octet; `b""` is the apex.
+A *relative* name consists of the labels that precede some suffix, such as an origin or a public key. It has
+no final zero byte, and `b""` denotes the apex.
+
+The state machine includes this module's error messages in its results, so they must not be reworded.
 """
 
 from __future__ import annotations
@@ -19,20 +21,25 @@ from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTE
 
 ROOT: Final = b"\x00"
 HEADER_BYTES: Final = 12
-"""Names begin after the message header, so no pointer may lead into it."""
+"""The size of the message header. A compression pointer must not point into it."""
 
+# The two high bits of a length byte mark a compression pointer. The other six start the target offset.
 _POINTER_MARK: Final = 0xC0
+_POINTER_OFFSET_MASK: Final = 0x3F
+# One character of a name in presentation format: \DDD, \X, or a literal byte.
 _CHARACTER: Final = re.compile(rb"\\\d{3}|\\\D|.", re.DOTALL)
 
 
 def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
-    """The uncompressed name at `offset`, and the offset after it. Case is kept.
+    """Return the decompressed name at `offset`, in its original case, and the offset that follows it.
 
-    Every pointer must lead to before the run of labels it ends: so the runs' starts fall strictly
-    and reading ends, whatever the bytes. Raises `DnsWireError`.
+    Each compression pointer must point before the run of labels that it terminates. The runs therefore start
+    at strictly decreasing offsets, which rules out loops. Raises `DnsWireError`.
     """
     message = message_untrusted
-    run, after, pointers = offset, -1, 0
+    run_start = offset
+    end = -1  # The offset after the first pointer, once there is one.
+    pointers = 0
     name = b""
     try:
         while (length := message[offset]) != 0:
@@ -41,33 +48,35 @@ def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
                 continue
             if length < _POINTER_MARK:
                 raise DnsWireError("a label of a reserved type")
-            name += message[run:offset]
-            target = (length & 0x3F) << 8 | message[offset + 1]
-            if after < 0:
-                after = offset + 2
+            name += message[run_start:offset]
+            target = (length & _POINTER_OFFSET_MASK) << 8 | message[offset + 1]
+            if end < 0:
+                end = offset + 2
             pointers += 1
-            if not HEADER_BYTES <= target < run or pointers > DNS_NAME_POINTERS:
+            if not HEADER_BYTES <= target < run_start or pointers > DNS_NAME_POINTERS:
                 raise DnsWireError("a compression pointer that doesn't lead strictly backwards")
             if len(name) >= DNS_NAME_BYTES:
                 raise DnsWireError("a name longer than 255 octets")
-            run = offset = target
+            run_start = offset = target
     except IndexError:
         raise DnsWireError("a name runs past the end of the message") from None
-    name += message[run : offset + 1]
+    name += message[run_start : offset + 1]
     if len(name) > DNS_NAME_BYTES:
         raise DnsWireError("a name longer than 255 octets")
-    return name, after if after >= 0 else offset + 1
+    return name, end if end >= 0 else offset + 1
 
 
 def read_rdata_name(rdata_untrusted: bytes, offset: int) -> tuple[bytes, int]:
-    """As `read_name`, in RDATA that is outside a message."""
+    """Like `read_name`, but for RDATA that is not embedded in a message."""
     name, end = read_name(bytes(HEADER_BYTES) + rdata_untrusted, HEADER_BYTES + offset)
     return name, end - HEADER_BYTES
 
 
 def skip_name(message_untrusted: bytes, offset: int) -> int:
-    """The offset after the name at `offset`; where a pointer leads isn't looked at. Raises `IndexError` if
-    the message ends in the name."""
+    """Return the offset after the name at `offset`, without following or validating a compression pointer.
+
+    Raises `IndexError` if the message ends within the name.
+    """
     while (length := message_untrusted[offset]) != 0:
         if length >= _POINTER_MARK:
             return offset + 2
@@ -76,7 +85,7 @@ def skip_name(message_untrusted: bytes, offset: int) -> int:
 
 
 def label_offsets(name: bytes) -> list[int]:
-    """Where each label of a wire name begins, the root's zero octet included."""
+    """Return the offset of each label in a name, including the root label."""
     offsets = [0]
     offset = 0
     while name[offset]:
@@ -86,15 +95,15 @@ def label_offsets(name: bytes) -> list[int]:
 
 
 def labels_of(name: bytes) -> list[bytes]:
-    """The labels of a wire name without their lengths; the root has none."""
-    return [name[at + 1 : at + 1 + name[at]] for at in label_offsets(name)[:-1]]
+    """Return the labels of a name without their length bytes. The root label is omitted."""
+    return [name[offset + 1 : offset + 1 + name[offset]] for offset in label_offsets(name)[:-1]]
 
 
 def relative_to(name: bytes, origin: bytes) -> bytes | None:
-    """The labels of `name` before `origin`, both wire names of one case; None if it isn't below it.
+    """Return `name` relative to `origin`, or None if it is not at or below `origin`. Case is significant.
 
-    Comparing ends alone won't do: the octets of an origin may also end a longer label, whose text
-    happens to hold them (a label's length of 52 is the character "4").
+    A suffix comparison isn't enough, because the match could start in the middle of a label. For example, the
+    length byte 52 is also the character "4".
     """
     if not name.endswith(origin):
         return None
@@ -106,17 +115,17 @@ def relative_to(name: bytes, origin: bytes) -> bytes | None:
 
 
 def parents(relative: bytes) -> list[bytes]:
-    """The relative names above a relative name, nearest first, the apex `b""` last."""
-    above = []
+    """Return the ancestors of a relative name, from its parent up to the apex `b""`."""
+    ancestors = []
     offset = 0
     while offset < len(relative):
         offset += 1 + relative[offset]
-        above.append(relative[offset:])
-    return above
+        ancestors.append(relative[offset:])
+    return ancestors
 
 
 def name_from_text(text: str) -> bytes:
-    """The wire name for a name in master-file spelling (RFC 1035 §5.1), always taken as absolute.
+    """Convert a name from presentation format (RFC 1035 §5.1) to wire format. It is treated as absolute.
 
     Raises `DnsWireError`.
     """
@@ -124,7 +133,8 @@ def name_from_text(text: str) -> bytes:
         return ROOT
     octets = text.encode("utf-8", "surrogateescape")
     wire = bytearray()
-    for label in _unescaped(octets, text) if "\\" in text else octets.removesuffix(b".").split(b"."):
+    labels = _unescape_labels(octets, text) if "\\" in text else octets.removesuffix(b".").split(b".")
+    for label in labels:
         if not 0 < len(label) <= DNS_LABEL_BYTES:
             raise DnsWireError(f"the name {text!r} has a label that is empty or longer than 63 octets")
         wire.append(len(label))
@@ -134,8 +144,8 @@ def name_from_text(text: str) -> bytes:
     return bytes(wire) + ROOT
 
 
-def _unescaped(octets: bytes, text: str) -> Iterator[bytes]:
-    """The labels of a name with escapes: \\DDD is an octet in decimal, \\X is X itself."""
+def _unescape_labels(octets: bytes, text: str) -> Iterator[bytes]:
+    """Yield the labels of a name, decoding the escapes \\DDD (a decimal byte value) and \\X (a literal X)."""
     label = bytearray()
     for character in _CHARACTER.findall(octets):
         octet = int(character[1:]) if len(character) == 4 else character[-1]
@@ -151,14 +161,15 @@ def _unescaped(octets: bytes, text: str) -> Iterator[bytes]:
 
 
 def escapes(special: str) -> dict[int, str]:
-    """A table for `str.translate`: \\DDD for blanks and unprintable octets, \\X for `special` characters."""
+    """Build a `str.translate` table that escapes spaces and unprintable bytes as \\DDD and `special` as
+    \\X."""
     unprintable = {octet: f"\\{octet:03d}" for octet in range(256) if not 0x20 < octet < 0x7F}
     return unprintable | {ord(character): "\\" + character for character in special}
 
 
-_IN_NAMES: Final = escapes('."\\();@$')
+_NAME_ESCAPES: Final = escapes('."\\();@$')
 
 
 def name_to_text(name: bytes) -> str:
-    """The master-file spelling of a wire name, with its final dot."""
-    return ".".join([label.decode("latin-1").translate(_IN_NAMES) for label in labels_of(name)]) + "."
+    """Convert a name to presentation format, with a trailing dot."""
+    return ".".join([label.decode("latin-1").translate(_NAME_ESCAPES) for label in labels_of(name)]) + "."

@@ -1,7 +1,7 @@
-"""Access lists: networks in CIDR notation (RFC 4632), compiled for fast checks.
+"""Access control lists of networks in CIDR notation (RFC 4632), optimized for fast matching.
 
-Addresses are packed: 4 or 16 octets. An IPv4-mapped IPv6 address (RFC 4291 §2.5.5.2), which a socket for both
-families reports, counts as the IPv4 address.
+Addresses are packed into 4 or 16 bytes. Dual-stack sockets report IPv4 clients as IPv4-mapped IPv6 addresses
+(RFC 4291 §2.5.5.2), which are treated as the IPv4 address they contain.
 """
 
 from __future__ import annotations
@@ -13,41 +13,49 @@ from typing import Any, Final
 
 from aspen.errors import ConfigError
 
-_MAPPED: Final = bytes(10) + b"\xff\xff"
+_IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 UNKNOWN: Final = b""
-"""The address of a client without one, such as a program that embeds Aspen."""
+"""The address of a client that has no IP address, such as a program that embeds Aspen."""
 
 
 class Networks:
+    """A set of IP networks that supports `packed_address in networks`."""
+
     def __init__(self, texts: Iterable[str]) -> None:
-        """Raises `ConfigError` if a text is neither an address nor a network."""
+        """Parse addresses and networks. Raises `ConfigError` if one is invalid."""
+        # Networks are grouped by address size and number of host bits, so each group needs one set lookup.
         masks: dict[tuple[int, int], set[int]] = {}
         for text in texts:
             try:
                 network = ipaddress.ip_network(text, strict=False)
             except ValueError:
-                raise ConfigError(f"{text!r} is neither an address nor a network like 192.0.2.0/24") from None
+                raise ConfigError(
+                    f"{text!r} is not a valid IP address or network, such as 192.0.2.0/24"
+                ) from None
             octets = network.network_address.packed
-            shift = 8 * len(octets) - network.prefixlen
-            masks.setdefault((len(octets), shift), set()).add(int.from_bytes(octets, "big") >> shift)
-        self._masks = tuple((size, shift, frozenset(prefixes)) for (size, shift), prefixes in masks.items())
+            host_bits = 8 * len(octets) - network.prefixlen
+            masks.setdefault((len(octets), host_bits), set()).add(int.from_bytes(octets, "big") >> host_bits)
+        self._masks = tuple(
+            (size, host_bits, frozenset(prefixes)) for (size, host_bits), prefixes in masks.items()
+        )
 
     def __contains__(self, address: bytes) -> bool:
-        """Whether a packed address is in one of the networks. `UNKNOWN` is in none."""
+        """Return True if a packed address is in one of the networks. `UNKNOWN` never matches."""
         address = unmapped(address)
         number = int.from_bytes(address, "big")
         return any(
-            len(address) == size and number >> shift in prefixes for size, shift, prefixes in self._masks
+            len(address) == size and number >> host_bits in prefixes
+            for size, host_bits, prefixes in self._masks
         )
 
 
 def unmapped(address: bytes) -> bytes:
-    """A packed address, without the mapping into IPv6."""
-    return address[12:] if len(address) == 16 and address.startswith(_MAPPED) else address
+    """Convert an IPv4-mapped IPv6 address to IPv4. Other addresses are returned unchanged."""
+    return address[12:] if len(address) == 16 and address.startswith(_IPV4_MAPPED_PREFIX) else address
 
 
 def packed_address(address: Any) -> bytes:
-    """The packed form of a socket's address; `UNKNOWN` if it has none."""
+    """Return the packed IP address of a socket address, or `UNKNOWN` if it has none."""
     try:
         return ipaddress.ip_address(str(address[0]).partition("%")[0]).packed
     except (ValueError, TypeError, IndexError):
@@ -56,5 +64,5 @@ def packed_address(address: Any) -> bytes:
 
 @lru_cache(maxsize=1_024)
 def networks(texts: tuple[str, ...]) -> Networks:
-    """`Networks` from a cache. Raises `ConfigError`."""
+    """Return a cached `Networks` object for `texts`. Raises `ConfigError`."""
     return Networks(texts)

@@ -1,6 +1,6 @@
-"""Padding of encrypted answers (RFC 7830, RFC 8467): their lengths should tell nobody what was asked.
+"""EDNS padding (RFC 7830, RFC 8467), which keeps the length of an encrypted reply from revealing the query.
 
-Answers are filled up to a multiple of 468 octets, the block that RFC 8467 §4.1 recommends for servers.
+Replies are padded to a multiple of 468 bytes, the block size that RFC 8467 §4.1 recommends for servers.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ from typing import Final
 from aspen.dns.wire.message import OPT_FIXED_BYTES, add_option, find_opt, option, read_options
 from aspen.limits import DNS_PADDING_BLOCK_BYTES, DNS_TCP_MESSAGE_BYTES
 
+# EDNS option codes.
 PADDING: Final = 12
-"""The option's code."""
-TCP_KEEPALIVE: Final = 11
-"""Another option's, which RFC 9250 §5.5.2 forbids on QUIC."""
+TCP_KEEPALIVE: Final = 11  # Forbidden over QUIC (RFC 9250 §5.5.2).
+
 _OPTION_HEAD_BYTES: Final = 4
 
 
 def option_codes(message_untrusted: bytes) -> frozenset[int] | None:
-    """The EDNS options of a message; None if it has no OPT record, or is none that can be read."""
+    """Return the EDNS option codes in a message, or None if it has no OPT record or is malformed."""
     opt, end, _ = find_opt(message_untrusted)
     if not opt:
         return None
@@ -26,7 +26,8 @@ def option_codes(message_untrusted: bytes) -> frozenset[int] | None:
 
 
 def padded(reply: bytes) -> bytes:
-    """Our own reply, padded if it has an OPT record (`add_option`)."""
-    size = -(-(len(reply) + _OPTION_HEAD_BYTES) // DNS_PADDING_BLOCK_BYTES) * DNS_PADDING_BLOCK_BYTES
-    filling = min(size, DNS_TCP_MESSAGE_BYTES) - len(reply) - _OPTION_HEAD_BYTES
-    return reply if filling < 0 else add_option(reply, option(PADDING, bytes(filling)))
+    """Pad one of our replies, if it has an OPT record (see `add_option`)."""
+    unpadded_size = len(reply) + _OPTION_HEAD_BYTES
+    blocks = -(-unpadded_size // DNS_PADDING_BLOCK_BYTES)  # Rounded up.
+    padding_size = min(blocks * DNS_PADDING_BLOCK_BYTES, DNS_TCP_MESSAGE_BYTES) - unpadded_size
+    return reply if padding_size < 0 else add_option(reply, option(PADDING, bytes(padding_size)))

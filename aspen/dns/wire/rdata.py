@@ -1,13 +1,15 @@
-"""RDATA: which fields a record type has, as a table (RFC 1035 §3.3 and each type's own RFC).
+"""The RDATA layout of each record type (RFC 1035 §3.3, and the RFC that defines the type).
 
-The table is used to check RDATA, and to find the names in it. Types that aren't in the table are octets
-without a form (RFC 3597 §3). Names in RFC 1035's own types may be sent compressed. Those in later types must
-not be, but if a sender has done it, they are decompressed (RFC 3597 §4).
+The table is used to validate RDATA and to locate the names in it. The RDATA of other types is opaque
+(RFC 3597 §3). Names may be compressed only in the types defined by RFC 1035, but we also decompress them in
+later types if a sender has compressed them anyway (RFC 3597 §4).
 
-**Don't change the table, nor add a type.** It is part of the replicated format: it decides which records a
-zone accepts when a command is applied, and which answers are stored with a packet. Members of two versions
-with different tables would have different states. A new type needs no entry: it is stored and served as it
-is, and `entry_checks` has dnspython check its data.
+**Don't change the table or add types to it.** It is part of the replicated format, because it determines
+which records the state machine accepts and which answers are stored with a packet. Members with different
+tables would diverge. This module's error messages are part of the format too.
+
+A new type needs no entry. It is stored and served as opaque data, and `entry_checks` validates it with
+dnspython.
 """
 
 from __future__ import annotations
@@ -18,16 +20,20 @@ from aspen.dns.wire.name import read_name
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_STRING_BYTES
 
-# Fields. A positive number is that many octets.
-NAME: Final = -1  # a name that may be sent compressed
-PLAIN_NAME: Final = -2  # a name that must be sent whole
-STRING: Final = -3  # one character string
-STRINGS: Final = -4  # one or more, to the end
-REST: Final = -5  # anything to the end
+# Field kinds. A positive number denotes a field of that many bytes.
+NAME: Final = -1  # A name that may be compressed.
+PLAIN_NAME: Final = -2  # A name that must not be compressed.
+STRING: Final = -3  # One character string.
+STRINGS: Final = -4  # One or more character strings, up to the end of the RDATA.
+REST: Final = -5  # All remaining bytes.
 SVC_PARAMS: Final = -6  # RFC 9460 §2.2
 OPTIONS: Final = -7  # RFC 6891 §6.1.2
 
-_FORMS: Final[dict[int, tuple[int, ...]]] = {
+_PARAM_HEAD_BYTES: Final = (
+    4  # Service parameters and EDNS options start with a 16-bit key and a 16-bit length.
+)
+
+_LAYOUTS: Final[dict[int, tuple[int, ...]]] = {
     1: (4,),  # A
     2: (NAME,),  # NS
     3: (NAME,),  # MD
@@ -78,47 +84,48 @@ _FORMS: Final[dict[int, tuple[int, ...]]] = {
     257: (1, STRING, REST),  # CAA, RFC 8659
 }
 
-COMPRESSIBLE: Final = frozenset(rrtype for rrtype, form in _FORMS.items() if NAME in form)
-"""Types whose RDATA has names that may be sent compressed."""
+COMPRESSIBLE: Final = frozenset(rrtype for rrtype, layout in _LAYOUTS.items() if NAME in layout)
+"""Types whose RDATA contains names that may be compressed."""
 
 
 def character_strings(text: bytes) -> bytes:
-    """A text of any length as character strings, which their readers join (RFC 1035 §3.3.14)."""
+    """Encode text of any length as a sequence of character strings, as in a TXT record (RFC 1035 §3.3.14)."""
     if len(text) <= DNS_STRING_BYTES:
         return bytes((len(text),)) + text
     starts = range(0, len(text), DNS_STRING_BYTES)
-    return b"".join([character_strings(text[at : at + DNS_STRING_BYTES]) for at in starts])
+    return b"".join([character_strings(text[start : start + DNS_STRING_BYTES]) for start in starts])
 
 
 def read_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> list[tuple[int, bytes]]:
-    """Check the RDATA at `start:end` of a message against its type and split it into fields.
+    """Validate the RDATA at `start:end` in a message, and split it into `(kind, bytes)` fields.
 
-    Returns (kind, octets) pairs, kind being `NAME`, `PLAIN_NAME` (octets are then the whole,
-    uncompressed name) or `REST` (octets as they are). Raises `DnsWireError`.
+    The kind is `NAME` or `PLAIN_NAME` for a name, which is returned decompressed, and `REST` for any other
+    field, which is returned unchanged. Raises `DnsWireError`.
     """
     message = message_untrusted
-    form = _FORMS.get(rrtype)
-    if form is None:
+    layout = _LAYOUTS.get(rrtype)
+    if layout is None:
         return [(REST, message[start:end])]
     fields = []
     offset = start
-    for kind in form:
+    for kind in layout:
         if kind in (NAME, PLAIN_NAME):
-            name, after = read_name(message, offset)
+            name, field_end = read_name(message, offset)
             fields.append((kind, name))
         else:
-            after = offset + kind if kind > 0 else _field_end(message, kind, offset, end)
-            fields.append((REST, message[offset:after]))
-        if after > end:
+            field_end = offset + kind if kind > 0 else _field_end(message, kind, offset, end)
+            fields.append((REST, message[offset:field_end]))
+        if field_end > end:
             raise DnsWireError(f"RDATA of type {rrtype} is too short for its fields")
-        offset = after
+        offset = field_end
     if offset != end:
         raise DnsWireError(f"RDATA of type {rrtype} is longer than its fields")
     return fields
 
 
 def _field_end(message: bytes, kind: int, offset: int, end: int) -> int:
-    """Where a field of variable length ends; past `end` when it doesn't fit."""
+    """Return the end offset of a variable-length field. The result exceeds `end` if the field is
+    truncated."""
     if kind == REST:
         return end
     if kind == STRING:
@@ -129,13 +136,15 @@ def _field_end(message: bytes, kind: int, offset: int, end: int) -> int:
         while offset < end:
             offset += 1 + message[offset]
         return offset
+    # The kind is SVC_PARAMS or OPTIONS.
     previous_key = -1
-    while offset < end:  # SVC_PARAMS and OPTIONS: key u16, length u16, value
-        if offset + 4 > end:
+    while offset < end:
+        if offset + _PARAM_HEAD_BYTES > end:
             return end + 1
         key = message[offset] << 8 | message[offset + 1]
         if kind == SVC_PARAMS and key <= previous_key:
             raise DnsWireError("service parameters out of order")
         previous_key = key
-        offset += 4 + (message[offset + 2] << 8 | message[offset + 3])
+        length = message[offset + 2] << 8 | message[offset + 3]
+        offset += _PARAM_HEAD_BYTES + length
     return offset

@@ -1,4 +1,4 @@
-"""Records outside a message: the RRset of an owner and a type (RFC 2181 §5)."""
+"""The RRset: all records with the same owner and type (RFC 2181 §5)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 
 class RRset(NamedTuple):
+    """The TTL and data of an RRset. The owner and type are stored by its container."""
+
     ttl: int
-    """Seconds."""
+    """The TTL in seconds."""
     rdatas: tuple[bytes, ...]
-    """Uncompressed RDATA, case kept, in canonical order (RFC 4034 §6.3), no duplicates; never empty."""
+    """At least one RDATA, uncompressed, in its original case, unique and in canonical order (RFC 4034
+    §6.3)."""

@@ -1,12 +1,12 @@
-"""TSIG (RFC 8945): messages that are signed with a shared secret.
+"""TSIG (RFC 8945), which authenticates DNS messages with a shared secret.
 
-The TSIG record is the last of a message. Its MAC covers, in this order: the MAC of the request, if this is an
-answer; the message without the record; the record's own variables. In an answer of several messages, each MAC
-covers the previous one (RFC 8945 §5.3.1). Times are arguments, in seconds since 1970.
+The TSIG record is the last record in a message. Its MAC covers the request's MAC (in a response only), the
+message without the TSIG record, and the TSIG variables, in that order. In a response that spans several
+messages, each MAC covers the previous one (RFC 8945 §5.3.1). Callers pass in the current Unix time.
 
-A request is checked in the RFC's order: key (BADKEY), MAC (BADSIG), time (BADTIME). Answers to the first two
-errors are not signed, because there is no common key. The answer to the third is, so that a client with a
-wrong clock can trust it.
+A request is checked in the order that the RFC prescribes: key (BADKEY), MAC (BADSIG), then time (BADTIME).
+Responses to the first two errors are unsigned, because the parties have no key in common. A BADTIME response
+is signed, so that a client with a wrong clock can trust it.
 """
 
 from __future__ import annotations
@@ -19,23 +19,32 @@ from enum import IntEnum
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
-from aspen.dns.wire.message import CLASS_ANY, TSIG, Rcode, read_record, section_counts, skip_questions
+from aspen.dns.wire.message import (
+    ARCOUNT_OFFSET,
+    CLASS_ANY,
+    ID_BYTES,
+    TSIG,
+    Rcode,
+    read_record,
+    section_counts,
+    skip_questions,
+)
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.errors import DnsWireError
 from aspen.limits import TSIG_ALGORITHM_CHARS, TSIG_FUDGE_S, TSIG_UNSIGNED
 
-_ARCOUNT_AT: Final = 10
-_RR_FIXED: Final = struct.Struct(">HHIH")
-_TIMES: Final = struct.Struct(">HIH")  # time signed in 48 bits, fudge
+_RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
+_TIMES: Final = struct.Struct(">HIH")  # The 48-bit signing time in two parts, and the fudge.
 _TIME_BYTES: Final = 6
 _MAC_SIZE: Final = struct.Struct(">H")
-_TAIL: Final = struct.Struct(">HHH")  # original id, error, length of other data
+_TAIL: Final = struct.Struct(">HHH")  # Original ID, error, length of the other data.
 _ERROR_AND_OTHER: Final = struct.Struct(">HH")
-_SHORTEST_MAC_BYTES: Final = 10  # RFC 8945 §5.2.2.1, and no less than half of the hash
+# A truncated MAC must have at least this many bytes, and at least half its full size (RFC 8945 §5.2.2.1).
+_MIN_MAC_BYTES: Final = 10
 
 
 class TsigError(IntEnum):
-    """RFC 8945 §3."""
+    """Values of the error field in a TSIG record (RFC 8945 §3)."""
 
     NONE = 0
     BADSIG = 16
@@ -47,7 +56,7 @@ class TsigError(IntEnum):
 class Algorithm(NamedTuple):
     text: str
     wire: bytes
-    """The algorithm's wire name, folded."""
+    """The algorithm's name in lower-cased wire format."""
     digest: Callable[..., Any]
     mac_bytes: int
 
@@ -60,28 +69,29 @@ ALGORITHMS: Final = {
         ("hmac-sha512", "hmac-sha512", hashlib.sha512),
         ("hmac-sha224", "hmac-sha224", hashlib.sha224),
         ("hmac-sha1", "hmac-sha1", hashlib.sha1),
-        # Where FIPS mode is on, MD5 fails without this flag, and with it the import of this module.
+        # Without this flag, MD5 raises an error in FIPS mode, and this module couldn't be imported.
         ("hmac-md5", "hmac-md5.sig-alg.reg.int", partial(hashlib.md5, usedforsecurity=False)),
     )
 }
-"""By their usual names (RFC 8945 §6). SHA-1 and MD5 are for existing keys."""
+"""The supported algorithms by common name (RFC 8945 §6). SHA-1 and MD5 are only meant for existing keys."""
 
 
 def algorithm_name(wire: bytes) -> str:
-    """The usual name of an algorithm in a TSIG record, known or not."""
-    known = (algorithm.text for algorithm in ALGORITHMS.values() if algorithm.wire == wire)
-    return next(known, name_to_text(wire).rstrip(".")[:TSIG_ALGORITHM_CHARS])
+    """Return the common name of the algorithm in a TSIG record, or its domain name if it is unsupported."""
+    matches = (algorithm.text for algorithm in ALGORITHMS.values() if algorithm.wire == wire)
+    return next(matches, name_to_text(wire).rstrip(".")[:TSIG_ALGORITHM_CHARS])
 
 
 class TsigKey(NamedTuple):
-    """A key that is shared with a peer. `repr` doesn't show the secret."""
+    """A key shared with a peer. Its `repr` omits the secret."""
 
     name: bytes
-    """Folded wire name."""
+    """The key's name in lower-cased wire format."""
     algorithm: Algorithm
     secret: bytes
     only: tuple[str, ...] = ()
-    """What it may change by dynamic update (`aspen.dns.zones.update_rules`); empty: everything."""
+    """Rules that restrict the key's dynamic updates (see `aspen.dns.zones.update_rules`). Empty allows
+    all."""
 
     def __repr__(self) -> str:
         return f"TsigKey({self.name!r}, {self.algorithm.text})"
@@ -89,17 +99,19 @@ class TsigKey(NamedTuple):
 
 class KnownTsigKeys(Protocol):
     def get(self, name: bytes) -> TsigKey | None:
-        """The key of a folded wire name."""
+        """Return the key with a lower-cased wire-format name, or None."""
         ...
 
 
 class TsigRecord(NamedTuple):
+    """A parsed TSIG record."""
+
     start: int
     """The offset of the record in the message."""
     name: bytes
-    """The key's name, folded."""
+    """The key's name in lower-cased wire format."""
     algorithm: bytes
-    """Folded wire name."""
+    """The algorithm's name in lower-cased wire format."""
     time_s: int
     fudge_s: int
     mac: bytes
@@ -109,10 +121,10 @@ class TsigRecord(NamedTuple):
 
 
 def read_tsig(message_untrusted: bytes) -> TsigRecord | None:
-    """The TSIG record that ends a message, None if there is none.
+    """Return the TSIG record of a message, or None if it has none.
 
-    Raises `DnsWireError` carrying FORMERR if the message doesn't parse, or has a TSIG record that
-    is not alone, not last, or not of its form (RFC 8945 §5.2).
+    Raises `DnsWireError` with the response code FORMERR if the message or the TSIG record is malformed, or if
+    a TSIG record appears anywhere but at the end (RFC 8945 §5.2).
     """
     message = message_untrusted
     questions, answers, authority, additional = section_counts(message)
@@ -125,11 +137,11 @@ def read_tsig(message_untrusted: bytes) -> TsigRecord | None:
         if record.rrtype != TSIG:
             continue
         if index != count - 1 or not additional:
-            raise DnsWireError("a TSIG record that isn't the last of the additional section")
+            raise DnsWireError("the TSIG record must be the last record in the additional section")
         if record.rrclass != CLASS_ANY or record.ttl:
-            raise DnsWireError("a TSIG record is of class ANY and has no TTL")
+            raise DnsWireError("the TSIG record must have class ANY and TTL 0")
         if offset != len(message):
-            raise DnsWireError("bytes after the end of the message")
+            raise DnsWireError("trailing bytes after the TSIG record")
         return _read_rdata(message, start, record.owner.lower(), record.rdata_start, offset)
     return None
 
@@ -145,32 +157,33 @@ def _read_rdata(message: bytes, start: int, name: bytes, rdata_start: int, end: 
         offset += size
         original_id, error, other_bytes = _TAIL.unpack_from(message, offset)
     except struct.error:
-        raise DnsWireError("a TSIG record runs past its end") from None
+        raise DnsWireError("the TSIG record is truncated") from None
     offset += _TAIL.size
     if offset + other_bytes != end:
-        raise DnsWireError("a TSIG record of another length than its fields")
-    time_s, other = high << 32 | low, message[offset:end]
+        raise DnsWireError("the length of the TSIG record doesn't match its fields")
+    time_s = high << 32 | low
+    other = message[offset:end]
     return TsigRecord(start, name, algorithm.lower(), time_s, fudge_s, mac, original_id, error, other)
 
 
 def unsigned_form(message: bytes, tsig: TsigRecord) -> bytes:
-    """The message as it was before the record was added: what its MAC covers (RFC 8945 §4.3.2)."""
-    return tsig.original_id.to_bytes(2, "big") + _recounted(message[: tsig.start], -1)[2:]
+    """Return the message as it was before signing, which is what the MAC covers (RFC 8945 §4.3.2)."""
+    return tsig.original_id.to_bytes(ID_BYTES, "big") + _adjust_arcount(message[: tsig.start], -1)[ID_BYTES:]
 
 
-def _recounted(message: bytes, more: int) -> bytes:
-    """The message with a header that counts `more` additional records."""
-    count = int.from_bytes(message[_ARCOUNT_AT:HEADER_BYTES], "big") + more
-    return message[:_ARCOUNT_AT] + count.to_bytes(2, "big") + message[HEADER_BYTES:]
+def _adjust_arcount(message: bytes, delta: int) -> bytes:
+    """Return the message with `delta` added to its ARCOUNT."""
+    count = int.from_bytes(message[ARCOUNT_OFFSET:HEADER_BYTES], "big") + delta
+    return message[:ARCOUNT_OFFSET] + count.to_bytes(2, "big") + message[HEADER_BYTES:]
 
 
-def _times(time_s: int, fudge_s: int) -> bytes:
+def _encode_timers(time_s: int, fudge_s: int) -> bytes:
     return _TIMES.pack(time_s >> 32 & 0xFFFF, time_s & 0xFFFFFFFF, fudge_s)
 
 
-def _variables(key: TsigKey, times: bytes, error: int, other: bytes) -> bytes:
-    """RFC 8945 §4.3.3."""
-    owner = key.name + CLASS_ANY.to_bytes(2, "big") + bytes(4)  # with class and TTL
+def _encode_variables(key: TsigKey, times: bytes, error: int, other: bytes) -> bytes:
+    """Encode the TSIG variables that the MAC covers (RFC 8945 §4.3.3)."""
+    owner = key.name + CLASS_ANY.to_bytes(2, "big") + bytes(4)  # Name, class, and a TTL of 0.
     return owner + key.algorithm.wire + times + _ERROR_AND_OTHER.pack(error, len(other)) + other
 
 
@@ -178,28 +191,28 @@ def _with_length(mac: bytes) -> bytes:
     return _MAC_SIZE.pack(len(mac)) + mac if mac else b""
 
 
-def _append(
+def _append_tsig(
     message: bytes, name: bytes, algorithm: bytes, times: bytes, mac: bytes, error: int, other: bytes
 ) -> bytes:
-    """The message with a TSIG record at its end. The message's id is the record's original id."""
-    tail = message[:2] + _ERROR_AND_OTHER.pack(error, len(other)) + other
+    """Append a TSIG record to a message, using the message's ID as the original ID."""
+    tail = message[:ID_BYTES] + _ERROR_AND_OTHER.pack(error, len(other)) + other
     rdata = algorithm + times + _MAC_SIZE.pack(len(mac)) + mac + tail
-    return _recounted(message, 1) + name + _RR_FIXED.pack(TSIG, CLASS_ANY, 0, len(rdata)) + rdata
+    return _adjust_arcount(message, 1) + name + _RR_FIXED.pack(TSIG, CLASS_ANY, 0, len(rdata)) + rdata
 
 
 class TsigSigner:
-    """Signs a request, or all messages of an answer."""
+    """Signs a request, or each message of a response."""
 
     def __init__(self, key: TsigKey, request_mac: bytes = b"") -> None:
-        """For an answer, `request_mac` is the MAC of the request."""
+        """To sign a response, pass the MAC of the request as `request_mac`."""
         self.key = key
         self.mac = request_mac
         """The MAC of the last signed message."""
-        self._first = True
+        self._is_first = True
 
     @property
     def room(self) -> int:
-        """The maximum number of octets that a signature adds."""
+        """The maximum number of bytes that signing adds to a message."""
         algorithm = self.key.algorithm
         fixed = _RR_FIXED.size + _TIMES.size + _MAC_SIZE.size + _TAIL.size + _TIME_BYTES
         return len(self.key.name) + fixed + len(algorithm.wire) + algorithm.mac_bytes
@@ -207,54 +220,59 @@ class TsigSigner:
     def sign(
         self, message: bytes, now_s: int, error: int = TsigError.NONE, request: TsigRecord | None = None
     ) -> bytes:
-        """The message signed. For BADTIME, `request` is the one whose time was wrong: its time is
-        signed, and ours told beside (RFC 8945 §5.2.3)."""
+        """Return the message with a TSIG record appended.
+
+        For a BADTIME response, pass the offending `request`. The record then echoes the request's time and
+        reports ours in its other data (RFC 8945 §5.2.3).
+        """
         other = b""
-        times = _times(now_s, TSIG_FUDGE_S)
+        times = _encode_timers(now_s, TSIG_FUDGE_S)
         if request is not None:
-            times, other = _times(request.time_s, request.fudge_s), now_s.to_bytes(_TIME_BYTES, "big")
-        covered = times if not self._first else _variables(self.key, times, error, other)
+            times = _encode_timers(request.time_s, request.fudge_s)
+            other = now_s.to_bytes(_TIME_BYTES, "big")
+        # After the first message, the MAC covers only the timers instead of all variables.
+        covered = _encode_variables(self.key, times, error, other) if self._is_first else times
         algorithm = self.key.algorithm
         self.mac = hmac.digest(self.key.secret, _with_length(self.mac) + message + covered, algorithm.digest)
-        self._first = False
-        return _append(message, self.key.name, algorithm.wire, times, self.mac, error, other)
+        self._is_first = False
+        return _append_tsig(message, self.key.name, algorithm.wire, times, self.mac, error, other)
 
 
 class TsigRefusal(NamedTuple):
-    """The error of a signed request, and how its answer is signed."""
+    """The reason why a signed request was rejected, and what is needed to respond to it."""
 
     error: TsigError
     tsig: TsigRecord
     signer: TsigSigner | None
-    """Signs the answer; None for an answer without a MAC."""
+    """The signer for the response, or None if the response must not have a MAC."""
     key_algorithm: Algorithm | None = None
-    """The key's own, if the request was signed by another."""
+    """The key's algorithm, if the request was rejected for using a different one."""
 
     @property
     def rcode(self) -> Rcode:
         return Rcode.NOTAUTH
 
     def reply(self, message: bytes, now_s: int) -> bytes:
-        """The answer `message` with a TSIG record that contains the error."""
+        """Append a TSIG record that reports the error to the response `message`."""
         if self.signer is not None:
             return self.signer.sign(message, now_s, self.error, self.tsig)
-        times = _times(now_s, self.tsig.fudge_s)
-        return _append(message, self.tsig.name, self.tsig.algorithm, times, b"", self.error, b"")
+        times = _encode_timers(now_s, self.tsig.fudge_s)
+        return _append_tsig(message, self.tsig.name, self.tsig.algorithm, times, b"", self.error, b"")
 
 
 def verify_request(
     message: bytes, tsig: TsigRecord, keys: KnownTsigKeys, now_s: int
 ) -> TsigSigner | TsigRefusal:
-    """Check a request's TSIG record (RFC 8945 §5.2). Returns the signer of the answer, or the error.
+    """Verify a request's TSIG record (RFC 8945 §5.2), and return a signer for the response or the rejection.
 
-    Raises `DnsWireError` with FORMERR if the MAC has a forbidden size.
+    Raises `DnsWireError` with the response code FORMERR if the MAC has an invalid size.
     """
     key = keys.get(tsig.name)
     if key is None:
         return TsigRefusal(TsigError.BADKEY, tsig, None)
     if key.algorithm.wire != tsig.algorithm:
         return TsigRefusal(TsigError.BADKEY, tsig, None, key.algorithm)
-    if not _mac_matches(key, message, tsig, b"", first=True):
+    if not _mac_matches(key, message, tsig, b"", is_first=True):
         return TsigRefusal(TsigError.BADSIG, tsig, None)
     signer = TsigSigner(key, tsig.mac)
     if abs(now_s - tsig.time_s) > tsig.fudge_s:
@@ -262,61 +280,60 @@ def verify_request(
     return signer
 
 
-def _mac_matches(key: TsigKey, message: bytes, tsig: TsigRecord, before: bytes, *, first: bool) -> bool:
-    """Whether the MAC is that of `key`. It also covers what came `before`. One that was truncated within the
-    RFC's bounds is good.
+def _mac_matches(key: TsigKey, message: bytes, tsig: TsigRecord, prefix: bytes, *, is_first: bool) -> bool:
+    """Return True if the MAC is valid for `key`. `prefix` is the data that it covers ahead of the message.
 
-    Raises `DnsWireError` for one outside them (RFC 8945 §5.2.2.1).
+    Truncated MACs are accepted within the limits of RFC 8945 §5.2.2.1. Other sizes raise `DnsWireError`.
     """
-    full = key.algorithm.mac_bytes
-    if not max(_SHORTEST_MAC_BYTES, full // 2) <= len(tsig.mac) <= full:
+    full_size = key.algorithm.mac_bytes
+    if not max(_MIN_MAC_BYTES, full_size // 2) <= len(tsig.mac) <= full_size:
         if tsig.mac:
-            raise DnsWireError("a MAC of a size that isn't allowed")
+            raise DnsWireError("the TSIG MAC has an invalid size")
         return False
-    times = _times(tsig.time_s, tsig.fudge_s)
-    covered = _variables(key, times, tsig.error, tsig.other) if first else times
-    data = before + unsigned_form(message, tsig) + covered
+    times = _encode_timers(tsig.time_s, tsig.fudge_s)
+    covered = _encode_variables(key, times, tsig.error, tsig.other) if is_first else times
+    data = prefix + unsigned_form(message, tsig) + covered
     expected = hmac.digest(key.secret, data, key.algorithm.digest)
     return hmac.compare_digest(expected[: len(tsig.mac)], tsig.mac)
 
 
 class AnswerVerifier:
-    """Verifies the messages of an answer to a request that this node has signed."""
+    """Verifies each message of the response to a request that we signed."""
 
     def __init__(self, key: TsigKey, request_mac: bytes) -> None:
         self._key = key
         self._mac = request_mac
-        self._first = True
+        self._is_first = True
         self._unsigned: list[bytes] = []
-        """The messages since the last signature, which the next one covers."""
+        """The unsigned messages since the last signature. The next signature must cover them."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether all messages so far are covered by a signature."""
-        return not self._first and not self._unsigned
+        """True if every message so far is covered by a signature."""
+        return not self._is_first and not self._unsigned
 
     def verify(self, message_untrusted: bytes, now_s: int, *, in_stream: bool = False) -> TsigError:
-        """Verify the next message. Returns `TsigError.NONE` if signature and time are valid.
+        """Verify the next message, and return `TsigError.NONE` if its signature and time are valid.
 
-        `in_stream`: after the first message, up to `TSIG_UNSIGNED` may be unsigned until the next signature,
-        which covers them (RFC 8945 §5.3.1). Check `is_complete` at the end.
+        With `in_stream`, up to `TSIG_UNSIGNED` consecutive messages after the first may be unsigned
+        (RFC 8945 §5.3.1). The caller must then check `is_complete` after the last message.
 
         Raises `DnsWireError` if the message is malformed.
         """
         tsig = read_tsig(message_untrusted)
         if tsig is None:
-            if not in_stream or self._first or len(self._unsigned) == TSIG_UNSIGNED:
+            if not in_stream or self._is_first or len(self._unsigned) == TSIG_UNSIGNED:
                 return TsigError.BADSIG
             self._unsigned.append(message_untrusted)
             return TsigError.NONE
         if tsig.name != self._key.name or tsig.algorithm != self._key.algorithm.wire:
             return TsigError.BADKEY
-        before = b"".join((_with_length(self._mac), *self._unsigned))
-        if not _mac_matches(self._key, message_untrusted, tsig, before, first=self._first):
+        prefix = b"".join((_with_length(self._mac), *self._unsigned))
+        if not _mac_matches(self._key, message_untrusted, tsig, prefix, is_first=self._is_first):
             return TsigError.BADSIG
         if abs(now_s - tsig.time_s) > tsig.fudge_s:
             return TsigError.BADTIME
         self._mac = tsig.mac
-        self._first = False
+        self._is_first = False
         self._unsigned.clear()
         return TsigError.NONE

@@ -1,8 +1,8 @@
-"""Writes the sections of a reply, with name compression, up to a maximum size.
+"""Serializes the sections of a reply, with name compression and a size limit.
 
-Names keep their case. A compression pointer (RFC 1035 §4.1.4) replaces the longest end of a name that the
-message already contains in exactly the same octets. In RDATA, only names of RFC 1035's own types are
-compressed (RFC 3597 §4). An RRset is written completely or not at all (RFC 2181 §9).
+Names keep their letter case. A compression pointer (RFC 1035 §4.1.4) replaces the longest suffix of a name
+that already appears in the message, in the same case. Names in RDATA are compressed only for the types
+defined by RFC 1035 (RFC 3597 §4). An RRset is written either completely or not at all (RFC 2181 §9).
 """
 
 from __future__ import annotations
@@ -10,25 +10,25 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.message import CLASS_IN
+from aspen.dns.wire.message import CLASS_IN, QUESTION_FIXED_BYTES, RDLENGTH_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.rdata import COMPRESSIBLE, NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 
-_FIXED: Final = struct.Struct(">HHI")  # type, class, TTL
-_POINTER: Final = 0xC000
-_POINTER_SPAN: Final = 0x4000
+_FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
+_POINTER_FLAGS: Final = 0xC000
+_POINTER_RANGE: Final = 0x4000  # A compression pointer has 14 bits for the offset.
 
 
 class Records(NamedTuple):
-    """Records of one owner and type for a section."""
+    """An RRset with its owner and type, ready to be added to a section of a reply."""
 
     owner: bytes
-    """Wire name, in the case in which it is sent."""
+    """The owner name in wire format, in the letter case to send."""
     rrtype: int
     ttl: int
     rdatas: tuple[bytes, ...]
-    """Uncompressed."""
+    """The uncompressed RDATA of each record."""
     rrclass: int = CLASS_IN
 
 
@@ -37,68 +37,73 @@ def records_of(owner: bytes, rrtype: int, rrset: RRset) -> Records:
 
 
 class ReplyWriter:
-    """The part of a reply after its header. Header included, it has at most `limit` octets."""
+    """Builds the part of a reply after the header. `limit` is the maximum size including the header."""
 
     def __init__(self, question: bytes, limit: int) -> None:
-        """`question` is one entry of the question section, its name uncompressed; or empty."""
-        self._octets = bytearray(question)
+        """`question` is a single uncompressed question, or empty."""
+        self._buffer = bytearray(question)
         self._limit = limit - HEADER_BYTES
         self._names: dict[bytes, int] = {}
+        """The message offset of each name and name suffix written so far."""
         if question:
             offset = 0
-            end = len(question) - 4
+            end = len(question) - QUESTION_FIXED_BYTES
             while length := question[offset]:
                 self._names[question[offset:end]] = HEADER_BYTES + offset
                 offset += 1 + length
 
     def add(self, records: Records) -> bool:
-        """Append records. If they don't fit, nothing is written, and the result is False."""
-        octets, start = self._octets, len(self._octets)
-        known = len(self._names)
+        """Append an RRset and return True. If it doesn't fit, write nothing and return False."""
+        buffer = self._buffer
+        start = len(buffer)
+        name_count = len(self._names)
         owner, rrtype, ttl, rdatas, rrclass = records
         fixed = _FIXED.pack(rrtype, rrclass, ttl)
         has_names = rrtype in COMPRESSIBLE
         for rdata in rdatas:
             self._add_name(owner)
-            octets += fixed
+            buffer += fixed
             if has_names:
                 self._add_rdata(rrtype, rdata)
             else:
-                octets += len(rdata).to_bytes(2, "big")
-                octets += rdata
-            if len(octets) > self._limit:
-                del octets[start:]
-                while len(self._names) > known:
+                buffer += len(rdata).to_bytes(RDLENGTH_BYTES, "big")
+                buffer += rdata
+            if len(buffer) > self._limit:
+                # Roll back the RRset, including the compression targets that it added.
+                del buffer[start:]
+                while len(self._names) > name_count:
                     self._names.popitem()
                 return False
         return True
 
     def finish(self) -> bytes:
-        return bytes(self._octets)
+        return bytes(self._buffer)
 
     def _add_rdata(self, rrtype: int, rdata: bytes) -> None:
-        octets = self._octets
-        at = len(octets)
-        octets += b"\x00\x00"
+        buffer = self._buffer
+        length_offset = len(buffer)
+        buffer += b"\x00\x00"  # A placeholder for RDLENGTH.
         for kind, field in read_rdata(rdata, rrtype, 0, len(rdata)):
             if kind == NAME:
                 self._add_name(field)
             else:
-                octets += field
-        octets[at : at + 2] = (len(octets) - at - 2).to_bytes(2, "big")
+                buffer += field
+        rdata_start = length_offset + RDLENGTH_BYTES
+        buffer[length_offset:rdata_start] = (len(buffer) - rdata_start).to_bytes(RDLENGTH_BYTES, "big")
 
     def _add_name(self, name: bytes) -> None:
-        octets, names = self._octets, self._names
+        buffer = self._buffer
+        names = self._names
         offset = 0
         while length := name[offset]:
-            rest = name[offset:]
-            at = names.get(rest)
-            if at is not None:
-                octets += (_POINTER | at).to_bytes(2, "big")
+            suffix = name[offset:]
+            target = names.get(suffix)
+            if target is not None:
+                buffer += (_POINTER_FLAGS | target).to_bytes(2, "big")
                 return
-            at = HEADER_BYTES + len(octets)
-            if at < _POINTER_SPAN:
-                names[rest] = at
-            octets += name[offset : offset + 1 + length]
+            target = HEADER_BYTES + len(buffer)
+            if target < _POINTER_RANGE:
+                names[suffix] = target
+            buffer += name[offset : offset + 1 + length]
             offset += 1 + length
-        octets.append(0)
+        buffer.append(0)
