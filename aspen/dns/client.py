@@ -71,7 +71,7 @@ class PlainDns:
         reason = "no DNS server is configured"
         code = "dns_unreachable"
         servers: Sequence[Server] = self._servers or await asyncio.to_thread(system_servers)
-        for _ in range(limits.DNS_ASK_TRIES):
+        for _ in range(limits.DNS_QUERY_ATTEMPTS):
             for server in servers:
                 try:
                     return await _query_server(server, name, rrtype)

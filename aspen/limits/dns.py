@@ -149,9 +149,9 @@ DNS_MAX_STALE_MS: Final = 60_000
 
 # The timeout and number of attempts for a query to another DNS server.
 DNS_ASK_MS: Final = 3_000
-DNS_ASK_TRIES: Final = 2
+DNS_QUERY_ATTEMPTS: Final = 2
 # A query for an unknown public key waits this long for the DHT lookup.
-DNS_ELSEWHERE_MS: Final = 2_500
+DNS_DHT_WAIT_MS: Final = 2_500
 
 # --- DNS over QUIC ---
 

@@ -32,7 +32,7 @@ class Texts(Protocol):
         ...
 
 
-class KeyNames:
+class KvSubtree:
     """The `kv.<origin>` subtree. Every lookup reads the key-value store."""
 
     def __init__(self, origin: ZoneReader, store: Texts, prefix: bytes) -> None:

@@ -19,13 +19,13 @@ from typing import Final, NamedTuple
 
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.cluster_records import LiveNodes, PacketSource
-from aspen.dns.answer.kv_zone import KeyNames, Texts
+from aspen.dns.answer.kv_zone import KvSubtree, Texts
 from aspen.dns.answer.layers import ServedZone, with_dnssec_records
-from aspen.dns.answer.online_zone import OnlineRound
-from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_zones
-from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, ReadyAnswer, find_answer, find_any
+from aspen.dns.answer.online_zone import OnlineSigningStep
+from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_stored_soas
+from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, PrecomputedAnswer, find_answer, find_any
 from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
-from aspen.dns.answer.service_names import Registry, ServiceNames, covers
+from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
 from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
@@ -51,7 +51,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
 from aspen.dns.wire.networks import networks
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.wire.writer import Records, records_of
+from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import (
     WILDCARD,
     Consistency,
@@ -92,7 +92,7 @@ class View(NamedTuple):
     status: ViewStatus
     live: LiveNodes
     online: OnlineSigning
-    keys: list[KeyNames]
+    keys: list[KvSubtree]
     """The `kv.<origin>` subtrees, longest origin first. Empty unless `kv_prefix` is configured."""
     services: ServiceNames | None
 
@@ -112,11 +112,11 @@ class View(NamedTuple):
         Raises `ConfigError` if the settings are invalid.
         """
         origins = compile_origins(settings)
-        keys: list[KeyNames] = []
+        keys: list[KvSubtree] = []
         if texts is not None and settings.kv_prefix is not None:
             for name in sorted(origins, key=len, reverse=True):
-                keys.append(KeyNames(origins[name].zone, texts, settings.kv_prefix.encode()))
-        current = with_zones(origins, zones)
+                keys.append(KvSubtree(origins[name].zone, texts, settings.kv_prefix.encode()))
+        current = with_stored_soas(origins, zones)
         policy = compile_policy(settings)
         live = live or LiveNodes()
         online = online or OnlineSigning()
@@ -127,7 +127,7 @@ class View(NamedTuple):
         """Reload the SOA of each pkarr origin, in this view and all its copies. Return True if any
         changed."""
         changed = False
-        for name, origin in with_zones(self.configured, self.zones).items():
+        for name, origin in with_stored_soas(self.configured, self.zones).items():
             if origin.negative_soa != self.origins[name].negative_soa:
                 self.origins[name] = origin
                 changed = True
@@ -202,7 +202,7 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
         zone.layers.append(keys.apply_layer)
         zone.reads_kv_store = True
     if zone.apex == origin.name:
-        if not covers(name, origin.name):
+        if not is_service_name(name, origin.name):
             zone.layers.append(view.live.apply_layer)
         elif view.services is not None:
             zone.layers.append(view.services.apply_layer)
@@ -211,7 +211,7 @@ def _with_layers(view: View, name: bytes, origin: Origin, stored: ZoneReader | N
     return zone
 
 
-def _find_kv_subtree(view: View, name: bytes, min_apex_bytes: int) -> KeyNames | None:
+def _find_kv_subtree(view: View, name: bytes, min_apex_bytes: int) -> KvSubtree | None:
     """Return the `kv.<origin>` subtree that contains `name`, if its apex has at least `min_apex_bytes`."""
     for keys in view.keys:
         if len(keys.apex) >= min_apex_bytes and relative_to(name, keys.apex) is not None:
@@ -219,7 +219,7 @@ def _find_kv_subtree(view: View, name: bytes, min_apex_bytes: int) -> KeyNames |
     return None
 
 
-def packet_of(view: View, public_key: bytes) -> bytes | None:
+def get_answer_block(view: View, public_key: bytes) -> bytes | None:
     """Return the answer block for a public key, from its packet or else from the cluster member with that
     key.
 
@@ -229,7 +229,9 @@ def packet_of(view: View, public_key: bytes) -> bytes | None:
     return view.live.blocks.get(public_key) if block is None else block
 
 
-def find_in_packet(block: bytes | None, source: KeySource, name: bytes, qtype: int) -> ReadyAnswer | None:
+def find_in_packet(
+    block: bytes | None, source: KeySource, name: bytes, qtype: int
+) -> PrecomputedAnswer | None:
     """Look up a lower-cased name in a packet's answer block. Return None if the packet is stored as a
     zone."""
     if block is None:
@@ -390,9 +392,9 @@ def _host_records(
     for rrtype in rrtypes:
         if node is not None:
             if rrtype in node:
-                yield records_of(host, rrtype, node[rrtype])
+                yield to_records(host, rrtype, node[rrtype])
         elif (result := search(zone, canonical, rrtype)).verdict is Verdict.DATA:
-            yield records_of(host, rrtype, result.rrset)
+            yield to_records(host, rrtype, result.rrset)
 
 
 # --- following aliases ------------------------------------------------------------------------------
@@ -550,7 +552,7 @@ class _Resolver:
         self, zone: ServedZone, online: OnlineZone, name: bytes, canonical: bytes
     ) -> bytes | None:
         """Perform one step in the zone of a pkarr origin that uses online signing."""
-        step = OnlineRound(self.resolution, online, name, self._qtype)
+        step = OnlineSigningStep(self.resolution, online, name, self._qtype)
         zone.layers.append(online.apply_layer)
         next_name = self._resolve_in_zone(zone, name, canonical)
         if self._dnssec_ok:
@@ -560,11 +562,11 @@ class _Resolver:
 
     def _resolve_pkarr(self, source: KeySource, name: bytes, canonical: bytes) -> bytes | None:
         """Perform one step for a pkarr name, and sign the result if its origin uses online signing."""
-        block = packet_of(self._view, source.public_key)
+        block = get_answer_block(self._view, source.public_key)
         online = self._online.get(source.origin.name)
         if online is None:
             return self._resolve_in_packet(source, block, name, canonical, name[source.key_offset :])
-        step = OnlineRound(self.resolution, online, name, self._qtype)
+        step = OnlineSigningStep(self.resolution, online, name, self._qtype)
         key_name = canonical[source.key_offset :]
         next_name = self._resolve_in_packet(source, block, name, canonical, key_name)
         if self._dnssec_ok:
@@ -603,7 +605,7 @@ class _Resolver:
         rrset_key = (canonical[result.owner_offset :], result.rrtype)
         if rrset_key not in self._answered:  # A chain can pass through the same DNAME twice.
             self._answered.add(rrset_key)
-            resolution.answer.append(records_of(owner, result.rrtype, rrset))
+            resolution.answer.append(to_records(owner, result.rrtype, rrset))
         if result.verdict is Verdict.DATA:
             if origin is None and not self._view.policy.minimal:
                 resolution.additional = addresses(zone, owner, result.rrtype, rrset)
@@ -623,7 +625,7 @@ class _Resolver:
         resolution = self.resolution
         if not self._alias_count:
             resolution.authoritative = False
-        resolution.authority.append(records_of(owner, result.rrtype, result.rrset))
+        resolution.authority.append(to_records(owner, result.rrtype, result.rrset))
         resolution.glue, optional = glue(zone, owner.lower(), result.rrset)
         if not self._view.policy.minimal:
             resolution.additional = optional
@@ -631,7 +633,7 @@ class _Resolver:
     def _add_negative_soa(self, apex: bytes, soa: RRset, name: bytes) -> None:
         """Add the SOA of a negative answer (RFC 2308 §2). Its owner takes its letter case from `name`."""
         owner = name[len(name) - len(apex) :]
-        self.resolution.authority.append(records_of(owner, SOA, soa))
+        self.resolution.authority.append(to_records(owner, SOA, soa))
 
     def _resolve_in_packet(
         self, source: KeySource, block: bytes | None, name: bytes, canonical: bytes, key_name: bytes
@@ -660,7 +662,7 @@ class _Resolver:
         return last_target if outcome is Outcome.CNAME else None
 
 
-def _expand_answer(answer: ReadyAnswer, name: bytes) -> list[Records]:
+def _expand_answer(answer: PrecomputedAnswer, name: bytes) -> list[Records]:
     """Decompress a precomputed answer for `name`, and group its records into RRsets."""
     # The compression pointers refer to the question, so rebuild a message around the records.
     message = bytes(HEADER_BYTES) + name + bytes(QUESTION_FIXED_BYTES) + answer.records

@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from aspen.base.z32 import KEY_CHARS, decode_key
-from aspen.dns.answer.lookup import View, packet_of
-from aspen.dns.answer.packet_answers import READY_VERSION, find_answer
+from aspen.dns.answer.lookup import View, get_answer_block
+from aspen.dns.answer.packet_answers import ANSWER_BLOCK_VERSION, find_answer
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.wire.message import ID_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
@@ -46,7 +46,7 @@ class _CachedReply(NamedTuple):
     """The part of the reply after the question."""
 
 
-class SignedKeyAnswers:
+class SignedReplyCache:
     """A cache of signed replies for pkarr names, by query shape and public key."""
 
     def __init__(self, view: View) -> None:
@@ -75,7 +75,7 @@ class SignedKeyAnswers:
         # If a reply expires more than one signing interval from now, the clock has been set back since it was
         # signed, and its signatures may not be valid yet.
         if cached is not None and 0 < cached.expires_s - view.status.now_s <= DNSSEC_ONLINE_STEP_S:
-            block = packet_of(view, cached.public_key)
+            block = get_answer_block(view, cached.public_key)
             if block == cached.block:
                 self.public_key = cached.public_key
                 question = query[HEADER_BYTES : len(query) - self._shapes[shape].trailer_bytes]
@@ -93,9 +93,9 @@ class SignedKeyAnswers:
             public_key = decode_key(key_label)
         except IdentityError:
             return None  # The label has the length of a key but isn't one.
-        block = packet_of(view, public_key)
+        block = get_answer_block(view, public_key)
         if block is not None:
-            if block[0] != READY_VERSION:
+            if block[0] != ANSWER_BLOCK_VERSION:
                 return None  # The packet is stored as a zone.
             stored = find_answer(block, fields.relative_name, fields.qtype)
             if stored.record_count and stored.records[_TYPE_START:_TYPE_END] != fields.qtype.to_bytes(

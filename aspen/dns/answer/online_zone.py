@@ -11,13 +11,13 @@ from typing import Final, Protocol
 
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.origin import Origin
-from aspen.dns.answer.packet_answers import types_of
+from aspen.dns.answer.packet_answers import list_types
 from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
 from aspen.dns.dnssec.online import OnlineZone
 from aspen.dns.dnssec.records import KEY_TYPES, NSEC, RRSIG
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import label_offsets
-from aspen.dns.wire.writer import Records, records_of
+from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import WILDCARD, SearchedZone, negative_ttl
 
 _HIDDEN_PACKET_TYPES: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
@@ -36,7 +36,7 @@ class _Sections(Protocol):
     additional: list[Records]
 
 
-class OnlineRound:
+class OnlineSigningStep:
     """Signs the records that one resolution step adds to a reply.
 
     Create this object before the step, so that it can note the section lengths. Call `sign_from_zone` or
@@ -72,7 +72,7 @@ class OnlineRound:
                 sections.authority += (records, *online.no_ds(records.owner, negative_ttl(soa)))
             else:
                 # A referral to a signed zone.
-                ds_records = records_of(records.owner, DS, ds)
+                ds_records = to_records(records.owner, DS, ds)
                 sections.authority += (records, ds_records, online.signatures(ds_records))
         additional = sections.additional
         sections.additional = []
@@ -94,7 +94,7 @@ class OnlineRound:
         if answer and answer[-1].rrtype in _HIDDEN_PACKET_TYPES:
             # Turn the answer into NODATA.
             answer.pop()
-            authority = [records_of(name[len(name) - len(origin.name) :], SOA, origin.soa)]
+            authority = [to_records(name[len(name) - len(origin.name) :], SOA, origin.soa)]
         sections.answer += online.answer(sections.answer, answer)
         for soa in authority:
             # After a CNAME chain, the negative answer is about the chain's last target.
@@ -143,5 +143,5 @@ def _types_in_packet(block: bytes | None, key_name: bytes, name: bytes) -> Itera
     if block[0] == ZONE_VERSION:
         types = _types_in_zone(PacketZone(block, key_name), name)
     else:
-        types = types_of(block, name[: len(name) - len(key_name)])
+        types = list_types(block, name[: len(name) - len(key_name)])
     return None if types is None else [rrtype for rrtype in types if rrtype not in _HIDDEN_PACKET_TYPES]

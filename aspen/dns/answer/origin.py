@@ -100,7 +100,7 @@ def compile_origins(settings: DnsSettings) -> Origins:
         raise ConfigError(f"invalid DNS nameserver, nameserver address or RNAME: {error}") from None
 
 
-def with_zones(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
+def with_stored_soas(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
     """Return the origins, each with the SOA of the enabled stored zone of the same name, if there is one."""
     updated: dict[bytes, Origin] = {}
     for name, origin in origins.items():

@@ -61,7 +61,7 @@ from aspen.limits.format import (
     DNS_READY_BYTES,
 )
 
-READY_VERSION: Final = 1
+ANSWER_BLOCK_VERSION: Final = 1
 MARK_OFFSET: Final = 1
 INDEX_OFFSET: Final = 3
 DEFAULT_MARK: Final = b"\xff\xfe"
@@ -102,7 +102,7 @@ Names = Mapping[bytes, Mapping[int, CutRRset]]
 """The records of a packet, by relative owner name and type."""
 
 
-class ReadyAnswer(NamedTuple):
+class PrecomputedAnswer(NamedTuple):
     """A precomputed answer section."""
 
     outcome: Outcome
@@ -111,10 +111,10 @@ class ReadyAnswer(NamedTuple):
     records: bytes
 
 
-NO_SUCH_NAME: Final = ReadyAnswer(Outcome.NXDOMAIN, 0, b"")
+NO_SUCH_NAME: Final = PrecomputedAnswer(Outcome.NXDOMAIN, 0, b"")
 
 
-def cut_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Container[int] = (NAME,)) -> Rdata:
+def split_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Container[int] = (NAME,)) -> Rdata:
     """Split RDATA wherever a name ends in `zone`, a lower-cased name in wire format.
 
     Only fields of the given `kinds` are examined. By default, these are the names that may be compressed.
@@ -246,7 +246,7 @@ class _Packer:
             block = b"".join([marker + entry for entry in index]) + all_records
             if block.count(marker) == len(index):
                 break
-        return bytes((READY_VERSION,)) + marker + block
+        return bytes((ANSWER_BLOCK_VERSION,)) + marker + block
 
 
 def _candidate_markers() -> Iterator[bytes]:
@@ -260,7 +260,7 @@ def _candidate_markers() -> Iterator[bytes]:
                 yield bytes((first, second))
 
 
-def find_answer(block: bytes, owner: bytes, rrtype: int) -> ReadyAnswer:
+def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
     """Look up a lower-cased relative name and a type in an answer block."""
     entry_prefix = block[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
     offset = block.find(entry_prefix + rrtype.to_bytes(2, "big"), INDEX_OFFSET)
@@ -269,16 +269,16 @@ def find_answer(block: bytes, owner: bytes, rrtype: int) -> ReadyAnswer:
         if offset < 0:
             return NO_SUCH_NAME
     count, outcome, start, end = ENTRY.unpack_from(block, offset + len(entry_prefix) + _TYPE_BYTES)
-    return ReadyAnswer(Outcome(outcome), count, block[start:end])
+    return PrecomputedAnswer(Outcome(outcome), count, block[start:end])
 
 
-def find_any(block: bytes, owner: bytes) -> ReadyAnswer:
+def find_any(block: bytes, owner: bytes) -> PrecomputedAnswer:
     """Answer an ANY query with a single RRset (RFC 8482 §4.1): the lowest type other than NS."""
-    types = [rrtype for rrtype in types_of(block, owner) or () if rrtype != NS]
+    types = [rrtype for rrtype in list_types(block, owner) or () if rrtype != NS]
     return find_answer(block, owner, types[0] if types else 0)
 
 
-def types_of(block: bytes, owner: bytes) -> list[int] | None:
+def list_types(block: bytes, owner: bytes) -> list[int] | None:
     """Return the types of the RRsets at a name, or None if the name doesn't exist."""
     entry_prefix = block[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
     # A name's entries are ordered: its own RRsets, its default entry, then the types reached through a CNAME.

@@ -20,7 +20,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from aspen.dns.answer.packet_answers import CutRRset, Names, add_record, cut_rdata, pack_answers
+from aspen.dns.answer.packet_answers import CutRRset, Names, add_record, pack_answers, split_rdata
 from aspen.dns.wire.message import (
     CLASS_IN,
     DNAME,
@@ -76,9 +76,9 @@ def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bo
         if ttl * 1_000 < expired_ms:
             continue
         fields = read_rdata(message, rrtype, record.rdata_start, offset)
-        rdata = cut_rdata(fields, zone)
+        rdata = split_rdata(fields, zone)
         if rrtype not in _VERBATIM_TYPES:
-            fully_split = cut_rdata(fields, zone, kinds=(NAME, PLAIN_NAME))
+            fully_split = split_rdata(fields, zone, kinds=(NAME, PLAIN_NAME))
             depends_on_origin |= fully_split != rdata
             rdata = fully_split
         add_record(names, owner, rrtype, ttl, rdata)

@@ -13,8 +13,16 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
-from aspen.dns.answer.lookup import KeySource, Resolution, View, find_in_packet, locate, packet_of, resolve
-from aspen.dns.answer.packet_answers import Outcome, ReadyAnswer
+from aspen.dns.answer.lookup import (
+    KeySource,
+    Resolution,
+    View,
+    find_in_packet,
+    get_answer_block,
+    locate,
+    resolve,
+)
+from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.wire.message import (
     ANY,
@@ -151,7 +159,9 @@ def answer(
     try:
         # Most pkarr queries can be answered directly from the packet's precomputed answers.
         if isinstance(source, KeySource) and not (dnssec_ok and source.origin.name in view.online.zones):
-            stored = find_in_packet(packet_of(view, source.public_key), source, query.name, query.qtype)
+            stored = find_in_packet(
+                get_answer_block(view, source.public_key), source, query.name, query.qtype
+            )
             if stored is not None and stored.outcome is not Outcome.CNAME:
                 return Reply(
                     _write_packet_reply(message, query, view, source, stored, limit), shared=is_shared
@@ -256,7 +266,7 @@ def _aa_flag(query: Query, *, authoritative: bool) -> int:
 
 
 def _write_packet_reply(
-    query_bytes: bytes, query: Query, view: View, source: KeySource, stored: ReadyAnswer, limit: int
+    query_bytes: bytes, query: Query, view: View, source: KeySource, stored: PrecomputedAnswer, limit: int
 ) -> bytes:
     """Build a reply from a packet's precomputed answer.
 

@@ -68,7 +68,7 @@ class ResponseTally:
         self.sums_ns[rcode] += elapsed_ns
         return rcode
 
-    def note_all(self, counts: list[int], elapsed_ns: int) -> None:
+    def record_batch(self, counts: list[int], elapsed_ns: int) -> None:
         """Count a batch of replies, given by response code, and reset `counts` to zero.
 
         Each reply is attributed an equal share of `elapsed_ns`.

@@ -53,7 +53,7 @@ class Instance(NamedTuple):
     """The SRV RDATA up to the target's first label, or empty if the instance has no port."""
 
 
-def prepared(name: str, instance: ServiceInstance) -> Instance:
+def encode_instance(name: str, instance: ServiceInstance) -> Instance:
     """Encode the DNS records of a registered instance."""
     packed = [ip_address(address).packed for address in instance.addresses]
     addresses = {
@@ -105,7 +105,7 @@ class Registry(Protocol):
         ...
 
 
-def covers(name: bytes, origin: bytes) -> bool:
+def is_service_name(name: bytes, origin: bytes) -> bool:
     """Return True if a lower-cased name is at or below `service.<origin>`."""
     return relative_to(name, _SERVICE + origin) is not None
 
@@ -126,7 +126,7 @@ class ServiceNames:
 
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
         """Add the services as a `Layer`. Existing records take precedence."""
-        if node or not covers(owner, zone.apex):
+        if node or not is_service_name(owner, zone.apex):
             return node
         if node is None and not self._registry.any() and zone.node(WILDCARD + zone.apex) is not None:
             return None  # As long as no service is registered, the zone's wildcard applies to these names.

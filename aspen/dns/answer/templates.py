@@ -66,13 +66,13 @@ from typing import Final
 from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import KeySource, View, locate, parent_of
-from aspen.dns.answer.online_templates import SignedKeyAnswers
+from aspen.dns.answer.online_templates import SignedReplyCache
 from aspen.dns.answer.packet_answers import (
+    ANSWER_BLOCK_VERSION,
     DEFAULT_MARK,
     DEFAULT_TYPE,
     ENTRY,
     INDEX_OFFSET,
-    READY_VERSION,
     Outcome,
 )
 from aspen.dns.answer.respond import DnsTransport, size_limit
@@ -120,7 +120,7 @@ _SAMPLE_NAME: Final = b"\x01x\x00"
 _SAMPLE_KEY: Final = bytes((KEY_CHARS,)) + ALPHABET[:1].encode() * KEY_CHARS
 
 # The fast path reads only answer blocks that start with this version and entry marker. Nearly all do.
-_BLOCK_PREFIX: Final = bytes((READY_VERSION,)) + DEFAULT_MARK
+_BLOCK_PREFIX: Final = bytes((ANSWER_BLOCK_VERSION,)) + DEFAULT_MARK
 # No block starts with these bytes, because the prefix is never followed by zeros.
 _IMPOSSIBLE_PREFIX: Final = _BLOCK_PREFIX + bytes(64)
 _UNPACK_ENTRY: Final = ENTRY.unpack_from
@@ -300,7 +300,7 @@ class Templates:
         self._configured_apexes = {*view.origins, *[keys.apex for keys in view.keys]}
         """The apexes of the zones that are built from settings."""
 
-        # `_answer_from_packet` inlines the two steps of `packet_of` to save a call.
+        # `_answer_from_packet` inlines the two steps of `get_answer_block` to save a call.
         self._packet_answers = view.records.packet_answers
         self._member_blocks = view.live.blocks
         self._get_zone = view.zones.get
@@ -309,7 +309,7 @@ class Templates:
         # Templates by query shape. None marks a shape that must go to the pipeline.
         self._templates: dict[bytes, _Template | None] = {}
         self._packet_templates: dict[bytes, _PacketTemplate | None] = {}
-        self._signed_packets = SignedKeyAnswers(view)
+        self._signed_packets = SignedReplyCache(view)
 
         self._zone_lookups: dict[bytes, _ZoneLookup] = {}
         """Cached zone lookups by parent name."""
@@ -321,7 +321,7 @@ class Templates:
         self.packets: tuple[bytes, ...] = ()
         """The public key of the packet that the last reply came from. Empty if it came from a zone."""
 
-    def look_again(self, *, origins: bool) -> None:
+    def invalidate_zones(self, *, origins: bool) -> None:
         """Revalidate each cached zone lookup before its next use, because zones may have changed.
 
         Set `origins` if the SOA of a pkarr origin has changed. This drops the pkarr templates, which contain

@@ -33,7 +33,7 @@ Link = tuple[bytes, Node]
 """One link of the chain: the owner of an NSEC or NSEC3 record, and that owner's DNSSEC records."""
 
 
-def denial_of(zone: SignedZone) -> _NsecDenial | _Nsec3Denial:
+def get_denial_builder(zone: SignedZone) -> _NsecDenial | _Nsec3Denial:
     """Return the proof builder for a zone's kind of chain. Its methods may yield the same link twice."""
     return _Nsec3Denial(zone) if zone.nsec3param else _NsecDenial(zone)
 
@@ -107,7 +107,7 @@ def closest_encloser(name: bytes, previous: bytes, dnssec: Node) -> bytes:
 # --- NSEC3 --------------------------------------------------------------------------------------
 
 
-def iterations_of(nsec3param: bytes) -> int:
+def nsec3_iterations(nsec3param: bytes) -> int:
     return nsec3param[NSEC3_ITERATIONS_OFFSET] << 8 | nsec3param[NSEC3_ITERATIONS_OFFSET + 1]
 
 
@@ -116,7 +116,7 @@ def hash_name(name: bytes, nsec3param: bytes) -> bytes:
     """Return the NSEC3 hash of a name (RFC 5155 §5) as a lower-case label without a length byte."""
     salt = nsec3param[NSEC3_SALT_OFFSET:]
     digest = hashlib.sha1(name + salt, usedforsecurity=False).digest()
-    for _ in range(iterations_of(nsec3param)):
+    for _ in range(nsec3_iterations(nsec3param)):
         digest = hashlib.sha1(digest + salt, usedforsecurity=False).digest()
     return base64.b32hexencode(digest).lower()
 

@@ -20,7 +20,7 @@ from aspen.dns.dnssec.records import NSEC, RRSIG, nsec_rdata, rrsig_fields, sign
 from aspen.dns.wire.message import AAAA, CNAME, DNAME, NS, NXNAME, TXT, A
 from aspen.dns.wire.name import relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.wire.writer import Records, records_of
+from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.errors import CannotSign
 from aspen.limits import (
@@ -191,7 +191,7 @@ class OnlineZone:
         yield from self._nsec(cut, next_sibling(cut.lower(), self.apex), (NS, RRSIG, NSEC), ttl)
 
     def _nsec(self, owner: bytes, successor: bytes, types: Iterable[int], ttl: int) -> Iterator[Records]:
-        nsec = records_of(owner, NSEC, RRset(ttl, (nsec_rdata(successor, types),)))
+        nsec = to_records(owner, NSEC, RRset(ttl, (nsec_rdata(successor, types),)))
         yield nsec
         yield self.signatures(nsec)
 

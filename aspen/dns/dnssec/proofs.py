@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from aspen.dns.dnssec.denial import Link, denial_of
+from aspen.dns.dnssec.denial import Link, get_denial_builder
 from aspen.dns.dnssec.records import RRSIG, seconds_left
 from aspen.dns.wire.message import DS, NS, SOA
-from aspen.dns.wire.writer import Records, records_of
+from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 
 
@@ -20,7 +20,7 @@ class Proofs:
 
     def __init__(self, zone: SignedZone, now_s: int) -> None:
         self._zone = zone
-        self._denial = denial_of(zone)
+        self._denial = get_denial_builder(zone)
         self._now_s = now_s
         self.expired = False
 
@@ -63,8 +63,8 @@ class Proofs:
                 if ds is None:
                     yield from self._signed_links(denial.no_data(owner))
                 else:
-                    yield records_of(records.owner, DS, ds)
-                    yield from self._signatures(records_of(records.owner, DS, ds), zone.dnssec_node(owner))
+                    yield to_records(records.owner, DS, ds)
+                    yield from self._signatures(to_records(records.owner, DS, ds), zone.dnssec_node(owner))
 
     def additional(self, rrsets: Iterable[Records]) -> Iterator[Records]:
         """Yield the additional section with its signatures. Glue below a delegation has none."""
@@ -91,6 +91,6 @@ class Proofs:
         rrtype = self._denial.rrtype
         for owner, dnssec in dict(links).items():
             if rrtype in dnssec:
-                nsec = records_of(owner, rrtype, dnssec[rrtype])
+                nsec = to_records(owner, rrtype, dnssec[rrtype])
                 yield nsec
                 yield from self._signatures(nsec, dnssec)

@@ -226,6 +226,6 @@ def expire_fault(apex: bytes, soa: RRset) -> str:
     name = quote(name_to_text(apex))
     data = quote(format_rdata(SOA, fitting_soa(rdata)))
     return (
-        f"the SOA's EXPIRE is {expire_s} seconds, but signatures may last only {limits.DNSSEC_EXPIRE_S} on an "
-        f"isolated secondary: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"
+        f"the SOA's EXPIRE is {expire_s} seconds, but signatures may last only {limits.DNSSEC_EXPIRE_S} on "
+        f"an isolated secondary: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"
     )

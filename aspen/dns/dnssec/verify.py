@@ -24,8 +24,8 @@ from aspen.dns.dnssec.denial import (
     NSEC3_SALT_LENGTH_OFFSET,
     NSEC3_SALT_OFFSET,
     hash_name,
-    iterations_of,
     next_name,
+    nsec3_iterations,
 )
 from aspen.dns.dnssec.keys import (
     DNSKEY_ALGORITHM_OFFSET,
@@ -298,7 +298,7 @@ class ZoneVerifier:
             return None
         if (
             nsec3param[NSEC3_HASH_ALGORITHM_OFFSET] != _NSEC3_SHA1
-            or iterations_of(nsec3param) > DNSSEC_ITERATIONS
+            or nsec3_iterations(nsec3param) > DNSSEC_ITERATIONS
         ):
             reason = (
                 f"NSEC3 must use SHA-1 with at most {DNSSEC_ITERATIONS} additional iterations (RFC 9276 §3)"

@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol, TypeVar
 from aspen.base.ratelimit import peer_of
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
-from aspen.limits import DNS_CNAME_CHAIN, DNS_ELSEWHERE_MS
+from aspen.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
 
 T = TypeVar("T")
 
@@ -125,7 +125,7 @@ def is_foreign() -> bool:
     return state is not None and state.used_external_data
 
 
-async def answering(answer: Callable[[], Awaitable[T]], client: Any, wait_ms: int = DNS_ELSEWHERE_MS) -> T:
+async def answering(answer: Callable[[], Awaitable[T]], client: Any, wait_ms: int = DNS_DHT_WAIT_MS) -> T:
     """Call `answer` and return its result, looking up the key and retrying whenever it raises `UnknownKey`.
 
     `client` is a socket address. All lookups together are limited to `wait_ms`.

@@ -96,7 +96,7 @@ def needs_time(query_untrusted: bytes) -> bool:
     return needs_node(query) or (_AXFR_PATTERN in query and _has_qtype(query, AXFR))
 
 
-def forward_pair() -> tuple[socket.socket, socket.socket]:
+def create_forward_sockets() -> tuple[socket.socket, socket.socket]:
     """Create a socket pair for forwarding, and return the node's end and the worker's end. Raises
     `OSError`."""
     node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -106,7 +106,7 @@ def forward_pair() -> tuple[socket.socket, socket.socket]:
     return node, worker
 
 
-def pass_on(pair: socket.socket, datagram: Forwarded) -> bool:
+def forward_to_node(pair: socket.socket, datagram: Forwarded) -> bool:
     """Send a datagram from a worker to the node process. Return False if it was dropped."""
     try:
         pair.send(msgspec.msgpack.encode(datagram), socket.MSG_DONTWAIT)

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from aspen.dns.answer.service_names import Instance, Instances, prepared
+from aspen.dns.answer.service_names import Instance, Instances, encode_instance
 from aspen.limits import SERVICE_CACHE_INSTANCES, SERVICE_CACHE_MS, SERVICE_CACHE_NAMES, SERVICE_KEYS
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.state.kv.reader import LmdbTexts
@@ -64,4 +64,4 @@ class RegistryReader:
 
 
 def _decode_instance(pair: tuple[bytes, bytes]) -> Instance | None:
-    return next((prepared(name, instance) for name, instance in read_instances([pair])), None)
+    return next((encode_instance(name, instance) for name, instance in read_instances([pair])), None)

@@ -24,7 +24,7 @@ from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.forward import Answer, ForwardedQueries, forward_pair
+from aspen.dns.server.forward import Answer, ForwardedQueries, create_forward_sockets
 from aspen.dns.server.query_samples import QuerySampler
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
@@ -34,7 +34,7 @@ from aspen.errors import invariant
 log = structlog.get_logger("aspen.dns.udp")
 
 
-def sample_pair(every: int) -> tuple[socket.socket, socket.socket] | None:
+def create_sample_sockets(every: int) -> tuple[socket.socket, socket.socket] | None:
     """Create the (reader, writer) socket pair for query log samples, or return None if `every` is 0."""
     if not every:
         return None
@@ -67,10 +67,10 @@ class UdpWorkers:
         """
         self._on_end = on_end
         self._sockets = list(sockets)
-        self._pairs = [forward_pair() for _ in self._sockets]
+        self._pairs = [create_forward_sockets() for _ in self._sockets]
         self.forwarded: ForwardedQueries | None = None
         """Answers and counts the queries that workers forward."""
-        self.samples = sample_pair(settings.log_every)
+        self.samples = create_sample_sockets(settings.log_every)
         samples_descriptor = -1 if self.samples is None else self.samples[1].fileno()
         self._options = [
             WorkerOptions(
@@ -235,7 +235,7 @@ class InProcessUdp:
         self.answers = UdpAnswers(
             view, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
         )
-        self.samples = sample_pair(settings.log_every)
+        self.samples = create_sample_sockets(settings.log_every)
         self._sampler = None if self.samples is None else QuerySampler(self.samples[1], settings.log_every)
         self._cookies = cookies
         self._ticker: asyncio.TimerHandle | None = None

@@ -37,7 +37,7 @@ from aspen.dns.answer.templates import Templates
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.external_source import UnknownKey
 from aspen.dns.server.forward import needs_node
-from aspen.dns.wire.cookies import Cookie, CookieMaker, Standing, add_cookie, cookie_alone, take_cookie
+from aspen.dns.wire.cookies import Cookie, CookieMaker, Standing, add_cookie, cookie_only_reply, take_cookie
 from aspen.dns.wire.message import (
     ARCOUNT_LOW_OFFSET,
     FLAG_TC,
@@ -55,7 +55,7 @@ log = structlog.get_logger("aspen.dns.udp")
 
 # The cache identifies a pkarr packet by this many leading bytes of its public key. Packets with the same
 # prefix are invalidated together.
-MARK_BYTES: Final = 8
+KEY_PREFIX_BYTES: Final = 8
 
 # Below this query rate, it doesn't matter whether the cache saves time, so its hit rate is not evaluated.
 _BUSY_QUERIES_PER_TICK: Final = 10_000
@@ -89,7 +89,7 @@ class ReplyCache:
             self.clear()
         self.replies[query] = reply
         for public_key in public_keys:
-            self._queries_by_key_prefix.setdefault(public_key[:MARK_BYTES], []).append(query)
+            self._queries_by_key_prefix.setdefault(public_key[:KEY_PREFIX_BYTES], []).append(query)
 
     def forget(self, key_prefixes: Iterable[bytes]) -> None:
         """Invalidate all replies that depend on a packet whose public key has one of these prefixes."""
@@ -243,10 +243,10 @@ class UdpAnswers:
         self._templates = Templates(view)
         self._view = view._replace(records=_TrackingPacketSource(view.records, self._keys_read))
 
-    def look_again(self, *, origins: bool) -> None:
+    def invalidate_zones(self, *, origins: bool) -> None:
         """Invalidate everything that depends on zones. Set `origins` if a pkarr origin's SOA has changed."""
         self.cache.clear()
-        self._templates.look_again(origins=origins)
+        self._templates.invalidate_zones(origins=origins)
 
     def use_cookies(self, maker: CookieMaker | None) -> None:
         """Switch to the cluster's current cookie secrets. If `maker` is None, cookies are ignored."""
@@ -291,7 +291,7 @@ class UdpAnswers:
                 reply_sizes[slot] = end
             slot += 1
             start += SLOT_BYTES
-        self._responses.note_all(self._pending_rcodes, time.perf_counter_ns() - started_ns)
+        self._responses.record_batch(self._pending_rcodes, time.perf_counter_ns() - started_ns)
         self._send(datagrams, first_unsent, slot)
         if limiter.rate:
             for slot in limiter.sampled(len(sizes)):
@@ -452,7 +452,7 @@ class UdpAnswers:
         self.tally[WorkerMetric.SLIPPED] += 1
         if cookie is not None:
             # Send a server cookie, which exempts the client from the limit when it retries.
-            return cookie_alone(query, cookie.value)[ID_BYTES:]
+            return cookie_only_reply(query, cookie.value)[ID_BYTES:]
         return truncated(reply)
 
     # --- periodic work ------------------------------------------------------------------------
@@ -479,7 +479,7 @@ class UdpAnswers:
 
     def totals(self) -> list[int]:
         """Return all counters: first those of `WorkerMetric`, then those of `ResponseTally`."""
-        self._responses.note_all(self._pending_rcodes, 0)
+        self._responses.record_batch(self._pending_rcodes, 0)
         totals = [*self.tally, *self._responses.words()]
         totals[WorkerMetric.HITS] = self._hits
         totals[WorkerMetric.MISSES] = self._misses

@@ -44,7 +44,7 @@ from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.server.cookie_secret import read_cookie_maker
 from aspen.dns.server.datagrams import Datagrams
 from aspen.dns.server.external_source import RaisingRecords
-from aspen.dns.server.forward import pass_on
+from aspen.dns.server.forward import forward_to_node
 from aspen.dns.server.members_file import read_nodes
 from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
 from aspen.dns.server.query_samples import QuerySampler
@@ -137,7 +137,7 @@ class Worker:
                 if words[CHANGES] != self._seen_changes:
                     self._refresh()
                 for slot in answers.serve(datagrams, sizes):
-                    was_forwarded = pass_on(self._node_socket, datagrams.forwarded(slot, sizes[slot]))
+                    was_forwarded = forward_to_node(self._node_socket, datagrams.forwarded(slot, sizes[slot]))
                     answers.tally[WorkerMetric.FORWARDED] += was_forwarded
                 if sampler is not None:
                     sampler.sample_batch(datagrams, len(sizes))
@@ -163,7 +163,7 @@ class Worker:
         # `changes_since` returns None if the change wasn't limited to a few known packets.
         elif key_prefixes is None:
             self._answers.tally[WorkerMetric.FLUSHED] += 1
-            self._answers.look_again(origins=self._view.renew())
+            self._answers.invalidate_zones(origins=self._view.renew())
             self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
             self._update_signing_keys()
         else:

@@ -227,9 +227,9 @@ def take_cookie(
     # A query without a question only requests a server cookie (RFC 7873 §5.4). Test one byte before slicing.
     if not query[QDCOUNT_OFFSET + 1] and query[QDCOUNT_OFFSET:ARCOUNT_OFFSET] == _THREE_ZERO_COUNTS:
         rcode = Rcode.BADCOOKIE if standing is Standing.BAD else Rcode.NOERROR
-        return Cookie(standing, value, udp_bytes, b"", cookie_alone(query, value, rcode))
+        return Cookie(standing, value, udp_bytes, b"", cookie_only_reply(query, value, rcode))
     if required and standing is not _GOOD:
-        return Cookie(standing, value, udp_bytes, b"", cookie_alone(query, value))
+        return Cookie(standing, value, udp_bytes, b"", cookie_only_reply(query, value))
 
     before_rdlength = query[: rdata_start - RDLENGTH_BYTES]
     if start == rdata_start and stop == len(query):
@@ -260,7 +260,7 @@ def add_cookie(reply: bytes, cookie: bytes, limit: int) -> bytes:
     return add_option(reply, _REPLY_OPTION_HEAD + cookie)
 
 
-def cookie_alone(query: bytes, cookie: bytes, rcode: Rcode = Rcode.BADCOOKIE) -> bytes:
+def cookie_only_reply(query: bytes, cookie: bytes, rcode: Rcode = Rcode.BADCOOKIE) -> bytes:
     """Build a reply that contains only the question and the cookie. The query must have an OPT record."""
     opt_start, _, _ = find_opt(query)
     dnssec_ok = bool(query[opt_start + OPT_FLAGS_OFFSET] & OPT_DO_BIT)

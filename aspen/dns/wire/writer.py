@@ -32,7 +32,7 @@ class Records(NamedTuple):
     rrclass: int = CLASS_IN
 
 
-def records_of(owner: bytes, rrtype: int, rrset: RRset) -> Records:
+def to_records(owner: bytes, rrtype: int, rrset: RRset) -> Records:
     return Records(owner, rrtype, rrset.ttl, rrset.rdatas)
 
 
