@@ -106,7 +106,7 @@ def test_what_is_no_relay_or_no_dns_server_is_said():
     for url in ("ftp://example.com", "nonsense", "https://example.com/?a=b", ""):
         assert "not the URL of a pkarr relay" in pkarr("publish", RECORD, "--relay", url, code=2).stderr
     for server in ("", ":53", "host:0", "host:70000", "host:x", "host:" + "9" * 5_000):
-        assert "not the address of a DNS server" in pkarr("resolve", Z32, "--dns", server, code=2).stderr
+        assert "not a valid DNS server address" in pkarr("resolve", Z32, "--dns", server, code=2).stderr
 
 
 @pytest.fixture

@@ -215,5 +215,5 @@ async def test_no_multicast_is_no_failure(monkeypatch, stack):
 async def test_a_resolv_conf_without_servers_or_too_long_is_an_error(tmp_path, monkeypatch, text):
     set_limit(monkeypatch, "RESOLV_CONF", file := tmp_path / "resolv.conf")
     file.write_text(text)
-    with pytest.raises(NetworkError, match="no DNS server is known"):
+    with pytest.raises(NetworkError, match="no DNS server is configured"):
         await DnsSource(ORIGIN).find_info(KEYS[0].endpoint_id)

@@ -34,24 +34,24 @@ def maker(current=SECRET, previous=b""):
 
 def test_rfc9018_a_1_and_2_a_client_learns_a_cookie_and_renews_it_after_forty_minutes():
     assert maker().make(CLIENT, ADDRESS, NOW) == SERVER
-    standing, server = maker().judge(CLIENT, SERVER, ADDRESS, 1_559_734_385)
+    standing, server = maker().validate(CLIENT, SERVER, ADDRESS, 1_559_734_385)
     assert (standing, server.hex()) == (GOOD, "010000005cf7a871d4a564a1442aca77")
 
 
 def test_rfc9018_a_3_reserved_octets_are_under_the_mac_and_not_repeated():
     client, learned = bytes.fromhex("fc93fc62807ddb86"), bytes.fromhex("01abcdef5cf78f71a314227b6679ebf5")
     address = ip_address("203.0.113.203").packed
-    standing, server = maker().judge(client, learned, address, 1_559_727_985)
+    standing, server = maker().validate(client, learned, address, 1_559_727_985)
     assert (standing, server[:4]) == (GOOD, b"\x01\x00\x00\x00")
     # The example's own moment is almost two hours later: the cookie has had its time (§4.3).
-    standing, server = maker().judge(client, learned, address, 1_559_734_700)
+    standing, server = maker().validate(client, learned, address, 1_559_734_700)
     assert (standing, server.hex()) == (BAD, "010000005cf7a9acf73a7810aca2381e")
 
 
 def test_rfc9018_a_4_a_cookie_of_the_previous_secret_is_good_and_replaced():
     client, learned = bytes.fromhex("22681ab97d52c298"), bytes.fromhex("010000005cf7c57926556bd0934c72f8")
     address = ip_address("2001:db8:220:1:59de:d0f4:8769:82b8").packed
-    standing, server = maker(NEW, OLD).judge(client, learned, address, 1_559_741_961)
+    standing, server = maker(NEW, OLD).validate(client, learned, address, 1_559_741_961)
     assert (standing, server.hex()) == (GOOD, "010000005cf7c609a6bb79d16625507a")
 
 
@@ -69,20 +69,20 @@ def test_a_cookie_is_good_for_an_hour_and_renewed_after_half_of_it():
         *((1_800, GOOD, False), (3_600, GOOD, False), (3_601, BAD, False)),
     ):
         for each in (maker(), remembering, remembering):
-            judged, renewed = each.judge(CLIENT, SERVER, ADDRESS, NOW + age)
+            judged, renewed = each.validate(CLIENT, SERVER, ADDRESS, NOW + age)
             assert (judged, renewed == SERVER) == (standing, same), age
-    assert maker().judge(CLIENT, maker().make(CLIENT, ADDRESS, 2**32 - 10), ADDRESS, 2**32 + 10)[0] is GOOD
+    assert maker().validate(CLIENT, maker().make(CLIENT, ADDRESS, 2**32 - 10), ADDRESS, 2**32 + 10)[0] is GOOD
 
 
 def test_a_cookie_is_bound_to_each_of_its_bits_the_address_the_client_cookie_and_the_secret():
     shared = maker()
-    assert shared.judge(CLIENT, SERVER, ADDRESS, NOW)[0] is GOOD
+    assert shared.validate(CLIENT, SERVER, ADDRESS, NOW)[0] is GOOD
     for bit in range(128):
         changed = (int.from_bytes(SERVER, "big") ^ 1 << bit).to_bytes(16, "big")
-        assert shared.judge(CLIENT, changed, ADDRESS, NOW)[0] is BAD
-    assert shared.judge(CLIENT, SERVER, bytes(4), NOW)[0] is BAD
-    assert shared.judge(bytes(8), SERVER, ADDRESS, NOW)[0] is BAD
-    assert maker(OLD).judge(CLIENT, SERVER, ADDRESS, NOW)[0] is BAD
+        assert shared.validate(CLIENT, changed, ADDRESS, NOW)[0] is BAD
+    assert shared.validate(CLIENT, SERVER, bytes(4), NOW)[0] is BAD
+    assert shared.validate(bytes(8), SERVER, ADDRESS, NOW)[0] is BAD
+    assert maker(OLD).validate(CLIENT, SERVER, ADDRESS, NOW)[0] is BAD
 
 
 def test_a_flood_of_good_cookies_takes_bounded_memory():
@@ -90,15 +90,15 @@ def test_a_flood_of_good_cookies_takes_bounded_memory():
     for number in range(DNS_COOKIES_PROVEN + 10):
         client = number.to_bytes(8, "big")
         server = remembering.make(client, ADDRESS, NOW)
-        assert remembering.judge(client, server, ADDRESS, NOW) == (GOOD, server)
+        assert remembering.validate(client, server, ADDRESS, NOW) == (GOOD, server)
     assert 0 < remembered(remembering) <= DNS_COOKIES_PROVEN
 
 
 def test_members_a_whole_roll_apart_agree():
     before = CookieSecrets(OLD, NEW)
-    one, other = CookieMaker(before), CookieMaker(before.rolled(SECRET, 1))
+    one, other = CookieMaker(before), CookieMaker(before.rotate(SECRET, 1))
     for making, judging in ((one, other), (other, one)):
-        assert judging.judge(CLIENT, making.make(CLIENT, ADDRESS, NOW), ADDRESS, NOW)[0] is GOOD
+        assert judging.validate(CLIENT, making.make(CLIENT, ADDRESS, NOW), ADDRESS, NOW)[0] is GOOD
 
 
 def query_with(cookie, *more, name=IROH, version=0, **options):
@@ -170,7 +170,7 @@ def test_a_cookie_is_taken_from_among_other_options_but_not_from_a_signed_messag
     other = GenericOption(65_001, b"abc")
     query = query_with(CLIENT, other)
     asked = take_cookie(query, ADDRESS, NOW, maker())
-    assert (asked.octets, asked.plain) == (CLIENT + SERVER, query_with(None, other))
+    assert (asked.value, asked.stripped_query) == (CLIENT + SERVER, query_with(None, other))
     signed = query[:10] + b"\x00\x02" + query[12:] + b"\x01k\x00\x00\xfa\x00\xff" + bytes(6)
     assert take_cookie(signed, ADDRESS, NOW, maker()) is None, "RFC 8945 §5.3.1: the MAC covers it"
 
@@ -183,7 +183,7 @@ def test_splitting_is_total(garbage, keep):
         except DnsWireError:
             continue
         if asked is not None and asked.reply is None:
-            assert len(query) - len(asked.plain) in (12, *range(20, 45))
+            assert len(query) - len(asked.stripped_query) in (12, *range(20, 45))
 
 
 def test_a_reply_without_edns_gets_no_cookie_and_none_does_while_they_are_off(served):

@@ -313,15 +313,15 @@ async def faults_of(world: SignedWorld, file: str) -> list[str]:
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
 async def test_what_was_changed_after_signing(chain, world, bind):
     file = "".join(lines_of(bind().sign(chain)))
-    unfit = "a.example.com. A: its signature doesn't fit its data, or none of the zone's keys made it"
+    unfit = "a.example.com. A: its signature doesn't match its data, or wasn't made with a key of the zone"
     assert await faults_of(world, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [unfit]
     shown = await faults_of(world, file + "newer 300 A 192.0.2.1\n")
     assert "newer.example.com. A: its signature is missing" in shown
-    assert f"newer.example.com. {chain}: it is missing" in shown
+    assert f"newer.example.com. {chain}: the record is missing" in shown
     shown = await faults_of(world, file.replace("300 IN A 192.0.2.1\n", "200 IN A 192.0.2.1\n"))
     assert shown == ["a.example.com. A: its TTL is 200, and 300 was signed"]
     shown = await faults_of(world, f"{file}sub 300 DS 1 13 2 {32 * '00'}\n")
-    assert f"sub.example.com. {chain}: it has other types than its name" in shown
+    assert f"sub.example.com. {chain}: its type bitmap doesn't match the types at the name" in shown
 
 
 @pytest.mark.long
@@ -346,7 +346,7 @@ async def test_files_that_aren_t_signed_zones_now(world, bind, monkeypatch):
     assert "it has no DNSKEY" in (await faults_of(world, text_of()))[0]
     set_limit(monkeypatch, "DNSSEC_ITERATIONS", 4)
     many = bind().sign("salt and iterations")
-    assert "NSEC3PARAM: names are hashed by SHA-1, at most" in (await faults_of(world, many))[0]
+    assert "NSEC3PARAM: NSEC3 must use SHA-1 with at most" in (await faults_of(world, many))[0]
     for days, reason in ((-1, "isn't valid yet"), (32, "has expired")):
         world.now_s += days * DAY_S
         assert await faults_of(world, bind().sign("NSEC")) == [f"example.com. DNSKEY: its signature {reason}"]

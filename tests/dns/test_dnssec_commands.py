@@ -85,8 +85,11 @@ async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
     unsigned = "example.com. is not signed. To sign it, run `aspen zone secure example.com.`.\n"
     assert await aspen("ds", ZONE) == (1, "", unsigned)
     for option, reason in (
-        ("--zsk-lifetime=3", "a key lives at least 14 days, or for ever (0)"),
-        ("--parent=ns.example:x", "not the address of a DNS server: 'ns.example:x' (as in 192.0.2.1:53)"),
+        ("--zsk-lifetime=3", "a key's lifetime must be at least 14 days, or 0 for no limit"),
+        (
+            "--parent=ns.example:x",
+            "not a valid DNS server address: 'ns.example:x' (expected something like 192.0.2.1:53)",
+        ),
     ):
         assert await aspen("secure", ZONE, option) == (1, "", f"aspen: {reason}\n")
         assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"
@@ -107,11 +110,11 @@ async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
 
     turn_clock(13 * DAY_S)  # the ZSK's lifetime is over
     await until_next("it starts signing the zone")
-    assert (await aspen("rollover", ZONE))[2] == "aspen: the key is being exchanged already\n"
+    assert (await aspen("rollover", ZONE))[2] == "aspen: a rollover of this key is already in progress\n"
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
     parent.records[f"{ZONE}.", "DS"] = [said.partition(" DS ")[2].strip()]
-    assert f"({parent.address} still has that of key" in (await aspen("unsecure", ZONE))[1]
+    assert f"({parent.address} still has the DS of key" in (await aspen("unsecure", ZONE))[1]
     code, said, next_step = await aspen("ds", ZONE)  # a script must not hand it over again
     assert (code, said) == (1, "")
     assert "once its parent zone has removed the DS" in next_step

@@ -45,7 +45,7 @@ def test_files_of_private_keys():
     at = der.index(SECRET)
     damaged = der[: at - 1], der[:at], der[: at + 9], der[: at - 1] + b"\x24" + der[at:]
     for wrong, reason in (
-        (bind(14), "none of RSASHA256, ECDSAP256SHA256, ED25519"),
+        (bind(14), "must be one of RSASHA256, ECDSAP256SHA256, ED25519"),
         (bind(13, 48 * b"k"), "not a private key of algorithm 13"),
         (bind(8), "not a private key of algorithm 8"),
         (bind(13)[:-20], "private key"),
@@ -62,7 +62,7 @@ def test_keys_that_can_not_sign():
     private = rsa.generate_private_key(65_537, 2_048)
     encrypted = private.private_bytes(*PKCS8, serialization.BestAvailableEncryption(b"secret"))
     for key in ((encrypted, 8), (b"", 8), (bytes(32), 13), (b"", 13), (b"short", 15), (b"", 99)):
-        with pytest.raises(InputError, match=r"not a private key|none of"):
+        with pytest.raises(InputError, match=r"not a private key|must be one of"):
             check_key(StoredKey(*key))
     ksk, zsk = StoredKey(bytes(31) + b"a", role=Role.KSK), StoredKey(bytes(31) + b"b", role=Role.ZSK)
     assert [key.role for key in with_roles([ksk])] == [Role.CSK]

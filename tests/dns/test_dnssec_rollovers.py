@@ -46,7 +46,7 @@ async def test_a_zone_is_signed_its_key_exchanged_and_it_becomes_unsigned(seed, 
     assert [key.tag for key in after.keys] == [after.key_tag] != [before.key_tag]
     # RFC 8078 §4: it asks its parent to delete the DS, and waits until no cache has that.
     await world.roll_over()  # it stands still
-    assert "(ns1.parent. still has that of key" in (await world.unsecure()).next
+    assert "(ns1.parent. still has the DS of key" in (await world.unsecure()).next
     assert world.published(CDS) == {bytes(5)}
     world.check()
     with refused("about to become unsigned"):
@@ -132,7 +132,7 @@ async def test_a_rollover_with_lost_keys_makes_no_new_ones(world):
 
 
 async def test_keys_with_a_lifetime(world):
-    with refused("lives at least 14 days"):
+    with refused("must be at least 14 days"):
         await world.begin(PolicyChange(zsk_lifetime_s=DAY_S))
     world.look()
     lifetimes = {"zsk_lifetime_s": 30 * DAY_S, "ksk_lifetime_s": 100 * DAY_S}
@@ -157,7 +157,7 @@ async def test_a_ds_that_gets_lost_is_noticed(world):
     assert DONE in await told()
     world.parent.servers["ns1.parent."] = set()
     assert DONE in await told()  # one server is late
-    refusing = "has that of another key instead: resolvers refuse"
+    refusing = "has the DS of another key instead, so resolvers reject"
     for wrong, said in (([], "doesn't have it"), ([bytes(4) + ds[4:]], refusing)):
         world.parent.put(*wrong)
         assert f"(ns1.parent. {said}" in await told()
@@ -266,10 +266,10 @@ async def test_what_the_parent_lacks_is_said(world):
     assert "(ns1.parent. doesn't have it)" in await world.told(4 * HOUR_S)
     (new,) = world.published(CDS)
     parent.put(old, new)
-    assert f"(ns1.parent. still has that of key {tag})" in await world.told(HOUR_S)
+    assert f"(ns1.parent. still has the DS of key {tag})" in await world.told(HOUR_S)
     assert world.waiting == 1
     parent.servers["ns1.parent."] = {new}
-    assert f"(ns2.parent. still has that of key {tag})" in await world.told(HOUR_S)
+    assert f"(ns2.parent. still has the DS of key {tag})" in await world.told(HOUR_S)
     parent.failure = "doesn't answer"
     assert "(ns1.parent. doesn't answer)" in await world.told(HOUR_S)
     parent.failure = ""

@@ -68,7 +68,7 @@ async def test_a_query_is_answered_once_elsewhere_has_been_asked(elsewhere, way)
     for _ in range(2):  # nothing is denied, and the next answer tries again
         reply = await ask(NOWHERE)
         assert outline(reply)[0] == "SERVFAIL"
-        assert "the DHT couldn't be asked" in str(reply.options[0])
+        assert "the DHT lookup failed" in str(reply.options[0])
     elsewhere.fails = False
     reply = await ask(NOWHERE)
     assert (outline(reply)[0], is_marked(reply)) == ("NXDOMAIN", False)

@@ -106,7 +106,7 @@ def test_loopback_is_exempt_unless_configured_and_everybody_without_a_rate():
     for settings, whole in (({}, 50), ({"exempt": ()}, 10), ({"exempt": ("10.0.0.0/8",)}, 10)):
         assert World(rate=5, slip=0, **settings).flood(50, host="127.0.0.1") == (whole, 0, 50 - whole)
     assert World().flood(300) == (300, 0, 0)
-    with pytest.raises(ConfigError, match="neither an address nor a network"):
+    with pytest.raises(ConfigError, match="not a valid IP address or network"):
         World(rate=1, exempt=("10.0.0.0/99",))
 
 

@@ -107,7 +107,7 @@ def test_reasons_say_what_to_do_and_name_the_missing_dot_and_every_bad_record_wi
     assert re.match(r"DNSKEY .* with --presigned .* or with --drop-dnssec", told.reason)
     text = f"@ NS ns1.x.test\na DS 1 8 2 {DIGEST}\na DS \\# 5 0001080200\na DS \\# 504 00010802{'ab' * 500}"
     dot, _, short, long = (each.reason for each in check(text)[0] if each)
-    assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: was a final dot left out?"
+    assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: is a trailing dot missing?"
     assert short.startswith("\\# 5 0001080200: invalid DS data: digest length")
     assert re.match(r"\\# 504 00010802abab.*…: invalid DS data", long)
 

@@ -49,7 +49,7 @@ class Member(OneMember):
         """Apply, and look again as a worker does that is told."""
         self.apply(*commands)
         self.moment.release()
-        self.answers.look_again(origins=self.view.renew())
+        self.answers.invalidate_zones(origins=self.view.renew())
 
     def ask(self, query):
         """The reply, twice; it is that of somebody who has learnt nothing."""

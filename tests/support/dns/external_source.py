@@ -64,6 +64,6 @@ class Elsewhere:
             records = self.records if due is None else source.RaisingRecords(self.ours, due.__contains__)
             return records.packet_answers(key)
         except source.UnknownKey as unknown:
-            told = unknown.public_key, unknown.elsewhere, is_foreign()
+            told = unknown.public_key, unknown.source, is_foreign()
         assert told == (key, self if due is None else None, False)
         return WAIT
