@@ -121,7 +121,7 @@ class JoinClient:
         nodes = [node.endpoint_id for node in ticket.nodes if node.endpoint_id != self._identity.endpoint_id]
         credential = "the ticket" if ticket_text else "the cluster secret"
         self._report(
-            f"contacting {len(nodes)} nodes of cluster {ticket.cluster_id.hex()}, using {credential}"
+            f"contacting {len(nodes)} node(s) of cluster {ticket.cluster_id.hex()}, using {credential}"
         )
         service = self._service(ticket.cluster_id, by_ticket=bool(ticket_text))
         async with one_service(self._config, self._identity, service, book) as (channel, bound):
@@ -214,7 +214,7 @@ class JoinClient:
         reasons = "; ".join(f"{encode_key(node)[:8]}…: {text}" for node, text in self._failures.items())
         raise JoinError(
             "unanswered" if self._outcome_unknown else "unreachable",
-            f"none of the ticket's {len(nodes)} nodes admitted this node ({reasons or 'none to contact'})",
+            f"no node in the ticket admitted this node ({len(nodes)} tried: {reasons or 'none to contact'})",
         )
 
     async def _request_admission(

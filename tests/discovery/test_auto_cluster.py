@@ -58,7 +58,7 @@ async def test_three_found_a_cluster_and_later_ones_take_what_places_there_are(n
 
     late = await asyncio.gather(start(3, 3), start(4, 3))
     for name in "34":
-        await nodes.says(name, "learner beside 3 voters")
+        await nodes.says(name, "learner in a cluster of 3 voters")
     await members[order[1]].shutdown()
     await late[0].control.remove(2)
     await until(lambda: len({*voters(late[0])} - {2}) == 3, "a late one takes the place of the one removed")
@@ -81,7 +81,7 @@ async def test_a_silent_voter_is_replaced_by_a_node_that_waits_for_a_vote(start,
 
     await until(lambda: plan() and (plan().node_id, plan().by) == (gone.node_id, 0), "nobody can replace it")
     told = plan()
-    assert "a new node can replace it from " in told.says
+    assert "a new node can replace it after " in told.says
     await until(lambda: time.time() > told.at_s + 1, "its time is up")
     assert gone.node_id in voters(replica)  # a learner by its own wish isn't asked
     newcomer = await start(4, 3)
@@ -116,7 +116,7 @@ async def test_given_node_ids_are_kept_and_a_member_that_lost_its_data_is_told_s
     assert not list(tmp_path.glob(f"*/{RECORD_FILE}"))  # all promises are fulfilled
     await until(lambda: all(node.consensus.leader_id for node in members), "they have a leader")
     nodes.copy_key("0", "2")
-    with pytest.raises(JoinError, match="a voter already, as node 8, whose data is not here"):
+    with pytest.raises(JoinError, match="belongs to voter 8, whose data is missing"):
         await start(2, 2)
 
 

@@ -79,7 +79,7 @@ async def test_a_signed_ticket_is_all_a_new_node_needs(nodes, member, refused, t
     await votes(new)
     await nodes.says("new", "one of 2 voters")
     assert new.node_id == len(member.consensus.roster.members) == 2
-    assert nodes.said["new"][0].endswith("with the ticket")
+    assert nodes.said["new"][0].endswith("using the ticket")
     assert "admitted as node 2" in nodes.said["new"]
     assert is_kept_out_of_logs(COOKIE)
     assert (tmp_path / "new" / JOINED_FILE).stat().st_mode & 0o777 == 0o600
@@ -106,7 +106,7 @@ async def test_with_the_cookie_a_plain_ticket_will_do(nodes, member, tmp_path):
     with pytest.raises(ConfigError, match="plain ticket only locates"):
         await nodes.start("new", ticket=plain)
     async with await nodes.start("new", ticket=plain, cookie=COOKIE, node_id=7, learner=True):
-        await nodes.says("new", "learner beside 1 voters")
+        await nodes.says("new", "learner in a cluster of 1 voters")
         assert member.consensus.roster.conf_state.learners == (7,)
     joined = read_joined(folder)
     assert (joined.node_id, joined.cookie, joined.learner) == (7, "", True)
@@ -138,7 +138,7 @@ async def test_a_learner_that_lost_its_data_comes_back_by_the_same_command(nodes
     for name, next_name in ("ab", "bc"):
         async with await nodes.start(name, ticket=ticket, learner=True) as new:
             assert new.node_id == 2
-            await nodes.says(name, "learner beside 1 voters")
+            await nodes.says(name, "learner in a cluster of 1 voters")
             await until(lambda new=new: new.kv.get(b"k") is not None, "it has what was written")
         nodes.copy_key(name, next_name)
         shutil.rmtree(tmp_path / name)
@@ -225,7 +225,7 @@ async def test_nobody_there(refused, nowhere, monkeypatch):
     monkeypatch.setattr(limits, "NET_DIAL_MS", 100)
     nobody = Ticket(b"t" * 32, b"c" * 16, (Peer(STRANGER.endpoint_id, (nowhere,)),))
     ticket = nobody.sign(STRANGER.endpoint_id, STRANGER.sign, int(time.time()), b"n" * 16).encode()
-    assert ticket not in await refused("unreachable", "none of the 1 nodes", ticket=ticket)
+    assert ticket not in await refused("unreachable", "no node in the ticket admitted", ticket=ticket)
 
 
 async def test_a_removed_node_stays_out_and_no_ticket_that_it_may_have_seen_lets_in(nodes, member, refused):

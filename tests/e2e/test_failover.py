@@ -153,7 +153,7 @@ def test_a_minority_never_acknowledges_goes_on_answering_and_says_what_is_wrong(
         assert {path: last.request("GET", path).status for path in paths} == paths
         assert "no leader is known" in last.request("GET", "/health").json["reasons"]
         silent = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
-        named = f"nodes {silent} are silent".encode()
+        named = f"nodes {silent} are unreachable".encode()
         wait_until(lambda: named in last.probe("/health").body, "it names them")
         wait_until(lambda: last.probe("/health").status == 503, "it is no election")
         checks = {check["name"]: check["status"] for check in last.told("health", code=1)["checks"]}

@@ -58,10 +58,10 @@ def ticket_of(home: Cluster, query: str = "?signed=true") -> str:
 def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp_path):
     newcomer = Newcomer(tmp_path / "new", ticket_of(home))
     try:
-        for line in ("nodes of cluster", "admitted as node 2", "of 2 voters"):
+        for line in ("node(s) of cluster", "admitted as node 2", "of 2 voters"):
             seen = len(newcomer.log())
             newcomer.start()
-            newcomer.says(line, seen if line == "nodes of cluster" else 0)
+            newcomer.says(line, seen if line == "node(s) of cluster" else 0)
             newcomer.kill()
             assert len(home.node(1).roles()) <= 2
         newcomer.start()

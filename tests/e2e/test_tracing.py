@@ -31,7 +31,7 @@ def test_a_clients_id_is_followed_to_every_node(slow_cluster):
     answer = follower.request("PUT", packet.path, packet.payload, {"X-Request-Id": request_id})
     assert (answer.status, answer.headers["x-request-id"]) == (204, request_id)
     slow_cluster.wait_caught_up()
-    (answered,) = wait_until(lambda: lines(follower, event="request answered"), "it is logged")
+    (answered,) = wait_until(lambda: lines(follower, event="request_answered"), "it is logged")
     assert (answered["request_id"], answered["method"], answered["status"]) == (request_id, "PUT", 204)
     stages = answered["stages_ms"]
     assert list(stages) == ["receive", "verify", "queue", "commit", "writer", "apply", "sync", "answer"]
