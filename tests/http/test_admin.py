@@ -25,6 +25,7 @@ async def test_a_loopback_listener_serves_all(node):
     own = {"node_id": 1, "endpoint_id": node.inside.identity.z32, "role": "voter", "addresses": addresses}
     assert member == own | {
         "heard": True,
+        "reachable": True,
         "disk_fault": "",
         "diverged": False,
         "dashboard": "",
