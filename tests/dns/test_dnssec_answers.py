@@ -319,7 +319,7 @@ async def test_what_was_changed_after_signing(chain, world, bind):
     assert "newer.example.com. A: its signature is missing" in shown
     assert f"newer.example.com. {chain}: the record is missing" in shown
     shown = await faults_of(world, file.replace("300 IN A 192.0.2.1\n", "200 IN A 192.0.2.1\n"))
-    assert shown == ["a.example.com. A: its TTL is 200, and 300 was signed"]
+    assert shown == ["a.example.com. A: its TTL is 200, but it was signed with the TTL 300"]
     shown = await faults_of(world, f"{file}sub 300 DS 1 13 2 {32 * '00'}\n")
     assert f"sub.example.com. {chain}: its type bitmap doesn't match the types at the name" in shown
 

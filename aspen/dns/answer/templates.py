@@ -51,7 +51,7 @@ Queries that fall back to the pipeline
 --------------------------------------
 
 - Queries with EDNS options or extra records, and queries for a meta type or a class other than IN.
-- In zones: types whose RDATA may contain names, aliases, delegations and wildcard matches.
+- In zones: aliases, delegations, wildcard matches, and types whose RDATA may contain names.
 - Queries that are subject to an ACL or a read barrier, and all queries while the node's data may be stale.
 - Replies that exceed the client's UDP payload size.
 

@@ -178,7 +178,7 @@ def transfer_steps(
             if not writer.add(entry):
                 # The record exceeds the preferred message size by itself, so use the hard limit.
                 writer = ReplyWriter(question, limit - len(opt))
-                invariant(writer.add(entry), "a record larger than a message")
+                invariant(writer.add(entry), "a single record must fit in a message")
         count += 1
     yield _finish_message(message, question, writer, count, opt)
 

@@ -127,7 +127,7 @@ class Rcode(IntEnum):
 
 
 _COUNTS: Final = struct.Struct(">HHHH")
-_RR_FIXED: Final = struct.Struct(">HHIH")  # type, class, TTL, RDLENGTH
+_RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
 _RR_FIXED_BYTES: Final = 10
 _RDLENGTH_OFFSET: Final = 8
 _QUESTION: Final = struct.Struct(">HH")
