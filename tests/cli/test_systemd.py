@@ -149,7 +149,7 @@ def test_a_node_serves_the_sockets_it_is_handed_and_says_how_it_is(service, boun
     assert len(workers) == 2
     for worker in workers:
         os.kill(worker, signal.SIGSTOP)
-    told(r"^STATUS=.*don't respond")
+    told(r"^STATUS=.*UDP workers .*respond")
     for worker in workers:
         os.kill(worker, signal.SIGCONT)
     told(r"^STATUS=node 1, leader, leader is node 1, term \d+, applied \d+")  # told once, so first
