@@ -1,1 +1,1 @@
-"""The HTTP API of PowerDNS, as far as Aspen has what it names (docs/reference/powerdns-api.md)."""
+"""A PowerDNS-compatible HTTP API for the features that Aspen supports. See docs/reference/powerdns-api.md."""

@@ -1,4 +1,4 @@
-"""Zones, RRsets and keys as PowerDNS shows them. Its clients depend on the exact fields and texts."""
+"""Formats zones, RRsets and keys as PowerDNS does. Its clients depend on the exact fields and values."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SERVER: Final = {
     "type": "Server",
     "id": "localhost",
     "daemon_type": "authoritative",
-    "version": f"4.9.0-aspen-{__version__}",  # clients choose their requests by the first numbers
+    "version": f"4.9.0-aspen-{__version__}",  # Clients select API features by the leading version number.
     "url": SERVER_PATH,
     "config_url": SERVER_PATH + "/config{/config_setting}",
     "zones_url": SERVER_PATH + "/zones{/zone}",
@@ -33,90 +33,103 @@ ZONE_DETAILS: Final = {
     **dict.fromkeys(("nsec3narrow", "api_rectify"), False),
     **dict.fromkeys(("master_tsig_key_ids", "slave_tsig_key_ids"), ()),
 }
-"""What a single zone has, and a zone in a list doesn't."""
+"""The fields that are returned for a single zone, but not in a list of zones."""
 _HEXADECIMAL: Final = frozenset({"DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD"})
 _NEEDLESS_QUOTES: Final = re.compile(r'( (?:mandatory|alpn|port|ipv[46]hint)=)"([^"\\ ;()]+)"')
 _DS_DIGESTS: Final = (2, 4)
+_LOC_SPACES_WITHOUT_SIZES: Final = 8
+"""The number of spaces in LOC data that has only latitude, longitude and altitude."""
+_PUBLIC_KEY_OFFSET: Final = 4
+"""The position of the public key in DNSKEY RDATA, after the flags, protocol and algorithm."""
 
 
 def zone_id(name: str) -> str:
-    return "=2E" if name == "." else re.sub(r"[^A-Za-z0-9.-]", lambda found: f"={ord(found[0]):02X}", name)
+    """Return a zone's ID in the PowerDNS API, which is its name with special characters escaped as `=XX`."""
+    return "=2E" if name == "." else re.sub(r"[^A-Za-z0-9.-]", lambda match: f"={ord(match[0]):02X}", name)
 
 
 def apex_of_id(raw_untrusted: str) -> bytes:
-    """The zone in a path. Raises `HttpError`, `ZoneError.RuleBroken`."""
+    """Parse a zone ID from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
     return apex_of(re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted))
 
 
-def zone(of: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | None) -> dict[str, object]:
-    name, followed = name_to_text(of.apex), of.followed
+def zone_fields(zone: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | None) -> dict[str, object]:
+    name = name_to_text(zone.apex)
+    secondary = zone.followed
+    if secondary:
+        kind = "Slave"
+    elif zone.apex == catalog:
+        kind = "Producer"
+    else:
+        kind = "Native"
     return {
         "account": "",
         "catalog": "",
         "dnssec": signed,
-        "edited_serial": of.serial,
+        "edited_serial": zone.serial,
         "id": zone_id(name),
-        "kind": "Slave" if followed else "Producer" if of.apex == catalog else "Native",
-        "last_check": followed.state.refreshed_at_ms // 1_000 if followed else 0,
-        "masters": followed.primaries if followed else (),
+        "kind": kind,
+        "last_check": secondary.state.refreshed_at_ms // 1_000 if secondary else 0,
+        "masters": secondary.primaries if secondary else (),
         "name": name,
         "notified_serial": 0,
-        "serial": of.serial,
+        "serial": zone.serial,
         "url": f"{SERVER_PATH}/zones/{zone_id(name)}",
     }
 
 
-def content(kind: str, data: str) -> str:
-    """The data of a record, from Aspen's text of it."""
-    if kind in _HEXADECIMAL:
+def record_content(type_text: str, data: str) -> str:
+    """Convert record data from Aspen's presentation format to PowerDNS's."""
+    if type_text in _HEXADECIMAL:
         return data.lower()
-    if kind in ("SVCB", "HTTPS"):
+    if type_text in ("SVCB", "HTTPS"):
         return _NEEDLESS_QUOTES.sub(r"\1\2", data)
-    if kind == "LOC" and data.count(" ") == 8:
-        return data + " 1.00m 10000.00m 10.00m"  # the default sizes (RFC 1876 §3)
+    if type_text == "LOC" and data.count(" ") == _LOC_SPACES_WITHOUT_SIZES:
+        return data + " 1.00m 10000.00m 10.00m"  # Add the default size and precisions (RFC 1876 §3).
     return data
 
 
-def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], kind: str) -> Iterator[str]:
-    """A zone with its RRsets, or those of one `kind`, piece by piece."""
-    yield _json(fields)[:-1] + ',"rrsets":['
+def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_text: str) -> Iterator[str]:
+    """Yield the JSON of a zone in pieces, with all of its RRsets or only those of type `type_text`."""
+    yield _json(fields).removesuffix("}") + ',"rrsets":['
     comma = ""
-    for each in rrsets:
-        if kind and each.type != kind:
-            yield ""  # so that the reader can pause
+    for rrset in rrsets:
+        if type_text and rrset.type != type_text:
+            yield ""  # An empty piece lets the caller yield to the event loop.
             continue
-        records = [{"content": content(each.type, data), "disabled": False} for data in each.data]
-        # In this order: acme.sh takes all from the name to the next `]` for the records.
-        rrset = {"comments": (), "name": each.name, "records": records, "ttl": each.ttl, "type": each.type}
-        yield comma + _json(rrset)
+        records = [{"content": record_content(rrset.type, data), "disabled": False} for data in rrset.data]
+        # The field order matters: acme.sh takes everything from the name to the next `]` as the records.
+        entry = {"comments": (), "name": rrset.name, "records": records, "ttl": rrset.ttl, "type": rrset.type}
+        yield comma + _json(entry)
         comma = ","
     yield "]}"
 
 
 def export(rrsets: Iterable[RecordSetView], *, as_json: bool) -> Iterator[str]:
-    yield '{"zone":"' * as_json
-    for each in rrsets:
-        for data in each.data:
-            line = f"{each.name}\t{each.ttl}\tIN\t{each.type}\t{content(each.type, data)}\n"
+    """Yield a zone export in pieces, as plain text or as a string inside a JSON object."""
+    yield '{"zone":"' if as_json else ""
+    for rrset in rrsets:
+        for data in rrset.data:
+            line = f"{rrset.name}\t{rrset.ttl}\tIN\t{rrset.type}\t{record_content(rrset.type, data)}\n"
             yield _json(line)[1:-1] if as_json else line
-    yield '"}' * as_json
+    yield '"}' if as_json else ""
 
 
 def _json(value: object) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def found(name: str, rrset: RecordSetView | None) -> dict[str, object]:
-    """A result of a search: a zone, or one of its records."""
+def search_result(name: str, rrset: RecordSetView | None) -> dict[str, object]:
+    """Format one search result: a zone, or one of its records."""
     if rrset is None:
         return {"name": name, "object_type": "zone", "zone_id": zone_id(name)}
-    record = {"content": content(rrset.type, *rrset.data), "disabled": False, "name": rrset.name}
-    place = {"object_type": "record", "zone": name, "zone_id": zone_id(name)}
-    return {**record, "ttl": rrset.ttl, "type": rrset.type, **place}
+    record = {"content": record_content(rrset.type, *rrset.data), "disabled": False, "name": rrset.name}
+    location = {"object_type": "record", "zone": name, "zone_id": zone_id(name)}
+    return {**record, "ttl": rrset.ttl, "type": rrset.type, **location}
 
 
 def cryptokeys(apex: bytes, keys: ZoneKeys | None) -> dict[str, dict[str, object]]:
-    """By id, which is the key's tag."""
+    """Return a zone's keys by ID. The ID is the key tag."""
     if keys is None:
         return {}
     return {str(key.tag): _cryptokey(apex, key, keys) for key in (*keys.published, *keys.zone_signers)}
@@ -125,7 +138,12 @@ def cryptokeys(apex: bytes, keys: ZoneKeys | None) -> dict[str, dict[str, object
 def _cryptokey(apex: bytes, key: ZoneKey, keys: ZoneKeys) -> dict[str, object]:
     dnskey = key.dnskey
     ds = [format_rdata(DS, ds_of(apex, dnskey, digest)).lower() for digest in _DS_DIGESTS]
-    return {
+    bits = 256
+    if key.algorithm == RSASHA256:
+        # An RSA key consists of the exponent's length, the exponent, and the modulus (RFC 3110 §2).
+        exponent_bytes = dnskey[_PUBLIC_KEY_OFFSET]
+        bits = 8 * len(dnskey[_PUBLIC_KEY_OFFSET + 1 + exponent_bytes :])
+    fields: dict[str, object] = {
         "type": "Cryptokey",
         "id": key.tag,
         "keytype": Role(key.role).name.lower(),
@@ -134,7 +152,8 @@ def _cryptokey(apex: bytes, key: ZoneKey, keys: ZoneKeys) -> dict[str, object]:
         "flags": int.from_bytes(dnskey[:2]),
         "dnskey": format_rdata(DNSKEY, dnskey),
         "algorithm": ALGORITHMS[key.algorithm],
-        # The modulus follows the exponent and its length (RFC 3110 §2).
-        "bits": 8 * len(dnskey[5 + dnskey[4] :]) if key.algorithm == RSASHA256 else 256,
-        **({"ds": ds} if key.role & Role.KSK else {}),
+        "bits": bits,
     }
+    if key.role & Role.KSK:
+        fields["ds"] = ds
+    return fields

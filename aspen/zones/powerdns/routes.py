@@ -1,6 +1,6 @@
-"""The handlers of the operations below `/api`. They translate, and call what the routes below `/v1` call.
+"""The handlers of the PowerDNS-compatible API. They translate each request and call the same code as `/v1`.
 
-All reads are linearizable. `aspen.http.server.errors` gives errors the form of PowerDNS.
+All reads are linearizable. `aspen.http.server.errors` converts errors to the PowerDNS format.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.powerdns import operations as declared
 from aspen.zones.powerdns import representations, requests
-from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDnsZone, decoded
+from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDnsZone, decode_body
 from aspen.zones.primary.notify import Notices
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
@@ -45,16 +45,19 @@ class PowerDnsRoutes:
         notify: Callable[[bytes], None],
     ) -> None:
         """`notify` sends NOTIFY to the secondaries of a zone."""
-        self._proposer, self._zones = proposer, zones = security.changes.proposer, security.changes.zones
+        proposer = security.changes.proposer
+        zones = security.changes.zones
+        self._proposer = proposer
+        self._zones = zones
         self._security = security
         self._aliases = aliases
         self._defaults = defaults
         self._notify = notify
-        self._followed = FollowedZones(proposer, zones, transfers)
+        self._secondary_zones = FollowedZones(proposer, zones, transfers)
         self._notices = Notices(proposer, zones)
         self.zone_search = ZoneSearch(zones, aliases)
         self._author = ZoneAuthor(security.changes)
-        self._began_s = time.monotonic()
+        self._started_s = time.monotonic()
 
     def add_routes(self, router: Router) -> None:
         handlers: dict[Operation, Handler] = {
@@ -77,66 +80,82 @@ class PowerDnsRoutes:
             declared.KEYS: self.keys,
             declared.ADD_KEY: self.add_key,
             declared.KEY: self.key,
-            declared.KEEP_KEY: self.keep_key,
+            declared.CONFIRM_KEY: self.confirm_key,
             declared.DELETE_KEY: self.delete_key,
         }
         for operation, handler in handlers.items():
-            router.add({operation: partial(self._of_zone, handler) if operation.in_path else handler})
+            router.add(
+                {operation: partial(self._with_zone_access, handler) if operation.in_path else handler}
+            )
 
-    async def _of_zone(self, handler: Handler, call: Call, apex: bytes, *more: object) -> object:
+    async def _with_zone_access(self, handler: Handler, call: Call, apex: bytes, *args: object) -> object:
+        """Check that the zone exists and that the caller may access it, then call the handler."""
         await call.fresh(self._proposer)
         if not (call.caller.may_read(zone_resource(apex)) and self._zones.has(apex)):
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         if call.route.operation.method != "GET":
-            # Clients send the latter two after a change of records.
+            # Clients send NOTIFY and RECTIFY after changing records, so these need no broader permission.
             if call.route.operation in (declared.CHANGE, declared.NOTIFY, declared.RECTIFY):
                 call.caller.need_records(apex, ())
             else:
                 call.caller.need(zone_resource(apex), write=True)
-            if apex == self._zones.catalog():  # it reaches all zones and their secondaries
+            if apex == self._zones.catalog():  # The catalog affects all zones and their secondaries.
                 call.caller.need(ALL_ZONES, write=True)
-        return await handler(call, apex, *more)
+        return await handler(call, apex, *args)
 
     async def statistics(self, _call: Call) -> object:
-        uptime_s = int(time.monotonic() - self._began_s)
+        uptime_s = int(time.monotonic() - self._started_s)
         return [{"name": "uptime", "type": "StatisticItem", "value": str(uptime_s)}]
 
     async def search(self, call: Call) -> object:
         await call.fresh(self._proposer)
-        most, kind = min(call.query["max"], limits.ZONE_SEARCH_RESULTS), call.query["object_type"]
-        kinds = {"zones": kind in ("all", "zone"), "records": kind in ("all", "record")}
-        results = await self.zone_search.find(call.caller, call.query.get("q", ""), most, **kinds)
-        if results.timed_out:  # a list couldn't say that it is incomplete
+        limit = min(call.query["max"], limits.ZONE_SEARCH_RESULTS)
+        object_type = call.query["object_type"]
+        results = await self.zone_search.find(
+            call.caller,
+            call.query.get("q", ""),
+            limit,
+            zones=object_type in ("all", "zone"),
+            records=object_type in ("all", "record"),
+        )
+        if results.timed_out:  # The response format has no way to mark the results as incomplete.
             raise HttpError(503, "timeout", f"the search took over {limits.ZONE_SEARCH_MS // 1_000} seconds")
-        return [representations.found(*each) for each in results.found]
+        return [representations.search_result(*match) for match in results.found]
 
     # --- zones --------------------------------------------------------------------------------
 
     async def list_zones(self, call: Call) -> object:
         await call.fresh(self._proposer)
-        if name := call.query.get("zone"):
+        name = call.query.get("zone")
+        if name:
             with self._zones.reading(apex_from_text(name)) as zone:
                 if zone is None or not call.caller.may_read(zone_resource(zone.apex)):
                     return []
-                return [representations.zone(zone, signed=bool(zone.signed), catalog=self._zones.catalog())]
-        signed, catalog = {*self._zones.signed(), *self._zones.presigned()}, self._zones.catalog()
+                return [
+                    representations.zone_fields(zone, signed=bool(zone.signed), catalog=self._zones.catalog())
+                ]
+        signed = {*self._zones.signed(), *self._zones.presigned()}
+        catalog = self._zones.catalog()
         batches = Pace().batches(await readable_zones(self._zones, call.caller), limits.ZONE_SLICE)
         return [
-            representations.zone(each, signed=each.apex in signed, catalog=catalog)
+            representations.zone_fields(summary, signed=summary.apex in signed, catalog=catalog)
             async for batch in batches
-            for each in batch
+            for summary in batch
         ]
 
     async def show(self, call: Call, apex: bytes) -> object:
-        name, kind = call.query.get("rrset_name"), call.query.get("rrset_type", "").upper()
+        name = call.query.get("rrset_name")
+        rrset_type = call.query.get("rrset_type", "").upper()
         with self._zones.existing(apex) as zone:
-            fields = representations.zone(zone, signed=bool(zone.signed), catalog=self._zones.catalog())
+            fields = representations.zone_fields(
+                zone, signed=bool(zone.signed), catalog=self._zones.catalog()
+            )
             fields |= representations.ZONE_DETAILS
             if not call.query.get("rrsets", True):
                 return fields
             only = parse_name(name, ROOT).lower() if name else None
             rrsets = authored_sets(zone, self._aliases.within(apex), only)
-            return await send_zone(call, apex, JSON, representations.zone_json(fields, rrsets, kind))
+            return await send_zone(call, apex, JSON, representations.zone_json(fields, rrsets, rrset_type))
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
         as_json = JSON in call.request.headers.get("Accept", "")
@@ -146,71 +165,78 @@ class PowerDnsRoutes:
 
     async def create(self, call: Call, body: bytes) -> object:
         call.caller.need(ALL_ZONES, write=True)
-        new = decoded(body, PowerDnsZone)
+        new = decode_body(body, PowerDnsZone)
         if not (new.name and new.kind):
             raise InputError("a new zone needs `name` and `kind`")
         apex = apex_from_text(new.name)
         await call.fresh(self._proposer)
         if self._zones.has(apex):
             raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
-        if new.follows:
-            await self._followed.follow(apex, new.masters or (), _author(call))
+        if new.is_secondary:
+            await self._secondary_zones.follow(apex, new.masters or (), _author(call))
         else:
-            await self._fill(call, apex, new, self._defaults.nameservers())
+            await self._import_records(call, apex, new, self._defaults.nameservers())
             if new.dnssec:
                 await self._security.secure(apex)
         return await self.show(call, apex)
 
     async def configure(self, call: Call, apex: bytes, body: bytes) -> None:
-        wanted = decoded(body, PowerDnsZone)
+        requested = decode_body(body, PowerDnsZone)
         with self._zones.existing(apex) as zone:
-            before, signed = zone.primaries, bool(zone.signed)
-        follows = bool(before) if wanted.follows is None else wanted.follows
-        primaries = (wanted.masters or before) if follows else ()
-        if primaries != before or follows != bool(before):
-            call.caller.need(ALL_ZONES, write=True)  # the node connects to any address
-            if follows:
-                await self._followed.follow(apex, primaries, _author(call), replace=True)
+            old_primaries = zone.primaries
+            signed = bool(zone.signed)
+        was_secondary = bool(old_primaries)
+        is_secondary = was_secondary if requested.is_secondary is None else requested.is_secondary
+        primaries = (requested.masters or old_primaries) if is_secondary else ()
+        if primaries != old_primaries or is_secondary != was_secondary:
+            call.caller.need(ALL_ZONES, write=True)  # Setting primaries lets the node connect to any address.
+            if is_secondary:
+                await self._secondary_zones.follow(apex, primaries, _author(call), replace=True)
             else:
-                await self._followed.unfollow(apex)
-        if wanted.rrsets:
-            await self._fill(call, apex, wanted, None)
-        if wanted.dnssec and (not signed or apex in self._zones.signed()):
+                await self._secondary_zones.unfollow(apex)
+        if requested.rrsets:
+            await self._import_records(call, apex, requested, None)
+        if requested.dnssec and (not signed or apex in self._zones.signed()):
             await self._security.secure(apex)
-        elif wanted.dnssec is False and signed:
+        elif requested.dnssec is False and signed:
             await self._security.unsecure(apex, force=False)
 
-    async def _fill(
-        self, call: Call, apex: bytes, given: PowerDnsZone, defaults: Sequence[str] | None
+    async def _import_records(
+        self, call: Call, apex: bytes, requested: PowerDnsZone, defaults: Sequence[str] | None
     ) -> None:
-        """Import the content of a new zone, which has `defaults`, or else of an existing one."""
-        changes = await requests.changes_of(given.rrsets or (), apex, changetype="REPLACE")
+        """Import the records in a request. `defaults` are the default nameservers, or None if the zone
+        exists."""
+        changes = await requests.to_record_changes(requested.rrsets or (), apex, changetype="REPLACE")
         check = partial(self._check_targets, apex)
-        author, text = self._author.by(_author(call)), requests.master_file(given, changes, apex, defaults)
+        author = self._author.by(_author(call))
+        text = requests.to_zone_file(requested, changes, apex, defaults)
         try:
             await author.bring_in(apex, text, replace=defaults is None, aliases=[], exact=check)
         except ZoneError.RuleBroken as error:
-            if given.zone:
+            if requested.zone:
                 raise
-            # The client has sent no lines.
+            # The client sent RRsets rather than a file, so a line number would be meaningless.
             raise InputError(str(error).removeprefix(f"line {error.line}: ")) from None
 
     async def change(self, call: Call, apex: bytes, body: bytes) -> None:
         aliased = {name_to_text(alias.owner) for alias in self._aliases.within(apex)}
-        changes = await requests.changes_of(decoded(body, PowerDnsChanges).rrsets, apex, aliased)
+        changes = await requests.to_record_changes(decode_body(body, PowerDnsChanges).rrsets, apex, aliased)
         self._check_targets(apex, changes)
-        call.caller.need_records(apex, ((parse_name(each.name, ROOT), each.type) for each in changes))
+        call.caller.need_records(apex, ((parse_name(change.name, ROOT), change.type) for change in changes))
         if changes:
             await self._author.by(_author(call), call.caller.need_records).change(apex, changes, large=True)
 
     def _check_targets(self, apex: bytes, changes: Sequence[RecordChange]) -> None:
-        """PowerDNS follows an ALIAS to any name. Aspen can't, and this API has no warnings."""
+        """Reject an ALIAS with an external target.
+
+        PowerDNS can resolve any target, but Aspen can't, and this API has no way to return a warning.
+        """
         for change in changes:
             if change.type == "ALIAS" and change.data:
                 target = parse_name(change.data[0], apex).lower()
                 if relative_to(target, apex) is None and self._aliases.is_outside(target):
                     name = name_to_text(target)
-                    raise InputError(f"an ALIAS follows only names that the cluster holds, not {name}")
+                    raise InputError(f"an ALIAS can only point to a name that the cluster serves, not {name}")
 
     async def delete(self, call: Call, apex: bytes) -> None:
         await self._author.by(_author(call)).delete(apex)
@@ -221,7 +247,7 @@ class PowerDnsRoutes:
 
     async def retrieve(self, _call: Call, apex: bytes) -> object:
         if not self._zones.existing(apex).primaries:
-            raise InputError(f"{name_to_text(apex)} follows no other server")
+            raise InputError(f"{name_to_text(apex)} is not a secondary zone")
         await self._notices.notified(apex)
         return {"result": f"Added retrieval request for '{name_to_text(apex)}'"}
 
@@ -234,31 +260,38 @@ class PowerDnsRoutes:
         return [*self._keys(apex).values()]
 
     async def key(self, _call: Call, apex: bytes, tag: str) -> dict[str, object]:
-        if (key := self._keys(apex).get(tag)) is None:
+        key = self._keys(apex).get(tag)
+        if key is None:
             raise HttpError(404, "not_found", "the zone has no such key")
         return key
 
     async def add_key(self, _call: Call, apex: bytes, body: bytes) -> object:
-        policy = decoded(body, PowerDnsKey).policy()
+        policy = decode_body(body, PowerDnsKey).policy()
         if self._keys(apex):
-            raise InputError("the zone is signed already: use `aspen zone rollover` to exchange its keys")
+            raise InputError("the zone is signed already: use `aspen zone rollover` to replace its keys")
         status = await self._security.secure(apex, policy)
         return self._keys(apex)[str(status.key_tag)]
 
-    async def keep_key(self, call: Call, apex: bytes, tag: str, body: bytes) -> None:
-        key, wanted = await self.key(call, apex, tag), decoded(body, PowerDnsKey)
-        if wanted.active not in (None, key["active"]) or wanted.published not in (None, key["published"]):
-            raise InputError("keys aren't switched one by one: use `aspen zone rollover` or `unsecure`")
+    async def confirm_key(self, call: Call, apex: bytes, tag: str, body: bytes) -> None:
+        key = await self.key(call, apex, tag)
+        requested = decode_body(body, PowerDnsKey)
+        if requested.active not in (None, key["active"]) or requested.published not in (
+            None,
+            key["published"],
+        ):
+            raise InputError("keys can't be switched individually: use `aspen zone rollover` or `unsecure`")
 
     async def delete_key(self, call: Call, apex: bytes, tag: str) -> None:
         await self.key(call, apex, tag)
         if sorted(str(key["keytype"]) for key in self._keys(apex).values()) not in (["csk"], ["ksk", "zsk"]):
-            raise InputError("a rollover removes its old key by itself; `aspen zone unsecure` stops signing")
+            raise InputError(
+                "a rollover removes its old key automatically; `aspen zone unsecure` stops signing"
+            )
         await self._security.unsecure(apex, force=False)
 
 
-async def _constant(answer: object, *_: object) -> object:
-    return answer
+async def _constant(response: object, *_: object) -> object:
+    return response
 
 
 def _author(call: Call) -> Author:

@@ -1,1 +1,1 @@
-"""Routes of authored zones and their TSIG keys."""
+"""The HTTP routes for zones and TSIG keys."""

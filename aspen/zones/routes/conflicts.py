@@ -1,4 +1,4 @@
-"""Changes of records that hold only while each RRset is as their author saw it (`was`)."""
+"""Optimistic concurrency for record changes: checks each change's `expected` RRset against the replica."""
 
 from __future__ import annotations
 
@@ -19,29 +19,42 @@ from aspen.zones.routes.search import authored_sets
 from aspen.zones.routes.types import Change, Seen
 
 
-async def serial_as_seen(zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]) -> int:
-    """The serial at which this replica has each RRset as `expected`. Else raises `HttpError` 409."""
-    found: dict[tuple[bytes, str], dict[str, object]] = {}
+async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, changes: Sequence[Change]) -> int:
+    """Return the zone's serial if every RRset matches its `expected` value.
+
+    Otherwise raise `HttpError` 409 with a list of the conflicts. The caller makes its change conditional on
+    the returned serial.
+    """
+    conflicts: dict[tuple[bytes, str], dict[str, object]] = {}
     with zones.existing(apex) as zone:
-        serial, within = zone.serial, aliases.within(apex)
-        seen = ((each.name, each.type or "", each.expected) for each in changes if each.expected)
-        async for [(name, kind, was)] in Pace().batches(seen, 1):
+        serial = zone.serial
+        zone_aliases = aliases.within(apex)
+        conditions = (
+            (change.name, change.type or "", change.expected) for change in changes if change.expected
+        )
+        async for [(name, type_text, expected)] in Pace().batches(conditions, 1):
             owner = owner_from_text(name, apex)
-            kind = ALIAS if kind.upper() == ALIAS else type_name(read_type(kind))
-            stored = (Seen(s.data, s.ttl) for s in authored_sets(zone, within, owner) if s.type == kind)
-            if _compared(now := next(stored, Seen()), kind) != _compared(was, kind):
-                found[owner, kind] = {"name": name_to_text(owner), "type": kind, "now": now}
-    if not found:
+            type_text = ALIAS if type_text.upper() == ALIAS else type_name(read_type(type_text))
+            rrsets = authored_sets(zone, zone_aliases, owner)
+            current = next(
+                (Seen(rrset.data, rrset.ttl) for rrset in rrsets if rrset.type == type_text), Seen()
+            )
+            if _comparable(current, type_text) != _comparable(expected, type_text):
+                conflicts[owner, type_text] = {"name": name_to_text(owner), "type": type_text, "now": current}
+    if not conflicts:
         return serial
+    # Attribute each conflict to the latest history entry that changed the RRset. Entries come newest first,
+    # so a value that is already set takes precedence.
     with ZoneHistory(zones.store, apex) as history:
         async for [entry] in Pace().batches(islice(history.entries(), limits.HISTORY_PAGE), 1):
-            for key in found.keys() & {(r.owner, type_name(r.rrtype)) for r in entry.removed + entry.added}:
-                found[key] = {"by": entry.author.who, "at_ms": entry.at_ms} | found[key]  # the newest counts
+            changed = {(record.owner, type_name(record.rrtype)) for record in entry.removed + entry.added}
+            for key in conflicts.keys() & changed:
+                conflicts[key] = {"by": entry.author.who, "at_ms": entry.at_ms} | conflicts[key]
     reason = "records were changed since they were read"
-    raise HttpError(409, "changed_since", reason, details={"conflicts": list(found.values())})
+    raise HttpError(409, "changed_since", reason, details={"conflicts": list(conflicts.values())})
 
 
-def _compared(seen: Seen, kind: str) -> set[tuple[object, ...]]:
-    if kind == "SOA":  # without the serial, which every change raises
-        return {(seen.ttl, *words[:2], *words[3:]) for words in map(str.split, seen.data)}
-    return {(seen.ttl, data) for data in seen.data}
+def _comparable(rrset: Seen, type_text: str) -> set[tuple[object, ...]]:
+    if type_text == "SOA":  # Ignore the serial (the third field), because every change increments it.
+        return {(rrset.ttl, *fields[:2], *fields[3:]) for fields in map(str.split, rrset.data)}
+    return {(rrset.ttl, data) for data in rrset.data}

@@ -1,4 +1,4 @@
-"""The name servers of new zones whose authors name none: `/v1/zone-defaults`, a setting of the cluster."""
+"""The `/v1/zone-defaults` routes, which set the default nameservers for new zones in the whole cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _SETTING: Final = "zone-nameservers"
 
 class Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nameservers: Annotated[tuple[str, ...], msgspec.Meta(max_length=ZONE_SETTING_ENTRIES)]
-    """Full names."""
+    """Fully qualified domain names."""
 
 
 class ZoneDefaults:
@@ -37,7 +37,7 @@ class ZoneDefaults:
         await call.fresh(self._proposer)
         return Defaults(self.nameservers())
 
-    async def set(self, _call: Call, wanted: Defaults) -> Defaults:
-        names = dict.fromkeys(name_to_text(parse_name(each, ROOT).lower()) for each in wanted.nameservers)
+    async def set(self, _call: Call, defaults: Defaults) -> Defaults:
+        names = dict.fromkeys(name_to_text(parse_name(name, ROOT).lower()) for name in defaults.nameservers)
         await propose_setting(self._proposer, SettingPut(_SETTING, " ".join(names).encode()))
         return Defaults(tuple(names))

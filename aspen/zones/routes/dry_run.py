@@ -1,7 +1,10 @@
-"""Dry runs: `/v1/dry-run/zones`. The handler of the real operation runs, and the state machine applies its
-commands to an overlay of this replica. So refusals and warnings are the real ones.
+"""Dry runs of zone operations, under `/v1/dry-run/zones`.
 
-Only the chunks of an import go to the cluster, since a zone may not fit into memory. They are abandoned.
+A dry run calls the handler of the real operation, but its commands are applied to an in-memory overlay of the
+local replica. So it reports exactly the errors and warnings that the real operation would.
+
+Only the chunks of an import are sent to the cluster, because a zone may not fit in memory. They are abandoned
+when the dry run ends.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from aspen.dns.answer.zone_check import check_zone
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.zone import Node, canonical_order
@@ -41,14 +45,18 @@ from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, rec
 
 
 class Trial:
-    """The `Proposer` of one dry run. `check` raises what the real one raises before it proposes."""
+    """The `Proposer` for one dry run. `check` runs the validation that the real proposer would."""
 
     def __init__(
         self, store: TableStore, real: Proposer, check: Callable[[Command], None], now_ms: Callable[[], int]
     ) -> None:
-        self.store, self.barrier, self.freshness = Overlay(store), real.barrier, real.freshness
+        self.store = Overlay(store)
+        self.barrier = real.barrier
+        self.freshness = real.freshness
         self.stages: dict[bytes, Stage] = {}
-        self._real, self._check, self._now_ms = real, check, now_ms
+        self._real = real
+        self._check = check
+        self._now_ms = now_ms
 
     async def propose(self, command: Command) -> Result:
         if isinstance(command, ZoneAbandon):
@@ -58,104 +66,131 @@ class Trial:
             self.stages[command.stage_id] = Stage(self._real, command.apex, Pace(), staged)
         else:
             self._check(command)
-            layer, machine = self.store.layer or Layer(self.store.read()), Machine(self.store)
+            layer = self.store.layer or Layer(self.store.read())
+            machine = Machine(self.store)
             machine.begin(layer)
             result = await asyncio.to_thread(machine.apply, layer, 0, self._now_ms(), encode_command(command))
-            self.store.layer = layer if layer.written else None  # else later chunks must become visible
+            # Drop a layer without writes. Its snapshot would hide chunks that are staged later.
+            self.store.layer = layer if layer.written else None
             return result
         return await self._real.propose(command)
 
 
 def add_dry_runs(router: Router, begin: Callable[[], tuple[Trial, Router]]) -> None:
-    """`begin` returns a new trial, and the real routes on its store."""
+    """Add the dry-run routes. `begin` returns a new trial and a router whose real routes use its store."""
     router.add({dry: partial(_run, begin, real) for real, dry in declared.DRY_RUNS.items()})
 
 
-async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call: Call, *given: Any) -> DryRun:
-    apex = apex_from_text(given[0].name) if real is declared.CREATE else given[0]
-    call.caller.need(zone_resource(apex), write=False)  # the answer shows records
+async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call: Call, *args: Any) -> DryRun:
+    apex = apex_from_text(args[0].name) if real is declared.CREATE else args[0]
+    call.caller.need(zone_resource(apex), write=False)  # The response reveals records.
     trial, routes = begin()
     try:
         await trial.barrier(Consistency.CONSISTENT)
-        found = DryRun(await routes.handlers[real](call, *given))
-        changes = given[1].changes if real is declared.CHANGE else ()
-        names = [owner_from_text(each.name, apex) for each in changes]
-        await _compare(found, trial, apex, names)
-        if (zone := LmdbZones(trial.store).get(apex)) is not None:
+        report = DryRun(await routes.handlers[real](call, *args))
+        changes = args[1].changes if real is declared.CHANGE else ()
+        names = [owner_from_text(change.name, apex) for change in changes]
+        await _report_differences(report, trial, apex, names)
+        zone = LmdbZones(trial.store).get(apex)
+        if zone is not None:
             if names:
                 with LmdbZones(trial.store.real).existing(apex) as before:
-                    await _warn(found, before, zone, names)
+                    await _report_warnings(report, before, zone, names)
             call.query = {"signatures": False}
             if len(names) == 1 or zone.numbers().records > limits.ZONE_CHECK_UNASKED:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
-            found.check = await routes.handlers[declared.CHECK](call, apex)
-        return found
+            report.check = await routes.handlers[declared.CHECK](call, apex)
+        return report
     finally:
         trial.store.layer = None
         for stage in trial.stages.values():
             await stage.abandon()
 
 
-async def _compare(found: DryRun, trial: Trial, apex: bytes, names: list[bytes]) -> None:
-    """Enter what differs at these names, or without any in the whole zone."""
-    layer = trial.store.layer = trial.store.layer or Layer(trial.store.read())
-    stores = Overlay(trial.store.real, Layer(layer.base)), trial.store
-    old, new = (
-        {each.owner: each for each in Aliases(LmdbSettings(store), trial, lambda: None).within(apex)}
-        for store in stores
+async def _report_differences(report: DryRun, trial: Trial, apex: bytes, names: list[bytes]) -> None:
+    """Add the differences at `names` to the report, or those in the whole zone if `names` is empty."""
+    layer = trial.store.layer or Layer(trial.store.read())
+    trial.store.layer = layer
+    old_store = Overlay(trial.store.real, Layer(layer.base))
+    new_store = trial.store
+
+    def aliases_in(store: TableStore) -> dict[bytes, Alias]:
+        aliases = Aliases(LmdbSettings(store), trial, lambda: None)
+        return {alias.owner: alias for alias in aliases.within(apex)}
+
+    old_aliases = aliases_in(old_store)
+    new_aliases = aliases_in(new_store)
+    zone = LmdbZones(old_store).get(apex)
+    if zone is not None:
+        # Count each ALIAS as one record, instead of counting its addresses.
+        nodes = (zone.node(owner) or {} for owner in old_aliases)
+        addresses = (node[rrtype] for node in nodes for rrtype in (A, AAAA) if rrtype in node)
+        address_count = sum(len(rrset.rdatas) for rrset in addresses)
+        report.records = zone.numbers().records + len(old_aliases) - address_count
+    for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
+        _add_difference(report, _alias_view(old_aliases.get(owner)), _alias_view(new_aliases.get(owner)))
+    changes = compare(
+        _user_nodes(old_store, apex, names, old_aliases), _user_nodes(new_store, apex, names, new_aliases)
     )
-    if (zone := LmdbZones(stores[0]).get(apex)) is not None:
-        nodes = (zone.node(owner) or {} for owner in old)
-        derived = (node[kind] for node in nodes for kind in (A, AAAA) if kind in node)
-        found.records = zone.numbers().records + len(old) - sum(len(each.rdatas) for each in derived)
-    for owner in sorted({*old, *new}, key=canonical_order):
-        _enter(found, _alias(old.get(owner)), _alias(new.get(owner)))
-    changes = compare(_nodes(stores[0], apex, names, old), _nodes(stores[1], apex, names, new))
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):
-        for owner, rrtype, *rrsets in filter(None, batch):
-            _enter(found, *(each and next(iter(record_sets(owner, {rrtype: each}))) for each in rrsets))
+        for owner, rrtype, before, after in filter(None, batch):
+            _add_difference(report, _rrset_view(owner, rrtype, before), _rrset_view(owner, rrtype, after))
         for stage in trial.stages.values():
-            await stage.keep()  # the client takes this as progress
+            await stage.keep()  # The client sees this as progress.
 
 
-async def _warn(found: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:
-    """Enter the new findings. What is removed may be missed at any other name."""
-    whole = found.lost and zone.numbers().records <= limits.ZONE_CHECK_UNASKED
-    findings = chain.from_iterable(check_zone(zone, name) for name in ([None] if whole else {*names}))
+async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:
+    """Add the lint warnings that the change would introduce to the report.
+
+    If records are lost, the whole zone is checked unless it is too large, because any name may refer to them.
+    """
+    whole_zone = report.lost and zone.numbers().records <= limits.ZONE_CHECK_UNASKED
+    findings = chain.from_iterable(check_zone(zone, name) for name in ([None] if whole_zone else {*names}))
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
-        for each in filter(None, batch):
-            if each not in check_zone(before, owner_from_text(each.name, zone.apex)):
-                found.warnings.append(each)
-        if len(found.warnings) >= limits.ZONE_CHECK_FINDINGS:
+        for finding in filter(None, batch):
+            if finding not in check_zone(before, owner_from_text(finding.name, zone.apex)):
+                report.warnings.append(finding)
+        if len(report.warnings) >= limits.ZONE_CHECK_FINDINGS:
             break
 
 
-def _nodes(
+def _user_nodes(
     store: TableStore, apex: bytes, names: list[bytes], aliases: dict[bytes, Alias]
 ) -> Iterator[tuple[bytes, Node]]:
-    """What authors have written: with the zone's keys, which may be others', without addresses of ALIAS."""
-    if (zone := LmdbZones(store).get(apex)) is None:
+    """Yield the records that users manage at `names`, or in the whole zone if `names` is empty.
+
+    ALIAS addresses are omitted. If `names` is given, the apex includes its key records, since users may edit
+    those of other providers.
+    """
+    zone = LmdbZones(store).get(apex)
+    if zone is None:
         return
-    named = ((name, zone.node(name) or {}) for name in sorted({apex, *names}, key=canonical_order))
-    for owner, node in named if names else zone.walk():
+    selected = ((name, zone.node(name) or {}) for name in sorted({apex, *names}, key=canonical_order))
+    for owner, node in selected if names else zone.walk():
         if owner == apex and names:
             keys = zone.dnssec_node(apex)
-            node = {**node, **{kind: keys[kind] for kind in KEY_TYPES if kind in keys}}
+            node = {**node, **{rrtype: keys[rrtype] for rrtype in KEY_TYPES if rrtype in keys}}
         if owner in aliases:
-            node = {kind: each for kind, each in node.items() if kind not in (A, AAAA)}
+            node = {rrtype: rrset for rrtype, rrset in node.items() if rrtype not in (A, AAAA)}
         yield owner, node
 
 
-def _alias(alias: Alias | None) -> RecordSetView | None:
+def _alias_view(alias: Alias | None) -> RecordSetView | None:
     return RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,)) if alias else None
 
 
-def _enter(found: DryRun, before: RecordSetView | None, after: RecordSetView | None) -> None:
-    old, new = ({(each.ttl, data) for data in each.data} if each else set() for each in (before, after))
-    found.removed += len(old - new)
-    found.added += len(new - old)
-    found.lost += max(0, len(old) - len(new))
-    if old != new and len(found.rrsets) < limits.DRY_RUN_RRSETS:
-        found.rrsets.append(RRsetDifference(before, after))
+def _rrset_view(owner: bytes, rrtype: int, rrset: RRset | None) -> RecordSetView | None:
+    return None if rrset is None else next(iter(record_sets(owner, {rrtype: rrset})))
+
+
+def _add_difference(report: DryRun, before: RecordSetView | None, after: RecordSetView | None) -> None:
+    """Add the difference between two versions of an RRset to the report."""
+    old = {(before.ttl, data) for data in before.data} if before else set()
+    new = {(after.ttl, data) for data in after.data} if after else set()
+    report.removed += len(old - new)
+    report.added += len(new - old)
+    report.lost += max(0, len(old) - len(new))
+    if old != new and len(report.rrsets) < limits.DRY_RUN_RRSETS:
+        report.rrsets.append(RRsetDifference(before, after))
     elif old != new:
-        found.more = True
+        report.more = True

@@ -1,7 +1,7 @@
-"""`/nic/update`: routers and dynamic DNS clients set the addresses of names (the dyndns2 protocol).
+"""The dyndns2 protocol at `/nic/update`, which routers and dynamic DNS clients use to update addresses.
 
-The route is on the public listener, and takes limited tokens only: the admin token doesn't belong into a
-router, and this listener must not tell whether a guess of it is right.
+The route is on the public listener and accepts only limited tokens. The admin token doesn't belong in a
+router, and the public listener must not reveal whether a guess at it is correct.
 """
 
 from __future__ import annotations
@@ -39,30 +39,36 @@ log = structlog.get_logger("aspen.http")
 UPDATE: Final = Operation(
     "GET /nic/update",
     "Set the addresses of names (dyndns2)",
-    "A line for each name: `good` or `nochg` with the addresses, `notfqdn`, `nohost` or `dnserr`.",
+    "One line for each name: `good` or `nochg` with the addresses, `notfqdn`, `nohost` or `dnserr`.",
     {"text/plain": TEXT},
-    {401: "`badauth`: the token isn't valid.", 403: "A web page has sent it."}
-    | {405: "HEAD changes nothing.", 429: "Too many requests."},
+    {
+        401: "`badauth`: the token isn't valid.",
+        403: "The request came from a web page.",
+        405: "HEAD is not allowed.",
+        429: "Too many requests.",
+    },
     (
-        Parameter("hostname", f"Up to {limits.DYNDNS_NAMES} names, with commas; by default the user name."),
-        Parameter("myip", "Addresses of both families, with commas; by default the client's."),
         Parameter(
-            "myipv4", "IPv4 addresses. `preserve` keeps those of the name, an empty text deletes them."
+            "hostname", f"Up to {limits.DYNDNS_NAMES} comma-separated names. Defaults to the user name."
         ),
-        Parameter("myipv6", "Likewise for IPv6."),
-        Parameter("ip", "As `myip`."),
-        Parameter("ipv6", "As `myipv6`."),
+        Parameter("myip", "Comma-separated IPv4 and IPv6 addresses. Defaults to the client's address."),
+        Parameter(
+            "myipv4", "IPv4 addresses. `preserve` keeps the current ones, and an empty value deletes them."
+        ),
+        Parameter("myipv6", "IPv6 addresses, with the same special values as `myipv4`."),
+        Parameter("ip", "An alias of `myip`."),
+        Parameter("ipv6", "An alias of `myipv6`."),
     ),
     right=Right.PUBLIC,
-    description="Needs `Authorization: Basic` with a limited token as password. HEAD is refused.",
+    description="Requires `Authorization: Basic` with a limited token as the password. HEAD is rejected.",
     tag="zones",
     ignores_unknown=True,
 )
-_OF_ONE_FAMILY: Final = {"myipv4": A, "myipv6": AAAA, "ipv6": AAAA}
-_TYPES: Final = {4: A, 6: AAAA}
+_SINGLE_FAMILY_PARAMETERS: Final = {"myipv4": A, "myipv6": AAAA, "ipv6": AAAA}
+_RRTYPE_BY_VERSION: Final = {4: A, 6: AAAA}
 
-Wanted = dict[int, list[Address]]
-"""By type. A type without addresses is deleted; one that is missing stays as it is."""
+_RequestedAddresses = dict[int, list[Address]]
+"""The requested addresses by record type. An empty list deletes the RRset, and a missing type keeps it."""
 
 
 class DynDns:
@@ -73,93 +79,111 @@ class DynDns:
         find_token: Callable[[bytes], Caller | None],
         clients: ClientAddress,
     ) -> None:
-        self._changes, self._zones, self._aliases = changes, changes.zones, aliases
+        self._changes = changes
+        self._zones = changes.zones
+        self._aliases = aliases
         self._find_token = find_token
         self._clients = clients
         self._limiter = RateLimiter(Rate(limits.DYNDNS_PER_S, limits.DYNDNS_BURST))
 
     async def update(self, call: Call) -> web.Response:
-        headers, client = call.request.headers, self._clients.of(call.request)
+        headers = call.request.headers
+        client = self._clients.of(call.request)
         if call.request.method != "GET":
             raise HttpError(405, "method_not_allowed", "only GET changes addresses", headers={"Allow": "GET"})
-        # A browser may remember the password, and send it for the pages of any site.
+        # Prevent CSRF: a browser may remember the password and send it on behalf of any site.
         if "Origin" in headers or headers.get("Sec-Fetch-Site", "none") != "none":
-            raise HttpError(403, "cross_origin", "this route doesn't answer to web pages")
-        if wait_s := self._limiter.take(peer_of(client), time.monotonic()):
-            reason = f"too many updates from your address: {limits.DYNDNS_PER_S} a second are taken"
+            raise HttpError(403, "cross_origin", "this route doesn't accept requests from web pages")
+        wait_s = self._limiter.take(peer_of(client), time.monotonic())
+        if wait_s:
+            reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
             raise HttpError(429, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
-        user, password = _credentials(headers.get("Authorization", ""))
-        if password:  # clients give up after `badauth`, so the replica must have the newest tokens
+        user, password = _parse_credentials(headers.get("Authorization", ""))
+        if password:  # Clients give up after `badauth`, so make sure that the replica has the latest tokens.
             await self._changes.proposer.barrier(Consistency.CONSISTENT)
-        if (caller := self._find_token(password)) is None:
+        caller = self._find_token(password)
+        if caller is None:
             challenge = {"WWW-Authenticate": 'Basic realm="aspen"', **call.headers}
             return web.Response(status=401, text="badauth\n", headers=challenge)
         names = call.query.get("hostname", user).split(",")
         if len(names) > limits.DYNDNS_NAMES:
             return web.Response(text="numhost\n", headers=call.headers)
-        lines = await self._set(caller, names, _wanted(call.query, client))
+        lines = await self._update_names(caller, names, _requested_addresses(call.query, client))
         return web.Response(text="".join(f"{line}\n" for line in lines), headers=call.headers)
 
-    async def _set(self, caller: Caller, names: Sequence[str], wanted: Wanted) -> list[str]:
-        """Change the names of each zone in one step. Returns the answer for each name."""
-        shown = ",".join(str(address) for rrtype in sorted(wanted) for address in wanted[rrtype])
-        lines = [f"nochg {shown}".rstrip()] * len(names)
-        waiting: dict[bytes, dict[int, list[RecordChange]]] = {}
-        for place, name in enumerate(names):
+    async def _update_names(
+        self, caller: Caller, names: Sequence[str], requested: _RequestedAddresses
+    ) -> list[str]:
+        """Update the names, using one atomic change for each zone. Return the response line for each name."""
+        address_list = ",".join(str(address) for rrtype in sorted(requested) for address in requested[rrtype])
+        lines = [f"nochg {address_list}".rstrip()] * len(names)
+        changes_by_zone: dict[bytes, dict[int, list[RecordChange]]] = {}
+        for index, name in enumerate(names):
             try:
-                apex, changes = self._changes_of(caller, name.strip(), wanted)
+                apex, changes = self._changes_for_name(caller, name.strip(), requested)
             except InputError:
-                lines[place] = "notfqdn"
+                lines[index] = "notfqdn"
             except (HttpError, ZoneError) as error:
-                lines[place] = _refused(caller, error)
+                lines[index] = _reject(caller, error)
             else:
                 if changes:
-                    waiting.setdefault(apex, {})[place] = changes
+                    changes_by_zone.setdefault(apex, {})[index] = changes
         author = ZoneAuthor(self._changes, Author(caller.who, Way.DYNDNS))
-        for apex, of_names in waiting.items():
+        for apex, changes_by_index in changes_by_zone.items():
             try:
-                await author.change(apex, [each for changes in of_names.values() for each in changes])
-                line = f"good {shown}".rstrip()
+                await author.change(
+                    apex, [change for changes in changes_by_index.values() for change in changes]
+                )
+                line = f"good {address_list}".rstrip()
             except ZoneError as error:
-                line = _refused(caller, error)
-            for place in of_names:
-                lines[place] = line
+                line = _reject(caller, error)
+            for index in changes_by_index:
+                lines[index] = line
         return lines
 
-    def _changes_of(self, caller: Caller, name: str, wanted: Wanted) -> tuple[bytes, list[RecordChange]]:
-        """The zone of a name, and what differs there. Raises `InputError`, `HttpError`, `ZoneError`."""
+    def _changes_for_name(
+        self, caller: Caller, name: str, requested: _RequestedAddresses
+    ) -> tuple[bytes, list[RecordChange]]:
+        """Return a name's zone and the changes it needs. Raises `InputError`, `HttpError` or `ZoneError`."""
         if "." not in name.strip(".") or not name.isascii():
-            raise InputError("not a full name in ASCII")
+            raise InputError("not a fully qualified ASCII name")
         owner = parse_name(name, ROOT).lower()
         apex = next(filter(self._zones.has, (owner[offset:] for offset in label_offsets(owner))), None)
-        if apex is None:  # the log doesn't get the name: it may be a token in the wrong field
-            raise ZoneError.NotFound("no zone has the name")
-        caller.need_records(apex, [(owner, type_name(rrtype)) for rrtype in wanted])
+        if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
+            raise ZoneError.NotFound("no zone contains the name")
+        caller.need_records(apex, [(owner, type_name(rrtype)) for rrtype in requested])
         if apex == self._zones.catalog():
             caller.need(ALL_ZONES, write=True)
         with self._zones.existing(apex) as zone:
             check_editable(zone)
             node = zone.node(owner) or {}
-        name, changes = name_to_text(owner), []
+        name = name_to_text(owner)
+        changes = []
         if CNAME in node or any(alias.owner == owner for alias in self._aliases.within(apex)):
             raise ZoneError.RuleBroken(f"{name} has a CNAME or an ALIAS", rule="cname-alone")
-        for rrtype, addresses in wanted.items():
-            if {each.packed for each in addresses} != set(node[rrtype].rdatas if rrtype in node else ()):
-                kind, data = type_name(rrtype), tuple(map(str, addresses))
+        for rrtype, addresses in requested.items():
+            current = set(node[rrtype].rdatas if rrtype in node else ())
+            if {address.packed for address in addresses} != current:
+                data = tuple(map(str, addresses))
                 changes.append(
-                    RecordChange("set" if data else "delete", name, kind, data, limits.DYNDNS_TTL_S)
+                    RecordChange(
+                        "set" if data else "delete", name, type_name(rrtype), data, limits.DYNDNS_TTL_S
+                    )
                 )
         return apex, changes
 
 
-def _refused(caller: Caller, error: HttpError | ZoneError) -> str:
-    """The reason is for the log only: some clients take any answer that contains `good` for a success."""
-    log.info("an update of addresses was refused", access=caller.name, reason=str(error))
+def _reject(caller: Caller, error: HttpError | ZoneError) -> str:
+    """Log a rejected update and return its response line.
+
+    The line omits the reason, because some clients treat any response that contains `good` as a success.
+    """
+    log.info("dyndns_update_rejected", access=caller.name, reason=str(error))
     return "nohost" if isinstance(error, HttpError | ZoneError.NotFound) else "dnserr"
 
 
-def _credentials(authorization_untrusted: str) -> tuple[str, bytes]:
-    """The user name and the password (RFC 7617); both are empty if they can't be read."""
+def _parse_credentials(authorization_untrusted: str) -> tuple[str, bytes]:
+    """Parse the user name and password (RFC 7617). Both are empty if the header is invalid."""
     scheme, _, encoded = authorization_untrusted.partition(" ")
     try:
         user, _, password = base64.b64decode(encoded if scheme.lower() == "basic" else "").partition(b":")
@@ -168,36 +192,37 @@ def _credentials(authorization_untrusted: str) -> tuple[str, bytes]:
     return user.decode("utf-8", "replace"), password
 
 
-def _wanted(query: Query, client: str) -> Wanted:
-    """Raises `HttpError` 400."""
-    wanted: Wanted = {}
+def _requested_addresses(query: Query, client: str) -> _RequestedAddresses:
+    """Determine the requested addresses from the query, or use the client's. Raises `HttpError` 400."""
+    requested: _RequestedAddresses = {}
     for name in ("myip", "ip"):
-        for address in _addresses(name, query.get(name, "")):
-            wanted.setdefault(_TYPES[address.version], []).append(address)
-    kept = {A, AAAA} - set(wanted) if "preserve" in (query.get("myip"), query.get("ip")) else set()
-    for name, rrtype in _OF_ONE_FAMILY.items():
+        for address in _parse_addresses(name, query.get(name, "")):
+            requested.setdefault(_RRTYPE_BY_VERSION[address.version], []).append(address)
+    preserved = {A, AAAA} - set(requested) if "preserve" in (query.get("myip"), query.get("ip")) else set()
+    for name, rrtype in _SINGLE_FAMILY_PARAMETERS.items():
         if query.get(name) == "preserve":
-            kept.add(rrtype)
-            wanted.pop(rrtype, None)
+            preserved.add(rrtype)
+            requested.pop(rrtype, None)
         elif name in query:
-            wanted[rrtype] = _addresses(name, query[name])
-            if any(_TYPES[each.version] != rrtype for each in wanted[rrtype]):
-                raise bad_query(f"{name} has an address of the other family")
-    if not any(wanted.values()):
-        [own] = _addresses("the connection", client)
-        if _TYPES[own.version] not in kept:
-            wanted.setdefault(_TYPES[own.version], [own])
-    if not wanted:
-        raise bad_query("there is no address to set: give myip")
-    return wanted
+            requested[rrtype] = _parse_addresses(name, query[name])
+            if any(_RRTYPE_BY_VERSION[address.version] != rrtype for address in requested[rrtype]):
+                raise bad_query(f"{name} contains an address of the wrong family")
+    if not any(requested.values()):
+        [client_address] = _parse_addresses("the connection", client)
+        if _RRTYPE_BY_VERSION[client_address.version] not in preserved:
+            requested.setdefault(_RRTYPE_BY_VERSION[client_address.version], [client_address])
+    if not requested:
+        raise bad_query("there is no address to set: specify myip")
+    return requested
 
 
-def _addresses(source: str, text: str) -> list[Address]:
-    """Routers that have no address of a family leave its place in the list empty."""
+def _parse_addresses(source: str, text: str) -> list[Address]:
+    """Parse a comma-separated list. Empty items are skipped: routers send them for a family they lack."""
+    items = [item.strip() for item in text.split(",")]
     try:
-        found = [ip_address(each.strip()) for each in text.split(",") if each.strip() not in ("", "preserve")]
+        addresses = [ip_address(item) for item in items if item not in ("", "preserve")]
     except ValueError:
-        raise bad_query(f"{source} has something that is no IP address") from None
-    if any(each.is_unspecified for each in found):
-        raise bad_query(f"{source} has the unspecified address")
-    return found
+        raise bad_query(f"{source} contains an invalid IP address") from None
+    if any(address.is_unspecified for address in addresses):
+        raise bad_query(f"{source} contains the unspecified address")
+    return addresses

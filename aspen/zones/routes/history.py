@@ -1,4 +1,4 @@
-"""A zone's history and undo over HTTP (`aspen.zones.edit.undo`)."""
+"""The HTTP routes for a zone's history and for undo (see `aspen.zones.edit.undo`)."""
 
 from __future__ import annotations
 
@@ -31,18 +31,18 @@ from aspen.zones.routes.types import RecordSetView, ZoneChanged
 
 class ChangeView(msgspec.Struct, frozen=True):
     number: int
-    """Counts the changes of a name. Unlike a serial, it doesn't repeat."""
+    """The change's position in the history of this zone name. Unlike a serial, it never repeats."""
     serial: int
     at_ms: int
     by: str
     source: Way
     kind: Kind
     records: int
-    """How many the zone had afterwards, or when it was deleted."""
+    """The number of records in the zone after the change, or at the time of its deletion."""
     removed: tuple[RecordSetView, ...]
     added: tuple[RecordSetView, ...]
     complete: bool
-    """Whether `removed` and `added` have all records of the change."""
+    """True if `removed` and `added` list all records of the change."""
     way: Annotated[Way, DEPRECATED] = Way.HTTP
 
     def __post_init__(self) -> None:
@@ -53,16 +53,16 @@ class ChangeList(msgspec.Struct, frozen=True):
     zone: str
     changes: tuple[ChangeView, ...]
     more: bool
-    """There are earlier ones: ask for those `before` the last number."""
+    """True if there are earlier changes. To get them, pass the last number as `before`."""
 
 
 class Undo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Names a change by its serial or its number. Without either, it is the newest."""
+    """Selects the change to undo by its serial or its number. The default is the latest change."""
 
     serial: Annotated[int, msgspec.Meta(ge=0)] | None = None
     number: Annotated[int, msgspec.Meta(ge=1)] | None = None
     since: bool = False
-    """Undo all later changes, too."""
+    """Also undo all later changes."""
 
 
 class Undone(ZoneChanged, frozen=True):
@@ -71,46 +71,53 @@ class Undone(ZoneChanged, frozen=True):
 
 class HistoryRoutes:
     def __init__(self, proposer: Proposer, zones: LmdbZones, author: ZoneAuthor) -> None:
-        self._proposer, self._zones, self._author = proposer, zones, author
+        self._proposer = proposer
+        self._zones = zones
+        self._author = author
 
     async def history(self, call: Call, apex: bytes) -> ChangeList:
         await call.fresh(self._proposer)
-        query, views = call.query, list[ChangeView]()
+        query = call.query
+        views: list[ChangeView] = []
         with ZoneHistory(self._zones.store, apex) as history:
-            self._check_known(history)
+            self._check_available(history)
             if "serial" in query:
                 entry = await self._with_records(history, find_entry(history, query["serial"], None))
-                return ChangeList(name_to_text(apex), (await _view(entry, limits.ZONE_PAGE_RECORDS),), False)
+                return ChangeList(
+                    name_to_text(apex), (await _change_view(entry, limits.ZONE_PAGE_RECORDS),), False
+                )
             entries = history.entries(query.get("before"))
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
-                views.append(await _view(entry, limits.HISTORY_SHOWN_RECORDS))
+                views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS))
             return ChangeList(name_to_text(apex), tuple(views), next(entries, None) is not None)
 
-    async def undo(self, call: Call, apex: bytes, wanted: Undo) -> Undone:
-        if wanted.serial is not None and wanted.number is not None:
-            raise InputError("name a change either by its serial or by its number")
+    async def undo(self, call: Call, apex: bytes, body: Undo) -> Undone:
+        if body.serial is not None and body.number is not None:
+            raise InputError("select a change either by its serial or by its number")
         await self._proposer.barrier(Consistency.CONSISTENT)
         with ZoneHistory(self._zones.store, apex) as history:
-            self._check_known(history)
-            entry = find_entry(history, wanted.serial, wanted.number)
+            self._check_available(history)
+            entry = find_entry(history, body.serial, body.number)
             kept = history.kept(entry)
         if kept is not None and kept.deleted and (kept.info.primaries or kept.info.settings.notify):
-            call.caller.need(ALL_ZONES, write=True)  # as for setting these
+            call.caller.need(ALL_ZONES, write=True)  # Restoring these settings is like setting them.
         author = self._author.by(Author(call.caller.who, Way.HTTP))
-        done = await undo(author, self._zones, apex, entry, since=wanted.since)
-        view = await _view(entry, limits.HISTORY_SHOWN_RECORDS)
-        return Undone(name_to_text(apex), done.serial, done.changed, view)
+        result = await undo(author, self._zones, apex, entry, since=body.since)
+        view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS)
+        return Undone(name_to_text(apex), result.serial, result.changed, view)
 
-    def _check_known(self, history: ZoneHistory) -> None:
+    def _check_available(self, history: ZoneHistory) -> None:
         if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneBy]:
             raise LevelTooLow("not every member runs a version that keeps a history: upgrade all first")
         if history.zone is None and next(history.entries(), None) is None:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(history.apex)}")
 
     async def _with_records(self, history: ZoneHistory, entry: Entry) -> Entry:
-        """The entry with the records of a deletion or a large import, if they are kept."""
+        """Fill in the records of a deletion or a large import from its retained copy, if there still is
+        one."""
         kept = history.before(entry)
-        removed, added = list[ZoneRecord](), list[ZoneRecord]()
+        removed: list[ZoneRecord] = []
+        added: list[ZoneRecord] = []
         if kept is not None and entry.kind is Kind.DELETED:
             rrsets = compare(kept.walk(), ())
             removed += entry.removed
@@ -129,16 +136,27 @@ class HistoryRoutes:
         return msgspec.structs.replace(entry, listed=True, removed=tuple(removed), added=tuple(added))
 
 
-async def _view(entry: Entry, most: int) -> ChangeView:
-    removed, added = await _record_sets(entry.removed[:most]), await _record_sets(entry.added[:most])
-    complete = entry.listed and max(len(entry.removed), len(entry.added)) <= most
-    head = entry.number, entry.serial, entry.at_ms, entry.author.who, entry.author.way, entry.kind
-    return ChangeView(*head, entry.records, removed, added, complete)
+async def _change_view(entry: Entry, max_records: int) -> ChangeView:
+    removed = await _record_sets(entry.removed[:max_records])
+    added = await _record_sets(entry.added[:max_records])
+    return ChangeView(
+        number=entry.number,
+        serial=entry.serial,
+        at_ms=entry.at_ms,
+        by=entry.author.who,
+        source=entry.author.way,
+        kind=entry.kind,
+        records=entry.records,
+        removed=removed,
+        added=added,
+        complete=entry.listed and max(len(entry.removed), len(entry.added)) <= max_records,
+    )
 
 
 async def _record_sets(records: Sequence[ZoneRecord]) -> tuple[RecordSetView, ...]:
-    views = list[RecordSetView]()
-    async for [((owner, rrtype, ttl), same)] in Pace().batches(groupby(records, lambda each: each[:3]), 1):
-        data = tuple(format_rdata(rrtype, record.rdata) for record in same)
+    views: list[RecordSetView] = []
+    groups = groupby(records, lambda record: (record.owner, record.rrtype, record.ttl))
+    async for [((owner, rrtype, ttl), group)] in Pace().batches(groups, 1):
+        data = tuple(format_rdata(rrtype, record.rdata) for record in group)
         views.append(RecordSetView(name_to_text(owner), type_name(rrtype), ttl, data))
     return tuple(views)

@@ -1,6 +1,7 @@
-"""Authored zones over HTTP: `/v1/zones`, and below each zone its records, import and export.
+"""The `/v1/zones` routes: zones, their records, imports and exports, and DNSSEC.
 
-Reads wait for the consistency they ask for (by default linearizable), then look at the local replica.
+A read first waits for the requested consistency level, which is linearizable by default, and is then served
+from the local replica.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 from itertools import chain, islice
+from typing import Final
 
 import structlog
 from aiohttp import web
@@ -43,13 +45,16 @@ from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.proposing import at_newest_serial
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
-from aspen.zones.routes.conflicts import serial_as_seen
+from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.routes.history import HistoryRoutes
 from aspen.zones.routes.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
 from aspen.zones.secondary.admin import FollowedZones
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 
 log = structlog.get_logger("aspen.http")
+
+_NAMES_PER_YIELD: Final = 16
+"""Listing records yields to the event loop after this many names."""
 
 
 class ZoneRoutes:
@@ -68,11 +73,11 @@ class ZoneRoutes:
         self._transfers = transfers
         self._aliases = aliases
         self._author = ZoneAuthor(security.changes)
-        self._followed = FollowedZones(proposer, zones, transfers)
+        self._secondary_zones = FollowedZones(proposer, zones, transfers)
         self._security = security
 
     def add_routes(self, router: Router) -> None:
-        past = HistoryRoutes(self._proposer, self._zones, self._author)
+        history_routes = HistoryRoutes(self._proposer, self._zones, self._author)
         handlers: dict[Operation, Handler] = {
             declared.LIST: self.list_zones,
             declared.CREATE: self.create,
@@ -88,8 +93,8 @@ class ZoneRoutes:
             declared.CATALOG: self.create_catalog,
             declared.EXPORT: self.export,
             declared.CHECK: self.check,
-            declared.HISTORY: past.history,
-            declared.UNDO: past.undo,
+            declared.HISTORY: history_routes.history,
+            declared.UNDO: history_routes.undo,
             declared.DNSSEC: self.dnssec,
             declared.SECURE: self.secure,
             declared.UNSECURE: self.unsecure,
@@ -98,40 +103,44 @@ class ZoneRoutes:
         }
         for operation, handler in handlers.items():
             changes_zone = operation.right in (Right.ZONE, Right.RECORDS) and operation.method != "GET"
-            router.add({operation: partial(self._changing, handler) if changes_zone else handler})
+            router.add({operation: partial(self._guard_catalog, handler) if changes_zone else handler})
 
-    async def _changing(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
+    async def _guard_catalog(self, handler: Handler, call: Call, apex: bytes, *body: object) -> object:
         if apex == self._zones.catalog(existing=False):
-            # Its settings and records reach all zones and their secondaries.
+            # The catalog's settings and records affect all zones and their secondaries.
             call.caller.need(ALL_ZONES, write=True)
         return await handler(call, apex, *body)
 
     # --- zones --------------------------------------------------------------------------------
 
     async def list_zones(self, call: Call) -> ZoneList:
-        query, limit = call.query, call.query["limit"]
+        query = call.query
+        limit = query["limit"]
         after = apex_from_text(query["after"]) if "after" in query else None
         await call.fresh(self._proposer)
         if "for" in query:
             name = apex_from_text(query["for"])
             for offset in label_offsets(name):
-                with self._zones.reading(name[offset:]) as zone:  # disabled ones, too
+                with self._zones.reading(name[offset:]) as zone:  # This includes disabled zones.
                     if zone is not None:
                         call.caller.need(zone_resource(zone.apex), write=False)
-                        return ZoneList((self._view_of(zone),), False)
+                        return ZoneList((self._view_zone(zone),), False)
             return ZoneList((), False)
-        presigned, catalog = self._zones.presigned(), self._zones.catalog()
-        signed, views, pace = {*self._zones.signed(), *presigned}, list[ZoneView](), Pace()
+        presigned = self._zones.presigned()
+        catalog = self._zones.catalog()
+        signed = {*self._zones.signed(), *presigned}
+        views: list[ZoneView] = []
+        pace = Pace()
         more = True
         while more and len(views) < limit:
             with pace:
                 count = min(limit - len(views), limits.ZONE_SLICE)
                 summaries = self._zones.summaries(after, count + 1)
                 more = len(summaries) > count
-                for each in summaries[:count]:
-                    after = each.apex
+                for summary in summaries[:count]:
+                    after = summary.apex
                     view = self._view(
-                        each, each, catalog, signed=after in signed, presigned=after in presigned
+                        summary, summary, catalog, signed=after in signed, presigned=after in presigned
                     )
                     views.append(view)
             await pace.rest()
@@ -139,18 +148,20 @@ class ZoneRoutes:
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
         await self._author.by(_author(call)).create(new)
-        return self._shown(call, apex_from_text(new.name))
+        return self._zone_response(call, apex_from_text(new.name))
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
         await call.fresh(self._proposer)
         with self._zones.existing(apex) as zone:
-            return self._view_of(zone)
+            return self._view_zone(zone)
 
     async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
-        if "notify" in change.settings:  # the node sends to any address, and signs with any key
+        if (
+            "notify" in change.settings
+        ):  # This setting lets the node send to any address, signed with any key.
             call.caller.need(ALL_ZONES, write=True)
         await self._author.configure(apex, change.settings)
-        return self._shown(call, apex)
+        return self._zone_response(call, apex)
 
     async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
         deleted = await self._author.by(_author(call)).delete(apex)
@@ -159,17 +170,18 @@ class ZoneRoutes:
     # --- records ------------------------------------------------------------------------------
 
     async def records(self, call: Call, apex: bytes) -> RecordList:
-        query, limit = call.query, call.query["limit"]
+        query = call.query
+        limit = query["limit"]
         only_aliases = query.get("type", "").upper() == ALIAS
         rrtype = read_type(query["type"]) if "type" in query and not only_aliases else None
-        name = _owner(query["name"], apex) if "name" in query else None
-        after = _owner(query["after"], apex) if "after" in query else None
+        name = _parse_owner(query["name"], apex) if "name" in query else None
+        after = _parse_owner(query["after"], apex) if "after" in query else None
         await call.fresh(self._proposer)
         with self._zones.existing(apex) as zone:
-            found: list[types.RecordSetView] = []
+            rrsets: list[types.RecordSetView] = []
             more = False
             if after is None and rrtype is None:
-                found += [
+                rrsets += [
                     types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
                     for alias in self._aliases.within(apex)
                     if name in (None, alias.owner)
@@ -177,9 +189,11 @@ class ZoneRoutes:
             if only_aliases:
                 pass
             elif name is not None:
-                found += types.record_sets(name, zone.node(name) or {}, rrtype)
+                rrsets += types.record_sets(name, zone.node(name) or {}, rrtype)
             else:
-                names = records = size = 0
+                names = 0
+                records = 0
+                size = 0
                 pace = Pace()
                 for owner, node in zone.walk(after):
                     more = names == limit or records > limits.ZONE_PAGE_RECORDS or size > limits.KV_SCAN_BYTES
@@ -190,73 +204,80 @@ class ZoneRoutes:
                         for _, rdatas in node.values():
                             records += len(rdatas)
                             size += sum(map(len, rdatas))
-                        found += types.record_sets(owner, node, rrtype)
-                    if not names % 16:
+                        rrsets += types.record_sets(owner, node, rrtype)
+                    if names % _NAMES_PER_YIELD == 0:
                         await pace.rest()
-            return RecordList(name_to_text(apex), zone.serial, tuple(found), more)
+            return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
-        call.caller.need_records(apex, ((_owner(each.name, apex), each.type) for each in body.changes))
-        large = sum(max(1, len(each.data)) for each in body.changes) > limits.ZONE_BATCH_RECORDS
+        call.caller.need_records(
+            apex, ((_parse_owner(change.name, apex), change.type) for change in body.changes)
+        )
+        large = sum(max(1, len(change.data)) for change in body.changes) > limits.ZONE_BATCH_RECORDS
 
         async def attempt() -> ZoneResult:
             serial = None
-            if any(each.expected for each in body.changes):
+            if any(change.expected for change in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                serial = await serial_as_seen(self._zones, self._aliases, apex, body.changes)
+                serial = await check_expected(self._zones, self._aliases, apex, body.changes)
             author = self._author.by(_author(call), call.caller.need_records)
             return await author.change(apex, body.changes, serial=serial, large=large)
 
-        done = await at_newest_serial(attempt)
-        is_alias = [(each.type or "").upper() for each in body.changes] == [ALIAS]  # counts without addresses
-        return ZoneChanged(
-            name_to_text(apex), done.serial, min(done.changed, 1) if is_alias else done.changed
-        )
+        result = await at_newest_serial(attempt)
+        # A change of a single ALIAS counts as one record, regardless of its addresses.
+        is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS]
+        changed = min(result.changed, 1) if is_single_alias else result.changed
+        return ZoneChanged(name_to_text(apex), result.serial, changed)
 
     # --- whole zones --------------------------------------------------------------------------
 
     async def imports(self, call: Call, apex: bytes) -> types.ImportList:
-        """How far imports have come that are under way, on whichever node; and transfers to this node."""
-        found = [types.ImportProgress(each.records, each.next_sequence) for each in self._zones.imports(apex)]
-        found += [types.ImportProgress(records) for records in self._transfers.arriving(apex)]
+        """Report the progress of a zone's imports on any node, and of transfers to this node."""
+        progress = [
+            types.ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)
+        ]
+        progress += [types.ImportProgress(records) for records in self._transfers.arriving(apex)]
         call.headers = freshness_headers(self._proposer) | call.headers
-        return types.ImportList(tuple(found))
+        return types.ImportList(tuple(progress))
 
     async def bring_in(self, call: Call, apex: bytes) -> types.ZoneImported:
         query = call.query
-        replace, drop_dnssec, presigned = query["replace"], query["drop_dnssec"], query["presigned"]
+        replace = query["replace"]
+        drop_dnssec = query["drop_dnssec"]
+        presigned = query["presigned"]
         if drop_dnssec and presigned:
             raise bad_query("drop_dnssec and presigned exclude each other")
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(apex, primary) as transfer:
-                done = await self._author.by(_author(call)).transfer(
+                result = await self._author.by(_author(call)).transfer(
                     apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
                 )
-            return _imported(apex, done)
+            return _import_response(apex, result)
         aliases = list[RecordChange]()
         pieces = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
         try:
-            done = await self._author.by(_author(call)).bring_in(
+            result = await self._author.by(_author(call)).bring_in(
                 apex, pieces, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
             )
         except ZoneError:
-            async for _ in pieces:  # or a client that is still sending never reads why
+            # Drain the body. A client that is still sending would otherwise never read the error.
+            async for _ in pieces:
                 pass
             raise
-        return _imported(apex, done)
+        return _import_response(apex, result)
 
-    async def follow(self, call: Call, apex: bytes, wanted: types.Primaries) -> ZoneView:
-        await self._followed.follow(apex, wanted.primaries, _author(call), replace=wanted.replace)
-        return self._shown(call, apex)
+    async def follow(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
+        await self._secondary_zones.follow(apex, body.primaries, _author(call), replace=body.replace)
+        return self._zone_response(call, apex)
 
     async def unfollow(self, call: Call, apex: bytes) -> ZoneView:
-        await self._followed.unfollow(apex)
-        return self._shown(call, apex)
+        await self._secondary_zones.unfollow(apex)
+        return self._zone_response(call, apex)
 
-    async def create_catalog(self, call: Call, apex: bytes, wanted: types.SettingsChange) -> ZoneView:
-        await create_catalog(self._security.changes, name_to_text(apex), wanted.settings, _author(call))
-        return self._shown(call, apex)
+    async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneView:
+        await create_catalog(self._security.changes, name_to_text(apex), body.settings, _author(call))
+        return self._zone_response(call, apex)
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
         await call.fresh(self._proposer)
@@ -268,17 +289,17 @@ class ZoneRoutes:
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query
-        name = _owner(query["name"], apex) if "name" in query else None
+        name = _parse_owner(query["name"], apex) if "name" in query else None
         await call.fresh(self._proposer)
-        others = self._aliases.findings(apex, name)
+        alias_findings = self._aliases.findings(apex, name)
         try:
             with self._zones.existing(apex) as zone:
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     signatures = query["signatures"] and name is None
                     now_s = int(self._security.changes.now_s())
-                    return await _checked(zone, name, others, now_s, signatures=signatures)
+                    return await _run_checks(zone, name, alias_findings, now_s, signatures=signatures)
         except TimeoutError:
-            reason = f"the zone wasn't looked through within {limits.ZONE_CHECK_MS // 1_000} seconds"
+            reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
             raise HttpError(503, "timeout", reason) from None
 
     # --- signing ------------------------------------------------------------------------------
@@ -287,16 +308,16 @@ class ZoneRoutes:
         await call.fresh(self._proposer)
         return await self._security.status(apex)
 
-    async def secure(self, call: Call, apex: bytes, wanted: types.SigningStep) -> SigningStatus:
-        if wanted.step == "rollover":
-            return await self._security.roll_over(apex, Role[wanted.role.upper()])
-        if wanted.step in ("check-parent", "look"):
+    async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
+        if body.step == "rollover":
+            return await self._security.roll_over(apex, Role[body.role.upper()])
+        if body.step in ("check-parent", "look"):
             return await self._security.look(apex)
-        if wanted.step == "ds-seen":
+        if body.step == "ds-seen":
             return await self._security.ds_seen(apex)
-        if wanted.step == "key-seen":
+        if body.step == "key-seen":
             return await self._security.key_seen(apex)
-        return await self._security.secure(apex, wanted.policy)
+        return await self._security.secure(apex, body.policy)
 
     async def unsecure(self, call: Call, apex: bytes) -> SigningStatus:
         return await self._security.unsecure(apex, force=call.query["force"])
@@ -304,23 +325,24 @@ class ZoneRoutes:
     async def signing_keys(self, call: Call, apex: bytes) -> types.KeyList:
         private = call.query["private"]
         if private and call.caller.is_limited:
-            raise HttpError(403, "no_right", "a token with limited rights may not read private keys")
+            raise HttpError(403, "no_right", "a token with limited permissions may not read private keys")
         await call.fresh(self._proposer)
         return types.KeyList(self._security.list_keys(apex, private=private))
 
-    async def import_keys(self, call: Call, apex: bytes, given: types.KeyImport) -> types.KeyList:
-        keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in given.keys]
+    async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> types.KeyList:
+        keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in body.keys]
         return types.KeyList(await self._security.import_keys(apex, keys))
 
-    # --- the state ----------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------
 
-    def _shown(self, call: Call, apex: bytes) -> ZoneView:
+    def _zone_response(self, call: Call, apex: bytes) -> ZoneView:
         call.headers = freshness_headers(self._proposer) | call.headers
         with self._zones.existing(apex) as zone:
-            return self._view_of(zone)
+            return self._view_zone(zone)
 
-    def _view_of(self, zone: LmdbZone) -> ZoneView:
-        signed, presigned = zone.signed is not None, zone.presigned is not None
+    def _view_zone(self, zone: LmdbZone) -> ZoneView:
+        signed = zone.signed is not None
+        presigned = zone.presigned is not None
         return self._view(zone, zone.numbers(), self._zones.catalog(), signed=signed, presigned=presigned)
 
     def _view(
@@ -340,14 +362,14 @@ class ZoneRoutes:
             zone.settings,
             self._keys.missing(zone.settings),
             signed,
-            _follows(zone.followed),
+            _secondary_view(zone.followed),
             presigned,
             zone.apex == catalog,
             acl_warnings(zone.settings),
         )
 
 
-def _follows(zone: FollowedZone | None) -> FollowView | None:
+def _secondary_view(zone: FollowedZone | None) -> FollowView | None:
     if zone is None:
         return None
     state = zone.state
@@ -355,22 +377,23 @@ def _follows(zone: FollowedZone | None) -> FollowView | None:
 
 
 async def send_zone(call: Call, apex: bytes, media_type: str, pieces: Iterable[str]) -> web.StreamResponse:
-    """Answer with a text of any length, with pauses for other requests."""
+    """Stream a text response of any length, regularly yielding to other requests."""
     headers = call.headers | {"Content-Type": media_type}
     response = web.StreamResponse(status=call.route.operation.status, headers=headers)
     await response.prepare(call.request)
-    pace, left = Pace(), iter(() if call.request.method == "HEAD" else pieces)
+    pace = Pace()
+    remaining = iter(() if call.request.method == "HEAD" else pieces)
     try:
         while True:
             with pace:
-                batch = list(islice(left, limits.ZONE_EXPORT_LINES))
+                batch = list(islice(remaining, limits.ZONE_EXPORT_LINES))
             if not batch:
                 break
             await response.write("".join(batch).encode("ascii"))
             await pace.rest()
-    except Exception as error:  # the client takes nothing more, or the store's trouble
-        # Half a zone must not look like a whole one: the answer never gets its end.
-        log.warning("an export was cut off", zone=name_to_text(apex), error=repr(error))
+    except Exception as error:  # The client stopped reading, or the store failed.
+        # Abort the connection, so that a partial zone can't be mistaken for a complete one.
+        log.warning("zone_export_aborted", zone=name_to_text(apex), error=repr(error))
         exchange_of(call.request).abort()
         return response
     await response.write_eof()
@@ -381,37 +404,42 @@ def _author(call: Call) -> Author:
     return Author(call.caller.who, Way.HTTP)
 
 
-def _imported(apex: bytes, done: ImportResult) -> types.ZoneImported:
-    return types.ZoneImported(name_to_text(apex), done.serial, done.changed, done.warnings)
+def _import_response(apex: bytes, result: ImportResult) -> types.ZoneImported:
+    return types.ZoneImported(name_to_text(apex), result.serial, result.changed, result.warnings)
 
 
-def _owner(given: str, apex: bytes) -> bytes:
+def _parse_owner(text: str, apex: bytes) -> bytes:
     try:
-        return owner_from_text(given, apex)
+        return owner_from_text(text, apex)
     except InputError as error:
         raise ZoneError.RuleBroken(str(error), rule="name") from None
 
 
 def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
     name = name_to_text(zone.apex)
-    return [ZoneFinding("warning", name, "", each.rule, each.reason) for each in acl_warnings(zone.settings)]
+    return [
+        ZoneFinding("warning", name, "", warning.rule, warning.reason)
+        for warning in acl_warnings(zone.settings)
+    ]
 
 
-async def _checked(
-    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding], now_s: int, *, signatures: bool
+async def _run_checks(
+    zone: LmdbZone, name: bytes | None, alias_findings: Iterable[ZoneFinding], now_s: int, *, signatures: bool
 ) -> ZoneChecked:
-    """The findings of a zone, or of one name in it, and `others`."""
-    found: Counter[Level] = Counter()
-    told: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
-    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
+    """Check a zone or one name in it, and merge the findings with `alias_findings`."""
+    counts: Counter[Level] = Counter()
+    by_level: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
+    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), alias_findings)
     if signatures and zone.signatures_id:
         renewed = zone.presigned is None
         findings = chain(findings, check_signatures(zone, now_s, renewed=renewed))
-    async for step in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
-        for finding in filter(None, step):
-            found[finding.level] += 1
-            if len(told[finding.level]) < limits.ZONE_CHECK_FINDINGS:
-                told[finding.level].append(finding)
-    first = tuple(chain(*told.values()))[: limits.ZONE_CHECK_FINDINGS]
-    problems, warnings, more = found["problem"], found["warning"], found.total() - len(first)
-    return ZoneChecked(name_to_text(zone.apex), zone.serial, problems, warnings, first, more)
+    async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
+        for finding in filter(None, batch):
+            counts[finding.level] += 1
+            if len(by_level[finding.level]) < limits.ZONE_CHECK_FINDINGS:
+                by_level[finding.level].append(finding)
+    listed = tuple(chain(*by_level.values()))[: limits.ZONE_CHECK_FINDINGS]
+    omitted = counts.total() - len(listed)
+    return ZoneChecked(
+        name_to_text(zone.apex), zone.serial, counts["problem"], counts["warning"], listed, omitted
+    )

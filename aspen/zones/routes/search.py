@@ -1,4 +1,4 @@
-"""Finds zones and records by a pattern. There is no index: a search reads the zones of the local replica."""
+"""Searches zones and records by pattern. There is no index, so each search scans the local replica."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from aspen.zones.routes.types import RecordSetView, record_sets
 class Found(NamedTuple):
     zone: str
     record: RecordSetView | None
-    """With the data of one record; None if it is the zone's name that matches."""
+    """The matching record, or None if the zone's name matched."""
 
 
 class Results(NamedTuple):
     found: list[Found]
     timed_out: bool
-    """The search didn't reach all zones."""
+    """True if the search ended before it had scanned all zones."""
 
 
 class ZoneSearch:
@@ -40,60 +40,66 @@ class ZoneSearch:
         self._zones = zones
         self._aliases = aliases
         self.one_at_a_time = asyncio.Lock()
-        """Each search takes half of the node's time."""
+        """Serializes searches, because each one uses half of the node's CPU time."""
 
     async def find(
-        self, caller: Caller, pattern: str | re.Pattern[str], most: int, *, zones: bool, records: bool
+        self, caller: Caller, pattern: str | re.Pattern[str], limit: int, *, zones: bool, records: bool
     ) -> Results:
-        """The first matches in the zones that the caller may read. A text has `*` and `?`, and matches a
-        whole name or a record's whole data, in any case, with or without a final dot. An expression gets
-        them in lower case. Raises `InputError`."""
+        """Return the first `limit` matches in the zones that the caller may read. Raises `InputError`.
+
+        A string is a pattern with the wildcards `*` and `?`. It must match a whole name or a record's whole
+        data, ignoring case and a final dot. A regular expression is searched for in the lower-cased text.
+        """
         if isinstance(pattern, str) and not 1 <= len(pattern) <= limits.ZONE_SEARCH_CHARS:
-            raise InputError(f"a search is for 1 to {limits.ZONE_SEARCH_CHARS} characters")
-        if isinstance(pattern, str):  # what fnmatch makes doesn't backtrack, however many `*` it has
+            raise InputError(f"a search pattern must have 1 to {limits.ZONE_SEARCH_CHARS} characters")
+        if isinstance(pattern, str):  # fnmatch's output doesn't backtrack, however many `*` there are.
             pattern = re.compile(r"\A" + fnmatch.translate(pattern.replace("[", "[[]")), re.IGNORECASE)
 
         def matches(text: str) -> bool:
             text = text.lower()
             return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
 
-        found, pace = list[Found](), Pace()
+        hits: list[Found] = []
+        pace = Pace()
         try:
             async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.one_at_a_time:
-                for each in await readable_zones(self._zones, caller):
-                    name = name_to_text(each.apex)
+                for summary in await readable_zones(self._zones, caller):
+                    name = name_to_text(summary.apex)
                     with pace:
-                        found += [Found(name, None)] if zones and matches(name) else []
+                        if zones and matches(name):
+                            hits.append(Found(name, None))
                     if records:
-                        await self._in_zone(each.apex, matches, found, most, pace)
-                    if len(found) >= most:
+                        await self._search_zone(summary.apex, matches, hits, limit, pace)
+                    if len(hits) >= limit:
                         break
                     await pace.rest()
         except TimeoutError:
-            return Results(found[:most], True)
-        return Results(found[:most], False)
+            return Results(hits[:limit], True)
+        return Results(hits[:limit], False)
 
-    async def _in_zone(
-        self, apex: bytes, matches: Callable[[str], bool], found: list[Found], most: int, pace: Pace
+    async def _search_zone(
+        self, apex: bytes, matches: Callable[[str], bool], hits: list[Found], limit: int, pace: Pace
     ) -> None:
         with self._zones.reading(apex) as zone:
             rrsets = () if zone is None else authored_sets(zone, self._aliases.within(apex))
-            async for [each] in pace.batches(rrsets, 1):
-                found += [
-                    Found(name_to_text(apex), RecordSetView(each.name, each.type, each.ttl, (data,)))
-                    for data in (each.data if matches(each.name) else filter(matches, each.data))
+            async for [rrset] in pace.batches(rrsets, 1):
+                hits += [
+                    Found(name_to_text(apex), RecordSetView(rrset.name, rrset.type, rrset.ttl, (data,)))
+                    for data in (rrset.data if matches(rrset.name) else filter(matches, rrset.data))
                 ]
-                if len(found) >= most:
+                if len(hits) >= limit:
                     return
 
 
 async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
-    """In the order of their names."""
-    readable, pace, after = list[ZoneSummary](), Pace(), None
+    """Return the zones that the caller may read, sorted by name."""
+    readable: list[ZoneSummary] = []
+    pace = Pace()
+    after = None
     while True:
         with pace:
             page = zones.summaries(after, limits.ZONE_SLICE)
-            readable += [each for each in page if caller.may_read(zone_resource(each.apex))]
+            readable += [summary for summary in page if caller.may_read(zone_resource(summary.apex))]
         if not page:
             return readable
         after = page[-1].apex
@@ -103,11 +109,11 @@ async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
 def authored_sets(
     zone: LmdbZone, aliases: Iterable[Alias], only: bytes | None = None
 ) -> Iterator[RecordSetView]:
-    """The RRsets of a zone, or `only` of one name, as written: an ALIAS instead of its addresses."""
+    """Yield the RRsets of a zone or of the name `only`, with each ALIAS in place of its addresses."""
     by_owner = {alias.owner: alias for alias in aliases if only in (None, alias.owner)}
     nodes: Iterable[tuple[bytes, Node]] = zone.walk() if only is None else [(only, zone.node(only) or {})]
     for owner, node in nodes:
         hidden = (A, AAAA) if owner in by_owner else ()
-        yield from record_sets(owner, {kind: node[kind] for kind in node if kind not in hidden})
+        yield from record_sets(owner, {rrtype: node[rrtype] for rrtype in node if rrtype not in hidden})
     for alias in by_owner.values():
         yield RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))

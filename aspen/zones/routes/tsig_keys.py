@@ -1,7 +1,7 @@
-"""TSIG keys over HTTP (RFC 8945): `/v1/tsig-keys` lists them, `/v1/tsig-keys/{name}` sets and removes one.
+"""The `/v1/tsig-keys` routes, which list, set and remove TSIG keys (RFC 8945).
 
-A secret goes in, and comes out once at most: in the answer to the PUT that had it made up here. No
-list, log line or error ever holds one.
+Secrets are write-only, with one exception: a secret that the node generates is returned once, in the response
+to the PUT. No listing, log line or error ever contains a secret.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from aspen.state.settings import SettingDelete, SettingPut
 class _Put(msgspec.Struct, forbid_unknown_fields=True):
     algorithm: str = "hmac-sha256"
     secret: bytes | None = None
-    """None: one is made up, and told in the answer."""
+    """If omitted, the node generates a secret and returns it in the response."""
     only: tuple[str, ...] = ()
-    """Names and types that it may change by dynamic update, as `NAME TYPE,TYPE`; empty: everything."""
+    """Restricts dynamic updates to these names and types, each as `NAME TYPE,TYPE`. Empty allows all."""
 
     def __repr__(self) -> str:
         return f"_Put({self.algorithm})"
@@ -49,7 +49,7 @@ class KeysShown(msgspec.Struct):
 class KeyAdded(msgspec.Struct, omit_defaults=True):
     name: str
     algorithm: str
-    secret: Annotated[bytes | None, msgspec.Meta(description="Only if it was made up by the node.")] = None
+    secret: Annotated[bytes | None, msgspec.Meta(description="Present only if the node generated it.")] = None
 
 
 def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
@@ -59,16 +59,16 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
             [KeyShown(name_to_text(key.name), key.algorithm.text, key.only) for key in keys.all()]
         )
 
-    async def put(call: Call, name: str, wanted: _Put) -> KeyAdded:
-        secret = wanted.secret
+    async def put(call: Call, name: str, body: _Put) -> KeyAdded:
+        secret = body.secret
         if secret is None:
-            secret = secrets.token_bytes(find_algorithm(wanted.algorithm).mac_bytes)
-        key = make_key(name, wanted.algorithm, secret, wanted.only)
+            secret = secrets.token_bytes(find_algorithm(body.algorithm).mac_bytes)
+        key = make_key(name, body.algorithm, secret, body.only)
         name = name_to_text(key.name)
         command = SettingPut(setting_name(name), encode_key(key), only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):
             raise HttpError(409, "key_exists", "there is a key of this name already")
-        return KeyAdded(name, key.algorithm.text, secret if wanted.secret is None else None)
+        return KeyAdded(name, key.algorithm.text, secret if body.secret is None else None)
 
     async def delete(_call: Call, name: str) -> KeyRemoved:
         if not await propose_setting(proposer, SettingDelete(setting_name(name))):
@@ -79,8 +79,8 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
 
 
 def name_of(raw: str) -> str:
-    """The name in a path."""
+    """Decode a key's name from a URL path."""
     try:
         return unquote(raw).decode("ascii")
     except UnicodeDecodeError:
-        raise HttpError(400, "bad_name", "a key's name is a domain name in ASCII") from None
+        raise HttpError(400, "bad_name", "a key's name must be an ASCII domain name") from None

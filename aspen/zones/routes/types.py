@@ -1,4 +1,4 @@
-"""Bodies and answers of the routes of zones (`aspen.zones.routes.routes`)."""
+"""The request and response bodies of the zone routes in `aspen.zones.routes.routes`."""
 
 from __future__ import annotations
 
@@ -21,39 +21,39 @@ from aspen.zones.dnssec.admin import KeyView
 
 
 class FollowView(msgspec.Struct, frozen=True):
-    """How a zone stands that follows other servers."""
+    """The status of a secondary zone."""
 
     primaries: tuple[str, ...]
     refreshed_at_ms: int
-    """When a primary last had this serial or sent a newer one."""
+    """When a primary last confirmed the current serial or sent a newer one."""
     expired: bool
-    """No primary was reached for the SOA's EXPIRE: the zone isn't served."""
+    """True if no refresh succeeded within the SOA's EXPIRE time, so the zone isn't served."""
     error: str = ""
-    """Why the last refresh failed; empty if it didn't."""
+    """Why the last refresh failed, or empty if it succeeded."""
     failed_at_ms: int = 0
 
 
 class ZoneView(msgspec.Struct, frozen=True):
-    """A zone, its records left out."""
+    """A zone without its records."""
 
     name: str
-    """Absolute, with its final dot."""
+    """The absolute name, with a final dot."""
     serial: int
     records: int
     changed_at_ms: int
     settings: ZoneSettings
     missing_keys: tuple[str, ...] = ()
-    """TSIG keys that the settings name but that don't exist: no client can sign with them."""
+    """TSIG keys that the settings refer to but that don't exist, so no client can sign with them."""
     signed: bool = False
-    """With DNSSEC."""
+    """True if the zone is signed with DNSSEC."""
     secondary: FollowView | None = None
-    """Null for a zone that is edited here."""
+    """The status of a secondary zone, or null for a primary zone."""
     presigned: bool = False
-    """Another server has signed it, so its records can't be changed one by one."""
+    """True if another server has signed the zone, so its records can't be edited individually."""
     catalog: bool = False
-    """It is the catalog zone. Changing it needs the right to write all zones."""
+    """True for the catalog zone. Changing it requires write permission for all zones."""
     warnings: tuple[AclWarning, ...] = ()
-    """Settings that allow more than was probably meant, such as unsigned updates from everywhere."""
+    """Settings that allow more than was probably intended, such as unsigned updates from any address."""
     follows: Annotated[FollowView | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
@@ -63,18 +63,18 @@ class ZoneView(msgspec.Struct, frozen=True):
 class ZoneList(msgspec.Struct, frozen=True):
     zones: tuple[ZoneView, ...]
     more: bool
-    """There are zones after the last one: ask for those `after` its name."""
+    """True if there are more zones. To get them, pass the last name as `after`."""
 
 
 class RecordSetView(msgspec.Struct, frozen=True):
     """All records of one name and type."""
 
     name: str
-    """Absolute."""
+    """The absolute name."""
     type: str
     ttl: int
     data: tuple[str, ...]
-    """As in a master file."""
+    """The data of each record, in zone file format."""
 
 
 class RecordList(msgspec.Struct, frozen=True):
@@ -82,27 +82,27 @@ class RecordList(msgspec.Struct, frozen=True):
     serial: int
     records: tuple[RecordSetView, ...]
     more: bool
-    """There are names after the last one: ask for those `after` it."""
+    """True if there are more names. To get them, pass the last name as `after`."""
 
 
 class ZoneChanged(msgspec.Struct, frozen=True):
     zone: str
     serial: int
-    """After the change."""
+    """The zone's serial after the change."""
     changed: int
-    """Records added and removed."""
+    """The number of records added and removed."""
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
     warnings: tuple[Remark, ...] = ()
-    """What the importer may not have meant: `line` 0 is the whole file."""
+    """Possible mistakes in the imported file. A `line` of 0 refers to the whole file."""
 
 
 class ImportProgress(msgspec.Struct, frozen=True):
     records: int
-    """Staged so far, or received from another server."""
+    """The number of records staged or received so far."""
     steps: int = 0
-    """Rises as long as the import is worked on, also while its signatures are verified."""
+    """A counter that increases while the import makes progress, including during signature verification."""
 
 
 class ImportList(msgspec.Struct, frozen=True):
@@ -115,9 +115,9 @@ class ZoneChecked(msgspec.Struct, frozen=True):
     problems: int
     warnings: int
     findings: tuple[ZoneFinding, ...]
-    """The first of them, problems before warnings."""
+    """The first findings, with problems before warnings."""
     more: int
-    """Findings that are counted only."""
+    """The number of findings that aren't listed."""
 
 
 class RRsetDifference(msgspec.Struct, frozen=True):
@@ -126,27 +126,27 @@ class RRsetDifference(msgspec.Struct, frozen=True):
 
 
 class DryRun(msgspec.Struct):
-    """What an operation would do."""
+    """The effect that an operation would have."""
 
     answer: Any
-    """That of the real operation."""
+    """The response that the real operation would give."""
     records: int = 0
-    """In the zone now. An ALIAS counts instead of its addresses."""
+    """The number of records in the zone now. An ALIAS is counted instead of its addresses."""
     removed: int = 0
     added: int = 0
     lost: int = 0
-    """By how many records RRsets shrink. One that gets other data loses none."""
+    """The total number of records by which RRsets shrink. Replacing a record's data doesn't count."""
     rrsets: list[RRsetDifference] = []
     more: bool = False
-    """Further RRsets differ."""
+    """True if more RRsets would change than `rrsets` lists."""
     check: Any = None
-    """What `check` would answer afterwards, without signatures; for a single change, of its name."""
+    """What `check` would return afterwards, ignoring signatures. For a single change, it covers that name."""
     warnings: list[ZoneFinding] = []
-    """For changes of records: the findings that the zone doesn't have yet."""
+    """The new findings that a change of records would introduce."""
 
 
 class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An RRset, as `GET …/records` gives it. Without data there is none."""
+    """An RRset as `GET …/records` returns it. Empty `data` means that the RRset doesn't exist."""
 
     data: tuple[str, ...] = ()
     ttl: int = 0
@@ -154,7 +154,7 @@ class Seen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class Change(RecordChange, frozen=True):
     expected: Seen | None = None
-    """Make the changes only if the RRset of this name and type is still so."""
+    """Apply the changes only if the RRset with this name and type still has this value."""
     was: Annotated[Seen | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
@@ -162,7 +162,7 @@ class Change(RecordChange, frozen=True):
 
 
 class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Made all or none."""
+    """Record changes that are applied atomically."""
 
     changes: tuple[Change, ...]
 
@@ -170,24 +170,24 @@ class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     step: Annotated[
         Literal["secure", "rollover", "check-parent", "ds-seen", "key-seen", "look"],
-        msgspec.Meta(extra_json_schema={"x-deprecated-values": ["look"]}),  # the old name of `check-parent`
+        msgspec.Meta(extra_json_schema={"x-deprecated-values": ["look"]}),  # The old name of `check-parent`.
     ] = "secure"
     policy: PolicyChange = PolicyChange()
-    """For `secure`: the kind of keys and their lifetimes. A signed zone exchanges its keys for such ones."""
+    """The key types and lifetimes for `secure`. A signed zone rolls its keys over to match them."""
     role: Literal["csk", "ksk", "zsk"] = "csk"
-    """For `rollover`: which keys to exchange; `csk`: all."""
+    """The keys that `rollover` replaces. `csk` means all keys."""
 
 
 class Primaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     primaries: tuple[str, ...]
-    """`ADDRESS`, `ADDRESS:PORT`, then `#KEY` to sign."""
+    """Each is `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY` to sign with a TSIG key."""
     replace: bool = False
-    """Whether an ordinary zone may be replaced."""
+    """Whether an existing primary zone may be replaced."""
 
 
 class ImportedKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     private_key: bytes
-    """Octets in base64: 32 as in a `.private` file, but for RSA the key in PKCS #8."""
+    """The private key in base64: 32 octets as in a `.private` file, or PKCS #8 for RSA."""
     algorithm: int = 13
     role: Literal["csk", "ksk", "zsk"] = "csk"
 
@@ -202,20 +202,21 @@ class KeyList(msgspec.Struct, frozen=True):
 
 
 class SettingsChange(msgspec.Struct, frozen=True):
-    """Any of a zone's settings; those left out stay."""
+    """The zone settings to change. Omitted settings keep their values."""
 
     settings: dict[str, Any]
 
 
 def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
-    for kind in sorted(node):
-        if rrtype is None or kind == rrtype:
-            rrset = node[kind]
-            data = tuple(format_rdata(kind, rdata) for rdata in rrset.rdatas)
-            yield RecordSetView(name_to_text(owner), type_name(kind), rrset.ttl, data)
+    for stored_type in sorted(node):
+        if rrtype is None or stored_type == rrtype:
+            rrset = node[stored_type]
+            data = tuple(format_rdata(stored_type, rdata) for rdata in rrset.rdatas)
+            yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
 
 
 def apex_of(raw_untrusted: str) -> bytes:
-    """The zone in a path. Raises `HttpError`, `ZoneError.RuleBroken`."""
+    """Parse a zone name from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
     text = unquote(raw_untrusted).decode("utf-8", "replace")
-    return apex_from_text("." if text == "..." else text)  # browsers remove `.` and `%2E` from a path
+    # The root zone is written `...`, because browsers remove `.` and `%2E` from a path.
+    return apex_from_text("." if text == "..." else text)
