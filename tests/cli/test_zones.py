@@ -101,7 +101,7 @@ def test_a_zone_is_created_configured_and_deleted(sh):
 def test_a_followed_zone_says_how_it_stands(one, sh, closed):
     sh(f"zone follow example.com --primary {closed}", 1, f"no server answers at {closed}")
     sh(CREATE)
-    sh(f"zone follow example.com --primary {closed}", 1, "--replace replaces its records")
+    sh(f"zone follow example.com --primary {closed}", 1, "use --replace to overwrite its records")
     sh("zone unfollow example.com", 1, "follows no other server")
     one.run(one.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
     follow = ZoneFollow(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
@@ -372,16 +372,19 @@ def test_aliases_are_exported_and_imported(sh):
     sh("zone delete example")
     for _ in range(2):
         (warning,) = sh.bring(exported).stderr.splitlines()
-        assert "the cluster doesn't hold the name www.example.net." in warning
+        assert "the cluster doesn't serve the name www.example.net." in warning
         assert {*sh.records("example", "ALIAS")} == {"example. www.example.net.", "a.example. ns1.example."}
         assert sh("zone export example").stdout.splitlines()[2:] == exported.splitlines()[2:]
         sh("record set b.example ALIAS ns1")
     sh.bring(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
-    left_out = "the ALIAS at d.example.net. was left out: the owner d.example.net. is not in the zone"
+    left_out = "the ALIAS at d.example.net. was skipped: the owner d.example.net. is not in the zone"
     sh.bring(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", 0, left_out, "example --replace")
     assert sh.records("example", "ALIAS") == ["c.example. ns1.example."]
     for both in ("x ALIAS ns1\nx CNAME ns1\n", "X CNAME ns1\n;aspen x 60 IN ALIAS ns1.example.\n"):
-        assert "x.example. ALIAS ns1.example." in sh.bring(HEAD + both, 1, "the name has a CNAME, too").stderr
+        assert (
+            "x.example. ALIAS ns1.example."
+            in sh.bring(HEAD + both, 1, "the name has both an ALIAS and a CNAME").stderr
+        )
 
 
 def test_all_mistakes_are_named_at_once_with_file_and_line(sh):

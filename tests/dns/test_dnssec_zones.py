@@ -90,7 +90,7 @@ async def test_a_zone_is_signed_unsigned_and_signed_with_the_same_key(world):
         assert node[NSEC].rdatas == (fields.nsec_rdata(following, types | {RRSIG, NSEC}),)
     (dnskey,) = world.published(DNSKEY)
     assert signed.ds.lower() == f"{signed.key_tag} 13 2 {signed_world.ds_for(dnskey)[4:].hex()}"
-    assert "the parent zone can get the DS record of `aspen zone ds example.com.`" in signed.next
+    assert "the parent zone can get the DS record from `aspen zone ds example.com.`" in signed.next
     plain = without(world.served(), RRSIG, NSEC, DNSKEY, SOA)
     status = await world.unsecure(force=True)
     assert (status.signed, status.serial) == (False, signed.serial + 1)
@@ -276,7 +276,7 @@ async def test_what_can_t_be_signed(world, monkeypatch):
     with pytest.raises(ZoneError.NotFound):
         await world.secure()
     await world.create()
-    with refused(r"keys\.example\.com\. is answered here, too"):
+    with refused(r"also serves keys\.example\.com\."):
         await world.secure()
     await world.change("set keys 300 NS ns1")
     world.apply(SettingPut(CLUSTER_SETTING, b"2"))
@@ -296,7 +296,7 @@ async def test_signing_that_fails_leaves_nothing_staged(world):
     names = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(200))
     nsec = ZoneRecord(b"\x01z" + APEX, NSEC, 300, APEX + b"\x00\x01\x40")  # as older versions accepted it
     world.create_unchecked(NewZone(ZONE, ("ns.example.",), records=names), nsec)
-    with refused("records of another signer"):
+    with refused("records from another signer"):
         await world.secure()
     assert any(isinstance(command, commands.ZoneChunk) for command in world.commands)
     assert not world.imports()
@@ -405,7 +405,7 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
     at_first = await tags(PUBLISHED_S)
     status = await world.status()
     new, (zsk,) = status.key_tag, [key.tag for key in status.keys if key.role == "zsk"]
-    assert "once the parent zone has the DS record of `aspen zone ds example.com.`" in status.next
+    assert "once the parent zone has the DS record from `aspen zone ds example.com.`" in status.next
     all_three = {old, new, zsk}, {old, new}
     await world.change("set a 60 A 192.0.2.2")
     assert at_first == await tags() == (*all_three, {old, zsk})
@@ -415,7 +415,7 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
     await world.renew(60)
     world.check()
     assert await tags() == (*all_three, {new, zsk})
-    assert "no cache has signatures of the old key" in (await world.status()).next
+    assert "its signatures have left caches" in (await world.status()).next
     assert await tags(PUBLISHED_S - 60) == (*all_three, {new, zsk})  # no TTL is longer than a DNSKEY's
     assert await tags(60) == ({new}, {new}, {new, zsk})
     assert await tags() == ({new}, {new}, {new})
@@ -515,7 +515,7 @@ async def test_a_signed_parent_here_delegates_by_itself(world):
     await world.secure(zone=SUB)
     await world.renew(PUBLISHED_S)
     status = await world.status(SUB)
-    assert status.next.endswith("nothing is left to do.")
+    assert status.next.endswith("no action is needed.")
     assert [format_rdata(DS, ds) for ds in world.published(DS)] == [status.ds]
     world.check()
     await world.delete(SUB)

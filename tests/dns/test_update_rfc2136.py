@@ -230,7 +230,7 @@ async def test_who_signs_by_another_algorithm_than_the_key_s_is_told_both(node, 
         reply = dns.message.from_wire(await node.datagram(asked.to_wire()), keyring=False)
     (told,), (line,) = reply.extended_errors(), [each for each in logs if "client" in each]
     assert (reply.rcode(), reply.tsig_error) == (NOTAUTH, dns.rcode.BADKEY)
-    assert told.text == "signed by hmac-md5, and the key is for hmac-sha256"
+    assert told.text == "signed with hmac-md5, but the key is for hmac-sha256"
     assert line["event"] == "tsig_badkey"
     assert (line["algorithm"], line["key_algorithm"]) == ("hmac-md5", "hmac-sha256")
 
@@ -293,7 +293,7 @@ async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never
         assert (await ask(node, update)).rcode() == NOERROR
         update.add("other.", 60, "TXT", "other")
         (told,) = (await ask(node, update)).extended_errors()
-        assert told.text.endswith("may not change this at other.")
+        assert told.text.endswith("may not make this change at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
         assert "is not a valid rule" in (await node.add_key(only=[never_matches])).json["reason"]
 

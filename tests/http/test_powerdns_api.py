@@ -97,14 +97,14 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
     file = "@ 60 SOA a.test. h 1 2 3 4 5\n@ 60 NS a.test.\nlb 60 ALIAS example.net."
     send(
         url,
-        Row("in a master file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster holds"),
-        Row("changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster holds"),
+        Row("in a master file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster serves"),
+        Row("changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster serves"),
         Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
         Row("two lines", f"POST {ZONES}", 422, BARE | {"rrsets": [two_lines]}),
         Row("no NSEC3", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
         Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [pdns.ALIAS]}, f'"content":"{NS}".*"ALIAS"'),
         refused("it would be hidden", address, has="has an ALIAS"),
-        refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster holds"),
+        refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster serves"),
         patch("in any order", address | {"ttl": "300"}, pdns.ALIAS | pdns.DELETE),
         holds("", "app", address),
         patch("and back", pdns.ALIAS),
