@@ -122,7 +122,7 @@ class ZoneClient:
         serve them.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
-        return await self._author.bring_in(
+        return await self._author.import_zone(
             apex_from_text(name), chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
         )
 

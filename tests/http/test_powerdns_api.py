@@ -98,7 +98,9 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
     send(
         url,
         Row("in a master file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster serves"),
-        Row("changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster serves"),
+        Row(
+            "changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster serves"
+        ),
         Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
         Row("two lines", f"POST {ZONES}", 422, BARE | {"rrsets": [two_lines]}),
         Row("no NSEC3", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),

@@ -34,7 +34,7 @@ class Alias(msgspec.Struct, frozen=True):
     """The maximum TTL of the addresses."""
 
     @property
-    def folded_target(self) -> bytes:
+    def canonical_target(self) -> bytes:
         return name_from_text(self.target).lower()
 
     @property

@@ -37,7 +37,7 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content, content_prefix, count_records
 from aspen.state.zones.edit import with_records
 from aspen.state.zones.serving import advance_serial, serve_contents
-from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneNumbers, ZoneTables
+from aspen.state.zones.tables import StageInfo, ZoneCounters, ZoneInfo, ZoneTables
 
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
@@ -88,14 +88,14 @@ LOST: Final = ZoneResult(
 )
 
 
-def changed_meanwhile(numbers: ZoneNumbers) -> ZoneResult:
+def serial_conflict(numbers: ZoneCounters) -> ZoneResult:
     """Return the result for a command that was built for an earlier serial and must be rebuilt."""
     return ZoneResult(
         ZoneStatus.CONFLICT, numbers.serial, reason="the zone has changed meanwhile", rcode=_SERVFAIL
     )
 
 
-def copy_of(primaries: Sequence[str]) -> ZoneResult:
+def read_only_secondary(primaries: Sequence[str]) -> ZoneResult:
     """Return the result for an attempt to edit a secondary zone with these primaries."""
     primary = primaries[0].partition("#")[0]
     reason = (
@@ -116,7 +116,7 @@ def editable(tables: ZoneTables, apex: bytes) -> ZoneInfo:
     """Return a zone's metadata. Raises `Refused` if there is no such zone, or it is a secondary zone."""
     info = existing(tables, apex)
     if info.primaries:
-        raise Refused(copy_of(info.primaries))
+        raise Refused(read_only_secondary(info.primaries))
     return info
 
 
@@ -217,7 +217,7 @@ def apply_zone_activate(context: ApplyContext, tables: ZoneTables, command: Zone
     else:
         before = tables.numbers(old.zone_id)
         if old.signatures_id:
-            return changed_meanwhile(before)
+            return serial_conflict(before)
         advance_serial(content, before.serial)
         new = ZoneInfo(old.zone_id, stage.content_id, command.settings or old.settings)
     return serve_contents(
@@ -237,14 +237,14 @@ def apply_zone_abandon(context: ApplyContext, tables: ZoneTables, command: ZoneA
     stage = tables.stage(command.stage_id)
     if stage is None:
         return LOST
-    tables.give_up(command.stage_id, stage)
+    tables.abandon_stage(command.stage_id, stage)
     return ZoneResult(ZoneStatus.DONE, changed=stage.records)
 
 
 def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneCollect) -> ZoneResult:
     for stage_id, stage in tables.stages():
         if stage.at_ms + ZONE_STAGE_MS < context.time_ms:
-            tables.give_up(stage_id, stage)
+            tables.abandon_stage(stage_id, stage)
     removed = 0
     while (content_id := tables.first_garbage()) is not None:
         pairs = pairs_under(context.txn, tables.rrsets, content_prefix(content_id))

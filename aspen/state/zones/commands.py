@@ -256,7 +256,7 @@ class ZoneRefresh(msgspec.Struct, frozen=True, tag=57, array_like=True, forbid_u
     serial: int
     """The zone's serial when the refresh began. The command fails if the serial has changed since."""
     notices: int
-    """The value of `FollowState.notices` when the refresh began."""
+    """The value of `SecondaryState.notices` when the refresh began."""
     content: StagedZone | None = None
     removed: tuple[ZoneRecord, ...] = ()
     added: tuple[ZoneRecord, ...] = ()

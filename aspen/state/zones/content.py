@@ -64,7 +64,7 @@ def name_key(relative: bytes) -> bytes:
     return _SEPARATOR.join(labels)
 
 
-def name_of_key(key: bytes) -> bytes:
+def key_to_name(key: bytes) -> bytes:
     """Decode a key into a relative name. This is the inverse of `name_key`."""
     if not key:
         return b""
@@ -157,10 +157,10 @@ def read_node(txn: Txn, table: Any, prefix: bytes, relative: bytes) -> Node | No
     value = txn.get(key, None, table)
     if value is not None:
         return decode_node(value)
-    return {} if relative and has_below(txn, table, key) else None
+    return {} if relative and has_descendants(txn, table, key) else None
 
 
-def has_below(txn: Txn, table: Any, key: bytes) -> bool:
+def has_descendants(txn: Txn, table: Any, key: bytes) -> bool:
     """Return True if the name with this key has descendants. The key must not be the apex's."""
     below = key + _SEPARATOR
     cursor = txn.cursor(table)
@@ -178,7 +178,7 @@ def walk_content(
         key, value = cursor.item()
         if not key.startswith(prefix):
             return
-        yield name_of_key(key[len(prefix) :]), decode_node(value)
+        yield key_to_name(key[len(prefix) :]), decode_node(value)
         found = cursor.next()
 
 
@@ -190,7 +190,7 @@ def changed_names(first_txn: Txn, second_txn: Txn, table: Any, content_id: int) 
     while keys := [key for key, _ in pairs if key]:
         smallest = min(keys)
         if pairs[0] != pairs[1]:
-            yield name_of_key(smallest[len(prefix) :])
+            yield key_to_name(smallest[len(prefix) :])
         for index, walk in enumerate(walks):
             if pairs[index][0] == smallest:
                 pairs[index] = next(walk, _END)
@@ -235,7 +235,7 @@ class Content:
         """Return the SOA serial, including buffered changes."""
         return soa_serial(self.get(self.apex)[SOA].rdatas[0])
 
-    def lay_over(self, owner: bytes, node: Node) -> None:
+    def add_overlay(self, owner: bytes, node: Node) -> None:
         """Treat these RRsets as if they were stored too. Use this only on a view that is never flushed."""
         self._stored[owner] = {**self.stored(owner), **node}
 
@@ -353,7 +353,7 @@ class Content:
         return None
 
     def _name(self, key: bytes) -> bytes:
-        return name_of_key(key[len(self._prefix) :]) + self.apex
+        return key_to_name(key[len(self._prefix) :]) + self.apex
 
 
 def count_records(nodes: Iterable[Node]) -> int:

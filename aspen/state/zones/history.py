@@ -6,7 +6,7 @@ must agree on::
 
     0xFF "h" ‖ apex               → Span: the range of existing entries
     0xFF "e" ‖ apex ‖ number u64  → Entry
-    0xFF "k" ‖ apex ‖ number u64  → Kept: the copy of the zone that this entry replaced or deleted
+    0xFF "k" ‖ apex ‖ number u64  → RetainedCopy: the copy of the zone that this entry replaced or deleted
 
 Only commands wrapped in a `ZoneBy` create entries. Automatic changes don't: signatures, ALIAS addresses,
 delegations, the catalog, and ACME challenges. That is why the serials of consecutive entries can have gaps.
@@ -27,7 +27,7 @@ from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import read_aliases
 from aspen.state.zones.commands import Author
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.tables import FollowState, ZoneInfo, ZoneTables
+from aspen.state.zones.tables import SecondaryState, ZoneInfo, ZoneTables
 
 _SPAN: Final = b"\xffh"
 _ENTRY: Final = b"\xffe"
@@ -45,7 +45,7 @@ class Kind(StrEnum):
     RESTORED = "restored"
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class EntryHeader(msgspec.Struct, frozen=True, array_like=True):
     """The leading fields of an `Entry`, which can be decoded without its records."""
 
     number: int
@@ -58,7 +58,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     kind: Kind
 
 
-class Entry(Head, frozen=True, array_like=True):
+class Entry(EntryHeader, frozen=True, array_like=True):
     records: int
     """The number of records in the zone after the change, or at the time of its deletion."""
     listed: bool
@@ -82,7 +82,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True):
     """The total size of the entries and their keys, in bytes."""
 
 
-class Kept(msgspec.Struct, frozen=True, array_like=True):
+class RetainedCopy(msgspec.Struct, frozen=True, array_like=True):
     """A retained copy of a zone as it was before an entry. Its contents are not garbage-collected."""
 
     at_ms: int
@@ -90,7 +90,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     serial: int
     records: int
     deleted: bool
-    follow: FollowState | None = None
+    follow: SecondaryState | None = None
     delegation: tuple[ZoneRecord, ...] = ()
     """The records that a signed parent zone removed when the zone was deleted."""
 
@@ -114,8 +114,8 @@ class HistoryTable:
         for key, value in pairs_under(self._txn, self._table, _SPAN):
             yield key[len(_SPAN) :], decode(value, type=Span)
 
-    def head(self, apex: bytes, number: int) -> Head:
-        return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=Head)
+    def head(self, apex: bytes, number: int) -> EntryHeader:
+        return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=EntryHeader)
 
     def entry(self, apex: bytes, number: int) -> Entry:
         return decode(self._txn.get(_key(_ENTRY, apex, number), db=self._table), type=Entry)
@@ -144,17 +144,17 @@ class HistoryTable:
         else:
             self._txn.put(_SPAN + apex, encode(Span(first, span.end, size)), db=self._table)
 
-    def kept(self, apex: bytes, number: int) -> Kept | None:
+    def kept(self, apex: bytes, number: int) -> RetainedCopy | None:
         value = self._txn.get(_key(_KEPT, apex, number), db=self._table)
-        return None if value is None else decode(value, type=Kept)
+        return None if value is None else decode(value, type=RetainedCopy)
 
-    def all_kept(self, apex: bytes = b"") -> Iterator[tuple[bytes, int, Kept]]:
+    def retained_copies(self, apex: bytes = b"") -> Iterator[tuple[bytes, int, RetainedCopy]]:
         """Yield (apex, entry number, copy) for one zone name, or for all. Each name's oldest comes first."""
         for key, value in pairs_under(self._txn, self._table, _KEPT + apex):
             number = int.from_bytes(key[-_NUMBER_BYTES:], "big")
-            yield key[len(_KEPT) : -_NUMBER_BYTES], number, decode(value, type=Kept)
+            yield key[len(_KEPT) : -_NUMBER_BYTES], number, decode(value, type=RetainedCopy)
 
-    def put_kept(self, apex: bytes, number: int, kept: Kept | None) -> None:
+    def put_retained_copy(self, apex: bytes, number: int, kept: RetainedCopy | None) -> None:
         if kept is None:
             self._txn.delete(_key(_KEPT, apex, number), db=self._table)
         else:
@@ -194,7 +194,7 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
                 entry = msgspec.structs.replace(entry, removed=removed, added=added)
             yield entry
 
-    def kept(self, entry: Entry) -> Kept | None:
+    def kept(self, entry: Entry) -> RetainedCopy | None:
         """Return the copy of the zone that the entry replaced or deleted, if it is still retained."""
         return self._table.kept(self.apex, entry.number)
 

@@ -31,9 +31,9 @@ from aspen.state.zones.content import (
     content_prefix,
     decode_node,
     find_rrsig,
-    has_below,
+    has_descendants,
+    key_to_name,
     name_key,
-    name_of_key,
     read_node,
     ready_records,
     walk_content,
@@ -42,14 +42,14 @@ from aspen.state.zones.tables import (
     FOLLOWS,
     SERIALS,
     VERSION,
-    FollowState,
     Presigned,
+    SecondaryState,
     StageInfo,
+    ZoneCounters,
     ZoneDifference,
     ZoneInfo,
-    ZoneNumbers,
     ZoneTables,
-    decode_follow_state,
+    decode_secondary_state,
 )
 
 CATALOG_SETTING: Final = "catalog-zone"
@@ -86,7 +86,7 @@ class LmdbZone:
     def serial(self) -> int:
         return self.numbers().serial
 
-    def numbers(self) -> ZoneNumbers:
+    def numbers(self) -> ZoneCounters:
         return ZoneTables(self._store, self._txn).numbers(self.zone_id)
 
     @property
@@ -107,7 +107,7 @@ class LmdbZone:
         value = self._txn.get(key, None, self._rrsets)
         if value is not None:
             return ready_records(value, rrtype)
-        return NO_DATA if has_below(self._txn, self._rrsets, key) else NO_NAME
+        return NO_DATA if has_descendants(self._txn, self._rrsets, key) else NO_NAME
 
     def draft(self) -> Content:
         """Return an in-memory view for trying out changes. It must never be flushed."""
@@ -153,7 +153,7 @@ class LmdbZone:
         Its NSEC record proves that no name exists between it and the next name in the chain.
         """
         key, value = self._cursor_before(name).item()
-        return name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)
+        return key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)
 
     def gap(self, name: bytes) -> bytes:
         """Return a value that is equal for two names exactly if the same NSEC or NSEC3 record covers both."""
@@ -181,7 +181,7 @@ class LmdbZone:
             else:
                 cursor.last()
         key, value = cursor.item()
-        return (name_of_key(key[_ID_BYTES:]) + self.apex, decode_node(value)), is_match
+        return (key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)), is_match
 
     def _cursor_before(self, name: bytes) -> Any:
         cursor = self._txn.cursor(self._rrsets)
@@ -214,16 +214,16 @@ class LmdbZone:
     @property
     def followed(self) -> FollowedZone | None:
         """The zone's status as a secondary zone, or None if it is a primary zone."""
-        state = ZoneTables(self._store, self._txn).follow_state(self.zone_id)
+        state = ZoneTables(self._store, self._txn).get_secondary_state(self.zone_id)
         return None if state is None else _secondary_zone(self.apex, self._info, state)
 
     def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
         """Return the IXFR diffs since `serial`, oldest first, or None if they are no longer stored."""
         return ZoneTables(self._store, self._txn).differences(self.zone_id, serial)
 
-    def kept_differences(self) -> Iterator[ZoneDifference]:
+    def journal_diffs(self) -> Iterator[ZoneDifference]:
         """Yield all stored IXFR diffs, oldest first."""
-        return ZoneTables(self._store, self._txn).kept_differences(self.zone_id)
+        return ZoneTables(self._store, self._txn).journal_diffs(self.zone_id)
 
 
 class FollowedZone(NamedTuple):
@@ -233,10 +233,10 @@ class FollowedZone(NamedTuple):
     zone_id: int
     primaries: tuple[str, ...]
     expired: bool
-    state: FollowState
+    state: SecondaryState
 
 
-def _secondary_zone(apex: bytes, info: ZoneInfo, state: FollowState) -> FollowedZone:
+def _secondary_zone(apex: bytes, info: ZoneInfo, state: SecondaryState) -> FollowedZone:
     return FollowedZone(apex, info.zone_id, info.primaries, info.expired, state)
 
 
@@ -318,7 +318,7 @@ class LmdbZones:
             tables = ZoneTables(self.store, txn)
             for apex, info in islice(tables.infos(after), limit):
                 numbers = tables.numbers(info.zone_id)
-                state = tables.follow_state(info.zone_id) if info.primaries else None
+                state = tables.get_secondary_state(info.zone_id) if info.primaries else None
                 followed = None if state is None else _secondary_zone(apex, info, state)
                 summary = ZoneSummary(
                     apex,
@@ -414,7 +414,7 @@ class LmdbZones:
 
     # --- secondary zones ----------------------------------------------------------------------
 
-    def follow_changes(self) -> int:
+    def secondary_version(self) -> int:
         """Return a counter that changes whenever the result of `followed` changes."""
         return self._sum_counters(VERSION, FOLLOWS)
 
@@ -425,10 +425,10 @@ class LmdbZones:
         current: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
         self._followed = current
         for apex, info in self._index.items():
-            if info.primaries and (value := tables.follow_value(info.zone_id)) is not None:
+            if info.primaries and (value := tables.encoded_secondary_state(info.zone_id)) is not None:
                 cached = previous.get(apex)
                 if cached is None or cached[0] != value or cached[1] is not info:
-                    cached = value, info, _secondary_zone(apex, info, decode_follow_state(value))
+                    cached = value, info, _secondary_zone(apex, info, decode_secondary_state(value))
                 current[apex] = cached
         return [zone for _, _, zone in current.values()]
 
@@ -467,7 +467,7 @@ class LmdbZones:
 
     def _refresh_index(self, tables: ZoneTables) -> None:
         """Reload the zones that have changed, or all zones if it isn't known which ones have."""
-        changed = tables.moved_since(self._version) if self._version >= 0 else None
+        changed = tables.zones_changed_since(self._version) if self._version >= 0 else None
         if changed is None:
             self._index = dict(tables.infos())
             return

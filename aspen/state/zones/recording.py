@@ -30,21 +30,21 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneStep,
 )
-from aspen.state.zones.history import Entry, HistoryTable, Kept, Kind
-from aspen.state.zones.serving import advance_serial, difference_of, serve_changes, serve_contents
+from aspen.state.zones.history import Entry, HistoryTable, Kind, RetainedCopy
+from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes, serve_contents
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 
 _Records = tuple[ZoneRecord, ...]
 _SERIAL_BYTES: Final = 4
 
 
-def other_serial(expected: int, serial: int) -> ZoneResult:
+def serial_mismatch(expected: int, serial: int) -> ZoneResult:
     """Return the result for a conditional change that expected a different serial."""
     reason = f"the zone has serial {serial} now, not {expected}"
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
-def apply_zone_by(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) -> ZoneResult:
+def apply_attributed_command(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) -> ZoneResult:
     # If a signed parent's diff wraps a command for a child zone, the entry belongs to the child. The parent's
     # change is automatic.
     command = (
@@ -59,11 +59,11 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) ->
     old = tables.info(apex)
     before = tables.numbers(0 if old is None else old.zone_id)
     if wrapper.serial is not None and tables.serial(existing(tables, apex).zone_id) != wrapper.serial:
-        return other_serial(wrapper.serial, before.serial)
+        return serial_mismatch(wrapper.serial, before.serial)
     settings = context.store.tables["settings"]
     keys_name = SIGNING_KEY.format(0 if old is None else old.zone_id).encode()
     keys = context.txn.get(keys_name, db=settings)
-    secondary_state = tables.follow_state(old.zone_id) if old is not None and old.primaries else None
+    secondary_state = tables.get_secondary_state(old.zone_id) if old is not None and old.primaries else None
     result = HANDLERS[type(wrapper.command)](context, wrapper.command)
     if result.status is not ZoneStatus.DONE:
         return result
@@ -84,7 +84,7 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) ->
             if isinstance(wrapper.command, ZoneStep)
             else ()
         )
-        kept = Kept(
+        kept = RetainedCopy(
             context.time_ms,
             old,
             before.serial,
@@ -102,7 +102,7 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) ->
         # A secondary zone's old records aren't retained, because they belong to its primary.
         if difference is None and not isinstance(command, ZoneRefresh):
             unsigned = ZoneInfo(old.zone_id, old.content_id, old.settings)
-            kept = Kept(context.time_ms, unsigned, before.serial, before.records, False)
+            kept = RetainedCopy(context.time_ms, unsigned, before.serial, before.records, False)
     elif difference is None:
         return result
 
@@ -129,7 +129,7 @@ def apply_zone_by(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) ->
     )
     history.append(apex, span, entry)
     if kept is not None:
-        history.put_kept(apex, span.end, kept)
+        history.put_retained_copy(apex, span.end, kept)
         for content_id in kept.info.contents:
             tables.delete_garbage(content_id)
     return result
@@ -153,7 +153,7 @@ def _bump_serial(context: ApplyContext, tables: ZoneTables, apex: bytes, info: Z
     content = tables.content(info.content_id, apex)
     numbers = tables.numbers(info.zone_id)
     serial = advance_serial(content, numbers.serial)
-    diff = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+    diff = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
     serve_changes(context, tables, info, numbers, ZoneDifference(numbers.serial, serial, *diff), [content])
     return serial
 
@@ -203,7 +203,7 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
     kept = history.kept(apex, command.number)
     if kept is None or not kept.deleted:
         return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone isn't kept any more")
-    history.put_kept(apex, command.number, None)
+    history.put_retained_copy(apex, command.number, None)
     if kept.follow is not None:
         tables.put_follow_state(kept.info.zone_id, kept.follow)
     return serve_contents(context, tables, apex, kept.info, kept.serial, kept.records)
@@ -212,9 +212,9 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
 def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneForget) -> ZoneResult:
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
-    for _, number, kept in list(history.all_kept(apex)):
+    for _, number, kept in list(history.retained_copies(apex)):
         if number < max(command.entries_before, command.kept_before):
-            history.put_kept(apex, number, None)
+            history.put_retained_copy(apex, number, None)
             tables.put_garbage(*kept.info.contents)
             if kept.deleted:
                 name = SIGNING_KEY.format(kept.info.zone_id).encode()
@@ -224,7 +224,7 @@ def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneFo
 
 
 _HISTORY_HANDLERS: Final = handlers(
-    {ZoneBy: apply_zone_by, ZoneRestore: apply_zone_restore, ZoneForget: apply_zone_forget}
+    {ZoneBy: apply_attributed_command, ZoneRestore: apply_zone_restore, ZoneForget: apply_zone_forget}
 )
 HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _HISTORY_HANDLERS
 """The handlers of all zone commands."""

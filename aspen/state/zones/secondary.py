@@ -20,10 +20,10 @@ from aspen.state.zones import apply
 from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneNotice, ZoneRefresh, ZoneResult, ZoneStatus
 from aspen.state.zones.serving import serve_contents
 from aspen.state.zones.signed import ChangedZone
-from aspen.state.zones.tables import FollowState, Presigned, ZoneInfo, ZoneNumbers, ZoneTables
+from aspen.state.zones.tables import Presigned, SecondaryState, ZoneCounters, ZoneInfo, ZoneTables
 
 
-def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
+def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
     apex = command.apex
     primaries = command.primaries
     if command.content is None:
@@ -43,7 +43,7 @@ def apply_zone_follow(context: ApplyContext, tables: ZoneTables, command: ZoneFo
 
 def _set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
     info = apply.existing(tables, command.apex)
-    state = tables.follow_state(info.zone_id)
+    state = tables.get_secondary_state(info.zone_id)
     if state is None:
         raise ZoneRuleError("not-followed", "this zone follows no other server")
     # Count the change as a NOTIFY, so that the leader queries the new primaries immediately.
@@ -60,7 +60,7 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
     info = apply.existing(tables, apex)
     numbers = tables.numbers(info.zone_id)
     if not info.primaries or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return apply.changed_meanwhile(numbers)
+        return apply.serial_conflict(numbers)
     result = ZoneResult(ZoneStatus.DONE, numbers.serial)
     if command.content is not None:
         result = _apply_full_transfer(context, tables, apex, info, info.primaries, command.content)
@@ -73,9 +73,9 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
     return result
 
 
-def apply_zone_notice(context: ApplyContext, tables: ZoneTables, command: ZoneNotice) -> ZoneResult:
+def apply_secondary_status(context: ApplyContext, tables: ZoneTables, command: ZoneNotice) -> ZoneResult:
     info = tables.info(command.apex)
-    state = None if info is None else tables.follow_state(info.zone_id)
+    state = None if info is None else tables.get_secondary_state(info.zone_id)
     if info is None or state is None or info.zone_id != command.zone_id:
         return apply.NO_ZONE
     if command.notified:
@@ -93,9 +93,9 @@ def _record_refresh(context: ApplyContext, tables: ZoneTables, apex: bytes, hand
     """Record a successful refresh, which covers the first `handled` NOTIFY messages."""
     info = apply.existing(tables, apex)
     soa = tables.content(info.content_id, apex).get(apex)[SOA]
-    before = tables.follow_state(info.zone_id)
+    before = tables.get_secondary_state(info.zone_id)
     notices = 0 if before is None else before.notices
-    state = FollowState(context.time_ms, *soa_timers(soa.rdatas[0]), notices, handled)
+    state = SecondaryState(context.time_ms, *soa_timers(soa.rdatas[0]), notices, handled)
     tables.put_follow_state(info.zone_id, state)
 
 
@@ -137,7 +137,7 @@ def _is_fully_signed(apex_node: Node, nsec3_id: int) -> bool:
 
 
 def _apply_diff(
-    context: ApplyContext, tables: ZoneTables, info: ZoneInfo, numbers: ZoneNumbers, command: ZoneRefresh
+    context: ApplyContext, tables: ZoneTables, info: ZoneInfo, numbers: ZoneCounters, command: ZoneRefresh
 ) -> ZoneResult:
     """Apply an IXFR diff."""
     apex = command.apex
@@ -155,5 +155,5 @@ def _apply_diff(
 
 
 HANDLERS: Final = apply.handlers(
-    {ZoneFollow: apply_zone_follow, ZoneRefresh: apply_zone_refresh, ZoneNotice: apply_zone_notice}
+    {ZoneFollow: apply_set_primaries, ZoneRefresh: apply_zone_refresh, ZoneNotice: apply_secondary_status}
 )

@@ -19,7 +19,7 @@ from aspen.limits.format import ZONE_DIFFERENCE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from aspen.state.zones.content import Content, walk_content
-from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneNumbers, ZoneTables, is_newer, next_serial
+from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneInfo, ZoneTables, is_newer, next_serial
 
 _new_tuple: Final = tuple.__new__
 _SERIAL_BYTES: Final = 4
@@ -57,12 +57,12 @@ def serve_contents(
         content.flush()
     numbers = before._replace(serial=serial, records=records, changed_at_ms=context.time_ms)
     if old_nodes is None:
-        numbers = tables.forget_changes(new.zone_id, numbers)
+        numbers = tables.clear_journal(new.zone_id, numbers)
     else:
-        removed, added = difference_of(apex, old_nodes, _load_nodes(context, tables, new))
+        removed, added = diff_nodes(apex, old_nodes, _load_nodes(context, tables, new))
         if not plain_import:
-            removed = tuple(map(as_sent, removed))
-            added = tuple(map(as_sent, added))
+            removed = tuple(map(with_served_ttl, removed))
+            added = tuple(map(with_served_ttl, added))
         context.zone_difference = ZoneDifference(before.serial, serial, removed, added)
         numbers = tables.add_difference(new, numbers, context.zone_difference)
     for stage_id in stage_ids:
@@ -79,7 +79,7 @@ def serve_changes(
     context: ApplyContext,
     tables: ZoneTables,
     info: ZoneInfo,
-    numbers: ZoneNumbers,
+    numbers: ZoneCounters,
     difference: ZoneDifference,
     changed: Iterable[Content],
 ) -> None:
@@ -101,7 +101,7 @@ def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> di
     return nodes
 
 
-def as_sent(record: ZoneRecord) -> ZoneRecord:
+def with_served_ttl(record: ZoneRecord) -> ZoneRecord:
     """Return a record as it is sent. An RRSIG is stored without a TTL, and gets its RRset's (RFC 4034 §3)."""
     return record._replace(ttl=original_ttl(record.rdata)) if record.rrtype == RRSIG else record
 
@@ -124,7 +124,7 @@ def put_serial(content: Content, serial: int) -> None:
     content.put(content.apex, {**node, SOA: RRset(soa.ttl, (changed,))})
 
 
-def difference_of(
+def diff_nodes(
     apex: bytes, old_nodes: dict[bytes, Node], new_nodes: dict[bytes, Node]
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...]]:
     """Return the (removed, added) records between two mappings from relative names to nodes.

@@ -32,7 +32,7 @@ from aspen.errors import ZoneRuleError
 from aspen.limits.format import DNSSEC_LEAST_S, ZONE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
-from aspen.state.zones.apply import changed_meanwhile, editable, existing, find_stages, handlers, replaceable
+from aspen.state.zones.apply import editable, existing, find_stages, handlers, replaceable, serial_conflict
 from aspen.state.zones.commands import (
     ZonePresigned,
     ZoneRefresh,
@@ -47,9 +47,9 @@ from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.serving import put_serial, serve_changes, serve_contents
 from aspen.state.zones.tables import (
     Presigned,
+    ZoneCounters,
     ZoneDifference,
     ZoneInfo,
-    ZoneNumbers,
     ZoneTables,
     is_newer,
     next_serial,
@@ -58,11 +58,11 @@ from aspen.state.zones.tables import (
 _SIGNATURE_RULE: Final = "signature"
 
 
-def apply_zone_step(context: ApplyContext, tables: ZoneTables, command: ZoneStep) -> ZoneResult:
+def apply_signed_diff(context: ApplyContext, tables: ZoneTables, command: ZoneStep) -> ZoneResult:
     info = existing(tables, command.apex)
     numbers = tables.numbers(info.zone_id)
     if not info.signatures_id or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return changed_meanwhile(numbers)
+        return serial_conflict(numbers)
     zone = ChangedZone(context, tables, command.apex, info)
     after = zone.change(command, numbers)
     result = ZoneResult(ZoneStatus.DONE, after.serial, len(command.removed) + len(command.added))
@@ -79,7 +79,7 @@ def apply_zone_sign(context: ApplyContext, tables: ZoneTables, command: ZoneSign
     old = editable(tables, command.apex)
     numbers = tables.numbers(old.zone_id)
     if (old.zone_id, numbers.serial) != (command.zone_id, command.serial):
-        return changed_meanwhile(numbers)
+        return serial_conflict(numbers)
     ids, (signatures, *imported) = find_stages(tables, command.apex, command.signatures, command.content)
     content_id = imported[0].content_id if imported else old.content_id
     new = ZoneInfo(old.zone_id, content_id, command.settings or old.settings, signatures.content_id)
@@ -127,7 +127,7 @@ def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUn
     if not old.signatures_id:
         return ZoneResult(ZoneStatus.DONE, numbers.serial)
     if command.serial not in (0, numbers.serial):
-        return changed_meanwhile(numbers)
+        return serial_conflict(numbers)
     content = tables.content(old.content_id, command.apex)
     serial = next_serial(numbers.serial)
     put_serial(content, serial)
@@ -157,7 +157,7 @@ class ChangedZone:
         if info.nsec3_id:
             self.contents[Part.NSEC3] = tables.content(info.nsec3_id, apex)
 
-    def change(self, command: ZoneStep | ZoneSign | ZoneRefresh, before: ZoneNumbers) -> ZoneNumbers:
+    def change(self, command: ZoneStep | ZoneSign | ZoneRefresh, before: ZoneCounters) -> ZoneCounters:
         """Apply the diff in memory, and return the zone's new counters. Raises `ZoneRuleError`."""
         self._edit(command.removed, command.added)
         self._records.check(self._apex)  # For an import, this is the first complete check of the apex.
@@ -170,7 +170,7 @@ class ChangedZone:
             raise ZoneRuleError("records", f"a zone has at most {ZONE_RECORDS} records")
         return before._replace(serial=self._records.serial(), records=records)
 
-    def serve(self, command: ZoneStep | ZoneRefresh, after: ZoneNumbers) -> None:
+    def serve(self, command: ZoneStep | ZoneRefresh, after: ZoneCounters) -> None:
         """Write the changes to the store."""
         difference = ZoneDifference(command.serial, after.serial, command.removed, command.added)
         serve_changes(self._context, self._tables, self._info, after, difference, self.contents.values())
@@ -245,7 +245,7 @@ class ChangedZone:
 
 HANDLERS: Final = handlers(
     {
-        ZoneStep: apply_zone_step,
+        ZoneStep: apply_signed_diff,
         ZoneSign: apply_zone_sign,
         ZonePresigned: apply_zone_presigned,
         ZoneUnsign: apply_zone_unsign,

@@ -1,8 +1,8 @@
 """The on-disk format of zone metadata (table `zones`) and of the IXFR journal (table `zone_changes`)::
 
     zones         "z" ‖ apex as a key      → ZoneInfo: the metadata that rarely changes
-                  "n" ‖ zone id u64        → ZoneNumbers: the counters that change with every edit
-                  "f" ‖ zone id u64        → FollowState: the refresh status of a secondary zone
+                  "n" ‖ zone id u64        → ZoneCounters: the counters that change with every edit
+                  "f" ‖ zone id u64        → SecondaryState: the refresh status of a secondary zone
                   "s" ‖ stage id           → StageInfo: an import in progress
                   "g" ‖ content id u64     → (empty): an unused content that awaits deletion
                   "v" ‖ version u64        → apex: the zone that changed in this version; recent versions only
@@ -13,7 +13,7 @@ The `machine` table holds these counters:
 
 - `zones_version` increases whenever a `ZoneInfo` changes, so that readers can cache the list of zones.
 - `zones_serials` increases whenever a serial may have changed.
-- `zones_follows` increases whenever a `FollowState` changes.
+- `zones_follows` increases whenever a `SecondaryState` changes.
 - `zones_last_id` is the last ID assigned to a zone or a content.
 - `zones_count` is the number of zones.
 """
@@ -35,7 +35,7 @@ from aspen.limits.format import (
     ZONE_SIGNED_CHANGES_BYTES,
 )
 from aspen.state.store.environment import TableStore, Txn, pairs_under
-from aspen.state.zones.content import Content, name_key, name_of_key
+from aspen.state.zones.content import Content, key_to_name, name_key
 
 _U64: Final = struct.Struct(">Q")
 _CHANGE_KEY: Final = struct.Struct(">QQ")
@@ -90,7 +90,7 @@ class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
         return tuple(filter(None, (self.content_id, self.signatures_id, self.nsec3_id)))
 
 
-class ZoneNumbers(NamedTuple):
+class ZoneCounters(NamedTuple):
     serial: int
     records: int
     changed_at_ms: int
@@ -101,7 +101,7 @@ class ZoneNumbers(NamedTuple):
     """The total size of the diffs in the journal."""
 
 
-class FollowState(msgspec.Struct, frozen=True, array_like=True):
+class SecondaryState(msgspec.Struct, frozen=True, array_like=True):
     """The refresh status of a secondary zone. Timestamps come from the leader's clock."""
 
     refreshed_at_ms: int
@@ -150,7 +150,7 @@ _STAGE_DECODER: Final = msgspec.msgpack.Decoder(StageInfo)
 _DIFFERENCE_DECODER: Final = msgspec.msgpack.Decoder(ZoneDifference)
 _DIFF_HEADER_DECODER: Final = msgspec.msgpack.Decoder(_DiffHeader)
 _INFO_DECODER: Final = msgspec.msgpack.Decoder(ZoneInfo)
-decode_follow_state: Final = msgspec.msgpack.Decoder(FollowState).decode
+decode_secondary_state: Final = msgspec.msgpack.Decoder(SecondaryState).decode
 
 
 def next_serial(serial: int) -> int:
@@ -211,7 +211,7 @@ class ZoneTables:
 
     def delete_zone(self, apex: bytes, info: ZoneInfo) -> None:
         """Delete a zone with its counters and journal. `ZoneCollect` deletes its contents later."""
-        self.forget_changes(info.zone_id, self.numbers(info.zone_id))
+        self.clear_journal(info.zone_id, self.numbers(info.zone_id))
         self._txn.delete(zone_key(apex), db=self.zones)
         self._txn.delete(_COUNTERS + _U64.pack(info.zone_id), db=self.zones)
         self._txn.delete(_FOLLOW + _U64.pack(info.zone_id), db=self.zones)
@@ -228,7 +228,7 @@ class ZoneTables:
     def content(self, content_id: int, apex: bytes) -> Content:
         return Content(self._txn, self.rrsets, content_id, apex)
 
-    def moved_since(self, version: int) -> set[bytes] | None:
+    def zones_changed_since(self, version: int) -> set[bytes] | None:
         """Return the zones whose `ZoneInfo` has changed since `version`, or None if that is no longer
         known."""
         current_version = self.word(VERSION)
@@ -237,12 +237,12 @@ class ZoneTables:
         keys = (_VERSION_LOG + _U64.pack(number) for number in range(version + 1, current_version + 1))
         return {self._txn.get(key, db=self.zones) for key in keys}
 
-    def numbers(self, zone_id: int) -> ZoneNumbers:
+    def numbers(self, zone_id: int) -> ZoneCounters:
         """Return a zone's counters. They are all 0 for a zone that doesn't exist yet."""
         value = self._txn.get(_COUNTERS + _U64.pack(zone_id), db=self.zones)
-        return ZoneNumbers(*_NUMBERS.unpack(value)) if value is not None else ZoneNumbers(0, 0, 0, 0, 0, 0)
+        return ZoneCounters(*_NUMBERS.unpack(value)) if value is not None else ZoneCounters(0, 0, 0, 0, 0, 0)
 
-    def put_numbers(self, zone_id: int, numbers: ZoneNumbers) -> None:
+    def put_numbers(self, zone_id: int, numbers: ZoneCounters) -> None:
         self._txn.put(_COUNTERS + _U64.pack(zone_id), _NUMBERS.pack(*numbers), db=self.zones)
         self._add_to_counter(SERIALS, 1)
 
@@ -251,22 +251,22 @@ class ZoneTables:
         value = self._txn.get(_COUNTERS + _U64.pack(zone_id), None, self.zones)
         return 0 if value is None else int.from_bytes(value[:4], "big")
 
-    def follow_value(self, zone_id: int) -> bytes | None:
-        """Return the encoded `FollowState` of a secondary zone, or None for a primary zone."""
+    def encoded_secondary_state(self, zone_id: int) -> bytes | None:
+        """Return the encoded `SecondaryState` of a secondary zone, or None for a primary zone."""
         value: bytes | None = self._txn.get(_FOLLOW + _U64.pack(zone_id), None, self.zones)
         return value
 
-    def follow_state(self, zone_id: int) -> FollowState | None:
+    def get_secondary_state(self, zone_id: int) -> SecondaryState | None:
         """Return the refresh status of a secondary zone, or None for a primary zone."""
-        value = self.follow_value(zone_id)
-        return None if value is None else decode_follow_state(value)
+        value = self.encoded_secondary_state(zone_id)
+        return None if value is None else decode_secondary_state(value)
 
-    def follow_states(self) -> list[tuple[int, FollowState]]:
+    def follow_states(self) -> list[tuple[int, SecondaryState]]:
         """Return the ID and refresh status of each secondary zone."""
         pairs = pairs_under(self._txn, self.zones, _FOLLOW)
-        return [(_U64.unpack(key[len(_FOLLOW) :])[0], decode_follow_state(value)) for key, value in pairs]
+        return [(_U64.unpack(key[len(_FOLLOW) :])[0], decode_secondary_state(value)) for key, value in pairs]
 
-    def put_follow_state(self, zone_id: int, state: FollowState | None) -> None:
+    def put_follow_state(self, zone_id: int, state: SecondaryState | None) -> None:
         key = _FOLLOW + _U64.pack(zone_id)
         if state is None:
             self._txn.delete(key, db=self.zones)
@@ -278,18 +278,20 @@ class ZoneTables:
         """Yield (apex, metadata) for all zones in canonical order, optionally starting after `after`."""
         start = b"" if after is None else zone_key(after) + b"\0"
         for key, value in pairs_under(self._txn, self.zones, ZONE, start):
-            yield apex_of_key(key), _INFO_DECODER.decode(value)
+            yield key_to_apex(key), _INFO_DECODER.decode(value)
 
     def below(self, apex: bytes) -> Iterator[bytes]:
         """Yield the apexes of the zones below a name, in canonical order."""
         prefix = zone_key(apex) + b"\0" if len(apex) > 1 else ZONE
         for key, _ in pairs_under(self._txn, self.zones, prefix):
             if key != ZONE:  # Skip the root zone itself.
-                yield apex_of_key(key)
+                yield key_to_apex(key)
 
     # --- the IXFR journal ---------------------------------------------------------------------
 
-    def add_difference(self, info: ZoneInfo, numbers: ZoneNumbers, difference: ZoneDifference) -> ZoneNumbers:
+    def add_difference(
+        self, info: ZoneInfo, numbers: ZoneCounters, difference: ZoneDifference
+    ) -> ZoneCounters:
         """Append a diff to the journal, evict the oldest diffs if necessary, and return the new counters.
 
         A large signed zone gets a larger journal, because its signatures are renewed continuously.
@@ -302,7 +304,7 @@ class ZoneTables:
             max_diffs += numbers.records // ZONE_SIGNED_CHANGES
             max_bytes = max(max_bytes, numbers.records * ZONE_SIGNED_CHANGES_BYTES)
         if len(value) > max_bytes:
-            return self.forget_changes(zone_id, numbers)
+            return self.clear_journal(zone_id, numbers)
         self._txn.put(_CHANGE_KEY.pack(zone_id, numbers.next_change), value, db=self.changes)
         first = numbers.first_change
         end = numbers.next_change + 1
@@ -313,7 +315,7 @@ class ZoneTables:
             first += 1
         return numbers._replace(first_change=first, next_change=end, change_bytes=size)
 
-    def forget_changes(self, zone_id: int, numbers: ZoneNumbers) -> ZoneNumbers:
+    def clear_journal(self, zone_id: int, numbers: ZoneCounters) -> ZoneCounters:
         """Clear a zone's journal. Secondaries with an earlier serial will need a full transfer."""
         for number in range(numbers.first_change, numbers.next_change):
             self._txn.delete(_CHANGE_KEY.pack(zone_id, number), db=self.changes)
@@ -329,9 +331,9 @@ class ZoneTables:
             if number < numbers.first_change:
                 return None
             reached = _DIFF_HEADER_DECODER.decode(self._read_diff(zone_id, number)).from_serial
-        return self.kept_differences(zone_id, number)
+        return self.journal_diffs(zone_id, number)
 
-    def kept_differences(self, zone_id: int, first: int | None = None) -> Iterator[ZoneDifference]:
+    def journal_diffs(self, zone_id: int, first: int | None = None) -> Iterator[ZoneDifference]:
         """Yield the diffs in the journal, oldest first, optionally starting at number `first`."""
         numbers = self.numbers(zone_id)
         diff_numbers = range(numbers.first_change if first is None else first, numbers.next_change)
@@ -355,7 +357,7 @@ class ZoneTables:
         """Delete an import's metadata, but keep its content."""
         self._txn.delete(_STAGE + stage_id, db=self.zones)
 
-    def give_up(self, stage_id: bytes, stage: StageInfo) -> None:
+    def abandon_stage(self, stage_id: bytes, stage: StageInfo) -> None:
         """Abandon an import, and mark its content for deletion."""
         self.delete_stage(stage_id)
         self.put_garbage(stage.content_id)
@@ -381,8 +383,8 @@ def zone_key(apex: bytes) -> bytes:
     return ZONE + name_key(apex[:-1])
 
 
-def apex_of_key(key: bytes) -> bytes:
-    return name_of_key(key[1:]) + b"\0"
+def key_to_apex(key: bytes) -> bytes:
+    return key_to_name(key[1:]) + b"\0"
 
 
 def _encode_info(info: ZoneInfo) -> bytes:

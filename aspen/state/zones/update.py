@@ -20,7 +20,7 @@ from aspen.dns.zones.zone import canonical_rdata, soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext
-from aspen.state.zones.apply import RecordRefused, changed_meanwhile, check_names, editable, handlers
+from aspen.state.zones.apply import RecordRefused, check_names, editable, handlers, serial_conflict
 from aspen.state.zones.commands import (
     OPEN_TTL,
     ChangeKind,
@@ -34,16 +34,16 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import Content, count_records
 from aspen.state.zones.edit import NodeEdit
-from aspen.state.zones.serving import advance_serial, difference_of, serve_changes
-from aspen.state.zones.tables import ZoneDifference, ZoneNumbers, ZoneTables, is_newer
+from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes
+from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneTables, is_newer
 
 _KEY: Final = 25  # The KEY record type.
 _SINGLETON_TYPES: Final = frozenset({CNAME, DNAME, SOA})
 """The types of which a name can have only one record. Adding another replaces it."""
 _ALLOWED_WITH_CNAME: Final = frozenset({CNAME, _KEY, RRSIG, NSEC})
 _RCODES: Final = {"out-of-zone": Rcode.NOTZONE, "rdata": Rcode.FORMERR, "type": Rcode.FORMERR}
-"""The RCODE for each broken rule. Any other rule gives REFUSED. Results must contain plain integers rather
-than enum members, as they do in released versions."""
+"""The RCODE for each broken rule. Any other rule gives REFUSED. SearchResults must contain plain integers
+rather than enum members, as they do in released versions."""
 # The position of the serial, counted from the end of an SOA's RDATA.
 _SERIAL_START: Final = -20
 _SERIAL_END: Final = -16
@@ -67,9 +67,9 @@ def apply_zone_update(
     info = editable(tables, command.apex)
     numbers = tables.numbers(info.zone_id)
     if info.signatures_id:
-        return changed_meanwhile(numbers)
+        return serial_conflict(numbers)
     content = tables.content(info.content_id, command.apex)
-    update = make_update(content, numbers, info.settings.default_ttl_s, command)
+    update = compute_update(content, numbers, info.settings.default_ttl_s, command)
     if isinstance(update, ZoneResult):
         return update
     difference = ZoneDifference(numbers.serial, update.serial, update.removed, update.added)
@@ -77,8 +77,8 @@ def apply_zone_update(
     return ZoneResult(ZoneStatus.DONE, update.serial, update.changed)
 
 
-def make_update(
-    content: Content, numbers: ZoneNumbers, default_ttl_s: int, command: ZoneUpdate | ZoneEdit
+def compute_update(
+    content: Content, numbers: ZoneCounters, default_ttl_s: int, command: ZoneUpdate | ZoneEdit
 ) -> Update | ZoneResult:
     """Apply a command's changes to `content` in memory. Return a `ZoneResult` if there is nothing to
     write."""
@@ -116,7 +116,7 @@ def make_update(
     if records > ZONE_RECORDS:
         reason = f"a zone has at most {ZONE_RECORDS} records"
         return ZoneResult(ZoneStatus.LIMIT, numbers.serial, reason=reason, rcode=int(Rcode.REFUSED))
-    removed, added = difference_of(apex, old_nodes, new_nodes)
+    removed, added = diff_nodes(apex, old_nodes, new_nodes)
     # The new serial puts an SOA in both lists. Count it as one change, and only if the command changed it.
     return Update(serial, records, removed, added, len(removed) + len(added) - 2 + soa_changed)
 

@@ -34,15 +34,15 @@ from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import ConfigError, InputError, ZoneError
 from aspen.limits import DNSSEC_DS_TTL_S
 from aspen.state.ports import Consistency
-from aspen.zones.dnssec.maintenance import KeyRollovers, KeySealing, SignatureRenewal
+from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, SignatureRenewal
 from aspen.zones.dnssec.parent_checks import ServersByDns
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.dnssec.status import SigningStatus, signing_status
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.delegation import ds_at, parent_here
+from aspen.zones.edit.delegation import child_ds_records, parent_here
 from aspen.zones.edit.full_signing import PRESIGNED
 from aspen.zones.edit.proposing import wait_until_all_can_sign
-from aspen.zones.edit.signed_changes import ChangeKeys, new_keys
+from aspen.zones.edit.signed_changes import KeyRingUpdate, new_keys
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -74,7 +74,7 @@ class ZoneSecurity:
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
         self.rollovers = KeyRollovers(self._signers, others)
-        self.sealing = KeySealing(changes)
+        self.sealing = KeyReencryption(changes)
 
     async def status(self, apex: bytes) -> SigningStatus:
         return await signing_status(self._signers, apex)
@@ -83,9 +83,9 @@ class ZoneSecurity:
         """Sign a zone or origin. If it is already signed, start the rollovers that the new policy needs."""
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
-        signer = self._signers.of(apex)
+        signer = self._signers.get(apex)
         await signer.sign(requested, _apply_policy(requested, self._now_s()))
-        await self.rollovers.begin(signer, self._now_s())
+        await self.rollovers.start(signer, self._now_s())
         return await self.status(apex)
 
     async def unsecure(self, apex: bytes, *, force: bool) -> SigningStatus:
@@ -95,8 +95,8 @@ class ZoneSecurity:
         record for the zone.
         """
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
-        signer = self._signers.in_use(apex)
-        await signer.leave(force=force)
+        signer = self._signers.get_active(apex)
+        await signer.start_unsigning(force=force)
         await self.rollovers.go_on(signer, self._now_s())
         return await self.status(apex)
 
@@ -117,10 +117,10 @@ class ZoneSecurity:
 
         return await self._change_keys(apex, change)
 
-    async def look(self, apex: bytes) -> SigningStatus:
+    async def check_parent(self, apex: bytes) -> SigningStatus:
         """Immediately query the servers that the next rollover step is waiting for."""
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
-        await self.rollovers.look(self._signers.in_use(apex), self._now_s())
+        await self.rollovers.check_parent(self._signers.get_active(apex), self._now_s())
         return await self.status(apex)
 
     async def ds_seen(self, apex: bytes) -> SigningStatus:
@@ -146,7 +146,9 @@ class ZoneSecurity:
                 until = f" before {when_text(early.until_s)}" if early.until_s else " yet"
                 raise ZoneError.RuleBroken(f"caches aren't ready for a new DS{until}", rule="too-early")
             parent = parent_here(self._zones, apex)
-            if parent is not None and ds_of(apex, keys.submitted[0].dnskey) not in ds_at(parent, apex):
+            if parent is not None and ds_of(apex, keys.submitted[0].dnskey) not in child_ds_records(
+                parent, apex
+            ):
                 raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")
             for rollover in waiting:
                 ring = put(ring, rollover, msgspec.structs.replace(rollover, seen=True))
@@ -173,15 +175,15 @@ class ZoneSecurity:
 
         return await self._change_keys(apex, change)
 
-    async def _change_keys(self, apex: bytes, change: ChangeKeys) -> SigningStatus:
+    async def _change_keys(self, apex: bytes, change: KeyRingUpdate) -> SigningStatus:
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
-        signer = self._signers.in_use(apex)
+        signer = self._signers.get_active(apex)
         if not signer.is_signed():
             if not self._zones.existing(apex).signatures_id:
                 raise ZoneError.RuleBroken(f"{signer.name} is not signed", rule="not-signed")
             raise ZoneError.RuleBroken("another server signs this zone with its own keys", rule=PRESIGNED)
         await signer.change(change)
-        await self.rollovers.begin(signer, self._now_s())
+        await self.rollovers.start(signer, self._now_s())
         return await self.status(apex)
 
     async def import_keys(self, apex: bytes, keys: Sequence[StoredKey]) -> tuple[KeyView, ...]:
@@ -194,23 +196,23 @@ class ZoneSecurity:
             raise ZoneError.RuleBroken(str(error), rule="key") from None
         await wait_until_all_can_sign(self.changes.keys.settings)
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
-        if self._signers.in_use(apex).is_signed():
+        if self._signers.get_active(apex).is_signed():
             reason = "Aspen already signs the zone: use `aspen zone rollover` to replace its keys"
             raise ZoneError.RuleBroken(reason, rule="signed-already")
-        await self._signers.of(apex).store(ring)
+        await self._signers.get(apex).store(ring)
         log.info("zone_keys_imported", zone=name_to_text(apex))
         return self.list_keys(apex)
 
     def list_keys(self, apex: bytes, *, private: bool = False) -> tuple[KeyView, ...]:
         """Return a zone's keys, including the new keys of rollovers in progress."""
-        keys = self._signers.of(apex).stored_keys()
+        keys = self._signers.get(apex).stored_keys()
         ring = KeyRing(()) if keys is None else keys.ring
         stored = (*ring.keys, *(new for rollover in ring.rollovers for new in rollover.new))
         return tuple(_key_view(apex, ZoneKey(key), private) for key in stored)
 
     def keys_of(self, apex: bytes) -> ZoneKeys | None:
         """Return the keys that sign a zone or origin, or None if Aspen doesn't sign it."""
-        return self._signers.of(apex).keys()
+        return self._signers.get(apex).keys()
 
     def _now_s(self) -> int:
         return int(self.changes.now_s())
@@ -227,7 +229,7 @@ def _key_view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
     )
 
 
-def _apply_policy(requested: PolicyChange, now_s: int) -> ChangeKeys:
+def _apply_policy(requested: PolicyChange, now_s: int) -> KeyRingUpdate:
     """Return a function that applies a policy to a signed zone's keys, starting a rollover if needed.
 
     Raises `ZoneError.RuleBroken` if the policy lists an invalid parent server.

@@ -1,7 +1,7 @@
 """The periodic leader tasks that maintain signed zones and pkarr origins.
 
 - `SignatureRenewal` re-signs names before their signatures expire, and after the keys change.
-- `KeySealing` re-encrypts private keys when the cluster secret is rotated.
+- `KeyReencryption` re-encrypts private keys when the cluster secret is rotated.
 - `KeyRollovers` advances each key rollover to its next stage as soon as that is safe.
 
 All progress is recorded in the replicated state, so a new leader continues where the previous one stopped.
@@ -52,7 +52,7 @@ from aspen.state.zones.tables import ZoneDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServersByDns
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.changes import ZoneChanges, check_allowed
-from aspen.zones.edit.delegation import delegate, ds_at, exchange_ds, parent_here
+from aspen.zones.edit.delegation import child_ds_records, delegate, parent_here, replace_ds
 from aspen.zones.edit.signed_changes import new_keys
 
 log = structlog.get_logger("aspen.dnssec")
@@ -61,7 +61,7 @@ _EARLIEST_RENEWAL_S: Final = limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S 
 """The earliest time, in seconds after signing, at which a signature can be due for renewal."""
 
 
-class KeySealing:
+class KeyReencryption:
     """Periodic leader task that re-encrypts private keys while the old cluster secret is still accepted.
 
     It runs often, because an operator may remove the old secret soon after a rotation. Any key that is still
@@ -76,7 +76,7 @@ class KeySealing:
         self._zones = changes.zones
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        commands = {command.name: command for command in self._changes.keys.sealed_anew()}
+        commands = {command.name: command for command in self._changes.keys.reencrypt_old_keys()}
         for apex in self._zones.signed() if commands else ():
             zone = self._zones.info(apex)
             if zone is None or commands.pop(SIGNING_KEY.format(zone.zone_id), None) is None:
@@ -84,7 +84,7 @@ class KeySealing:
             try:
                 # Store the keys with a zone change. It is conditional on the serial, so it can't overwrite a
                 # concurrent rollover.
-                await self._changes.sign_again(apex, change=lambda keys: keys.ring)
+                await self._changes.renew_signatures(apex, change=lambda keys: keys.ring)
             except (SigningKeyUnusable, Overloaded, ZoneError) as error:
                 log.error("zone_key_not_encrypted", zone=name_to_text(apex), reason=str(error))
         for command in commands.values():  # The keys of origins, and of zones that are no longer signed.
@@ -186,7 +186,7 @@ class SignatureRenewal:
     async def _sign(self, apex: bytes, due: Sequence[bytes]) -> int:
         """Re-sign the names, splitting them across commands if necessary. Return how many were signed."""
         try:
-            return len(due) if await self._changes.sign_again(apex, due) else 0
+            return len(due) if await self._changes.renew_signatures(apex, due) else 0
         except CommandTooLarge:
             middle = len(due) // 2
             return await self._sign(apex, due[:middle]) + await self._sign(apex, due[middle:])
@@ -302,7 +302,7 @@ class KeyRollovers:
         parent = parent_here(self._zones, apex)
         return None if parent is None or parent.presigned is not None or parent.primaries else parent
 
-    async def begin(self, signer: Signer, now_s: int) -> None:
+    async def start(self, signer: Signer, now_s: int) -> None:
         """Start the first stage of a rollover now, instead of waiting minutes for the leader's next run."""
         keys = signer.keys()
         if keys is not None and keys.online:
@@ -314,7 +314,7 @@ class KeyRollovers:
             async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):
                 await self._run_step(signer, self.go_on(signer, now_s))
 
-    async def look(self, signer: Signer, now_s: int) -> None:
+    async def check_parent(self, signer: Signer, now_s: int) -> None:
         """Query the servers that the rollover is waiting for now, ignoring the backoff."""
         self._query_backoff = {
             (apex, stage): backoff
@@ -428,7 +428,7 @@ class KeyRollovers:
         versions: list[_ZoneVersion] = []
         with self._zones.reading(changed_apex) as zone:
             if zone is not None:
-                async for (difference,) in Pace().batches(zone.kept_differences(), 1):
+                async for (difference,) in Pace().batches(zone.journal_diffs(), 1):
                     versions.append(_replaced_version(difference, rollover.stage, now_s))
                 timers = soa_timers((zone.node(changed_apex) or {})[SOA].rdatas[0])
                 versions.append(_ZoneVersion(now_s, timers, ttl_s))
@@ -561,7 +561,9 @@ class KeyRollovers:
         with parent:
             node = parent.node(signer.apex) or {}
             parent_apex = parent.apex
-            edit = exchange_ds(parent, signer.apex, _desired_ds(signer, keys, ds_at(parent, signer.apex)))
+            edit = replace_ds(
+                parent, signer.apex, _desired_ds(signer, keys, child_ds_records(parent, signer.apex))
+            )
         old_ds = node.get(DS)
         if old_ds is not None and old_ds.ttl > rollover.others_ttl_s:
             # Record the TTL before replacing the DS, so that the next leader knows how long to wait.
@@ -570,7 +572,7 @@ class KeyRollovers:
             # A signed parent would delegate the zone, so this one is unsigned. The DS is added once it does.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
         if edit is not None:
-            check_allowed(await self._changes.make(edit))
+            check_allowed(await self._changes.submit(edit))
         if rollover.stage is Stage.JOIN or (rollover.until_s and edit is None):
             return with_next_stage(ring, rollover, now_s)
         return put(

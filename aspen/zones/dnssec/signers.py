@@ -33,10 +33,17 @@ from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.commands import OPEN_TTL, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus, ZoneUnsign
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.delegation import delegate, delegates, ds_at, not_delegated, parent_here, signed_parent
+from aspen.zones.edit.delegation import (
+    child_ds_records,
+    delegate,
+    delegates,
+    find_undelegated,
+    parent_here,
+    signed_parent,
+)
 from aspen.zones.edit.full_signing import PRESIGNED
 from aspen.zones.edit.proposing import check_editable, propose_zone
-from aspen.zones.edit.signed_changes import ChangeKeys
+from aspen.zones.edit.signed_changes import KeyRingUpdate
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -52,21 +59,21 @@ class Signers:
         self.changes = changes
         self.origins = origins
 
-    def of(self, apex: bytes) -> Signer:
-        return SignerOfOrigin(self, apex) if apex in self.origins else SignerOfZone(self, apex)
+    def get(self, apex: bytes) -> Signer:
+        return OriginSigner(self, apex) if apex in self.origins else OfflineSigner(self, apex)
 
-    def in_use(self, apex: bytes) -> Signer:
-        """Like `of`, but a zone that later became an origin uses the zone signer until the origin is
+    def get_active(self, apex: bytes) -> Signer:
+        """Like `get`, but a zone that later became an origin uses the zone signer until the origin is
         signed."""
-        signer = self.of(apex)
-        return signer if signer.is_signed() else SignerOfZone(self, apex)
+        signer = self.get(apex)
+        return signer if signer.is_signed() else OfflineSigner(self, apex)
 
     def signed(self) -> list[Signer]:
         """Return the signers of all zones and origins that Aspen signs."""
         zones = self.changes.zones.signed()
         origins = signed_origins(self.changes.keys.settings)
-        zone_signers = [SignerOfZone(self, apex) for apex in zones]
-        origin_signers = [SignerOfOrigin(self, apex) for apex in origins]
+        zone_signers = [OfflineSigner(self, apex) for apex in zones]
+        origin_signers = [OriginSigner(self, apex) for apex in origins]
         return [*zone_signers, *origin_signers]
 
 
@@ -96,11 +103,11 @@ class Signer(ABC):
         """Store keys for later use."""
 
     @abstractmethod
-    async def change(self, change: ChangeKeys) -> bool:
+    async def change(self, change: KeyRingUpdate) -> bool:
         """Apply `change` to the active key ring. Return True if anything changed."""
 
     @abstractmethod
-    async def sign(self, policy: PolicyChange, change: ChangeKeys) -> None:
+    async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         """Enable signing with the `policy` policy. If it is already enabled, apply `change` to the keys."""
 
     @abstractmethod
@@ -130,7 +137,7 @@ class Signer(ABC):
                 return False
             return DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
 
-    async def leave(self, *, force: bool) -> None:
+    async def start_unsigning(self, *, force: bool) -> None:
         """Ask the parent zone to remove the DS or, with `force`, disable signing immediately."""
         if force:
             await self.unsign()
@@ -141,7 +148,7 @@ class Signer(ABC):
 
     async def _check_children_delegated(self, zone: ZoneReader) -> None:
         """Raise `ZoneError.RuleBroken` if the cluster serves a child zone that `zone` doesn't delegate."""
-        undelegated = await not_delegated(self._zones, self._origins, zone)
+        undelegated = await find_undelegated(self._zones, self._origins, zone)
         if undelegated:
             name = self.name
             child = undelegated[0]
@@ -154,7 +161,7 @@ class Signer(ABC):
             )
 
 
-class SignerOfZone(Signer):
+class OfflineSigner(Signer):
     def is_signed(self) -> bool:
         info = self._zones.info(self.apex)
         return info is not None and bool(info.signatures_id) and info.presigned is None
@@ -167,10 +174,10 @@ class SignerOfZone(Signer):
     async def store(self, ring: KeyRing) -> None:
         await self._proposer.propose(self._keys.put(self._zones.existing(self.apex).zone_id, ring))
 
-    async def change(self, change: ChangeKeys) -> bool:
-        return await self._changes.sign_again(self.apex, change=change)
+    async def change(self, change: KeyRingUpdate) -> bool:
+        return await self._changes.renew_signatures(self.apex, change=change)
 
-    async def sign(self, policy: PolicyChange, change: ChangeKeys) -> None:
+    async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         apex = self.apex
         zones = self._zones
         check_editable(zones.existing(apex))
@@ -190,10 +197,10 @@ class SignerOfZone(Signer):
         (soa,) = (zones.existing(apex).node(apex) or {})[SOA].rdatas
         if soa_timers(soa) == SOA_TIMES[:3]:  # Adjust the default timers, but not ones the user has chosen.
             new_soa = RecordUpdate(ChangeKind.ADD, apex, SOA, OPEN_TTL, fitting_soa(soa))
-            await self._changes.make(ZoneEdit(apex, (new_soa,)))
+            await self._changes.submit(ZoneEdit(apex, (new_soa,)))
         log.info("zone_signed", zone=self.name, serial=result.serial)
 
-    async def leave(self, *, force: bool) -> None:
+    async def start_unsigning(self, *, force: bool) -> None:
         with self._zones.existing(self.apex) as zone:
             check_editable(zone)
             if not zone.signatures_id:
@@ -205,14 +212,14 @@ class SignerOfZone(Signer):
                     "pass, then add --force",
                     rule=PRESIGNED,
                 )
-        await super().leave(force=force)
+        await super().start_unsigning(force=force)
 
     def _is_trusted(self, zone_id: int) -> bool:
         """Return True if a signed parent zone in this cluster has a DS for the zone, or recently had one."""
         parent = signed_parent(self._zones, self._origins, self.apex)
         if parent is None:
             return False
-        if ds_at(parent, self.apex):
+        if child_ds_records(parent, self.apex):
             return True
         with suppress(SigningKeyUnusable):
             return self._keys.of(zone_id).ring.at(Stage.LEAVE) is not None
@@ -236,7 +243,7 @@ class SignerOfZone(Signer):
         return longest_s
 
 
-class SignerOfOrigin(Signer):
+class OriginSigner(Signer):
     def is_signed(self) -> bool:
         return self._keys.settings.get(SIGNED_ORIGIN.format(self.name)) is not None
 
@@ -247,7 +254,7 @@ class SignerOfOrigin(Signer):
         if not await self._put(self._last_number(), ring):
             raise Overloaded("the keys of this origin are being changed: try again")
 
-    async def change(self, change: ChangeKeys) -> bool:
+    async def change(self, change: KeyRingUpdate) -> bool:
         for _ in range(limits.DNSSEC_TRIES):
             number, keys = self._last_ring()
             ring = None if keys is None else change(keys)
@@ -257,7 +264,7 @@ class SignerOfOrigin(Signer):
                 return True
         raise Overloaded("the keys of this origin are being changed too often: try again")
 
-    async def sign(self, policy: PolicyChange, change: ChangeKeys) -> None:
+    async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         if self.is_signed():
             await self.change(change)
             return
@@ -275,7 +282,7 @@ class SignerOfOrigin(Signer):
         # A signed zone that became an origin later keeps its keys, so that its DS stays valid.
         zone_keys = self._keys.of(zone.zone_id) if zone is not None and zone.signatures_id else None
         last_ring = _RING_NAME.format(self.name, self._last_number())
-        keys = zone_keys or self._keys.to_begin_with(last_ring, policy, int(self._changes.now_s()))
+        keys = zone_keys or self._keys.initial_keys(last_ring, policy, int(self._changes.now_s()))
         await self.store(keys.ring)
         await self._proposer.propose(SettingPut(SIGNED_ORIGIN.format(self.name), b""))
         if zone_keys is not None:

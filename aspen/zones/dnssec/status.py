@@ -22,7 +22,7 @@ from aspen.errors import SigningKeyUnusable
 from aspen.limits import DNSSEC_LOOK_NAMES, DNSSEC_REFRESH_S
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.signers import Signers
-from aspen.zones.edit.delegation import ds_at, not_delegated, parent_here, signed_parent
+from aspen.zones.edit.delegation import child_ds_records, find_undelegated, parent_here, signed_parent
 
 _NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
 _CANT_DECRYPT: Final = (
@@ -95,7 +95,7 @@ async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
         with zones.existing(apex) as stored_zone:
             return await _zone_status(signers, stored_zone)
     zone = zones.get(apex) or signers.origins[apex]
-    keys = signers.of(apex).keys()
+    keys = signers.get(apex).keys()
     if keys is None:
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name))
     step = _describe_next_step(signers, apex, keys) or "Answers are signed online; no action is needed."
@@ -109,7 +109,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     if not dnssec:
         warnings: tuple[str, ...] = ()
         parent = signed_parent(signers.changes.zones, signers.origins, apex)
-        if parent is not None and ds_at(parent, apex):
+        if parent is not None and child_ds_records(parent, apex):
             parent_name = name_to_text(parent.apex)
             warnings = (
                 f"{parent_name} has a DS record for the zone, so resolvers reject its answers: sign it "
@@ -171,7 +171,7 @@ async def _signed_status(
         warnings=tuple(
             f"this cluster also serves {child}, but {name} doesn't delegate it: resolvers reject its answers "
             f"until you run `aspen record set --zone {name} {child} NS <server>`"
-            for child in await not_delegated(signers.changes.zones, signers.origins, zone)
+            for child in await find_undelegated(signers.changes.zones, signers.origins, zone)
         ),
         keys=() if keys is None else _key_statuses(keys),
         steps=() if keys is None else _step_statuses(keys.ring),

@@ -21,7 +21,7 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.proposing import Terms, check_editable
 
 
-def ends_alias(update: RecordUpdate) -> bool:
+def deletes_alias(update: RecordUpdate) -> bool:
     """Return True if the update implicitly removes an ALIAS: it deletes the name or adds a CNAME."""
     return update.kind is ChangeKind.DELETE_NAME or (update.kind is ChangeKind.ADD and update.rrtype == CNAME)
 
@@ -63,7 +63,7 @@ class AliasEdit:
         """Apply the effect that an update of any record type has on the aliases. Raises `InputError`."""
         if update.rrtype == ALIAS and update.kind is ChangeKind.ADD:
             self.set(update.owner, update.rdata, update.ttl)
-        elif update.rrtype == ALIAS or ends_alias(update):
+        elif update.rrtype == ALIAS or deletes_alias(update):
             self.after.pop(update.owner, None)
 
     def edit(self, zone: LmdbZone, updates: Sequence[RecordUpdate]) -> list[RecordUpdate]:

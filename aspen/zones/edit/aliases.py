@@ -48,18 +48,18 @@ class Aliases:
     def all(self) -> Iterator[Alias]:
         return self._with_prefix(PREFIX)
 
-    def within(self, apex: bytes) -> list[Alias]:
+    def in_zone(self, apex: bytes) -> list[Alias]:
         """Return the aliases of a zone, sorted by name."""
         return list(self._with_prefix(alias_setting(apex)))
 
     def findings(self, apex: bytes, owner: bytes | None) -> Iterator[ZoneFinding]:
         """Yield a lint warning for each alias with a target outside the cluster (see `check_zone`)."""
-        for alias in self.within(apex):
-            if owner in (None, alias.owner) and self.is_outside(alias.folded_target):
+        for alias in self.in_zone(apex):
+            if owner in (None, alias.owner) and self.is_external(alias.canonical_target):
                 reason = f"the cluster doesn't serve the name {alias.target}, so the ALIAS has no addresses"
                 yield ZoneFinding("warning", name_to_text(alias.owner), TYPE, "no-address", reason)
 
-    def is_outside(self, target: bytes) -> bool:
+    def is_external(self, target: bytes) -> bool:
         """Return True if the cluster isn't authoritative for `target`. Always False on a node without DNS."""
         view = self.view()
         return view is not None and not locate(view, target, A)
@@ -71,7 +71,7 @@ class Aliases:
     def _with_prefix(self, prefix: str) -> Iterator[Alias]:
         return read_aliases(self._settings.under(prefix).items())
 
-    async def forget(self, alias: Alias) -> None:
+    async def delete(self, alias: Alias) -> None:
         await propose_setting(self._proposer, SettingDelete(alias_setting(alias.apex, alias.owner)))
 
 
@@ -102,7 +102,7 @@ class AliasDuty:
         pending: dict[bytes, list[_Change]] = {}
         sizes = Counter[bytes]()
         aliases = tuple(self._aliases.all())
-        targets = {(alias.apex, alias.owner): alias.folded_target for alias in aliases}
+        targets = {(alias.apex, alias.owner): alias.canonical_target for alias in aliases}
         for alias in aliases:
             if alias in self._failed:
                 continue
@@ -116,7 +116,7 @@ class AliasDuty:
                 self._record_failure(alias, now_ms, error)
                 continue
             if updates is None:  # A dynamic update has replaced the alias with a CNAME.
-                await self._aliases.forget(alias)
+                await self._aliases.delete(alias)
             elif updates:
                 pending.setdefault(alias.apex, []).append((alias, updates))
                 sizes[alias.apex] += len(updates)

@@ -53,18 +53,18 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.history import Entry, ZoneHistory
-from aspen.state.zones.update import make_update
-from aspen.zones.edit.alias_edit import AliasEdit, ends_alias
+from aspen.state.zones.update import compute_update
+from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.delegation import parent_here
-from aspen.zones.edit.full_signing import without_digest
+from aspen.zones.edit.full_signing import with_zonemd_removed
 from aspen.zones.edit.importing import ImportResult, ZoneImport
-from aspen.zones.edit.proposing import PlainChanges, Terms, check_done, check_editable, wait_for_level
+from aspen.zones.edit.proposing import PlainChanges, Terms, check_editable, check_result, wait_for_level
 from aspen.zones.edit.staging import Stage
 
 log = structlog.get_logger("aspen.dns.updates")
 
 _FIRST_SERIAL: Final = 1
-NeedRecords = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
+PermissionCheck = Callable[[bytes, Iterable[tuple[bytes, str]]], None]
 """A permission check such as `Caller.need_records`. It receives a zone's apex and (name, type) pairs, and
 raises an error unless the author may change all of them."""
 
@@ -82,7 +82,7 @@ class ZoneAuthor:
         self,
         changes: PlainChanges,
         author: Author | None = None,
-        check_permissions: NeedRecords | None = None,
+        check_permissions: PermissionCheck | None = None,
     ) -> None:
         """`author` is recorded in the zone history. It is None for changes that the cluster makes itself."""
         self._changes = changes
@@ -91,7 +91,7 @@ class ZoneAuthor:
         self._metadata = Terms(author)
         self._check_permissions = check_permissions
 
-    def by(self, author: Author, check_permissions: NeedRecords | None = None) -> ZoneAuthor:
+    def on_behalf_of(self, author: Author, check_permissions: PermissionCheck | None = None) -> ZoneAuthor:
         """Return a copy that acts on behalf of `author`."""
         return ZoneAuthor(self._changes, author, check_permissions)
 
@@ -139,7 +139,7 @@ class ZoneAuthor:
             retained = history.kept(deletion)
         result = await self._propose(ZoneRestore(apex, deletion.number), aliases.attach_to(self._metadata))
         if retained is not None and (edit := self._restore_delegation(apex, retained.delegation)) is not None:
-            await self._changes.make(edit)
+            await self._changes.submit(edit)
         return result
 
     def _restore_delegation(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
@@ -183,7 +183,7 @@ class ZoneAuthor:
         updates = tuple(updates)
         must_be_atomic = large and len(updates) > limits.ZONE_UPDATE_CHANGES
         metadata = self._metadata._replace(serial=serial, must_be_atomic=must_be_atomic)
-        if any(update.rrtype == ALIAS or ends_alias(update) for update in updates):
+        if any(update.rrtype == ALIAS or deletes_alias(update) for update in updates):
             # Aliases are settings, so they move from the updates to the metadata.
             await self._proposer.barrier(Consistency.CONSISTENT)
             aliases = AliasEdit(self._zones, apex)
@@ -202,7 +202,7 @@ class ZoneAuthor:
             updates = (*cleanup, *(updates[index] for index in non_alias))
         command = ZoneEdit(apex, updates)
         try:
-            result = check_done(await self._changes.make(command, metadata), record_texts)
+            result = check_result(await self._changes.submit(command, metadata), record_texts)
         except CommandTooLarge as error:
             if not large:
                 raise ZoneError.Limit(str(error)) from None
@@ -228,11 +228,11 @@ class ZoneAuthor:
                         f"this change is too large to apply atomically to a zone of more than "
                         f"{limits.ZONE_REWRITE_RECORDS} records: change fewer at a time"
                     )
-                edit = without_digest(self._zones.store, command)
+                edit = with_zonemd_removed(self._zones.store, command)
                 ttl = zone.settings.default_ttl_s
-                update = await asyncio.to_thread(make_update, content, numbers, ttl, edit)
+                update = await asyncio.to_thread(compute_update, content, numbers, ttl, edit)
                 if isinstance(update, ZoneResult):
-                    check_done(update, record_texts)
+                    check_result(update, record_texts)
                     return await self._propose(ZoneEdit(command.apex, ()), metadata)
                 changed = {owner: content.get(owner) for owner in content.changed()}
                 unchanged = ((owner, node) for owner, node in zone.walk() if owner not in changed)
@@ -265,10 +265,10 @@ class ZoneAuthor:
             await stage.flush()
             return await self._propose(ZoneActivate(stage.staged.stage_id, stage.staged.chunks), metadata)
 
-    async def bring_in(
+    async def import_zone(
         self,
         apex: bytes,
-        pieces: AsyncIterable[bytes],
+        chunks: AsyncIterable[bytes],
         *,
         replace: bool = True,
         drop_dnssec: bool = False,
@@ -277,7 +277,7 @@ class ZoneAuthor:
         aliases: list[RecordChange] | None = None,
         exact: Callable[[Sequence[RecordChange]], None] | None = None,
     ) -> ImportResult:
-        """Import a zone file that arrives in `pieces`, creating the zone or replacing its records.
+        """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
 
         With `presigned`, the signatures in the file are served too.
 
@@ -288,7 +288,7 @@ class ZoneAuthor:
         """
         review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._start_import(apex, replace, review, settings) as zone_import:
-            await zone_import.read(pieces, aliases)
+            await zone_import.read(chunks, aliases)
             metadata = self._metadata
             remarks: list[Remark] = []
             if aliases is not None:
@@ -363,7 +363,7 @@ class ZoneAuthor:
         self, command: ZoneCommand, metadata: Terms, record_texts: Sequence[str] = ()
     ) -> ZoneResult:
         try:
-            return check_done(await self._changes.make(command, metadata), record_texts)
+            return check_result(await self._changes.submit(command, metadata), record_texts)
         except CommandTooLarge as error:
             raise ZoneError.Limit(str(error)) from None
 

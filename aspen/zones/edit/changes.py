@@ -44,12 +44,12 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZones
-from aspen.state.zones.recording import other_serial
+from aspen.state.zones.recording import serial_mismatch
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.edit.delegation import parent_edit
-from aspen.zones.edit.full_signing import SIGNED_ELSEWHERE, WholeZones, without_digest
-from aspen.zones.edit.proposing import DERIVED, PlainChanges, Terms, propose_zone
-from aspen.zones.edit.signed_changes import ChangeKeys, Draft, Drafts, KeyStore, Seal
+from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
+from aspen.zones.edit.proposing import AUTOMATIC, PlainChanges, Terms, propose_zone
+from aspen.zones.edit.signed_changes import Drafts, Encryptor, KeyRingUpdate, KeyStore, SignedChange
 
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
@@ -71,24 +71,26 @@ class ZoneChanges(PlainChanges):
     Every method can raise `ZoneError` or `ProposalError`.
     """
 
-    def __init__(self, proposer: Proposer, zones: LmdbZones, seal: Seal, now_s: Callable[[], float]) -> None:
+    def __init__(
+        self, proposer: Proposer, zones: LmdbZones, seal: Encryptor, now_s: Callable[[], float]
+    ) -> None:
         """`seal` encrypts the private keys."""
         super().__init__(proposer, zones)
         self._store = zones.store
         self.now_s = now_s
         self.keys = KeyStore(LmdbSettings(zones.store), seal)
         self._drafts = Drafts(zones.store, self.keys, now_s)
-        self._full_signer = WholeZones(proposer, zones.store, self._drafts)
+        self._full_signer = FullZoneSigner(proposer, zones.store, self._drafts)
         self._queues: dict[bytes, deque[_QueuedChange]] = {}
         """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()
 
-    async def make(self, command: ZoneCommand, metadata: Terms = DERIVED) -> ZoneResult:
+    async def submit(self, command: ZoneCommand, metadata: Terms = AUTOMATIC) -> ZoneResult:
         """Apply a command, signing the change if the zone is signed. May also raise `CommandTooLarge`."""
         if isinstance(command, ZonePresigned):
             return await self._full_signer.serve_presigned(command, metadata)
         if isinstance(command, ZoneUpdate | ZoneEdit):
-            command = without_digest(self._store, command)
+            command = with_zonemd_removed(self._store, command)
         conflicts = 0
         while True:
             outcome = await self._attempt(command, metadata)
@@ -102,13 +104,13 @@ class ZoneChanges(PlainChanges):
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone, unless Aspen signs it already."""
         result = await self._full_signer.sign(apex, policy)
-        edit = without_digest(self._store, ZoneEdit(apex, ()))
+        edit = with_zonemd_removed(self._store, ZoneEdit(apex, ()))
         if edit.changes:
-            await self.make(edit)
+            await self.submit(edit)
         return check_allowed(result)
 
-    async def sign_again(
-        self, apex: bytes, due: Iterable[bytes] = (), change: ChangeKeys | None = None
+    async def renew_signatures(
+        self, apex: bytes, due: Iterable[bytes] = (), change: KeyRingUpdate | None = None
     ) -> bool:
         """Renew the signatures of the names in `due`, and let `change` update the zone's keys.
 
@@ -138,7 +140,7 @@ class ZoneChanges(PlainChanges):
         apex = self._staged_apex(command)
         info = None if apex is None else self.zones.info(apex)
         if info is not None and info.presigned is not None:
-            return SIGNED_ELSEWHERE
+            return PRESIGNED_READ_ONLY
         return result if apex is None else await self._full_signer.replace(apex, command, metadata)
 
     async def _parent_diff(self, command: ZoneCommand) -> ZoneStep | None:
@@ -171,7 +173,7 @@ class ZoneChanges(PlainChanges):
                 return _DNSKEY_IN_UNSIGNED_ZONE
             return await propose_zone(self.proposer, command, metadata)
         if info.presigned is not None:
-            return SIGNED_ELSEWHERE
+            return PRESIGNED_READ_ONLY
         try:
             # Validate the original command here, because the proposer only sees the signed diff.
             validate_command(metadata.wrap(command))
@@ -225,7 +227,7 @@ class ZoneChanges(PlainChanges):
         updates = tuple(update for command in commands for update in command.changes)
         try:
             draft = await self._draft(msgspec.structs.replace(commands[0], changes=updates))
-            if not isinstance(draft, Draft):
+            if not isinstance(draft, SignedChange):
                 return None  # One of the changes breaks a rule, or there is nothing to do.
             result = await propose_zone(self.proposer, draft.command, metadata)
         except CommandTooLarge:
@@ -251,7 +253,7 @@ class ZoneChanges(PlainChanges):
             return await propose_zone(self.proposer, command, metadata)
         if isinstance(draft, ZoneResult):
             if metadata.serial is not None and metadata.serial != draft.serial:
-                return other_serial(metadata.serial, draft.serial)
+                return serial_mismatch(metadata.serial, draft.serial)
             if draft.status is not ZoneStatus.DONE or not metadata.aliases:
                 return draft
             diff = self._drafts.renewal(command.apex, (), None)  # Only aliases and the serial change.
@@ -260,7 +262,7 @@ class ZoneChanges(PlainChanges):
         result = await propose_zone(self.proposer, draft.command, metadata)
         return draft.result if result.status is ZoneStatus.DONE else result
 
-    async def _draft(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
+    async def _draft(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
         if len(command.changes) <= limits.DNSSEC_INLINE_CHANGES:
             return self._drafts.update(command)
         return await asyncio.to_thread(self._drafts.update, command)

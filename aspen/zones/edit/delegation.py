@@ -55,13 +55,13 @@ def delegates(zone: ZoneReader, name: bytes) -> bool:
     return any(NS in (zone.node(name[offset:]) or {}) for offset in offsets)
 
 
-def ds_at(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
+def child_ds_records(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
     """Return the RDATA of the DS records that `parent` has for a child zone."""
     rrset = (parent.node(apex) or {}).get(DS)
     return () if rrset is None else rrset.rdatas
 
 
-async def not_delegated(zones: LmdbZones, origins: Collection[bytes], zone: ZoneReader) -> list[str]:
+async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: ZoneReader) -> list[str]:
     """Return the names of this cluster's zones and pkarr origins below `zone` that it doesn't delegate."""
     apex = zone.apex
     names: list[str] = []
@@ -105,7 +105,7 @@ async def _add_delegations(
     changes: PlainChanges, parent: bytes, missing: Sequence[tuple[bytes, _Updates]]
 ) -> _Rejections:
     """Add the delegations in one command. If it is rejected, bisect to find the zones that cause it."""
-    result = await changes.make(
+    result = await changes.submit(
         ZoneEdit(parent, tuple(update for _, updates in missing for update in updates))
     )
     if result.status is ZoneStatus.DONE:
@@ -119,9 +119,9 @@ async def _add_delegations(
     ]
 
 
-def exchange_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEdit | None:
+def replace_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEdit | None:
     """Return the edit that replaces a child's DS records in `parent`, keeping their TTL, or None if equal."""
-    old = set(ds_at(parent, apex))
+    old = set(child_ds_records(parent, apex))
     new = set(rdatas)
     changes = [RecordUpdate(ChangeKind.ADD, apex, DS, OPEN_TTL, rdata) for rdata in sorted(new - old)]
     changes += [RecordUpdate(ChangeKind.DELETE_RECORD, apex, DS, 0, rdata) for rdata in sorted(old - new)]

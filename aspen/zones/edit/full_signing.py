@@ -50,9 +50,9 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import Content, changed_names, content_prefix, read_node, walk_content
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.serving import advance_serial, difference_of, put_serial
+from aspen.state.zones.serving import advance_serial, diff_nodes, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
-from aspen.zones.edit.proposing import DERIVED, Terms, propose_zone, wait_until_all_can_sign
+from aspen.zones.edit.proposing import AUTOMATIC, Terms, propose_zone, wait_until_all_can_sign
 from aspen.zones.edit.signed_changes import Drafts, dnssec_difference
 from aspen.zones.edit.staging import Stage
 
@@ -62,7 +62,7 @@ _FORBIDDEN_AT_APEX: Final = SIGNED_TYPES | GENERATED_TYPES
 _T = TypeVar("_T")
 PRESIGNED: Final = "presigned"
 """The rule reported for a change to a presigned zone, and for invalid signatures in a presigned import."""
-SIGNED_ELSEWHERE: Final = ZoneResult(
+PRESIGNED_READ_ONLY: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=PRESIGNED,
     reason="another server signs this zone: change it there, and import it again with --presigned",
@@ -85,7 +85,7 @@ class _SigningJob(NamedTuple):
     """The import that replaces the records, if there is one."""
 
 
-class WholeZones:
+class FullZoneSigner:
     """Runs the DNSSEC operations that cover a whole zone."""
 
     def __init__(self, proposer: Proposer, store: TableStore, drafts: Drafts) -> None:
@@ -99,12 +99,12 @@ class WholeZones:
         with ExitStack() as transactions:
             zone = self._info(transactions.enter_context(self._store.read()), apex)
             now_s = int(self._drafts.now_s())
-            keys = self._drafts.keys.to_begin_with(zone.zone_id, policy, now_s)
+            keys = self._drafts.keys.initial_keys(zone.zone_id, policy, now_s)
             if zone.presigned is not None:
                 dnskeys = self._published_dnskeys(
                     apex, transactions.enter_context(self._store.read()), zone, keys
                 )
-                keys = self._drafts.keys.to_begin_with(zone.zone_id, policy, now_s, dnskeys.ttl)
+                keys = self._drafts.keys.initial_keys(zone.zone_id, policy, now_s, dnskeys.ttl)
             sealed_keys = self._drafts.keys.sealed(zone.zone_id, keys.ring)
             for _ in range(limits.DNSSEC_TRIES):
                 snapshot = transactions.enter_context(self._store.read())
@@ -224,7 +224,7 @@ class WholeZones:
             yield relative + apex, node
 
     async def _activate(
-        self, job: _SigningJob, staged: StagedContent, metadata: Terms = DERIVED
+        self, job: _SigningJob, staged: StagedContent, metadata: Terms = AUTOMATIC
     ) -> ZoneResult | None:
         """Activate the staged signatures. Return None if the zone has changed too much to use them."""
         for _ in range(limits.DNSSEC_TRIES):
@@ -270,7 +270,7 @@ class WholeZones:
                 content = signed = tables.content(self._staged_id(txn, imported), apex)
                 advance_serial(content, numbers.serial)
             signer = self._drafts.signer(apex, job.keys, self._foreign_keys(job, txn, current))
-            removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+            removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
             old, new = dnssec_difference(_ChangesSinceSnapshot(content, signed), chain, changed, signer)
         removed += old
         added += new
@@ -348,14 +348,14 @@ async def _paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Stage])
             batch = list(islice(results, limits.DNSSEC_SIGN_NAMES))
         await pace.rest()
         for stage in keep_alive:
-            await stage.keep()
+            await stage.keep_alive()
         if not batch:
             return
         for result in batch:
             yield result
 
 
-def without_digest(store: TableStore, command: ZoneUpdate | ZoneEdit) -> ZoneUpdate | ZoneEdit:
+def with_zonemd_removed(store: TableStore, command: ZoneUpdate | ZoneEdit) -> ZoneUpdate | ZoneEdit:
     """Extend the command to delete the zone's ZONEMD record (RFC 8976), if it has one.
 
     Any change invalidates the digest, and secondaries would then reject the zone.

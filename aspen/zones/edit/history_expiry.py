@@ -10,7 +10,7 @@ from aspen import limits
 from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import Way, ZoneForget
-from aspen.state.zones.history import HistoryTable, Kept, Kind, Span
+from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span
 
 
 class _Cutoffs(NamedTuple):
@@ -94,10 +94,10 @@ def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneForget
     Copies older than `HISTORY_KEPT_MS` are always evicted. If the remaining ones have too many records in
     total, superseded copies are evicted first, then the rest, oldest first.
     """
-    copies = list(table.all_kept())
+    copies = list(table.retained_copies())
     newest = {apex: number for apex, number, _ in copies}
 
-    def priority(item: tuple[bytes, int, Kept]) -> tuple[bool, int, int]:
+    def priority(item: tuple[bytes, int, RetainedCopy]) -> tuple[bool, int, int]:
         apex, number, content = item
         return number == newest[apex], content.at_ms, number
 

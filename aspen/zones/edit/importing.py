@@ -24,7 +24,7 @@ from aspen.dns.zones.zone_file import MasterFileReader, MasterRecord
 from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, ZoneResult
-from aspen.zones.edit.proposing import PlainChanges, Terms, check_done
+from aspen.zones.edit.proposing import PlainChanges, Terms, check_result
 from aspen.zones.edit.staging import Stage
 
 
@@ -48,17 +48,17 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._nsec3param = b""
         self._expires_s = (1 << 32) - 1  # The earliest RRSIG expiration so far.
 
-    async def read(self, pieces: AsyncIterable[bytes], aliases: list[RecordChange] | None = None) -> None:
+    async def read(self, chunks: AsyncIterable[bytes], aliases: list[RecordChange] | None = None) -> None:
         """Parse and stage a zone file. ALIAS records are appended to `aliases` instead.
 
         Raises `ZoneError` if the file has errors, or `ProposalError`.
         """
         self._reader.aliases = aliases
         try:
-            async for piece in pieces:
-                for start in range(0, len(piece), limits.MASTER_PIECE_BYTES):
+            async for chunk in chunks:
+                for start in range(0, len(chunk), limits.MASTER_PIECE_BYTES):
                     await self._stage_records(
-                        self._reader.feed(piece[start : start + limits.MASTER_PIECE_BYTES])
+                        self._reader.feed(chunk[start : start + limits.MASTER_PIECE_BYTES])
                     )
             await self._stage_records(self._reader.finish())
         except MasterFileError as error:  # The rest of the file can't be parsed.
@@ -111,7 +111,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             command = ZonePresigned(
                 self._apex, zone.records, zone.signatures, 0, zone.nsec3, zone.nsec3param, settings, replace
             )
-        result = check_done(await changes.make(command, metadata))
+        result = check_result(await changes.submit(command, metadata))
         return ImportResult(**msgspec.structs.asdict(result), warnings=self._review.warnings())
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:

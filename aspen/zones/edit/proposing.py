@@ -15,7 +15,7 @@ from aspen.state.commands import Rejected
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.state.zones.apply import copy_of
+from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
     Author,
     AuthoredCommand,
@@ -60,7 +60,7 @@ class Terms(NamedTuple):
         return ZoneBy(command, self.author, self.serial, self.aliases, self.displaced)
 
 
-DERIVED: Final = Terms()
+AUTOMATIC: Final = Terms()
 """The metadata of a change that the cluster makes automatically."""
 
 
@@ -75,11 +75,11 @@ class PlainChanges:
         self.proposer = proposer
         self.zones = zones
 
-    async def make(self, command: ZoneCommand, metadata: Terms = DERIVED) -> ZoneResult:
+    async def submit(self, command: ZoneCommand, metadata: Terms = AUTOMATIC) -> ZoneResult:
         return await propose_zone(self.proposer, command, metadata)
 
 
-async def propose_zone(proposer: Proposer, command: ZoneCommand, metadata: Terms = DERIVED) -> ZoneResult:
+async def propose_zone(proposer: Proposer, command: ZoneCommand, metadata: Terms = AUTOMATIC) -> ZoneResult:
     """Propose a command with its metadata and return the result.
 
     Raises `ProposalError`, `CommandTooLarge`, or `ZoneError.Limit` if the command exceeds any other limit.
@@ -112,7 +112,7 @@ async def _propose(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     return result
 
 
-def check_done(result: ZoneResult, record_texts: Sequence[str] = ()) -> ZoneResult:
+def check_result(result: ZoneResult, record_texts: Sequence[str] = ()) -> ZoneResult:
     """Return the result if the command succeeded, and raise the matching `ZoneError` otherwise.
 
     `record_texts` contains the user's text of each record or change in the command, for the error message.
@@ -123,7 +123,7 @@ def check_done(result: ZoneResult, record_texts: Sequence[str] = ()) -> ZoneResu
     return result
 
 
-async def at_newest_serial(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
+async def retry_on_conflict(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
     """Retry a change that is conditional on the serial it reads, until no concurrent change gets in first."""
     deadline_s = 0.0
     while True:
@@ -156,4 +156,4 @@ async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> No
 def check_editable(zone: ZoneReader) -> None:
     """Raise `ZoneError` if the zone is a secondary zone, which is read-only."""
     if zone.primaries:
-        check_done(copy_of(zone.primaries))
+        check_result(read_only_secondary(zone.primaries))

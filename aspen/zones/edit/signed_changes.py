@@ -28,12 +28,12 @@ from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneStatus, ZoneStep, ZoneUpdate
 from aspen.state.zones.content import Content
-from aspen.state.zones.serving import as_sent, difference_of, put_serial
-from aspen.state.zones.tables import ZoneInfo, ZoneNumbers, ZoneTables, next_serial
-from aspen.state.zones.update import make_update
+from aspen.state.zones.serving import diff_nodes, put_serial, with_served_ttl
+from aspen.state.zones.tables import ZoneCounters, ZoneInfo, ZoneTables, next_serial
+from aspen.state.zones.update import compute_update
 
 
-class Seal(Protocol):
+class Encryptor(Protocol):
     """Encrypts private keys with the cluster secret. Implemented by `aspen.tls.certificates.Box`."""
 
     def seal(self, name: str, value: bytes) -> bytes: ...
@@ -49,7 +49,7 @@ class KeyStore:
     A `zone_id` is an integer for a zone, and the name of the key ring for an origin.
     """
 
-    def __init__(self, settings: LmdbSettings, seal: Seal) -> None:
+    def __init__(self, settings: LmdbSettings, seal: Encryptor) -> None:
         self.settings = settings
         self._seal = seal
         self._cache: dict[int | str, tuple[bytes, ZoneKeys]] = {}
@@ -74,7 +74,7 @@ class KeyStore:
         self._cache[zone_id] = sealed, keys
         return keys
 
-    def to_begin_with(
+    def initial_keys(
         self, zone_id: int | str, requested: PolicyChange, now_s: int, ttl_s: int = limits.DNSSEC_CACHED_S
     ) -> ZoneKeys:
         """Return the keys to start signing a zone with.
@@ -100,7 +100,7 @@ class KeyStore:
     def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
         return SettingPut(SIGNING_KEY.format(zone_id), self.sealed(zone_id, ring), if_absent)
 
-    def sealed_anew(self) -> Iterator[SettingPut]:
+    def reencrypt_old_keys(self) -> Iterator[SettingPut]:
         """Yield commands that re-encrypt all keys that are still encrypted with an old cluster secret."""
         for name, sealed in self.settings.under(SIGNING_KEY.format("")).items():
             if self._seal.is_old(name, sealed):
@@ -127,12 +127,12 @@ def new_keys(
     return tuple(keys)
 
 
-ChangeKeys = Callable[[ZoneKeys], KeyRing | None]
+KeyRingUpdate = Callable[[ZoneKeys], KeyRing | None]
 """A function that returns a zone's new key ring, or None to leave it unchanged. It may be called several
 times, and may raise `ZoneError`."""
 
 
-class Draft(NamedTuple):
+class SignedChange(NamedTuple):
     """A signed change that is ready to be proposed."""
 
     command: ZoneStep
@@ -144,7 +144,7 @@ class _SignedZone(NamedTuple):
     """A zone that Aspen signs."""
 
     info: ZoneInfo
-    numbers: ZoneNumbers
+    numbers: ZoneCounters
     content: Content
     chain: Content
     """The zone's DNSSEC records."""
@@ -163,7 +163,7 @@ class Drafts:
         """Return a signer. `others` holds the key records of other providers (see `ZoneSigner`)."""
         return ZoneSigner(apex, keys, int(self.now_s()), others)
 
-    def update(self, command: ZoneUpdate | ZoneEdit) -> Draft | ZoneResult | None:
+    def update(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
         """Sign a record change.
 
         Returns a `ZoneResult` if there is nothing to propose, and None if the zone is no longer signed.
@@ -175,8 +175,8 @@ class Drafts:
                 return None
             info, numbers, content, chain, keys = zone
             # Other providers' keys are stored with the DNSSEC records. Overlay them so they can be edited.
-            content.lay_over(apex, others_records(apex, chain.get(apex), keys))
-            update = make_update(content, numbers, info.settings.default_ttl_s, command)
+            content.add_overlay(apex, others_records(apex, chain.get(apex), keys))
+            update = compute_update(content, numbers, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
                 return update
             others = {rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES}
@@ -185,9 +185,9 @@ class Drafts:
         removed = tuple([record for record in update.removed if part_of(record, apex) is Part.RECORDS])
         added = tuple([record for record in update.added if part_of(record, apex) is Part.RECORDS])
         step = ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new)
-        return Draft(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
+        return SignedChange(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
 
-    def renewal(self, apex: bytes, due: Iterable[bytes], change: ChangeKeys | None) -> ZoneStep | None:
+    def renewal(self, apex: bytes, due: Iterable[bytes], change: KeyRingUpdate | None) -> ZoneStep | None:
         """Build a diff that renews the signatures of the names in `due` and applies `change` to the keys.
 
         Returns None if the zone is no longer signed, or if `change` returns None.
@@ -201,7 +201,7 @@ class Drafts:
             if change is not None and ring is None:
                 return None
             put_serial(content, next_serial(numbers.serial))
-            removed, added = difference_of(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
+            removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
             _check_keys(chain, keys)
             others = others_records(apex, chain.get(apex), keys)
             signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), others)
@@ -233,5 +233,5 @@ def dnssec_difference(
     nodes = resign(content, chain, changed, signer)
     old_nodes = {owner[:end]: chain.get(owner) for owner in nodes}
     new_nodes = {owner[:end]: node for owner, node in nodes.items()}
-    removed, added = difference_of(apex, old_nodes, new_nodes)
-    return tuple(map(as_sent, removed)), tuple(map(as_sent, added))
+    removed, added = diff_nodes(apex, old_nodes, new_nodes)
+    return tuple(map(with_served_ttl, removed)), tuple(map(with_served_ttl, added))

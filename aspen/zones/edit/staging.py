@@ -31,7 +31,7 @@ from aspen.state.zones.commands import (
     ZoneStage,
     ZoneStatus,
 )
-from aspen.zones.edit.proposing import check_done, propose_zone
+from aspen.zones.edit.proposing import check_result, propose_zone
 
 
 @dataclass(eq=False)
@@ -78,7 +78,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         if records or not self.staged.chunks:
             await self._send(records)
 
-    async def keep(self) -> None:
+    async def keep_alive(self) -> None:
         """Send an empty chunk if needed to keep the stage from expiring. Call this often during long work."""
         if time.monotonic() - self._sent_s >= limits.ZONE_STAGE_KEEP_MS / 1_000:
             await self._send([])
@@ -112,7 +112,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
             if self.review is None:
                 raise ZoneError.ImportLost(result.reason)
             if result.at < 0:  # The failure isn't caused by a particular record.
-                check_done(result)
+                check_result(result)
             self.review.refuse(records.pop(result.at), result.rule, result.reason)
         self.staged = StagedContent(stage_id, chunks + 1)
         self._sent_s = time.monotonic()

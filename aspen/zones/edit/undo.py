@@ -29,8 +29,8 @@ from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.alias_edit import AliasEdit
 from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.full_signing import SIGNED_ELSEWHERE
-from aspen.zones.edit.proposing import at_newest_serial, check_done, check_editable
+from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY
+from aspen.zones.edit.proposing import check_editable, check_result, retry_on_conflict
 
 _ADDRESSES: Final = (A, AAAA)
 _ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESSES)
@@ -85,7 +85,7 @@ async def undo(author: ZoneAuthor, zones: LmdbZones, apex: bytes, entry: Entry, 
         with ZoneHistory(zones.store, apex) as history:
             return await _attempt(author, zones, history, entry, since)
 
-    return await at_newest_serial(attempt)
+    return await retry_on_conflict(attempt)
 
 
 async def _attempt(
@@ -110,7 +110,7 @@ async def _attempt(
         return await author.delete(apex, serial=zone.serial)
     check_editable(zone)
     if zone.presigned is not None:
-        check_done(SIGNED_ELSEWHERE)
+        check_result(PRESIGNED_READ_ONLY)
     change = PastChange(zones, history, zone)
     await change.read(entry, since=since)
     updates: list[RecordUpdate] = []
@@ -119,7 +119,7 @@ async def _attempt(
     async for batch in Pace().batches(change.rrsets(), limits.ZONE_SLICE):
         for rrset in filter(None, batch):
             change.check_no_conflict(rrset)
-            count += sum(map(len, moved_records(rrset)))
+            count += sum(map(len, changed_records(rrset)))
             if rrset.rrtype == ALIAS:
                 aliases += change.reverse_updates(rrset)
             elif count <= limits.ZONE_UPDATE_CHANGES:
@@ -135,7 +135,7 @@ async def _attempt(
     return ZoneResult(result.status, result.serial, count)
 
 
-def moved_records(rrset: ChangedRRset) -> tuple[list[ZoneRecord], list[ZoneRecord]]:
+def changed_records(rrset: ChangedRRset) -> tuple[list[ZoneRecord], list[ZoneRecord]]:
     """Return the records removed from and added to an RRset. A TTL change removes and re-adds all of them."""
 
     def records(version: RRset | None) -> dict[ZoneRecord, None]:
@@ -313,11 +313,11 @@ class PastChange:
 
     def reverse_updates(self, rrset: ChangedRRset) -> list[RecordUpdate]:
         """Return the updates that restore the RRset's earlier records."""
-        removed, added = moved_records(rrset)
+        removed, added = changed_records(rrset)
         if rrset.rrtype == ALIAS and not removed:  # Deleting an ALIAS also deletes the name's addresses.
             node = self._before.node(rrset.owner)
             for rrtype in _ADDRESSES:
-                removed += moved_records(ChangedRRset(rrset.owner, rrtype, node.get(rrtype), None))[0]
+                removed += changed_records(ChangedRRset(rrset.owner, rrtype, node.get(rrtype), None))[0]
         updates = [RecordUpdate(ChangeKind.DELETE_RECORD, *record._replace(ttl=0)) for record in added]
         return updates + [RecordUpdate(ChangeKind.ADD, *record) for record in removed]
 

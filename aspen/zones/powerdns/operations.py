@@ -16,7 +16,7 @@ _ZONES: Final = SERVER_PATH + "/zones"
 _ZONE: Final = _ZONES + "/{zone}"
 _KEY: Final = _ZONE + "/cryptokeys/{key}"
 _ZONE_ID: Final = PathParameter(
-    "zone", "The zone's name.", reader="aspen.zones.powerdns.representations:apex_of_id", slashes=False
+    "zone", "The zone's name.", reader="aspen.zones.powerdns.representations:parse_zone_id", slashes=False
 )
 _REFUSED: Final = {422: "The request is invalid, breaks a rule, or exceeds the token's permissions."}
 # The handlers decode the bodies themselves, so that an unknown zone gives 404 even if the body is invalid.

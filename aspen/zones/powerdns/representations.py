@@ -48,7 +48,7 @@ def zone_id(name: str) -> str:
     return "=2E" if name == "." else re.sub(r"[^A-Za-z0-9.-]", lambda match: f"={ord(match[0]):02X}", name)
 
 
-def apex_of_id(raw_untrusted: str) -> bytes:
+def parse_zone_id(raw_untrusted: str) -> bytes:
     """Parse a zone ID from a URL path. Raises `HttpError` or `ZoneError.RuleBroken`."""
     return apex_of(re.sub(r"(?:=|%3[Dd])(?=[0-9A-Fa-f]{2})", "%", raw_untrusted))
 
@@ -90,7 +90,7 @@ def record_content(type_text: str, data: str) -> str:
 
 
 def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_text: str) -> Iterator[str]:
-    """Yield the JSON of a zone in pieces, with all of its RRsets or only those of type `type_text`."""
+    """Yield the JSON of a zone in chunks, with all of its RRsets or only those of type `type_text`."""
     yield _json(fields).removesuffix("}") + ',"rrsets":['
     comma = ""
     for rrset in rrsets:
@@ -106,7 +106,7 @@ def zone_json(fields: dict[str, object], rrsets: Iterable[RecordSetView], type_t
 
 
 def export(rrsets: Iterable[RecordSetView], *, as_json: bool) -> Iterator[str]:
-    """Yield a zone export in pieces, as plain text or as a string inside a JSON object."""
+    """Yield a zone export in chunks, as plain text or as a string inside a JSON object."""
     yield '{"zone":"' if as_json else ""
     for rrset in rrsets:
         for data in rrset.data:

@@ -30,7 +30,7 @@ from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDns
 from aspen.zones.primary.notify import Notices
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
-from aspen.zones.routes.search import ZoneSearch, authored_sets, readable_zones
+from aspen.zones.routes.search import ZoneSearch, readable_zones, user_rrsets
 from aspen.zones.secondary.admin import FollowedZones
 from aspen.zones.secondary.transfer_client import TransferClient
 
@@ -154,13 +154,13 @@ class PowerDnsRoutes:
             if not call.query.get("rrsets", True):
                 return fields
             only = parse_name(name, ROOT).lower() if name else None
-            rrsets = authored_sets(zone, self._aliases.within(apex), only)
+            rrsets = user_rrsets(zone, self._aliases.in_zone(apex), only)
             return await send_zone(call, apex, JSON, representations.zone_json(fields, rrsets, rrset_type))
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
         as_json = JSON in call.request.headers.get("Accept", "")
         with self._zones.existing(apex) as zone:
-            lines = representations.export(authored_sets(zone, self._aliases.within(apex)), as_json=as_json)
+            lines = representations.export(user_rrsets(zone, self._aliases.in_zone(apex)), as_json=as_json)
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
     async def create(self, call: Call, body: bytes) -> object:
@@ -208,10 +208,10 @@ class PowerDnsRoutes:
         exists."""
         changes = await requests.to_record_changes(requested.rrsets or (), apex, changetype="REPLACE")
         check = partial(self._check_targets, apex)
-        author = self._author.by(_author(call))
+        author = self._author.on_behalf_of(_author(call))
         text = requests.to_zone_file(requested, changes, apex, defaults)
         try:
-            await author.bring_in(apex, text, replace=defaults is None, aliases=[], exact=check)
+            await author.import_zone(apex, text, replace=defaults is None, aliases=[], exact=check)
         except ZoneError.RuleBroken as error:
             if requested.zone:
                 raise
@@ -219,12 +219,14 @@ class PowerDnsRoutes:
             raise InputError(str(error).removeprefix(f"line {error.line}: ")) from None
 
     async def change(self, call: Call, apex: bytes, body: bytes) -> None:
-        aliased = {name_to_text(alias.owner) for alias in self._aliases.within(apex)}
+        aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(apex)}
         changes = await requests.to_record_changes(decode_body(body, PowerDnsChanges).rrsets, apex, aliased)
         self._check_targets(apex, changes)
         call.caller.need_records(apex, ((parse_name(change.name, ROOT), change.type) for change in changes))
         if changes:
-            await self._author.by(_author(call), call.caller.need_records).change(apex, changes, large=True)
+            await self._author.on_behalf_of(_author(call), call.caller.need_records).change(
+                apex, changes, large=True
+            )
 
     def _check_targets(self, apex: bytes, changes: Sequence[RecordChange]) -> None:
         """Reject an ALIAS with an external target.
@@ -234,12 +236,12 @@ class PowerDnsRoutes:
         for change in changes:
             if change.type == "ALIAS" and change.data:
                 target = parse_name(change.data[0], apex).lower()
-                if relative_to(target, apex) is None and self._aliases.is_outside(target):
+                if relative_to(target, apex) is None and self._aliases.is_external(target):
                     name = name_to_text(target)
                     raise InputError(f"an ALIAS can only point to a name that the cluster serves, not {name}")
 
     async def delete(self, call: Call, apex: bytes) -> None:
-        await self._author.by(_author(call)).delete(apex)
+        await self._author.on_behalf_of(_author(call)).delete(apex)
 
     async def notify(self, _call: Call, apex: bytes) -> object:
         self._notify(apex)

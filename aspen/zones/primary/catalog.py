@@ -57,7 +57,7 @@ class CatalogDuty:
     def __init__(self, changes: ZoneChanges, signed_online: Callable[[], Collection[bytes]]) -> None:
         """`signed_online` returns the zones that use online signing, which can't be transferred."""
         self._signed_online = signed_online
-        self._apply = changes.make
+        self._apply = changes.submit
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._synced_version: object = None

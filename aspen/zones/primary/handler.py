@@ -51,7 +51,14 @@ from aspen.state.ports import Consistency
 from aspen.state.zones.tables import ZoneInfo
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.primary.notify import Notices
-from aspen.zones.primary.request import FLAGS_OFFSET, NOT_OURS, DnsRequest, Failure, Refusals, read_rcode
+from aspen.zones.primary.request import (
+    FLAGS_OFFSET,
+    NOT_AUTHORITATIVE,
+    DnsRequest,
+    Failure,
+    RefusalLog,
+    read_rcode,
+)
 from aspen.zones.primary.update import Updates, parse_update_zone
 
 log = structlog.get_logger("aspen.dns.primary")
@@ -81,7 +88,7 @@ class Primary:
         self._view = view
         self._now_s = now_s
         self._slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
-        self._refusals = Refusals(now_s)
+        self._refusals = RefusalLog(now_s)
         self._updates = Updates(changes, now_s, self._refusals)
         self._notices = Notices(changes.proposer, changes.zones)
         self.transfers: Counter[Form] = Counter()
@@ -143,7 +150,7 @@ class Primary:
             expected = refusal.key_algorithm.text
             details |= {"algorithm": used, "key_algorithm": expected}
             failure = Failure(refusal.rcode, EDE_OTHER, f"signed with {used}, but the key is for {expected}")
-        self._refusals.note(f"tsig_{refusal.error.name.lower()}", **details)
+        self._refusals.record(f"tsig_{refusal.error.name.lower()}", **details)
         return refusal.reply(_failure_reply(request, failure), int(self._now_s()))
 
     def _truncate_to_fit(self, request: DnsRequest, reply: bytes, room: int) -> bytes:
@@ -206,11 +213,11 @@ class Primary:
         zone = self._enabled_zone(query)
         failure = Failure(Rcode.NOERROR)
         if zone is None:
-            failure = NOT_OURS
+            failure = NOT_AUTHORITATIVE
         elif not zone.primaries:
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "this server is the primary")
         elif not _is_from_primary(request, zone.primaries):
-            self._refusals.note("notify_refused", zone=name_to_text(query.name), client=request.client_text)
+            self._refusals.record("notify_refused", zone=name_to_text(query.name), client=request.client_text)
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
         elif self._may_be_newer(query.name, transfer.serial_in(request.message, query, in_answer=True)):
             try:
@@ -244,7 +251,9 @@ class Primary:
             failure = await self._transfer_failure(request, query)
             with self._zones.reading(query.name) as zone:
                 if zone is None or failure is not None:
-                    await send((failure or NOT_OURS).reply(request.message, query.question_end, query.edns))
+                    await send(
+                        (failure or NOT_AUTHORITATIVE).reply(request.message, query.question_end, query.edns)
+                    )
                 else:
                     await self._send_zone(request, query, zone, serial, send)
         finally:
@@ -283,14 +292,14 @@ class Primary:
         apex = query.name
         zone = self._enabled_zone(query)
         if zone is None:
-            return NOT_OURS
+            return NOT_AUTHORITATIVE
         if apex in self._view().online.zones:
             return _SIGNED_ONLINE
         if zone.expired:
             return Failure(Rcode.SERVFAIL, EDE_INVALID_DATA)
         settings = self._zones.transfer_settings(apex)
-        if not request.allowed(settings.transfer_acl, settings.transfer_keys):
-            self._refusals.note("transfer_refused", zone=name_to_text(apex), client=request.client_text)
+        if not request.is_allowed(settings.transfer_acl, settings.transfer_keys):
+            self._refusals.record("transfer_refused", zone=name_to_text(apex), client=request.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         consistency = zone.settings.consistency
         return None if consistency == "stale" else await self._barrier(consistency)
@@ -312,4 +321,4 @@ def _is_from_primary(request: DnsRequest, primaries: tuple[str, ...]) -> bool:
     """Return True if a NOTIFY comes from a primary's address or is signed with a primary's key."""
     servers = [parse_target(primary) for primary in primaries]
     hosts = tuple(server.host for server in servers)
-    return request.allowed(hosts, tuple(server.key for server in servers if server.key is not None))
+    return request.is_allowed(hosts, tuple(server.key for server in servers if server.key is not None))

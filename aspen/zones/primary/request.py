@@ -42,10 +42,10 @@ class Failure(NamedTuple):
         return bare_reply(message, question_end, edns, self.rcode, options, flags)
 
 
-NOT_OURS: Final = Failure(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
+NOT_AUTHORITATIVE: Final = Failure(Rcode.NOTAUTH, EDE_NOT_AUTHORITATIVE)
 
 
-class Refusals:
+class RefusalLog:
     """A rate-limited log of refused messages. Each entry counts the suppressed events of the same kind."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
@@ -53,7 +53,7 @@ class Refusals:
         self._logged_at: dict[str, float] = {}
         self._unlogged: dict[str, int] = {}
 
-    def note(self, kind: str, **details: str) -> None:
+    def record(self, kind: str, **details: str) -> None:
         """Log an event. `kind` must come from a small fixed set, so put client data in `details`."""
         now_s = self._now_s()
         if now_s - self._logged_at.get(kind, -float("inf")) < limits.DNS_FAILURE_LOG_MS / 1_000:
@@ -76,7 +76,7 @@ class DnsRequest(NamedTuple):
     def opcode(self) -> int:
         return (self.message[FLAGS_OFFSET] & OPCODE_MASK) >> _OPCODE_SHIFT
 
-    def allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
+    def is_allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
         """Return True if the message is signed with one of `keys`, or matches an entry of `acl`."""
         signed_with = None if self.signer is None else name_to_text(self.signer.key.name)
         if any(signed_with == key.lower().rstrip(".") + "." for key in keys):

@@ -60,10 +60,10 @@ from aspen.state.zones.commands import (
     Way,
     ZoneUpdate,
 )
-from aspen.zones.edit.alias_edit import AliasEdit, ends_alias
+from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.proposing import NotApplied, Terms
-from aspen.zones.primary.request import NOT_OURS, DnsRequest, Failure, Refusals
+from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Failure, RefusalLog
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -200,7 +200,7 @@ class _RecentUpdate(NamedTuple):
 class Updates:
     """Handles UPDATE messages and deduplicates retransmissions. `now_s` returns Unix time."""
 
-    def __init__(self, changes: ZoneChanges, now_s: Callable[[], float], refusals: Refusals) -> None:
+    def __init__(self, changes: ZoneChanges, now_s: Callable[[], float], refusals: RefusalLog) -> None:
         self._changes = changes
         self._now_s = now_s
         self._refusals = refusals
@@ -225,9 +225,9 @@ class Updates:
         """
         info = self._changes.zones.info(zone.apex) if zone.zclass == CLASS_IN else None
         if info is None or not info.settings.enabled:
-            return NOT_OURS
-        if not request.allowed(info.settings.update_acl, info.settings.update_keys):
-            self._refusals.note("update_refused", zone=name_to_text(zone.apex), client=request.client_text)
+            return NOT_AUTHORITATIVE
+        if not request.is_allowed(info.settings.update_acl, info.settings.update_keys):
+            self._refusals.record("update_refused", zone=name_to_text(zone.apex), client=request.client_text)
             return Failure(Rcode.REFUSED, EDE_PROHIBITED)
         return None
 
@@ -268,7 +268,7 @@ class Updates:
             rules = request.signer.key.only
             touched = [(change.owner, change.rrtype) for change in command.changes]
             # Deleting an ALIAS implicitly needs permission for the name's addresses.
-            deleted_aliases = {change.owner for change in command.changes if ends_alias(change)}
+            deleted_aliases = {change.owner for change in command.changes if deletes_alias(change)}
             if deleted_aliases:
                 deleted_aliases &= AliasEdit(self._changes.zones, zone.apex).before.keys()
                 touched += [(owner, rrtype) for owner in deleted_aliases for rrtype in (A, AAAA)]
@@ -276,7 +276,7 @@ class Updates:
             if forbidden:
                 name = name_to_text(forbidden[0])
                 key = name_to_text(request.signer.key.name)
-                self._refusals.note("update_refused", zone=apex, client=client, key=key)
+                self._refusals.record("update_refused", zone=apex, client=client, key=key)
                 reason = f"the key {key} may not make this change at {name}"
                 return Failure(Rcode.REFUSED, EDE_PROHIBITED, reason)
         refusal = _check_added_records(command, client)
@@ -286,7 +286,7 @@ class Updates:
             f"key {name_to_text(request.signer.key.name)}" if request.signer else client.rsplit(":", 1)[0]
         )
         try:
-            result = await self._changes.make(command, Terms(Author(author_name, Way.UPDATE)))
+            result = await self._changes.submit(command, Terms(Author(author_name, Way.UPDATE)))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")

@@ -15,7 +15,7 @@ from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
-from aspen.zones.routes.search import authored_sets
+from aspen.zones.routes.search import user_rrsets
 from aspen.zones.routes.types import Change, Seen
 
 
@@ -28,14 +28,14 @@ async def check_expected(zones: LmdbZones, aliases: Aliases, apex: bytes, change
     conflicts: dict[tuple[bytes, str], dict[str, object]] = {}
     with zones.existing(apex) as zone:
         serial = zone.serial
-        zone_aliases = aliases.within(apex)
+        zone_aliases = aliases.in_zone(apex)
         conditions = (
             (change.name, change.type or "", change.expected) for change in changes if change.expected
         )
         async for [(name, type_text, expected)] in Pace().batches(conditions, 1):
             owner = owner_from_text(name, apex)
             type_text = ALIAS if type_text.upper() == ALIAS else type_name(read_type(type_text))
-            rrsets = authored_sets(zone, zone_aliases, owner)
+            rrsets = user_rrsets(zone, zone_aliases, owner)
             current = next(
                 (Seen(rrset.data, rrset.ttl) for rrset in rrsets if rrset.type == type_text), Seen()
             )

@@ -116,7 +116,7 @@ async def _report_differences(report: DryRun, trial: Trial, apex: bytes, names: 
 
     def aliases_in(store: TableStore) -> dict[bytes, Alias]:
         aliases = Aliases(LmdbSettings(store), trial, lambda: None)
-        return {alias.owner: alias for alias in aliases.within(apex)}
+        return {alias.owner: alias for alias in aliases.in_zone(apex)}
 
     old_aliases = aliases_in(old_store)
     new_aliases = aliases_in(new_store)
@@ -136,7 +136,7 @@ async def _report_differences(report: DryRun, trial: Trial, apex: bytes, names: 
         for owner, rrtype, before, after in filter(None, batch):
             _add_difference(report, _rrset_view(owner, rrtype, before), _rrset_view(owner, rrtype, after))
         for stage in trial.stages.values():
-            await stage.keep()  # The client sees this as progress.
+            await stage.keep_alive()  # The client sees this as progress.
 
 
 async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, names: list[bytes]) -> None:

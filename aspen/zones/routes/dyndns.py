@@ -159,7 +159,7 @@ class DynDns:
             node = zone.node(owner) or {}
         name = name_to_text(owner)
         changes = []
-        if CNAME in node or any(alias.owner == owner for alias in self._aliases.within(apex)):
+        if CNAME in node or any(alias.owner == owner for alias in self._aliases.in_zone(apex)):
             raise ZoneError.RuleBroken(f"{name} has a CNAME or an ALIAS", rule="cname-alone")
         for rrtype, addresses in requested.items():
             current = set(node[rrtype].rdatas if rrtype in node else ())

@@ -25,7 +25,7 @@ from aspen.state.zones.commands import Author, Way, ZoneBy
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.undo import PastChange, find_entry, moved_records, undo
+from aspen.zones.edit.undo import PastChange, changed_records, find_entry, undo
 from aspen.zones.routes.types import RecordSetView, ZoneChanged
 
 
@@ -101,7 +101,7 @@ class HistoryRoutes:
             kept = history.kept(entry)
         if kept is not None and kept.deleted and (kept.info.primaries or kept.info.settings.notify):
             call.caller.need(ALL_ZONES, write=True)  # Restoring these settings is like setting them.
-        author = self._author.by(Author(call.caller.who, Way.HTTP))
+        author = self._author.on_behalf_of(Author(call.caller.who, Way.HTTP))
         result = await undo(author, self._zones, apex, entry, since=body.since)
         view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS)
         return Undone(name_to_text(apex), result.serial, result.changed, view)
@@ -128,7 +128,7 @@ class HistoryRoutes:
         else:
             return entry
         async for batch in Pace().batches(rrsets, limits.ZONE_SLICE):
-            for old, new in map(moved_records, filter(None, batch)):
+            for old, new in map(changed_records, filter(None, batch)):
                 removed += old
                 added += new
             if max(len(removed), len(added)) > limits.ZONE_PAGE_RECORDS:

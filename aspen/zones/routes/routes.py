@@ -35,14 +35,14 @@ from aspen.operations import zones as declared
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, Way, ZoneResult
 from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
-from aspen.state.zones.tables import ZoneNumbers
+from aspen.state.zones.tables import ZoneCounters
 from aspen.zones.dnssec.admin import ZoneSecurity
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.edit.proposing import at_newest_serial
+from aspen.zones.edit.proposing import retry_on_conflict
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
@@ -87,7 +87,7 @@ class ZoneRoutes:
             declared.RECORDS: self.records,
             declared.CHANGE: self.change,
             declared.IMPORTS: self.imports,
-            declared.IMPORT: self.bring_in,
+            declared.IMPORT: self.import_zone,
             declared.FOLLOW: self.follow,
             declared.UNFOLLOW: self.unfollow,
             declared.CATALOG: self.create_catalog,
@@ -147,7 +147,7 @@ class ZoneRoutes:
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
-        await self._author.by(_author(call)).create(new)
+        await self._author.on_behalf_of(_author(call)).create(new)
         return self._zone_response(call, apex_from_text(new.name))
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
@@ -164,7 +164,7 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def delete(self, call: Call, apex: bytes) -> ZoneChanged:
-        deleted = await self._author.by(_author(call)).delete(apex)
+        deleted = await self._author.on_behalf_of(_author(call)).delete(apex)
         return ZoneChanged(name_to_text(apex), deleted.serial, deleted.changed)
 
     # --- records ------------------------------------------------------------------------------
@@ -183,7 +183,7 @@ class ZoneRoutes:
             if after is None and rrtype is None:
                 rrsets += [
                     types.RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,))
-                    for alias in self._aliases.within(apex)
+                    for alias in self._aliases.in_zone(apex)
                     if name in (None, alias.owner)
                 ]
             if only_aliases:
@@ -220,10 +220,10 @@ class ZoneRoutes:
             if any(change.expected for change in body.changes):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 serial = await check_expected(self._zones, self._aliases, apex, body.changes)
-            author = self._author.by(_author(call), call.caller.need_records)
+            author = self._author.on_behalf_of(_author(call), call.caller.need_records)
             return await author.change(apex, body.changes, serial=serial, large=large)
 
-        result = await at_newest_serial(attempt)
+        result = await retry_on_conflict(attempt)
         # A change of a single ALIAS counts as one record, regardless of its addresses.
         is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS]
         changed = min(result.changed, 1) if is_single_alias else result.changed
@@ -236,11 +236,11 @@ class ZoneRoutes:
         progress = [
             types.ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)
         ]
-        progress += [types.ImportProgress(records) for records in self._transfers.arriving(apex)]
+        progress += [types.ImportProgress(records) for records in self._transfers.progress(apex)]
         call.headers = freshness_headers(self._proposer) | call.headers
         return types.ImportList(tuple(progress))
 
-    async def bring_in(self, call: Call, apex: bytes) -> types.ZoneImported:
+    async def import_zone(self, call: Call, apex: bytes) -> types.ZoneImported:
         query = call.query
         replace = query["replace"]
         drop_dnssec = query["drop_dnssec"]
@@ -250,19 +250,19 @@ class ZoneRoutes:
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(apex, primary) as transfer:
-                result = await self._author.by(_author(call)).transfer(
+                result = await self._author.on_behalf_of(_author(call)).transfer(
                     apex, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
                 )
             return _import_response(apex, result)
         aliases = list[RecordChange]()
-        pieces = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
+        chunks = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
         try:
-            result = await self._author.by(_author(call)).bring_in(
-                apex, pieces, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
+            result = await self._author.on_behalf_of(_author(call)).import_zone(
+                apex, chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
             )
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
-            async for _ in pieces:
+            async for _ in chunks:
                 pass
             raise
         return _import_response(apex, result)
@@ -283,7 +283,7 @@ class ZoneRoutes:
         await call.fresh(self._proposer)
         with self._zones.existing(apex) as zone:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
-            aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.within(apex)]
+            aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
             lines = write_master_file(apex, zone.walk(), aliases)
             return await send_zone(call, apex, f"{declared.MASTER_FILE}; charset=us-ascii", lines)
 
@@ -312,7 +312,7 @@ class ZoneRoutes:
         if body.step == "rollover":
             return await self._security.roll_over(apex, Role[body.role.upper()])
         if body.step in ("check-parent", "look"):
-            return await self._security.look(apex)
+            return await self._security.check_parent(apex)
         if body.step == "ds-seen":
             return await self._security.ds_seen(apex)
         if body.step == "key-seen":
@@ -348,7 +348,7 @@ class ZoneRoutes:
     def _view(
         self,
         zone: LmdbZone | ZoneSummary,
-        numbers: ZoneNumbers | ZoneSummary,
+        numbers: ZoneCounters | ZoneSummary,
         catalog: bytes | None,
         *,
         signed: bool,
@@ -376,13 +376,13 @@ def _secondary_view(zone: FollowedZone | None) -> FollowView | None:
     return FollowView(zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms)
 
 
-async def send_zone(call: Call, apex: bytes, media_type: str, pieces: Iterable[str]) -> web.StreamResponse:
+async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[str]) -> web.StreamResponse:
     """Stream a text response of any length, regularly yielding to other requests."""
     headers = call.headers | {"Content-Type": media_type}
     response = web.StreamResponse(status=call.route.operation.status, headers=headers)
     await response.prepare(call.request)
     pace = Pace()
-    remaining = iter(() if call.request.method == "HEAD" else pieces)
+    remaining = iter(() if call.request.method == "HEAD" else chunks)
     try:
         while True:
             with pace:

@@ -23,14 +23,14 @@ from aspen.zones.edit.aliases import Aliases
 from aspen.zones.routes.types import RecordSetView, record_sets
 
 
-class Found(NamedTuple):
+class SearchHit(NamedTuple):
     zone: str
     record: RecordSetView | None
     """The matching record, or None if the zone's name matched."""
 
 
-class Results(NamedTuple):
-    found: list[Found]
+class SearchResults(NamedTuple):
+    found: list[SearchHit]
     timed_out: bool
     """True if the search ended before it had scanned all zones."""
 
@@ -44,7 +44,7 @@ class ZoneSearch:
 
     async def find(
         self, caller: Caller, pattern: str | re.Pattern[str], limit: int, *, zones: bool, records: bool
-    ) -> Results:
+    ) -> SearchResults:
         """Return the first `limit` matches in the zones that the caller may read. Raises `InputError`.
 
         A string is a pattern with the wildcards `*` and `?`. It must match a whole name or a record's whole
@@ -59,7 +59,7 @@ class ZoneSearch:
             text = text.lower()
             return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
 
-        hits: list[Found] = []
+        hits: list[SearchHit] = []
         pace = Pace()
         try:
             async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.one_at_a_time:
@@ -67,24 +67,24 @@ class ZoneSearch:
                     name = name_to_text(summary.apex)
                     with pace:
                         if zones and matches(name):
-                            hits.append(Found(name, None))
+                            hits.append(SearchHit(name, None))
                     if records:
                         await self._search_zone(summary.apex, matches, hits, limit, pace)
                     if len(hits) >= limit:
                         break
                     await pace.rest()
         except TimeoutError:
-            return Results(hits[:limit], True)
-        return Results(hits[:limit], False)
+            return SearchResults(hits[:limit], True)
+        return SearchResults(hits[:limit], False)
 
     async def _search_zone(
-        self, apex: bytes, matches: Callable[[str], bool], hits: list[Found], limit: int, pace: Pace
+        self, apex: bytes, matches: Callable[[str], bool], hits: list[SearchHit], limit: int, pace: Pace
     ) -> None:
         with self._zones.reading(apex) as zone:
-            rrsets = () if zone is None else authored_sets(zone, self._aliases.within(apex))
+            rrsets = () if zone is None else user_rrsets(zone, self._aliases.in_zone(apex))
             async for [rrset] in pace.batches(rrsets, 1):
                 hits += [
-                    Found(name_to_text(apex), RecordSetView(rrset.name, rrset.type, rrset.ttl, (data,)))
+                    SearchHit(name_to_text(apex), RecordSetView(rrset.name, rrset.type, rrset.ttl, (data,)))
                     for data in (rrset.data if matches(rrset.name) else filter(matches, rrset.data))
                 ]
                 if len(hits) >= limit:
@@ -106,7 +106,7 @@ async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
         await pace.rest()
 
 
-def authored_sets(
+def user_rrsets(
     zone: LmdbZone, aliases: Iterable[Alias], only: bytes | None = None
 ) -> Iterator[RecordSetView]:
     """Yield the RRsets of a zone or of the name `only`, with each ALIAS in place of its addresses."""

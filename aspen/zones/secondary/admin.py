@@ -17,7 +17,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZoneFollow, ZoneResult
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.importing import ZoneImport
-from aspen.zones.edit.proposing import DERIVED, Terms, check_done, propose_zone
+from aspen.zones.edit.proposing import AUTOMATIC, Terms, check_result, propose_zone
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
 
 
@@ -64,8 +64,8 @@ class FollowedZones:
         """Promote a secondary zone to a primary zone, keeping its current records."""
         return await self._propose(ZoneFollow(apex, ()))
 
-    async def _propose(self, command: ZoneFollow, metadata: Terms = DERIVED) -> ZoneResult:
-        return check_done(await propose_zone(self._proposer, command, metadata))
+    async def _propose(self, command: ZoneFollow, metadata: Terms = AUTOMATIC) -> ZoneResult:
+        return check_result(await propose_zone(self._proposer, command, metadata))
 
 
 @asynccontextmanager

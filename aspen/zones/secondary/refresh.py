@@ -44,7 +44,7 @@ from aspen.errors import CommandTooLarge, Overloaded, ProposalError, ZoneError, 
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, Way, ZoneNotice, ZoneRefresh, ZoneStatus
 from aspen.state.zones.reader import FollowedZone, LmdbZones
-from aspen.zones.edit.proposing import DERIVED, Terms, propose_zone
+from aspen.zones.edit.proposing import AUTOMATIC, Terms, propose_zone
 from aspen.zones.secondary.admin import stage_transfer
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 
@@ -150,7 +150,7 @@ class ZoneRefresher:
         if term is None:
             self._next_ms = _NEVER
             return
-        changes = self._zones.follow_changes()
+        changes = self._zones.secondary_version()
         now_ms = self._wall_ms()
         if now_ms < self._scanned_at_ms - limits.CLOCK_DIFFERENCE_MS:
             # The clock jumped backwards, so the scheduled retries are now too far in the future.
@@ -335,7 +335,7 @@ class ZoneRefresher:
                 return None
         return serial
 
-    async def _propose(self, command: ZoneRefresh, metadata: Terms = DERIVED) -> int:
+    async def _propose(self, command: ZoneRefresh, metadata: Terms = AUTOMATIC) -> int:
         """Propose a refresh and return the zone's resulting serial."""
         result = await propose_zone(self._proposer, command, metadata)
         if result.status is ZoneStatus.DONE:

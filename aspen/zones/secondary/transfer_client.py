@@ -67,7 +67,7 @@ class TransferClient:
     """Messages are parsed one at a time, so that all transfers together use at most half of the CPU time."""
     open: set[IncomingTransfer] = field(default_factory=set)
 
-    def arriving(self, apex: bytes) -> list[int]:
+    def progress(self, apex: bytes) -> list[int]:
         """Return the number of records received so far by each open transfer of a zone."""
         return [transfer.reader.records for transfer in self.open if transfer.apex == apex]
 

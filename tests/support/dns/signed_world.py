@@ -139,7 +139,7 @@ class SignedWorld(OneMember):
 
     async def submit(self, command: Command, node: int = 0) -> Any:
         """As one of two nodes does with a client's change."""
-        return await self._nodes[node].make(command)
+        return await self._nodes[node].submit(command)
 
     def signed_step(self, edit: Command) -> Any:
         """The command that a node would make of a change."""
@@ -186,7 +186,7 @@ class SignedWorld(OneMember):
         return await self._author.change(name_from_text(zone), changes)
 
     async def bring_in(self, file: str, zone: str = ZONE, *, presigned: bool = False) -> Any:
-        return await self._author.bring_in(name_from_text(zone), _once(file.encode()), presigned=presigned)
+        return await self._author.import_zone(name_from_text(zone), _once(file.encode()), presigned=presigned)
 
     async def transfer_in(self, records: list[ZoneRecord]) -> Any:
         return await self._author.transfer(APEX, _once(records), presigned=True)
