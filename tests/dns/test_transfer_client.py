@@ -116,7 +116,7 @@ async def test_a_refusal_says_what_to_do_and_other_failures_are_told_apart(node)
     await node.load(transfer_keys=("transfer.example",))
     await node.add_key("other.example")
     for given, keys, reason in (
-        ("", (), "refuses to transfer zone.example.: allow this node's address there, or a TSIG key"),
+        ("", (), "refuses to transfer zone.example.: allow this node's address there, or allow a TSIG key"),
         ("#other.example", (OTHER,), "refuses to transfer zone.example.: allow the key other.example there"),
         ("#transfer.example", (), "there is no TSIG key transfer.example here"),
         ("#strange", (KEY._replace(name=b"\x07strange\x00"),), "doesn't know the key strange, .*BADKEY"),
