@@ -470,7 +470,7 @@ def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
         "www\\032 A 192.0.2.1": "a label of the name ends with a space",
         "@ NS ns2.example.net": "ns2.example.net.example.: the name is in this zone and has no A or AAAA",
         r"\052.w A 192.0.2.1": "write `*` for a wildcard of Route 53",
-        "www CNAME shop.example.org": "there is no such name in this zone: was a final dot left out?",
+        "www CNAME shop.example.org": "there is no such name in this zone: is a trailing dot missing?",
     }.items():
         assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
     fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'

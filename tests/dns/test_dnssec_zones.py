@@ -398,7 +398,7 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
     status = await world.roll_over()
     assert status.key_tag == old  # the parent's DS stays for now
     assert "its DS can replace the old one" in status.next
-    with refused("being exchanged already"):
+    with refused("already in progress"):
         await world.roll_over()
     with refused("caches aren't ready for a new DS before"):
         await world.ds_seen()
