@@ -1,1 +1,1 @@
-"""Routes of the key-value store: keys, transactions, leases, watches."""
+"""The key-value store's HTTP API (keys, transactions, leases, watches and services), and lease expiry."""

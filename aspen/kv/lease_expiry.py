@@ -1,10 +1,11 @@
-"""The leader finds expired leases with its monotonic clock, and proposes to end them.
+"""Lease expiry: the leader detects expired leases and proposes a command that deletes them.
 
-A lease's time starts when the leader sees its renewal applied, which is later than the client sent it: so no
-lease ends early, and no step of a wall clock counts. A new leader gives each lease its full time.
+The leader times leases with its monotonic clock, so changes of the wall clock have no effect. A lease's TTL
+starts when the leader sees the renewal applied. That is always after the client sent it, so a lease never
+expires earlier than its client expects. For the same reason, a new leader restarts the TTL of every lease.
 
-The command that ends a lease names its last renewal. If the lease was renewed before the command is applied,
-it continues.
+The expiry command includes the log index of the lease's last renewal. If another renewal is applied first,
+the command leaves the lease alone.
 """
 
 from __future__ import annotations
@@ -19,21 +20,21 @@ from aspen.state.ports import Proposer
 
 
 class LeaseClock:
-    """Measures the time of leases, in milliseconds since this node became the leader."""
+    """Tracks the deadlines of all leases. Times are in milliseconds since this node became the leader."""
 
     def __init__(self, leases: LmdbLeases) -> None:
         self._leases = leases
         self._seen_index = 0
         self._now_ms = 0
         self._renewals: dict[int, tuple[int, int]] = {}
-        """Lease → (when it expires, log index of the renewal)."""
+        """Maps each lease ID to its deadline and the log index of its last renewal."""
         self._queue: list[tuple[int, int]] = []
-        """(when to look at the lease, at the latest when it expires; lease)."""
+        """A min-heap of (next check time, lease ID). A check is never later than the lease's deadline."""
 
     def due(self, now_ms: int) -> tuple[LeaseExpire | None, bool]:
-        """What to propose now, and whether to call again at once.
+        """Return the expiry command to propose, if any, and whether to call again immediately.
 
-        A `now_ms` below that of the last call means that this node has become the leader again.
+        If `now_ms` is lower than in the previous call, this node has been re-elected, and all TTLs restart.
         """
         if now_ms < self._now_ms or not now_ms:
             self._seen_index = 0
@@ -42,40 +43,41 @@ class LeaseClock:
         self._now_ms = now_ms
         renewed = self._leases.renewed_after(self._seen_index, LEASE_READ)
         for lease in renewed:
-            ends_ms = now_ms + (0 if lease.ending else lease.ttl_ms)
-            known = self._renewals.get(lease.lease)
-            self._renewals[lease.lease] = ends_ms, lease.renewed_index
-            if known is None or ends_ms < known[0]:
-                heapq.heappush(self._queue, (ends_ms, lease.lease))
+            deadline_ms = now_ms + (0 if lease.ending else lease.ttl_ms)
+            renewal = self._renewals.get(lease.lease)
+            self._renewals[lease.lease] = deadline_ms, lease.renewed_index
+            if renewal is None or deadline_ms < renewal[0]:
+                heapq.heappush(self._queue, (deadline_ms, lease.lease))
             self._seen_index = lease.renewed_index
-        expired = self._expired(now_ms)
-        more = len(renewed) >= LEASE_READ or len(expired) == LEASE_BATCH
-        return (LeaseExpire(tuple(expired)) if expired else None), more
+        expired = self._pop_expired(now_ms)
+        has_more = len(renewed) >= LEASE_READ or len(expired) == LEASE_BATCH
+        return (LeaseExpire(tuple(expired)) if expired else None), has_more
 
-    def _expired(self, now_ms: int) -> list[tuple[int, int]]:
+    def _pop_expired(self, now_ms: int) -> list[tuple[int, int]]:
         expired: list[tuple[int, int]] = []
         while self._queue and self._queue[0][0] <= now_ms and len(expired) < LEASE_BATCH:
-            _, number = heapq.heappop(self._queue)
-            known = self._renewals.get(number)
-            if known is None:
+            _, lease_id = heapq.heappop(self._queue)
+            renewal = self._renewals.get(lease_id)
+            if renewal is None:
                 continue
-            ends_ms, index = known
-            if ends_ms > now_ms:
-                heapq.heappush(self._queue, (ends_ms, number))
+            deadline_ms, index = renewal
+            if deadline_ms > now_ms:
+                heapq.heappush(self._queue, (deadline_ms, lease_id))
                 continue
-            lease = self._leases.get(number)
-            if lease is None or lease.renewed_index != index:  # `due` will see a renewal
-                del self._renewals[number]
+            lease = self._leases.get(lease_id)
+            if lease is None or lease.renewed_index != index:
+                # The lease was revoked or renewed. In the latter case, `due` will track it again.
+                del self._renewals[lease_id]
             else:
-                expired.append((number, index))
-                # If the proposal fails, it is repeated.
-                self._renewals[number] = now_ms + LEASE_RETRY_MS, index
-                heapq.heappush(self._queue, (now_ms + LEASE_RETRY_MS, number))
+                expired.append((lease_id, index))
+                # Keep the lease in the queue, so that the expiry is retried if the proposal fails.
+                self._renewals[lease_id] = now_ms + LEASE_RETRY_MS, index
+                heapq.heappush(self._queue, (now_ms + LEASE_RETRY_MS, lease_id))
         return expired
 
 
 class LeaseExpiry:
-    """The housekeeper's duty."""
+    """The periodic leader task that expires leases."""
 
     name: Final = "lease expiry"
     interval_ms: Final = LEASE_CHECK_MS
@@ -85,7 +87,7 @@ class LeaseExpiry:
         self._proposer = proposer
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        command, more = self._clock.due(led_for_ms)
+        command, has_more = self._clock.due(led_for_ms)
         if command is not None:
             await self._proposer.propose(command)
-        return more
+        return has_more

@@ -1,4 +1,4 @@
-"""What requests to the key-value routes say: keys in paths, JSON bodies, query parameters, cursors."""
+"""Parses the path parameters and JSON bodies of key-value requests."""
 
 from __future__ import annotations
 
@@ -15,56 +15,61 @@ _COMPARISONS: Final = {
     "<": commands.Comparison.LESS,
     ">": commands.Comparison.GREATER,
 }
-_NUMBERS: Final = {
+_NUMERIC_TARGETS: Final = {
     "version": commands.CompareTarget.VERSION,
     "create_revision": commands.CompareTarget.CREATE_REVISION,
     "mod_revision": commands.CompareTarget.MOD_REVISION,
     "lease": commands.CompareTarget.LEASE,
 }
+_LEASE_ID_DIGITS: Final = 19
 
 
 def key_of(raw_untrusted: str) -> bytes:
-    """The key in a path. Raises `HttpError`, or `KeyValueStoreError` as `validate_key`."""
+    """Decode and validate a percent-encoded key. Raises `HttpError` or `KeyValueStoreError`."""
     key = unquote(raw_untrusted)
     commands.validate_key(key)
     return key
 
 
 def lease_of(text: str) -> int:
-    """The lease in a path. Raises `HttpError` 400."""
-    if not (text.isascii() and text.isdigit() and len(text) <= 19 and int(text)):
-        raise HttpError(400, "invalid_request", "a lease is a positive number")
+    """Parse the lease ID in a path. Raises `HttpError` 400 if it is invalid."""
+    if not (text.isascii() and text.isdigit() and len(text) <= _LEASE_ID_DIGITS and int(text)):
+        raise HttpError(400, "invalid_request", "the lease ID must be a positive integer")
     return int(text)
 
 
-def txn_of(body: TxnBody) -> commands.KvTxn:
-    """Raises `KeyValueStoreError.InvalidRequest`."""
-    success, failure = (tuple(map(_op, branch)) for branch in (body.success, body.failure))
-    return commands.KvTxn(tuple(map(_compare, body.compare)), success, failure)
+def build_txn(body: TxnBody) -> commands.KvTxn:
+    """Convert a request body to a transaction command. Raises `KeyValueStoreError.InvalidRequest`."""
+    success = tuple(map(_build_operation, body.success))
+    failure = tuple(map(_build_operation, body.failure))
+    comparisons = tuple(map(_build_comparison, body.compare))
+    return commands.KvTxn(comparisons, success, failure)
 
 
-def _compare(body: CompareBody) -> commands.Compare:
-    names = ("value", *_NUMBERS, "exists")
-    given = {name: value for name in names if (value := getattr(body, name)) is not None}
-    if len(given) != 1:
-        raise KeyValueStoreError.InvalidRequest(f"a comparison has exactly one of {', '.join(names)}")
+def _build_comparison(body: CompareBody) -> commands.Compare:
+    names = ("value", *_NUMERIC_TARGETS, "exists")
+    targets = [name for name in names if getattr(body, name) is not None]
+    if len(targets) != 1:
+        raise KeyValueStoreError.InvalidRequest(f"a comparison must have exactly one of {', '.join(names)}")
     comparison = _COMPARISONS[body.is_]
     if body.value is not None:
         return commands.Compare(body.key, commands.CompareTarget.VALUE, comparison, value=body.value)
-    ((name, value),) = given.items()
+    name = targets[0]
+    value = getattr(body, name)
     if name != "exists":
-        return commands.Compare(body.key, _NUMBERS[name], comparison, value)
+        return commands.Compare(body.key, _NUMERIC_TARGETS[name], comparison, value)
     if body.is_ != "=":
-        raise KeyValueStoreError.InvalidRequest("whether a key exists is compared by = alone")
+        raise KeyValueStoreError.InvalidRequest("exists can only be compared with =")
+    # A key exists if its version is greater than 0.
     comparison = commands.Comparison.GREATER if value else commands.Comparison.EQUAL
     return commands.Compare(body.key, commands.CompareTarget.VERSION, comparison, 0)
 
 
-def _op(body: OpBody) -> commands.TxnOp:
+def _build_operation(body: OpBody) -> commands.TxnOp:
     if body.op == "put":
         if body.value is None:
-            raise KeyValueStoreError.InvalidRequest("a put has a value")
+            raise KeyValueStoreError.InvalidRequest("a put operation requires a value")
         return commands.TxnPut(body.key, body.value, body.lease)
     if body.value is not None or body.lease:
-        raise KeyValueStoreError.InvalidRequest("only a put has a value or a lease")
+        raise KeyValueStoreError.InvalidRequest("only a put operation can have a value or a lease")
     return commands.TxnGet(body.key) if body.op == "get" else commands.TxnDelete(body.key)

@@ -1,4 +1,8 @@
-"""The answers of the key-value routes: which fields of the types in `kv_types` each has."""
+"""Response types of the key-value routes.
+
+Clients decode responses into the general types of `kv_types`, but each route returns only some of their
+fields. The types here declare exactly which ones.
+"""
 
 from __future__ import annotations
 
@@ -9,50 +13,63 @@ import msgspec
 from aspen.operations import kv_types
 
 
-def _answer(name: str, kind: type[msgspec.Struct], always: str, if_any: str = "", **types: Any) -> Any:
-    """A type with the fields of `kind` that a route answers: those of `if_any` only where they aren't 0 or
-    empty. `types` replace the types of fields. Clients read all such answers as `kind`."""
-    known = {field.name: field for field in msgspec.structs.fields(kind)}
-    fields: list[Any] = [(field, types.get(field, known[field].type)) for field in always.split()]
-    fields += [(field, types.get(field, known[field].type), known[field].default) for field in if_any.split()]
-    return msgspec.defstruct(name, fields, namespace={"__doc__": kind.__doc__})
+def _response_type(
+    name: str, base: type[msgspec.Struct], required: str, optional: str = "", **type_overrides: Any
+) -> Any:
+    """Define a struct with a subset of the fields of `base`.
+
+    `required` and `optional` are space-separated field names. Responses omit an optional field if it is 0 or
+    empty. Keyword arguments override the types of individual fields.
+    """
+    base_fields = {field.name: field for field in msgspec.structs.fields(base)}
+    field_types = {field.name: field.type for field in base_fields.values()} | type_overrides
+    fields: list[Any] = [(field, field_types[field]) for field in required.split()]
+    fields += [(field, field_types[field], base_fields[field].default) for field in optional.split()]
+    return msgspec.defstruct(name, fields, namespace={"__doc__": base.__doc__})
 
 
-ENTRY: Any = _answer("Entry", kv_types.KvEntry, "key value create_revision mod_revision version lease")
-ENTRY_OF_SCAN: Any = _answer(
+ENTRY: Any = _response_type("Entry", kv_types.KvEntry, "key value create_revision mod_revision version lease")
+ENTRY_OF_SCAN: Any = _response_type(
     "EntryOfScan", kv_types.KvEntry, "key create_revision mod_revision version lease", "value"
 )
-PAGE: Final = _answer(
+PAGE: Final = _response_type(
     "Page", kv_types.KvScan, "more revision cursor", "entries count", entries=tuple[ENTRY_OF_SCAN, ...]
 )
-WRITTEN: Final = _answer("Written", kv_types.KvWritten, "revision changed", "lease")
-RANGE_DELETED: Final = _answer("RangeDeleted", kv_types.KvWritten, "revision changed more")
-INCREMENTED: Final = _answer("Incremented", kv_types.KvIncremented, "revision value")
-OPERATION_RESULT: Any = _answer(
+WRITTEN: Final = _response_type("Written", kv_types.KvWritten, "revision changed", "lease")
+RANGE_DELETED: Final = _response_type("RangeDeleted", kv_types.KvWritten, "revision changed more")
+INCREMENTED: Final = _response_type("Incremented", kv_types.KvIncremented, "revision value")
+OPERATION_RESULT: Any = _response_type(
     "OperationResult", kv_types.TxnOutcome, "op", "changed entry", entry=ENTRY | None
 )
-TXN_ANSWER: Final = _answer(
+TXN_ANSWER: Final = _response_type(
     "TxnAnswer", kv_types.TxnResult, "revision succeeded results", results=tuple[OPERATION_RESULT, ...]
 )
-GRANTED: Final = _answer("Granted", kv_types.LeaseInfo, "lease ttl_ms revision")
-REVOKED: Final = _answer("Revoked", kv_types.KvWritten, "lease changed revision")
-LEASE_SHOWN: Any = _answer("LeaseShown", kv_types.LeaseInfo, "lease ttl_ms remaining_ms keys", "attached")
-LEASE_PAGE: Final = _answer("LeasePage", kv_types.LeaseList, "leases more", leases=tuple[LEASE_SHOWN, ...])
+GRANTED: Final = _response_type("Granted", kv_types.LeaseInfo, "lease ttl_ms revision")
+REVOKED: Final = _response_type("Revoked", kv_types.KvWritten, "lease changed revision")
+LEASE_SHOWN: Any = _response_type(
+    "LeaseShown", kv_types.LeaseInfo, "lease ttl_ms remaining_ms keys", "attached"
+)
+LEASE_PAGE: Final = _response_type(
+    "LeasePage", kv_types.LeaseList, "leases more", leases=tuple[LEASE_SHOWN, ...]
+)
 
 
 class Renewed(msgspec.Struct):
-    """Which of several leases exist."""
+    """The leases that still existed and were renewed."""
 
     renewed: list[int]
     revision: int
 
 
-def fields_of(result: object, kind: type[msgspec.Struct]) -> dict[str, Any]:
-    """The fields of a result that an answer of this kind has."""
-    count = len(kind.__struct_fields__) - len(kind.__struct_defaults__)
-    always, if_any = kind.__struct_fields__[:count], kind.__struct_fields__[count:]
-    answer = {name: getattr(result, name) for name in always}
-    return answer | {name: value for name in if_any if (value := getattr(result, name, None))}
+def select_fields(result: object, response_type: type[msgspec.Struct]) -> dict[str, Any]:
+    """Return the fields of `result` that `response_type` declares, omitting empty optional fields."""
+    names = response_type.__struct_fields__
+    required_count = len(names) - len(response_type.__struct_defaults__)
+    response = {name: getattr(result, name) for name in names[:required_count]}
+    for name in names[required_count:]:
+        if value := getattr(result, name, None):
+            response[name] = value
+    return response
 
 
 def without_value(entry: kv_types.KvEntry) -> dict[str, Any]:

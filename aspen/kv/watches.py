@@ -1,13 +1,17 @@
-"""Watches of keys (`/v1/watch`): every change once, in the order of revisions, as server-sent events.
+"""Key watches (`/v1/watch`), which deliver every change exactly once and in revision order.
 
-A watch is only a position: the revision up to which its client has been told everything. No queue grows for a
-slow client. The hub reads new changes from the replica's history once for all watches and keeps the newest; a
-watch that falls behind these reads the history itself, and one that falls behind the history ends with
-`KeyValueStoreError.Compacted`. A position is valid on any node.
+The only state of a watch is its *position*: the revision up to which its client has received all changes. A
+slow client therefore needs no queue, and a position is valid on any node.
 
-An event `changes` has the changes of one revision, and that revision as its `id`, so a client that reconnects
-to any node continues after it (`Last-Event-ID`). An event `progress` comes first, and whenever nothing
-has happened for a while: the client has been told everything up to its `id`.
+`WatchHub` reads new changes from the replica's history once on behalf of all watches, and caches the most
+recent ones. A watch that falls behind this cache reads the history directly. A watch that falls behind the
+history fails with `KeyValueStoreError.Compacted`.
+
+Changes are sent as server-sent events of two types. Both have a revision as their `id`, so a client can
+resume on any node with `Last-Event-ID`.
+
+- A `changes` event contains the changes of one revision.
+- A `progress` event reports the position. It is sent when the stream starts or has been idle for a while.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ log = structlog.get_logger("aspen.kv")
 
 
 class RevisionChanges:
-    """The changes of one revision, or those of them that a watch is for."""
+    """The changes of one revision, possibly filtered to the key range of a watch."""
 
     __slots__ = ("changes", "encoded", "revision")
 
@@ -41,7 +45,7 @@ class RevisionChanges:
         self.revision = revision
         self.changes = changes
         self.encoded: bytes | None = None
-        """As JSON: encoded once for all clients that receive the same changes."""
+        """The cached JSON encoding, which is shared by all clients that receive these changes."""
 
     @property
     def size(self) -> int:
@@ -55,15 +59,15 @@ class RevisionChanges:
 
     def event(self, *, keys_only: bool) -> ServerSentEvent:
         if keys_only:
-            shown = [_change(event, keys_only=True) for event in self.changes]
-            return ServerSentEvent({"revision": self.revision, "changes": shown}, self.revision, "changes")
+            items = [_describe_change(event, keys_only=True) for event in self.changes]
+            return ServerSentEvent({"revision": self.revision, "changes": items}, self.revision, "changes")
         if self.encoded is None:
-            shown = [_change(event, keys_only=False) for event in self.changes]
-            self.encoded = msgspec.json.encode({"revision": self.revision, "changes": shown})
+            items = [_describe_change(event, keys_only=False) for event in self.changes]
+            self.encoded = msgspec.json.encode({"revision": self.revision, "changes": items})
         return ServerSentEvent(msgspec.Raw(self.encoded), self.revision, "changes")
 
 
-def _change(event: KvEvent, *, keys_only: bool) -> object:
+def _describe_change(event: KvEvent, *, keys_only: bool) -> object:
     change, entry = event
     if change is KvChange.DELETE:
         return {"type": "delete", "key": entry.key, "mod_revision": entry.mod_revision}
@@ -76,13 +80,15 @@ class Watch:
     def __init__(self, hub: WatchHub, range_: KvRange, position: int) -> None:
         self.range = range_
         self.position = position
-        """The client has been told everything up to this revision."""
+        """The client has received all changes up to this revision."""
         self.wake = asyncio.Event()
         self._hub = hub
 
     async def next(self) -> list[RevisionChanges]:
-        """Wait for the next changes, oldest first, in parts if there are many. Raises
-        `KeyValueStoreError.Compacted` or `StorageError`, or is cancelled when the hub closes."""
+        """Wait for changes and return them, oldest first. A large backlog takes several calls.
+
+        Raises `KeyValueStoreError.Compacted` or `StorageError`, or `CancelledError` when the hub closes.
+        """
         while True:
             if batches := self._hub.since(self):
                 return batches
@@ -90,34 +96,38 @@ class Watch:
                 self.wake.clear()
                 await self._hub.idle(self)
             else:
-                await asyncio.sleep(0)  # many changes in a row, none for this watch
+                await asyncio.sleep(0)  # Yield while skipping a long run of changes to other keys.
 
 
 class WatchHub:
-    """All watches of a node. Call `wake` when the replica has applied something."""
+    """Manages all watches of a node. Call `wake` whenever the replica has applied log entries."""
 
     def __init__(self, history: LmdbKv) -> None:
         self._history = history
         self._watches: set[Watch] = set()
         self._idle: set[Watch] = set()
-        """Watches that wait for their next change."""
+        """The watches that are up to date and waiting for a change."""
         self._waker = Waker()
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
         self._recent: deque[RevisionChanges] = deque()
         self._recent_bytes = 0
         self._recent_after = 0
-        """`_recent` has all changes after this revision, up to `through`."""
+        """`_recent` contains all changes after this revision, up to and including `through`."""
         self.through = 0
         self._scheduled = False
         self._closed = False
 
     @contextmanager
     def watch(self, range_: KvRange, after: int | None) -> Iterator[Watch]:
-        """Watch keys after a revision, or from now on. Raises `KeyValueStoreError.TooMany`."""
+        """Open a watch for changes after revision `after`, or after the current revision if that is None.
+
+        Raises `KeyValueStoreError.TooMany` if the node has reached its limit of watches.
+        """
         if len(self._watches) >= limits.KV_WATCHES or self._closed:
-            raise KeyValueStoreError.TooMany(f"{limits.KV_WATCHES} watches on this node; try another")
+            reason = f"this node has reached its limit of {limits.KV_WATCHES} watches; try another node"
+            raise KeyValueStoreError.TooMany(reason)
         if not self._watches:
-            self._restart()
+            self._reset_cache()
         watch = Watch(self, range_, self.through if after is None else after)
         self._watches.add(watch)
         try:
@@ -127,7 +137,7 @@ class WatchHub:
             self._idle.discard(watch)
 
     async def beyond(self, revision: int) -> None:
-        """Return once the replica has a change after `revision`."""
+        """Wait until the replica's revision is greater than `revision`."""
         if self._history.revision() > revision:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -144,10 +154,10 @@ class WatchHub:
         for _, future in self._waiting:
             future.cancel()
 
-    # --- for the watches ----------------------------------------------------------------------
+    # --- Methods used by watches --------------------------------------------------------------
 
     def since(self, watch: Watch) -> list[RevisionChanges]:
-        """The next changes of a watch, or the first part of them. Moves its position."""
+        """Return the next batch of changes for a watch, and advance its position past them."""
         if watch.position >= self.through:
             return []
         if watch.position < self._recent_after:
@@ -156,15 +166,15 @@ class WatchHub:
             )
             watch.position = events.through
             return [RevisionChanges(revision, changes) for revision, changes in events.batches]
-        found: list[RevisionChanges] = []
+        batches: list[RevisionChanges] = []
         for batch in reversed(self._recent):
             if batch.revision <= watch.position:
                 break
-            if (part := batch.within(watch.range)) is not None:
-                found.append(part)
+            if (matching := batch.within(watch.range)) is not None:
+                batches.append(matching)
         watch.position = self.through
-        found.reverse()
-        return found
+        batches.reverse()
+        return batches
 
     async def idle(self, watch: Watch) -> None:
         """Wait until there is a change for this watch. Raises `CancelledError` when the hub closes."""
@@ -177,10 +187,10 @@ class WatchHub:
         if self._closed:
             raise asyncio.CancelledError
 
-    # --- new changes --------------------------------------------------------------------------
+    # --- Reading new changes ------------------------------------------------------------------
 
     def wake(self) -> None:
-        """The replica may have new changes. Several calls in one turn of the event loop do the work once."""
+        """Schedule a check for new changes. Calls in the same event loop iteration are coalesced."""
         if not self._scheduled and (self._watches or self._waiting):
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._advance)
@@ -188,11 +198,11 @@ class WatchHub:
     def _advance(self) -> None:
         self._scheduled = False
         try:
-            self._read_on()
+            self._read_new_changes()
         except AspenError as error:
-            log.error("watches can't be told what has changed", error=str(error))
+            log.error("watch_read_failed", error=str(error))
 
-    def _read_on(self) -> None:
+    def _read_new_changes(self) -> None:
         revision = self._history.revision()
         for waited_for, future in self._waiting:
             if revision > waited_for and not future.done():
@@ -204,23 +214,23 @@ class WatchHub:
                 self.through, lambda _key: True, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
             )
         except KeyValueStoreError:
-            # After a snapshot the history lacks the changes before it. Each watch finds that out when it
-            # reads.
-            self._restart()
+            # Installing a snapshot discards the earlier history. Wake the watches, so that each one gets the
+            # error from its own read.
+            self._reset_cache()
             self._wake(list(self._idle))
             return
-        new = [RevisionChanges(at, changes) for at, changes in events.batches]
-        for batch in new:
-            self._keep(batch)
+        batches = [RevisionChanges(revision, changes) for revision, changes in events.batches]
+        for batch in batches:
+            self._cache(batch)
         self.through = events.through
-        keys = sorted(change.entry.key for batch in new for change in batch.changes)
-        concerned: list[Watch] = []
+        keys = sorted(change.entry.key for batch in batches for change in batch.changes)
+        affected: list[Watch] = []
         for watch in self._idle:
-            if _any_within(keys, watch.range) and new[-1].revision > watch.position:
-                concerned.append(watch)
+            if _any_within(keys, watch.range) and batches[-1].revision > watch.position:
+                affected.append(watch)
             else:
                 watch.position = max(watch.position, self.through)
-        self._wake(concerned)
+        self._wake(affected)
         if self.through < revision:
             self.wake()
 
@@ -228,7 +238,7 @@ class WatchHub:
         self._idle.difference_update(watches)
         self._waker.wake(watch.wake for watch in watches)
 
-    def _keep(self, batch: RevisionChanges) -> None:
+    def _cache(self, batch: RevisionChanges) -> None:
         self._recent.append(batch)
         self._recent_bytes += batch.size
         while len(self._recent) > limits.KV_WATCH_RECENT or self._recent_bytes > limits.KV_WATCH_RECENT_BYTES:
@@ -236,13 +246,14 @@ class WatchHub:
             self._recent_bytes -= oldest.size
             self._recent_after = oldest.revision
 
-    def _restart(self) -> None:
-        self.through = self._recent_after = self._history.revision()
+    def _reset_cache(self) -> None:
+        self.through = self._history.revision()
+        self._recent_after = self.through
         self._recent.clear()
         self._recent_bytes = 0
 
 
 def _any_within(keys: list[bytes], range_: KvRange) -> bool:
-    """Whether one of the sorted keys is in the range."""
-    at = bisect_left(keys, range_.start)
-    return at < len(keys) and range_.has(keys[at])
+    """Return True if any of the sorted `keys` is in the range."""
+    index = bisect_left(keys, range_.start)
+    return index < len(keys) and range_.has(keys[index])

@@ -1,41 +1,79 @@
-"""The key-value store, leases and registered services."""
+"""Limits of the key-value store, leases and registered services."""
 
 from typing import Final
 
 from aspen.limits.format import KV_KEY_BYTES, KV_VALUE_BYTES, LEASE_TTL_MIN_MS
 
-SERVICE_ADDRESSES: Final = 16  # of one instance
-SERVICE_ANSWERS: Final = 20  # instances in one DNS answer
-SERVICE_ANSWERS_KEPT: Final = 8  # services whose instances are kept as JSON for those who ask next
-SERVICE_CACHE_MS: Final = 200  # DNS reads the instances of a service again after this time
-SERVICE_CACHE_NAMES: Final = 1_024  # services whose instances DNS remembers
-SERVICE_CACHE_INSTANCES: Final = 10_000  # of all of them together: about 10 MB in each UDP worker
-SERVICE_INSTANCES: Final = 1_000  # of one service, in DNS and lists
-SERVICE_KEYS: Final = 2 * SERVICE_INSTANCES  # of one service: each instance may be drained
-SERVICE_OUTPUT_CHARS: Final = 1_000  # of a check's output that is kept
-SERVICE_TAGS: Final = 32  # of one instance
-SERVICE_TTL_MS: Final = 15_000  # an instance that isn't registered again ends after this time
-SERVICE_WAIT_MS: Final = 300_000  # maximum wait for a change of a service
+# --- Registered services ----------------------------------------------------------------------
+
+# An instance expires after this time unless it is registered again. This is the default TTL.
+SERVICE_TTL_MS: Final = 15_000
+# An instance may have at most this many addresses and tags.
+SERVICE_ADDRESSES: Final = 16
+SERVICE_TAGS: Final = 32
+# The output of a health check is truncated to this length.
+SERVICE_OUTPUT_CHARS: Final = 1_000
+# A service may have at most this many instances. Each instance has one key, and a second while it is drained.
+SERVICE_INSTANCES: Final = 1_000
+SERVICE_KEYS: Final = 2 * SERVICE_INSTANCES
+# A DNS response includes at most this many instances.
+SERVICE_ANSWERS: Final = 20
+# The HTTP API caches encoded responses for this many services, and for this many filters per service.
+SERVICE_ANSWERS_KEPT: Final = 8
+# A long poll waits at most this long for a service to change.
+SERVICE_WAIT_MS: Final = 300_000
+# The DNS server caches the instances of a service for this long.
+SERVICE_CACHE_MS: Final = 200
+# That cache is limited to this many services and total instances, which take about 10 MB per UDP worker.
+SERVICE_CACHE_NAMES: Final = 1_024
+SERVICE_CACHE_INSTANCES: Final = 10_000
+
+# --- Reads ------------------------------------------------------------------------------------
+
+# These are the default and the maximum number of entries in one page of a scan.
 KV_SCAN_DEFAULT: Final = 1_000
 KV_SCAN_MAX: Final = 10_000
-KV_COUNT_MAX: Final = 100_000  # keys counted by one request
-KV_SLICE_KEYS: Final = 200  # read before other tasks have their turn
-KV_SLICE_BYTES: Final = 262_144  # … or so many bytes of keys and values (one larger value is read alone)
-SET_BACK_GAP: Final = 10_000_000_000  # revisions and log indexes that a restore skips: more than can be lost
-SET_BACKS: Final = 64  # such gaps remembered
-KV_IMPORT_BYTES: Final = 1_048_576  # keys and values that `aspen kv import` sets by one command
-KV_JSON_BYTES: Final = 8 * 1_048_576  # a line for `aspen kv import`, or the body of a transaction
-KV_WATCHES: Final = 4_096  # on one node
-KV_WATCH_EVENTS: Final = 1_000  # changes read before other tasks have their turn
-KV_WATCH_BYTES: Final = 262_144  # … or bytes sent (changes of one revision stay together)
-KV_WATCH_RECENT: Final = 1_024  # newest revisions cached for watches
+# One request counts at most this many keys.
+KV_COUNT_MAX: Final = 100_000
+# A scan yields to the event loop after this many keys or bytes. A larger value is read in a slice by itself.
+KV_SLICE_KEYS: Final = 200
+KV_SLICE_BYTES: Final = 262_144
+# A stale read with `min_revision` waits at most this long for the replica to catch up.
+KV_MIN_REVISION_MS: Final = 4_000
+
+# --- Restore and import -----------------------------------------------------------------------
+
+# A restore skips this many revisions and log indexes. That is more than it can have lost, so none is reused.
+SET_BACK_GAP: Final = 10_000_000_000
+# The store remembers this many such gaps.
+SET_BACKS: Final = 64
+# `aspen kv import` writes up to this many bytes of keys and values in one command.
+KV_IMPORT_BYTES: Final = 1_048_576
+# This is the maximum size of an input line of `aspen kv import`, and of the JSON body of a transaction.
+KV_JSON_BYTES: Final = 8 * 1_048_576
+
+# --- Watches ----------------------------------------------------------------------------------
+
+# A node serves at most this many watches concurrently.
+KV_WATCHES: Final = 4_096
+# A watch yields to the event loop after this many changes or bytes, but never splits a revision.
+KV_WATCH_EVENTS: Final = 1_000
+KV_WATCH_BYTES: Final = 262_144
+# The watches of a node share a cache of recent changes, which is limited to this many revisions and bytes.
+KV_WATCH_RECENT: Final = 1_024
 KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
-KV_MIN_REVISION_MS: Final = 4_000  # a read with `min_revision` waits so long
-LEASE_CHECK_MS: Final = 200  # between two checks for expired leases
-LEASE_RETRY_MS: Final = 1_000  # before a failed expiry is proposed again
-LEASE_READ: Final = 1_000  # renewals read before other tasks have their turn
+
+# --- Leases -----------------------------------------------------------------------------------
+
+# The leader checks for expired leases at this interval.
+LEASE_CHECK_MS: Final = 200
+# If an expiry fails to commit, the leader proposes it again after this delay.
+LEASE_RETRY_MS: Final = 1_000
+# The leader reads this many lease renewals before it yields to the event loop.
+LEASE_READ: Final = 1_000
 
 # These relations must hold however the values above are tuned.
-# A line may have its key and value as text, with an escape of six characters for each byte, and in base64.
+# An exported line may contain its key and value twice: as text, where each byte may need a six-character
+# escape, and in base64.
 assert (6 + 4 / 3) * (KV_KEY_BYTES + KV_VALUE_BYTES) < KV_JSON_BYTES
 assert 4 * LEASE_CHECK_MS < LEASE_TTL_MIN_MS

@@ -1,22 +1,42 @@
-"""The pkarr relay, its clients, and the BitTorrent DHT."""
+"""Limits of the pkarr relay, the pkarr clients and the BitTorrent DHT client."""
 
 from typing import Final
 
 from aspen.limits.format import PKARR_PUT_BATCH
 
-PKARR_FUTURE_MS: Final = 300_000  # a timestamp further ahead is refused
-PKARR_RETENTION_MS: Final = 7 * 86_400_000  # a packet expires so long after it was last published
-PKARR_RENEW_PART: Final = 10  # publishing the same packet again within a tenth of it needs no log entry
-PKARR_TOGETHER_MS: Final = 500  # packets that repeat the stored records are written together at this interval
-PKARR_ENTRY_WAIT_MS: Final = 20  # at most, for the entry of the packets before
-PKARR_VERIFIED_TOGETHER: Final = 32  # packets; with more, the writer waits for their verdicts
-PKARR_VERIFIER_FROM: Final = 8  # packets in one turn of the event loop that start the verifying process
-PKARR_VERIFIER_MS: Final = 2_000  # for its answer to one batch; then it is ended
-PKARR_VERIFIER_PAUSE_MS: Final = 10_000  # before another one is started
-PKARR_EXPIRE_MIN_MS: Final = 100  # between two checks for expired packets
+# --- Packet lifetime --------------------------------------------------------------------------
+
+# By default, a packet is rejected if its timestamp is further in the future than this.
+PKARR_FUTURE_MS: Final = 300_000
+# By default, a packet expires this long after it was last published.
+PKARR_RETENTION_MS: Final = 7 * 86_400_000
+# Republishing an identical packet within the first tenth of its lifetime doesn't need a log entry.
+PKARR_RENEW_PART: Final = 10
+# The interval between the leader's checks for expired packets is clamped to this range.
+PKARR_EXPIRE_MIN_MS: Final = 100
 PKARR_EXPIRE_MAX_MS: Final = 60_000
-PKARR_MAX_PACKETS: Final = 10_000_000  # the default of `max_packets`
-PKARR_MAX_MIB: Final = 8_192  # the default of `max_mib`; with its headroom, under half of `LMDB_MAP_BYTES`
+
+# --- Batching and verification of PUTs --------------------------------------------------------
+
+# Re-signed packets whose records are unchanged are collected and written at this interval.
+PKARR_TOGETHER_MS: Final = 500
+# New packets wait at most this long for the previous log entry to be applied.
+PKARR_ENTRY_WAIT_MS: Final = 20
+# Packets are verified in batches of this size. Larger batches would leave the log writer waiting.
+PKARR_VERIFIED_TOGETHER: Final = 32
+# The verifier subprocess is started when this many packets arrive in one iteration of the event loop.
+PKARR_VERIFIER_FROM: Final = 8
+# The subprocess is killed if it takes longer than this to verify a batch.
+PKARR_VERIFIER_MS: Final = 2_000
+# After the subprocess has exited, no new one is started for this long.
+PKARR_VERIFIER_PAUSE_MS: Final = 10_000
+
+# --- Capacity ---------------------------------------------------------------------------------
+
+# This is the default of `max_packets`.
+PKARR_MAX_PACKETS: Final = 10_000_000
+# This is the default of `max_mib`. Including its headroom, it is less than half of `LMDB_MAP_BYTES`.
+PKARR_MAX_MIB: Final = 8_192
 # While the leader evicts, the store may exceed `max_packets` by a tenth and `max_mib` by twice its value,
 # or by these minima if they are larger. Pages that were two thirds full can split until they are a quarter
 # full, so gaps alone can make the table 2.7 times as large.
@@ -24,73 +44,147 @@ PKARR_HEADROOM_PART: Final = 10
 PKARR_HEADROOM_BYTES_FACTOR: Final = 2
 PKARR_HEADROOM_MIN_PACKETS: Final = 4_096
 PKARR_HEADROOM_MIN_BYTES: Final = 2 * 1024**2
-PKARR_HEADROOM_GAP_SHARE: Final = 7 / 8  # Gaps in pages may take this share of the headroom of `max_mib`.
-PKARR_OVERSIZE_FACTOR: Final = 1.25  # Above this multiple of `max_mib`, the leader estimates the live bytes.
-PKARR_PAGE_FILL: Final = 2 / 3  # It then evicts until they are at most this share of `max_mib`.
-PKARR_SAMPLED_PACKETS: Final = 4_096  # The estimate reads this many packets, or up to twice as many.
-PKARR_RESAMPLE_PART: Final = 100  # It is repeated when the table has changed by a hundredth.
-# Rate per second and burst of the new keys that a node admits from one source while the store is full.
+# Gaps in pages may take up this share of the headroom of `max_mib`.
+PKARR_HEADROOM_GAP_SHARE: Final = 7 / 8
+# While the store is full, a node admits new keys from each address and network at this (rate per second,
+# burst).
 PKARR_HEADROOM_ADDRESS_RATE: Final = (10, 100)
 PKARR_HEADROOM_NETWORK_RATE: Final = (40, 400)
-# With this much room left, the size of the store is checked only every `PKARR_CAPACITY_FAR_MS`.
+# The store is far from its limits while it has room for this many more packets and bytes.
 PKARR_FAR_PACKETS: Final = 100_000
 PKARR_FAR_BYTES: Final = 1024**3
+# The leader checks the size of the store at these intervals when it is far from its limits and near them.
 PKARR_CAPACITY_FAR_MS: Final = 1_000
-PKARR_CAPACITY_NEAR_MS: Final = 50  # with less room, the leader checks it at this interval
-PKARR_NEWCOMER_PART: Final = 10  # eviction spares a network's first key while it is among the newest tenth
-PKARR_NEWEST_WEIGHT: Final = 64  # in eviction, the newest key weighs this many times as much as the oldest
-PKARR_EVICTION_PAGE: Final = 512  # rows of the admission list that are read in one transaction
-PKARR_EVICTED_PER_SCAN: Final = 1_000_000  # bounds the memory of a scan: about 150 bytes for each
-PKARR_EVICTION_IDLE_FACTOR: Final = 1  # after a scan, wait this many times its duration
-PKARR_EVICTION_STEP_PART: Final = 100  # over `max_mib`, one command evicts at most a hundredth of the packets
-PKARR_EVICTION_LOG_MS: Final = 60_000  # between two log events about evictions
-PKARR_REASON_BYTES: Final = 1_024  # the text that says why a key is on a list
-PKARR_WATCHES_PER_CLIENT: Final = 32  # streams open at the same time from one address
-PKARR_WATCH_BATCH: Final = 1_000  # events read before other tasks have their turn
-RATE_LIMIT_PEERS: Final = 65_536  # clients remembered by one rate limit
-PKARR_CACHE_MIN_MS: Final = 300_000  # `Cache-Control` of GET /{key}, whatever the TTL
+PKARR_CAPACITY_NEAR_MS: Final = 50
+
+# --- Eviction ---------------------------------------------------------------------------------
+
+# When the table exceeds this multiple of `max_mib`, the leader estimates the live bytes from a sample.
+PKARR_OVERSIZE_FACTOR: Final = 1.25
+# It then evicts packets until the live bytes are at most this share of `max_mib`.
+PKARR_PAGE_FILL: Final = 2 / 3
+# The sample contains this many packets, or up to twice as many.
+PKARR_SAMPLED_PACKETS: Final = 4_096
+# A new sample is taken when the table has changed by a hundredth.
+PKARR_RESAMPLE_PART: Final = 100
+# Eviction spares a network's first key while that key is among the newest tenth of the store.
+PKARR_NEWCOMER_PART: Final = 10
+# In the eviction ranking, the newest key weighs this many times as much as the oldest.
+PKARR_NEWEST_WEIGHT: Final = 64
+# A scan reads this many rows of the admission list per transaction.
+PKARR_EVICTION_PAGE: Final = 512
+# A scan selects at most this many keys. Each takes about 150 bytes of memory.
+PKARR_EVICTED_PER_SCAN: Final = 1_000_000
+# After a scan, the leader waits for this multiple of the scan's duration.
+PKARR_EVICTION_IDLE_FACTOR: Final = 1
+# While the table exceeds `max_mib`, one command evicts at most a hundredth of the packets.
+PKARR_EVICTION_STEP_PART: Final = 100
+# Evictions are logged at most once per this interval.
+PKARR_EVICTION_LOG_MS: Final = 60_000
+
+# --- HTTP routes of the pkarr relay -----------------------------------------------------------
+
+# This is the maximum size of the reason that is stored with a key on the allow list or the deny list.
+PKARR_REASON_BYTES: Final = 1_024
+# One client address may have this many watch streams open.
+PKARR_WATCHES_PER_CLIENT: Final = 32
+# A watch reads this many events before it yields to the event loop.
+PKARR_WATCH_BATCH: Final = 1_000
+# Each rate limiter tracks at most this many clients.
+RATE_LIMIT_PEERS: Final = 65_536
+# The `max-age` of `GET /{key}` is the packet's lowest TTL, clamped to this range.
+PKARR_CACHE_MIN_MS: Final = 300_000
 PKARR_CACHE_MAX_MS: Final = 86_400_000
-PKARR_RELAY_MS: Final = 10_000  # for another pkarr relay to answer
-PKARR_RESOLVE_MS: Final = 12_000  # for all sources of a resolution together
-PKARR_REPUBLISH_MS: Final = 600_000  # between two publications of a node's own packet
-PKARR_PUBLISH_RETRY_MS: Final = 1_000  # before a failed publication is repeated; doubles
-PKARR_RESIGN_MS: Final = 86_400_000  # then a node signs its packet again, even if nothing has changed
-DHT_CLOSEST: Final = 20  # nodes that store an item; Kademlia's k
-DHT_ASKED_AT_ONCE: Final = 16  # nodes asked by one lookup at the same time
-DHT_QUERY_MS: Final = 1_000  # for a node to answer
-DHT_LOOKUP_MS: Final = 8_000  # then a lookup returns what it has found
-DHT_SETTLE_MS: Final = 500  # a lookup waits so long after the first packet for a more recent one
-DHT_LOOKUP_QUERIES: Final = 128  # sent by one lookup
-DHT_LOOKUP_CANDIDATES: Final = 256  # nodes remembered by one lookup
-DHT_CONTACTS_PER_ANSWER: Final = 20  # nodes taken from one answer
-DHT_ADDRESS_TELLERS: Final = 5  # nodes that must report the same address of this node
-DHT_LOOKUPS: Final = 64  # at the same time; more are refused
-DHT_NODES: Final = 512  # nodes that have answered, remembered as starting points of later lookups
-DHT_BOOTSTRAP_MS: Final = 600_000  # then the bootstrap nodes' names are resolved again
+
+# --- pkarr clients ----------------------------------------------------------------------------
+
+# This is the timeout for a request to a pkarr relay.
+PKARR_RELAY_MS: Final = 10_000
+# This is the timeout for resolving a key from all sources.
+PKARR_RESOLVE_MS: Final = 12_000
+# A node republishes its own packet at this interval.
+PKARR_REPUBLISH_MS: Final = 600_000
+# A failed publication is retried after this delay, which doubles with each further failure.
+PKARR_PUBLISH_RETRY_MS: Final = 1_000
+# A node re-signs its packet after this time, even if the records haven't changed.
+PKARR_RESIGN_MS: Final = 86_400_000
+
+# --- DHT lookups ------------------------------------------------------------------------------
+
+# An item is stored on this many nodes (Kademlia's k).
+DHT_CLOSEST: Final = 20
+# A lookup has at most this many queries in flight.
+DHT_ASKED_AT_ONCE: Final = 16
+# This is the timeout for a single query.
+DHT_QUERY_MS: Final = 1_000
+# After this time, a lookup returns the best result that it has so far.
+DHT_LOOKUP_MS: Final = 8_000
+# After finding its first packet, a lookup continues for this long in case another node has a newer one.
+DHT_SETTLE_MS: Final = 500
+# A lookup sends at most this many queries, and tracks at most this many candidate nodes.
+DHT_LOOKUP_QUERIES: Final = 128
+DHT_LOOKUP_CANDIDATES: Final = 256
+# At most this many contacts are used from one response.
+DHT_CONTACTS_PER_ANSWER: Final = 20
+# The client trusts a report of its public address once this many nodes agree on it.
+DHT_ADDRESS_TELLERS: Final = 5
+# At most this many lookups run concurrently. Further ones are rejected.
+DHT_LOOKUPS: Final = 64
+# The client remembers this many responsive nodes as starting points for later lookups.
+DHT_NODES: Final = 512
+# The host names of the bootstrap nodes are resolved again after this time.
+DHT_BOOTSTRAP_MS: Final = 600_000
+# If no node responds to a lookup, new lookups fail immediately for this long.
+DHT_UNREACHABLE_MS: Final = 2_000
+# Larger datagrams are ignored.
 DHT_DATAGRAM_BYTES: Final = 4_096
-DHT_CACHE_ENTRIES: Final = 4_096  # packets found, and keys without a packet
-DHT_CACHE_MIN_MS: Final = 30_000  # a packet that was found is served so long, whatever its TTL
+# The socket requests a receive buffer of this size. The kernel caps it at net.core.rmem_max.
+DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576
+# The lookup cache holds this many results, both positive and negative.
+DHT_CACHE_ENTRIES: Final = 4_096
+# A packet is cached for its lowest TTL, clamped to this range.
+DHT_CACHE_MIN_MS: Final = 30_000
 DHT_CACHE_MAX_MS: Final = 3_600_000
-DHT_NEGATIVE_MS: Final = 30_000  # before a key without a packet is looked up again
-DHT_UNREACHABLE_MS: Final = 2_000  # before the next lookup if no node has answered
-DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576  # requested for the socket; net.core.rmem_max caps it
-DHT_PUBLISH_PER_S: Final = 60  # publications that start each second, by default
-DHT_PUBLISH_MAX_PER_S: Final = 1_000  # the highest setting
-DHT_PUBLISH_OVERLAP_S: Final = 8  # the publications of this many seconds may be in progress at once
-DHT_PUBLISH_WAITING: Final = 8_192  # packets in each lane of the publication queue
-DHT_PUBLISH_BORROW_MS: Final = 1_000  # awaited publications may run this far ahead of the rate
-DHT_PUBLISH_CATCH_UP_MS: Final = 250  # a busy event loop makes up for this much of the rate
-DHT_REPEAT_BURST: Final = 5  # repeated PUTs of one packet that are published at once
-DHT_REPEAT_MS: Final = 10_000  # after that burst, one is published per interval
-DHT_REPORT_MS: Final = 1_500  # PUT /{key} is answered by then; pkarr's clients give up after two seconds
-DHT_REPORT_STORE_MS: Final = 400  # the end of that time is reserved for storing at the nodes found so far
-DHT_ITEM_LIFE_MS: Final = 7_200_000  # nodes may drop an item after this time (BEP 44)
-DHT_REPUBLISH_MS: Final = DHT_ITEM_LIFE_MS // 2  # between the starts of two rounds of the leader
-DHT_REPUBLISH_SKIP_MS: Final = 300_000  # a round skips a packet that this node has published so recently
-DHT_REPUBLISH_PENDING_S: Final = 20  # a round runs at most this many seconds of work ahead of its position
-DHT_REPUBLISH_SAVE_MS: Final = 10_000  # between two writes of the round's position to the log
-DHT_REPUBLISH_SAVE_PART: Final = 4  # a new leader writes it sooner: after this fraction of its term
-DHT_REPUBLISH_TURN_MS: Final = 1_000  # between two checks of the leader for packets to republish
+# A negative result is cached for this long.
+DHT_NEGATIVE_MS: Final = 30_000
+
+# --- Publishing to the DHT --------------------------------------------------------------------
+
+# These are the default and the maximum of `dht_publish_per_sec`.
+DHT_PUBLISH_PER_S: Final = 60
+DHT_PUBLISH_MAX_PER_S: Final = 1_000
+# At most this many seconds' worth of publications may be in progress concurrently.
+DHT_PUBLISH_OVERLAP_S: Final = 8
+# Each lane of the publication queue holds at most this many packets.
+DHT_PUBLISH_WAITING: Final = 8_192
+# Publications that a client is waiting for may start this far ahead of schedule.
+DHT_PUBLISH_BORROW_MS: Final = 1_000
+# If a busy event loop delays the schedule, the publisher catches up on at most this much time.
+DHT_PUBLISH_CATCH_UP_MS: Final = 250
+# Repeated PUTs of an identical packet are published in a burst of this size, and then once per interval.
+DHT_REPEAT_BURST: Final = 5
+DHT_REPEAT_MS: Final = 10_000
+# `PUT /{key}` responds within this time, because pkarr's clients time out after two seconds.
+DHT_REPORT_MS: Final = 1_500
+# This much of that time is reserved for storing the packet on the nodes that the lookup has found so far.
+DHT_REPORT_STORE_MS: Final = 400
+
+# --- Republishing to the DHT ------------------------------------------------------------------
+
+# DHT nodes may drop an item after this time (BEP 44).
+DHT_ITEM_LIFE_MS: Final = 7_200_000
+# The leader starts a republishing round at this interval.
+DHT_REPUBLISH_MS: Final = DHT_ITEM_LIFE_MS // 2
+# A round skips packets that this node has published within this time.
+DHT_REPUBLISH_SKIP_MS: Final = 300_000
+# A round queues at most this many seconds of work beyond its position.
+DHT_REPUBLISH_PENDING_S: Final = 20
+# The leader saves the round's position to the log at this interval.
+DHT_REPUBLISH_SAVE_MS: Final = 10_000
+# A new leader saves it more often: its time as the leader, divided by this number, caps the interval.
+DHT_REPUBLISH_SAVE_PART: Final = 4
+# The leader queues more packets for the round at this interval.
+DHT_REPUBLISH_TURN_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert PKARR_VERIFIED_TOGETHER <= PKARR_PUT_BATCH

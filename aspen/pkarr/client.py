@@ -1,6 +1,7 @@
-"""Publishes packets at pkarr relays and in the DHT, and finds them there or by DNS.
+"""Clients that publish pkarr packets to relays and the DHT, and resolve keys from relays, the DHT and DNS.
 
-`PkarrRelayClient`, `DhtSource` and `DnsSource` each ask one source. `Resolver` and `Publisher` use several.
+`PkarrRelayClient`, `DhtSource` and `DnsSource` each talk to a single source. `Resolver` and `Publisher`
+combine several of them.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from yarl import URL
 
 from aspen import limits
 from aspen.base.tasks import Tasks
-from aspen.base.z32 import encode_key
+from aspen.base.z32 import KEY_CHARS, encode_key
 from aspen.dns.client import DnsClient, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.dns.wire.name import name_from_text
@@ -36,24 +37,30 @@ DEFAULT_ORIGIN: Final = "dns.iroh.link"
 
 
 class DnsSource:
-    """A DNS server, which is asked for TXT records at `_iroh.<key>.<origin>`.
+    """Resolves an iroh endpoint by querying DNS for the TXT records at `_iroh.<key>.<origin>`.
 
-    Its answer lacks the packet's signature, so it is only as trustworthy as the server and the path to it.
-    That is enough to find an address to dial, because the peer there must prove that it has the key.
+    A DNS response doesn't include the packet's signature, so it is only as trustworthy as the server and the
+    network path. That is sufficient for finding an address to dial, because the peer must still prove that it
+    has the private key.
     """
 
     def __init__(self, origin: str = DEFAULT_ORIGIN, client: DnsClient | None = None) -> None:
-        """Without `client`, the servers of `/etc/resolv.conf` are asked. Raises `ConfigError`."""
+        """Query the servers in `/etc/resolv.conf`, unless `client` is given.
+
+        Raises `ConfigError` if `origin` is invalid.
+        """
         self._origin = origin.strip(".")
         try:
-            name_from_text(f"{LABEL}.{'y' * 52}.{self._origin}")
+            name_from_text(
+                f"{LABEL}.{'y' * KEY_CHARS}.{self._origin}"
+            )  # The origin must leave room for a key.
         except DnsWireError as error:
-            raise ConfigError(f"not the origin of keys: {origin!r}: {error}") from None
+            raise ConfigError(f"invalid pkarr origin {origin!r}: {error}") from None
         self._client = client or PlainDns()
         self.name = f"dns:{self._origin or '.'}"
 
     async def find_info(self, public_key: bytes) -> EndpointInfo | None:
-        """The endpoint's addresses, unverified; None if there are no records. Raises `NetworkError`."""
+        """Return the endpoint's unverified addresses, or None if it has no records. Raises `NetworkError`."""
         owner = f"{LABEL}.{encode_key(public_key)}"
         name = f"{owner}.{self._origin}" if self._origin else owner
         texts = texts_at(await self._client.ask(name_from_text(name), TXT), name)
@@ -65,22 +72,24 @@ _CONFLICT: Final = frozenset({409, 412})
 
 
 class PkarrRelayClient:
-    """Sends `PUT` and `GET` to `<relay>/<key>` (https://pkarr.org, "Relays"). An async context manager.
+    """A client for the HTTP API of a pkarr relay (https://pkarr.org, "Relays").
 
-    The URL of an iroh relay has a path (`https://dns.iroh.link/pkarr`), that of a pkarr relay has none
-    (`https://relay.pkarr.org`). Packets from a relay are verified, and at most the size of one is read.
+    Use it as an async context manager. It sends `PUT` and `GET` requests to `<url>/<key>`. The URL includes a
+    path for iroh's server (`https://dns.iroh.link/pkarr`), but not for pkarr's (`https://relay.pkarr.org`).
+
+    The relay isn't trusted. The client verifies every packet, and reads no more than the maximum packet size.
     """
 
     def __init__(self, url: str, *, timeout_ms: int = limits.PKARR_RELAY_MS) -> None:
-        """Raises `ConfigError` if `url` is no HTTP URL."""
+        """Raises `ConfigError` if `url` isn't a valid HTTP or HTTPS URL."""
         self.url = parse_relay_url(url)
         self.name = str(self.url)
         self._timeout = aiohttp.ClientTimeout(
             total=timeout_ms / 1_000, sock_connect=min(limits.CLIENT_CONNECT_MS, timeout_ms) / 1_000
         )
         self._session: aiohttp.ClientSession | None = None
-        self._checked = b""
-        """Signature of the last packet that the relay accepted while it had no more recent one."""
+        self._confirmed_signature = b""
+        """The signature of the last packet that the relay accepted and didn't have a newer version of."""
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession(timeout=self._timeout)
@@ -95,32 +104,32 @@ class PkarrRelayClient:
             self._session = None
 
     async def publish(self, packet: SignedPacket) -> SignedPacket | None:
-        """Returns None if the relay has accepted the packet, or the more recent packet that it has.
+        """Publish a packet. Return None if the relay accepted it, or the relay's packet if that is newer.
 
         Raises `NetworkError` with the code `relay_refused` (permanent), `relay_unreachable` or `relay_busy`.
         """
         status, body = await self._request("PUT", packet.z32, packet.payload)
-        is_taken = 200 <= status < 300
-        if is_taken and packet.signature == self._checked:
+        is_accepted = 200 <= status < 300
+        if is_accepted and packet.signature == self._confirmed_signature:
             return None
-        if not is_taken and status not in _CONFLICT:
+        if not is_accepted and status not in _CONFLICT:
             raise self._error(status, body)
-        # iroh's relay also answers 204 for an older packet, which it drops.
+        # iroh's server responds with 204 even if it drops the packet as outdated, so check what it has.
         try:
             stored = await self._find(packet.public_key, {"Cache-Control": "no-cache"})
         except NetworkError:
-            if not is_taken:
+            if not is_accepted:
                 raise
             return None
         if stored is not None and stored.more_recent_than(packet):
             return stored
-        if not is_taken:
+        if not is_accepted:
             raise self._error(status, body)
-        self._checked = packet.signature
+        self._confirmed_signature = packet.signature
         return None
 
     async def find(self, public_key: bytes) -> SignedPacket | None:
-        """The packet that the relay has under a key, verified. Raises `NetworkError`."""
+        """Return the relay's verified packet for a key, or None if it has none. Raises `NetworkError`."""
         return await self._find(public_key, {})
 
     async def _find(self, public_key: bytes, headers: dict[str, str]) -> SignedPacket | None:
@@ -132,7 +141,7 @@ class PkarrRelayClient:
         try:
             return SignedPacket.parse(public_key, body)
         except PacketError as error:
-            reason = f"{self.name} sent what is not the key's packet ({error.code}: {error})"
+            reason = f"{self.name} returned an invalid packet ({error.code}: {error})"
             raise NetworkError("relay_lied", reason) from None
 
     async def _request(
@@ -150,38 +159,42 @@ class PkarrRelayClient:
             ) as response:
                 return response.status, await response.content.read(limits.PKARR_PAYLOAD_BYTES + 1)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            reason = f"{self.name} gave no answer: {str(error) or type(error).__name__}"
+            reason = f"{self.name} didn't respond: {str(error) or type(error).__name__}"
             raise NetworkError("relay_unreachable", reason) from None
 
     def _error(self, status: int, body: bytes) -> NetworkError:
-        said = body[:200].decode("utf-8", "replace").strip()
-        reason = f"{self.name} answered {status}" + (f": {said}" if said else "")
+        detail = body[:200].decode("utf-8", "replace").strip()
+        reason = f"{self.name} responded with status {status}"
+        if detail:
+            reason += f": {detail}"
         if status == 429:
             return NetworkError("relay_busy", reason)
         return NetworkError("relay_refused" if 400 <= status < 500 else "relay_unreachable", reason)
 
 
 def parse_relay_url(text: str) -> URL:
-    """Raises `ConfigError`."""
+    """Parse the URL of a pkarr relay. Raises `ConfigError` if it is invalid."""
     try:
         url = URL(text.strip().rstrip("/"))
-        usable = url.scheme in ("http", "https") and bool(url.host) and not url.query and not url.fragment
+        is_valid = url.scheme in ("http", "https") and bool(url.host) and not url.query and not url.fragment
     except ValueError:
-        usable = False
-    if not usable:
-        raise ConfigError(f"not the URL of a pkarr relay: {text!r} (as in https://dns.iroh.link/pkarr)")
+        is_valid = False
+    if not is_valid:
+        raise ConfigError(f"invalid pkarr relay URL {text!r} (example: https://dns.iroh.link/pkarr)")
     return url
 
 
 class ResolvedKey(NamedTuple):
+    """The result of `Resolver.resolve`."""
+
     packet: SignedPacket | None
-    """The most recent one; None if no source has one."""
+    """The newest packet, or None if no source has a packet."""
     info: EndpointInfo | None
-    """How the key's endpoint can be reached: from the packet, or else from DNS."""
+    """The endpoint's addresses. They come from the packet if there is one, and otherwise from DNS."""
     source: str
-    """Whose answer this is; empty if there is none."""
+    """The name of the source that provided the result, or "" if there is no result."""
     failures: tuple[str, ...]
-    """What kept sources from answering."""
+    """An error message for each source that failed."""
 
     @property
     def verified(self) -> bool:
@@ -189,7 +202,7 @@ class ResolvedKey(NamedTuple):
 
 
 class DhtSource:
-    """The DHT, with the methods of `PkarrRelayClient`."""
+    """Adapts a `DhtClient` to the interface of `PkarrRelayClient`."""
 
     name = "dht"
 
@@ -200,24 +213,27 @@ class DhtSource:
         return (await self._client.get(public_key)).result()
 
     async def publish(self, packet: SignedPacket) -> SignedPacket | None:
-        """Returns None if nodes have stored the packet, or the more recent packet that they have. Raises
-        `NetworkError`."""
+        """Publish a packet. Return None if any node stored it, or the DHT's packet if that is newer.
+
+        Raises `NetworkError` otherwise.
+        """
         stored = await self._client.put(packet)
         if stored.newer is None and not stored.nodes:
-            said = ", ".join(dict.fromkeys(stored.refusals)) or "none answers"
-            raise NetworkError("network_unreachable", f"no node of the DHT accepted the packet: {said}")
+            reasons = ", ".join(dict.fromkeys(stored.refusals)) or "no node responded"
+            raise NetworkError("network_unreachable", f"no DHT node accepted the packet: {reasons}")
         return stored.newer
 
 
 PkarrPlace = PkarrRelayClient | DhtSource
-"""Where packets are published and found."""
+"""A service that stores signed packets, and so supports both publishing and resolving."""
 
 
 class Resolver:
-    """Looks up a key at relays, in the DHT and by DNS.
+    """Resolves a key using any combination of pkarr relays, the DHT and DNS.
 
-    All sources are asked at once, and the most recent packet is chosen when all have answered or the time is
-    up: a fast source may have an old packet. DNS answers count only if no source has a packet.
+    All sources are queried concurrently. The fastest source may have an outdated packet, so the resolver
+    waits until all have responded or timed out, and picks the newest packet. DNS results are used only if no
+    source has a packet.
     """
 
     def __init__(
@@ -232,30 +248,32 @@ class Resolver:
         self._timeout_s = timeout_ms / 1_000
 
     async def resolve(self, public_key: bytes) -> ResolvedKey:
-        """Never raises: `failures` has a line for each source that failed."""
+        """Resolve a key. Timeouts and network errors aren't raised, but listed in the result's `failures`."""
         failures: list[str] = []
-        asked = [self._asked(each.name, each.find, public_key, failures) for each in self._sources]
-        asked_dns = [self._asked(each.name, each.find_info, public_key, failures) for each in self._dns]
-        packets, infos = await asyncio.gather(asyncio.gather(*asked), asyncio.gather(*asked_dns))
-        best: tuple[SignedPacket, str] | None = None
+        queries = [self._query(source.name, source.find, public_key, failures) for source in self._sources]
+        dns_queries = [self._query(dns.name, dns.find_info, public_key, failures) for dns in self._dns]
+        packets, infos = await asyncio.gather(asyncio.gather(*queries), asyncio.gather(*dns_queries))
+        newest: SignedPacket | None = None
+        newest_source = ""
         for source, packet in zip(self._sources, packets, strict=True):
-            if packet is not None and (best is None or packet.more_recent_than(best[0])):
-                best = packet, source.name
-        if best is not None:
-            return ResolvedKey(best[0], EndpointInfo.of_packet(best[0]), best[1], tuple(failures))
+            if packet is not None and (newest is None or packet.more_recent_than(newest)):
+                newest = packet
+                newest_source = source.name
+        if newest is not None:
+            return ResolvedKey(newest, EndpointInfo.of_packet(newest), newest_source, tuple(failures))
         for dns, info in zip(self._dns, infos, strict=True):
             if info is not None:
                 return ResolvedKey(None, info, dns.name, tuple(failures))
         return ResolvedKey(None, None, "", tuple(failures))
 
-    async def _asked(
+    async def _query(
         self, name: str, find: Callable[[bytes], Awaitable[T | None]], key: bytes, failures: list[str]
     ) -> T | None:
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await find(key)
         except TimeoutError:
-            failures.append(f"{name}: no answer in {self._timeout_s:g} seconds")
+            failures.append(f"{name}: timed out after {self._timeout_s:g} seconds")
         except NetworkError as error:
             failures.append(f"{name}: {error}")
         return None
@@ -263,23 +281,25 @@ class Resolver:
 
 @dataclass
 class PublishProgress:
-    """The state of publishing at one target."""
+    """The publication status of one target."""
 
     published: SignedPacket | None = None
+    """The last packet that the target accepted."""
     failures: int = 0
-    """Since the last success."""
+    """The number of failures since the last success."""
     error: str = ""
-    """Of the last failure."""
+    """The error message of the last failure."""
 
 
 class Publisher:
-    """Publishes `records` under an identity, from `start` to `close`, and republishes them regularly.
+    """Keeps an identity's records published on several targets, from `start` until `close`.
 
-    Each target has its own task, so one that is down doesn't delay the others. The task waits for
-    `republish_ms` after a success; after failures it waits one second, then twice as long each time, up to
-    `republish_ms`. Both times vary by 10 %, so that nodes don't publish simultaneously. A new packet is
-    signed when its records have changed, after a day, and when a target has a more recent one. Otherwise the
-    same packet is sent again, which a relay needn't write.
+    Each target has a separate task, so an unreachable target doesn't delay the others. After a success, the
+    task waits for `republish_ms`. After a failure, it backs off exponentially from `retry_ms` up to
+    `republish_ms`. All delays have 10% jitter, so that nodes don't publish simultaneously.
+
+    The publisher signs a new packet when the records change, when the packet is a day old, or when a target
+    has a newer packet. Otherwise it resends the same packet, which usually saves the relay a write.
     """
 
     def __init__(
@@ -293,7 +313,7 @@ class Publisher:
         retry_ms: int = limits.PKARR_PUBLISH_RETRY_MS,
         chance: Callable[[], float] = random.random,
     ) -> None:
-        """`records` is called before each publication and returns lines for `build_message`."""
+        """`records` is called before each publication, and must return record lines for `build_message`."""
         self._identity = identity
         self._targets = tuple(targets)
         self._records = records
@@ -303,92 +323,101 @@ class Publisher:
         self._chance = chance
         self._packet: SignedPacket | None = None
         self._floor_us = 0
+        """The timestamp of the newest conflicting packet on any target. The next packet must be newer."""
         self._changed = asyncio.Event()
-        self._everywhere = asyncio.Event()
+        self._published_to_all = asyncio.Event()
         self._tasks = Tasks()
         self.progress = {target.name: PublishProgress() for target in self._targets}
 
     def start(self) -> None:
         for target in self._targets:
-            self._tasks.start(self._keep(target))
+            self._tasks.start(self._publish_forever(target))
 
     async def close(self) -> None:
         await self._tasks.stop()
 
     async def wait_published(self) -> None:
-        """Returns once each target has accepted a packet."""
-        await self._everywhere.wait()
+        """Wait until every target has accepted a packet."""
+        await self._published_to_all.wait()
 
     def changed(self) -> None:
-        """Publish now: `records` may return something else."""
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
+        """Trigger an immediate publication. Call this when the records may have changed."""
+        event = self._changed
+        self._changed = asyncio.Event()
+        event.set()
 
     def current(self) -> SignedPacket:
-        """The packet to publish now. Raises `InputError` for invalid records."""
+        """Return the packet to publish, signing a new one if needed. Raises `InputError` for bad records."""
         message = build_message(self._identity.endpoint_id, self._records())
-        now_us, packet = self._wall_us(), self._packet
+        now_us = self._wall_us()
+        packet = self._packet
         if (
             packet is None
             or packet.message != message
             or packet.timestamp_us <= self._floor_us
             or now_us - packet.timestamp_us > limits.PKARR_RESIGN_MS * 1_000
         ):
-            before_us = packet.timestamp_us if packet is not None else 0
-            timestamp_us = max(now_us, before_us + 1, self._floor_us + 1)
-            self._packet = packet = SignedPacket.sign(self._identity, message, timestamp_us)
+            previous_us = packet.timestamp_us if packet is not None else 0
+            timestamp_us = max(now_us, previous_us + 1, self._floor_us + 1)
+            packet = SignedPacket.sign(self._identity, message, timestamp_us)
+            self._packet = packet
         return packet
 
     async def publish_once(self, target: PkarrPlace) -> bool:
-        """Publish at one target now. Returns whether it accepted the packet."""
+        """Publish to a single target, and return True if it accepted the packet."""
         progress = self.progress[target.name]
         try:
             packet = self.current()
             newer = await target.publish(packet)
         except (NetworkError, InputError) as error:
-            self._failed(progress, target, str(error))
+            self._record_failure(progress, target, str(error))
             self._drop_postdated_packet()
             return False
         if newer is not None:
-            # Another node has the same key, or our clock was ahead earlier: the next packet must be newer.
+            # Another node uses the same key, or our clock used to be ahead. The next packet must be newer.
             self._floor_us = max(self._floor_us, newer.timestamp_us)
-            self._failed(progress, target, f"a more recent packet is there ({newer.timestamp_us})")
+            self._record_failure(
+                progress, target, f"the target has a more recent packet (timestamp {newer.timestamp_us})"
+            )
             return False
         progress.published = packet
-        progress.failures, progress.error = 0, ""
-        if all(each.published is not None for each in self.progress.values()):
-            self._everywhere.set()
+        progress.failures = 0
+        progress.error = ""
+        if all(status.published is not None for status in self.progress.values()):
+            self._published_to_all.set()
         return True
 
     def _drop_postdated_packet(self) -> None:
-        """Forget a packet that was signed while the clock was ahead, unless a target has accepted one as new.
+        """Discard the packet if it was signed while the clock was ahead, and no target has one as new.
 
-        Relays refuse timestamps in the future, and every later packet would get an even higher one.
+        Relays reject timestamps in the future. If we kept the packet, all its successors would get even
+        higher timestamps, and be rejected too.
         """
-        accepted_us = [each.published.timestamp_us for each in self.progress.values() if each.published]
+        accepted_us = [status.published.timestamp_us for status in self.progress.values() if status.published]
         latest_us = max(self._wall_us(), self._floor_us, *accepted_us) + limits.PKARR_FUTURE_MS * 1_000
         if self._packet is not None and self._packet.timestamp_us > latest_us:
             self._packet = None
 
-    async def _keep(self, target: PkarrPlace) -> None:
+    async def _publish_forever(self, target: PkarrPlace) -> None:
         while True:
             changed = self._changed
             try:
                 published = await self.publish_once(target)
             except Exception:
-                log.exception("publication failed", target=target.name)
+                log.exception("pkarr_publish_crashed", target=target.name)
                 published = False
             failures = self.progress[target.name].failures
-            pause_ms = self._republish_ms
+            delay_ms = self._republish_ms
             if not published:
-                pause_ms = min(self._retry_ms << min(max(failures - 1, 0), 20), self._republish_ms)
-            pause_s = pause_ms * (0.9 + 0.2 * self._chance()) / 1_000
+                doublings = min(max(failures - 1, 0), 20)
+                delay_ms = min(self._retry_ms << doublings, self._republish_ms)
+            delay_s = delay_ms * (0.9 + 0.2 * self._chance()) / 1_000
             with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
+                async with asyncio.timeout(delay_s):
                     await changed.wait()
 
-    def _failed(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
+    def _record_failure(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
         progress.failures += 1
-        if progress.error != reason:  # log a repeated failure once
-            log.warning("not published", target=target.name, reason=reason)
+        if progress.error != reason:  # Log a recurring failure only once.
+            log.warning("pkarr_publish_failed", target=target.name, reason=reason)
         progress.error = reason

@@ -1,10 +1,11 @@
-"""A client of the BitTorrent DHT that reads and writes signed packets (BEP 5, BEP 44).
+"""A BitTorrent DHT client that reads and writes signed packets (BEP 5, BEP 44).
 
-libtorrent's Python binding can't be used for this: it needs the secret key to write an item, and a relay
-doesn't have it. `core/dht_lookup.py` is the algorithm and `core/krpc.py` the messages; this module adds the
-socket, the clock and random numbers.
+`core/dht_lookup.py` implements the lookup algorithm, and `core/krpc.py` the message formats. This module adds
+the socket, the clock and randomness. It accepts a response only if its source address and transaction ID
+match a pending query.
 
-An answer counts only if it comes from the address asked, with the transaction id of the query.
+libtorrent's Python binding isn't an option here, because it needs the private key to store an item, and a
+pkarr relay doesn't have that key.
 """
 
 from __future__ import annotations
@@ -39,51 +40,57 @@ DEFAULT_BOOTSTRAP: Final = (
 _TRANSACTION_BYTES: Final = 4
 
 _Reply = krpc.DhtAnswer | krpc.DhtError | None
-"""None if the node didn't answer in time."""
+"""The outcome of a query. None means that the node didn't respond in time."""
 
 
 def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
-    """Parse `host:port` of bootstrap nodes; by default the well-known ones. Raises `ConfigError`."""
-    found: list[Address] = []
+    """Parse the `host:port` of each bootstrap node, or return the defaults. Raises `ConfigError`."""
+    addresses: list[Address] = []
     for text in texts or DEFAULT_BOOTSTRAP:
         host, colon, port = text.strip().rpartition(":")
         if not colon or not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
-            raise ConfigError(f"not a node of the DHT: {text!r} (as in {DEFAULT_BOOTSTRAP[0]})")
-        found.append((host, int(port)))
-    return found
+            raise ConfigError(
+                f"invalid DHT node {text!r}: expected host:port, such as {DEFAULT_BOOTSTRAP[0]}"
+            )
+        addresses.append((host, int(port)))
+    return addresses
 
 
 class DhtLookup(NamedTuple):
+    """The result of `DhtClient.get`."""
+
     packet: SignedPacket | None
-    """The most recent one; None if there is none, or if `invalid` supersedes it."""
+    """The newest packet. It is None if no packet was found, or if `invalid` supersedes it."""
     nodes_answered: int
-    """If 0, the DHT couldn't be reached."""
+    """The number of nodes that responded. Zero means that the DHT is unreachable."""
     timed_out: bool = False
     invalid: krpc.InvalidItem | None = None
-    """The key's most recent item, if that isn't a valid packet."""
+    """The key's newest item, if that item isn't a valid packet."""
 
     def result(self) -> SignedPacket | None:
-        """The packet, or None if there is none. Raises `NetworkError` if that isn't known."""
+        """Return the packet, or None if there is none. Raises `NetworkError` if the lookup failed."""
         has_item = self.packet is not None or self.invalid is not None
         if not has_item and (self.timed_out or not self.nodes_answered):
-            how = "too few nodes" if self.nodes_answered else "no node"
-            raise NetworkError("network_unreachable", f"{how} of the DHT answered in time")
+            nodes = "too few DHT nodes" if self.nodes_answered else "no DHT node"
+            raise NetworkError("network_unreachable", f"{nodes} responded in time")
         return self.packet
 
 
 class Stored(NamedTuple):
+    """The result of publishing a packet to the DHT."""
+
     nodes: int
-    """How many nodes have acknowledged the packet."""
+    """The number of nodes that acknowledged the packet."""
     newer: SignedPacket | None
-    """A more recent packet that the DHT has."""
+    """A newer packet that was found in the DHT, if any."""
     refusals: tuple[str, ...]
-    """Errors of the other nodes."""
+    """The error messages of nodes that rejected the packet."""
     is_outdated: bool = False
-    """Whether the DHT has a more recent item. That needn't be a valid packet, so `newer` may be None."""
+    """True if the DHT has a newer item. If that item isn't a valid packet, `newer` is still None."""
 
 
 class DhtClient(asyncio.DatagramProtocol):
-    """The caller limits how many `get` and `put` run at a time."""
+    """A read-only DHT node. The caller is responsible for limiting concurrent calls to `get` and `put`."""
 
     def __init__(
         self,
@@ -92,30 +99,30 @@ class DhtClient(asyncio.DatagramProtocol):
         host: str = "0.0.0.0",  # noqa: S104  (it answers no queries)
         port: int = 0,
     ) -> None:
-        """`bootstrap` are nodes that know others, by host name or IPv4 address, and port."""
+        """`bootstrap` lists the entry points into the DHT as (host name or IPv4 address, port)."""
         self._bootstrap = tuple(bootstrap)
         self._bind = (host, port)
         self.own_id = secrets.token_bytes(krpc.ID_BYTES)
         self._transport: asyncio.DatagramTransport | None = None
-        self._waiting: dict[tuple[bytes, Address], asyncio.Future[_Reply]] = {}
+        self._pending: dict[tuple[bytes, Address], asyncio.Future[_Reply]] = {}
         self._nodes: dict[Address, bytes] = {}
-        """Nodes that answered, the most recent last. Lookups begin there."""
-        self._own_hosts: dict[str, set[str]] = {}
-        """Our public address according to other nodes → the nodes that reported it."""
-        self._bootstrap_found: tuple[Address, ...] = ()
-        self._bootstrap_good_until_s = -float("inf")
+        """The IDs of responsive nodes, with the most recent last. Lookups start from these nodes."""
+        self._own_host_reports: dict[str, set[str]] = {}
+        """Maps each address that was reported as our public address to the hosts that reported it."""
+        self._bootstrap_cache: tuple[Address, ...] = ()
+        self._bootstrap_expires_s = -float("inf")
         self._bootstrap_lock = asyncio.Lock()
 
     async def start(self) -> None:
-        """Raises `ConfigError` if the socket can't be bound."""
+        """Open the UDP socket. Raises `ConfigError` if it can't be bound."""
         loop = asyncio.get_running_loop()
         try:
             self._transport, _ = await loop.create_datagram_endpoint(
                 lambda: self, local_addr=self._bind, family=socket.AF_INET
             )
         except OSError as error:
-            raise ConfigError(f"the DHT can't bind {self._bind[0]}:{self._bind[1]}: {error}") from None
-        # Replies to many simultaneous lookups arrive while the event loop is busy with other work.
+            raise ConfigError(f"the DHT client can't bind {self._bind[0]}:{self._bind[1]}: {error}") from None
+        # The buffer must absorb the responses to many concurrent lookups while the event loop is busy.
         udp = self._transport.get_extra_info("socket")
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)
 
@@ -123,12 +130,12 @@ class DhtClient(asyncio.DatagramProtocol):
         if self._transport is not None:
             self._transport.close()
             self._transport = None
-        for waiter in self._waiting.values():
+        for waiter in self._pending.values():
             waiter.cancel()
-        self._waiting.clear()
+        self._pending.clear()
 
     async def get(self, public_key: bytes, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtLookup:
-        """The most recent packet that the nodes closest to a key return in time."""
+        """Look up a key, and return the newest packet that the closest nodes provide before the timeout."""
         search = _Search(self, public_key)
         await search.run(timeout_ms, has_found=search.has_item)
         lookup = search.lookup
@@ -136,41 +143,44 @@ class DhtClient(asyncio.DatagramProtocol):
         return DhtLookup(packet, lookup.answers, not lookup.done, search.invalid)
 
     async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> Stored:
-        """Store a packet at the nodes closest to its key, unless one of them has a more recent item."""
+        """Store a packet on the nodes closest to its key, unless one of them has a newer item."""
         return await DhtPut(self, packet).run(timeout_ms)
 
-    async def ask_for(self, address: Address, wanted: bytes) -> krpc.DhtAnswer | None:
-        """Send a `get` to one node. Returns None if it doesn't answer."""
-        return self._note_reply(address, await self._send_get(address, wanted))
+    async def ask_for(self, address: Address, target: bytes) -> krpc.DhtAnswer | None:
+        """Send a `get` query to a single node. Return its response, or None if the query fails."""
+        return self._record_reply(address, await self._send_get(address, target))
 
-    def _send_get(self, address: Address, wanted: bytes) -> asyncio.Future[_Reply]:
-        return self._send(address, partial(krpc.get_query, self.own_id, wanted))
+    def _send_get(self, address: Address, target: bytes) -> asyncio.Future[_Reply]:
+        return self._send(address, partial(krpc.get_query, self.own_id, target))
 
-    def _note_reply(self, address: Address, reply: _Reply) -> krpc.DhtAnswer | None:
-        """Remember a node that has answered a `get`, and forget one that hasn't. Returns its answer."""
+    def _record_reply(self, address: Address, reply: _Reply) -> krpc.DhtAnswer | None:
+        """Remember a node that responded to a `get`, or forget a node that didn't. Return the response."""
         self._nodes.pop(address, None)
         if not isinstance(reply, krpc.DhtAnswer):
             return None
         if reply.own_host is not None:
-            self._hear_own_host(reply.own_host, address[0])
+            self._record_own_host(reply.own_host, address[0])
         keep_latest(self._nodes, address, reply.node_id, limits.DHT_NODES)
         return reply
 
-    def _hear_own_host(self, host: str, teller: str) -> None:
-        """Choose an id that matches our address once enough nodes have reported the same one (BEP 42)."""
+    def _record_own_host(self, host: str, reporter: str) -> None:
+        """Record a report of our public address. Once enough nodes agree, derive our ID from it (BEP 42)."""
         if krpc.is_valid(self.own_id, host):
             return
-        tellers = self._own_hosts.setdefault(host, set())
-        tellers.add(teller)
-        if len(tellers) >= limits.DHT_ADDRESS_TELLERS:
+        reporters = self._own_host_reports.setdefault(host, set())
+        reporters.add(reporter)
+        if len(reporters) >= limits.DHT_ADDRESS_TELLERS:
             self.own_id = krpc.make_id(host, secrets.token_bytes(krpc.ID_BYTES))
-        if len(tellers) >= limits.DHT_ADDRESS_TELLERS or len(self._own_hosts) > limits.DHT_ADDRESS_TELLERS:
-            self._own_hosts.clear()
+        if (
+            len(reporters) >= limits.DHT_ADDRESS_TELLERS
+            or len(self._own_host_reports) > limits.DHT_ADDRESS_TELLERS
+        ):
+            self._own_host_reports.clear()
 
     def _send(self, address: Address, query: Callable[[bytes], bytes]) -> asyncio.Future[_Reply]:
-        """Send a query. The future is cancelled if the client is closed before the reply or the timeout.
+        """Send a query, and return a future for the reply. Closing the client cancels the future.
 
-        A publication takes forty queries or more, so they use callbacks rather than a task each.
+        A publication sends at least forty queries, so they use callbacks instead of a task each.
         """
         loop = asyncio.get_running_loop()
         reply: asyncio.Future[_Reply] = loop.create_future()
@@ -190,10 +200,10 @@ class DhtClient(asyncio.DatagramProtocol):
 
         def forget(_: object) -> None:
             timer.cancel()
-            self._waiting.pop((transaction, address), None)
+            self._pending.pop((transaction, address), None)
 
         timer = loop.call_later(limits.DHT_QUERY_MS / 1_000, time_out)
-        self._waiting[transaction, address] = reply
+        self._pending[transaction, address] = reply
         reply.add_done_callback(forget)
         return reply
 
@@ -203,38 +213,43 @@ class DhtClient(asyncio.DatagramProtocol):
         try:
             message = krpc.parse(data)
         except InputError:
-            return  # not an answer; queries are ignored (BEP 43)
-        waiter = self._waiting.get((message.transaction, (str(addr[0]), int(addr[1]))))
+            return  # The datagram is malformed, or it is a query, which read-only nodes ignore (BEP 43).
+        waiter = self._pending.get((message.transaction, (str(addr[0]), int(addr[1]))))
         if waiter is not None and not waiter.done():
             waiter.set_result(message)
 
     async def _new_lookup(self, target: bytes) -> Lookup:
-        """A lookup begins at known nodes, and at bootstrap nodes if there are few."""
-        wanted = int.from_bytes(target, "big")
-        seeds = 2 * limits.DHT_CLOSEST
+        """Create a lookup from the closest known nodes. If too few are known, add the bootstrap nodes."""
+        target_int = int.from_bytes(target, "big")
+        seed_count = 2 * limits.DHT_CLOSEST
         nodes = self._nodes
-        closest = heapq.nsmallest(seeds, nodes, key=lambda at: int.from_bytes(nodes[at], "big") ^ wanted)
-        known = [krpc.DhtContact(nodes[address], address) for address in closest]
-        return Lookup(target, known, await self._bootstrap_addresses() if len(known) < seeds else ())
+        closest = heapq.nsmallest(
+            seed_count, nodes, key=lambda address: int.from_bytes(nodes[address], "big") ^ target_int
+        )
+        seeds = [krpc.DhtContact(nodes[address], address) for address in closest]
+        bootstrap = await self._bootstrap_addresses() if len(seeds) < seed_count else ()
+        return Lookup(target, seeds, bootstrap)
 
     async def _bootstrap_addresses(self) -> tuple[Address, ...]:
-        """Simultaneous lookups share one name resolution, also if it fails."""
+        """Resolve the bootstrap nodes. Concurrent lookups share the cached result, even a failure."""
         loop = asyncio.get_running_loop()
         async with self._bootstrap_lock:
-            if loop.time() < self._bootstrap_good_until_s:
-                return self._bootstrap_found
+            if loop.time() < self._bootstrap_expires_s:
+                return self._bootstrap_cache
             resolve = partial(loop.getaddrinfo, family=socket.AF_INET, type=socket.SOCK_DGRAM)
-            resolving = (resolve(*each) for each in self._bootstrap)
-            answers = await asyncio.gather(*resolving, return_exceptions=True)
-            found = (info[4] for each in answers if not isinstance(each, BaseException) for info in each)
-            self._bootstrap_found = tuple(dict.fromkeys((str(at[0]), int(at[1])) for at in found))
-            good_ms = limits.DHT_BOOTSTRAP_MS if self._bootstrap_found else limits.DHT_UNREACHABLE_MS
-            self._bootstrap_good_until_s = loop.time() + good_ms / 1_000
-            return self._bootstrap_found
+            resolving = (resolve(host, port) for host, port in self._bootstrap)
+            addresses: list[Address] = []
+            for result in await asyncio.gather(*resolving, return_exceptions=True):
+                if not isinstance(result, BaseException):
+                    addresses += [(str(sockaddr[0]), int(sockaddr[1])) for *_, sockaddr in result]
+            self._bootstrap_cache = tuple(dict.fromkeys(addresses))
+            ttl_ms = limits.DHT_BOOTSTRAP_MS if self._bootstrap_cache else limits.DHT_UNREACHABLE_MS
+            self._bootstrap_expires_s = loop.time() + ttl_ms / 1_000
+            return self._bootstrap_cache
 
 
 class _Search:
-    """Drives one `Lookup`, and keeps the most recent items in its answers."""
+    """Runs a `Lookup` over the network, and keeps the newest item from its responses."""
 
     def __init__(self, client: DhtClient, public_key: bytes) -> None:
         self._client = client
@@ -244,12 +259,12 @@ class _Search:
         self.packet: SignedPacket | None = None
         self._invalid: krpc.InvalidItem | None = None
         self._verified: list[tuple[object, ...]] = []
-        """The items seen so far. Most nodes return the same one, which is verified only once."""
+        """The items seen so far. Most nodes return the same item, so this avoids verifying it repeatedly."""
         self._progressed = asyncio.Event()
 
     @property
     def invalid(self) -> krpc.InvalidItem | None:
-        """The most recent item, if it isn't a valid packet."""
+        """The newest item, if it isn't a valid packet."""
         invalid = self._invalid
         if invalid is not None and self.packet is not None and self.packet.timestamp_us >= invalid.sequence:
             return None
@@ -259,32 +274,36 @@ class _Search:
         return self.packet is not None or self._invalid is not None
 
     async def run(self, timeout_ms: int, has_found: Callable[[], bool]) -> None:
-        """Ask nodes until the lookup is done or times out, or until `DHT_SETTLE_MS` after `has_found`."""
-        self.lookup = lookup = await self._client._new_lookup(self._target)
+        """Query nodes until the lookup completes or times out.
+
+        Once `has_found` returns True, the lookup continues for at most `DHT_SETTLE_MS`.
+        """
+        lookup = await self._client._new_lookup(self._target)
+        self.lookup = lookup
         now = asyncio.get_running_loop().time
-        ends_at = now() + timeout_ms / 1_000
+        deadline = now() + timeout_ms / 1_000
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(ends_at) as timeout:
+            async with asyncio.timeout_at(deadline) as timeout:
                 while not lookup.done:
                     for address in lookup.next_to_ask(limits.DHT_ASKED_AT_ONCE):
                         reply = self._client._send_get(address, self._target)
-                        reply.add_done_callback(partial(self._replied, address))
+                        reply.add_done_callback(partial(self._on_reply, address))
                     self._progressed.clear()
                     await self._progressed.wait()
-                    settled_at = now() + limits.DHT_SETTLE_MS / 1_000
-                    if settled_at < ends_at and has_found():
-                        ends_at = settled_at
-                        timeout.reschedule(ends_at)
+                    settle_deadline = now() + limits.DHT_SETTLE_MS / 1_000
+                    if settle_deadline < deadline and has_found():
+                        deadline = settle_deadline
+                        timeout.reschedule(deadline)
 
-    def _replied(self, address: Address, reply: asyncio.Future[_Reply]) -> None:
+    def _on_reply(self, address: Address, reply: asyncio.Future[_Reply]) -> None:
         self._progressed.set()
-        answer = self._client._note_reply(address, None if reply.cancelled() else reply.result())
+        answer = self._client._record_reply(address, None if reply.cancelled() else reply.result())
         if answer is None:
             self.lookup.failed(address)
             return
         own_id = self._client.own_id
-        others = (each for each in answer.contacts if each.node_id != own_id)
-        self.lookup.answered(address, answer.node_id, others, answer.token)
+        contacts = (contact for contact in answer.contacts if contact.node_id != own_id)
+        self.lookup.answered(address, answer.node_id, contacts, answer.token)
         self._read_item(address, answer.fields)
 
     def _read_item(self, address: Address, fields_untrusted: Mapping[bytes, krpc.Value]) -> None:
@@ -295,7 +314,7 @@ class _Search:
         try:
             packet = krpc.read_item(self._public_key, fields_untrusted)
         except PacketError as error:
-            log.debug("a node's item was refused", node=address, check=error.code, reason=str(error))
+            log.debug("dht_item_rejected", node=address, check=error.code, reason=str(error))
             invalid = krpc.read_invalid_item(self._public_key, fields_untrusted)
             if invalid is not None and (self._invalid is None or invalid.sequence > self._invalid.sequence):
                 self._invalid = invalid
@@ -305,9 +324,9 @@ class _Search:
 
 
 class DhtPut:
-    """One publication of a packet: a lookup of the closest nodes, then a `put` to each (BEP 44).
+    """Publishes one packet by looking up the closest nodes and sending a `put` to each of them (BEP 44).
 
-    `stored` can be read while `run` is in progress, for a caller that can't wait until the end.
+    A caller that can't wait for `run` to finish can read the partial result from `stored`.
     """
 
     def __init__(self, client: DhtClient, packet: SignedPacket) -> None:
@@ -318,21 +337,25 @@ class DhtPut:
 
     @property
     def reached_dht(self) -> bool:
-        """Whether any node has answered the lookup."""
+        """True if any node has responded to the lookup."""
         return self._search.lookup.answers > 0
 
     @property
     def stored(self) -> Stored:
         """The result so far."""
-        replies = [each.result() for each in self._replies.values() if each.done() and not each.cancelled()]
-        nodes = sum(isinstance(each, krpc.DhtAnswer) for each in replies)
-        errors = [each for each in replies if isinstance(each, krpc.DhtError)]
+        replies = [
+            reply.result() for reply in self._replies.values() if reply.done() and not reply.cancelled()
+        ]
+        nodes = sum(isinstance(reply, krpc.DhtAnswer) for reply in replies)
+        errors = [reply for reply in replies if isinstance(reply, krpc.DhtError)]
         refusals = tuple(
-            "a more recent packet is there" if each.code == krpc.TOO_OLD else f"{each.code} {each.text}"
-            for each in errors
+            "the node has a more recent packet"
+            if reply.code == krpc.TOO_OLD
+            else f"{reply.code} {reply.text}"
+            for reply in errors
         )
-        # Unlike an item, an error isn't signed. So it counts only if most nodes send it.
-        too_old = sum(each.code == krpc.TOO_OLD for each in errors)
+        # Unlike an item, an error isn't signed, so we believe it only if a majority of the nodes sends it.
+        too_old = sum(reply.code == krpc.TOO_OLD for reply in errors)
         is_outdated = self._has_found_newer() or 2 * too_old > len(self._replies)
         return Stored(nodes, self._newer_packet(), refusals, is_outdated)
 
@@ -342,16 +365,16 @@ class DhtPut:
         if self._replies:
             await asyncio.wait(self._replies.values())
         if self.stored.is_outdated and not self._has_found_newer():
-            # The more recent item arrived after the lookup.
+            # A newer item was stored after our lookup. Look the key up again to fetch it.
             self._search = _Search(self._client, self.packet.public_key)
             await self._search.run(timeout_ms, has_found=self._has_found_newer)
         return self.stored
 
     def store_at_closest(self) -> None:
-        """Send the packet to the closest nodes that have answered so far, each node once.
+        """Send the packet to the closest nodes that have responded so far, at most once per node.
 
-        A single unreachable node holds up the end of a lookup for `DHT_QUERY_MS`, although the closest live
-        nodes are usually known by then. A caller with a deadline therefore calls this early.
+        A single unreachable node delays the end of a lookup by `DHT_QUERY_MS`, although the closest live
+        nodes are usually known earlier. A caller with a deadline can call this before the lookup ends.
         """
         if self._has_found_newer():
             return
@@ -362,8 +385,8 @@ class DhtPut:
                 self._replies[node.address] = self._client._send(node.address, query)
 
     def _newer_packet(self) -> SignedPacket | None:
-        found = self._search.packet
-        return found if found is not None and found.more_recent_than(self.packet) else None
+        packet = self._search.packet
+        return packet if packet is not None and packet.more_recent_than(self.packet) else None
 
     def _has_found_newer(self) -> bool:
         invalid = self._search.invalid

@@ -1,11 +1,13 @@
-"""Lookups in the DHT as a node uses them: cached, shared and bounded.
+"""Adds caching, request coalescing and concurrency limits to a node's DHT lookups.
 
-Packets are cached for as long as their records may be, and missing keys for a short time. So a popular key
-costs one lookup, and a flood of random keys at most `DHT_LOOKUPS` at a time. A client may have as many as it
-leaves to others, which is half of them at most. Simultaneous requests for one key share a lookup. Each packet
-found is passed to `store`, which may replicate it.
+Packets are cached for their TTL, and negative results for a short time. Concurrent requests for the same key
+share one lookup. A popular key therefore costs a single lookup, and a flood of random keys causes at most
+`DHT_LOOKUPS` concurrent lookups.
 
-`dht_publisher.py` and `dht_republish.py` handle the other direction.
+A client may start a lookup only while it occupies fewer slots than are free. No client can thus take more
+than half of the slots.
+
+See `dht_publisher.py` and `dht_republish.py` for publishing to the DHT.
 """
 
 from __future__ import annotations
@@ -29,30 +31,34 @@ from aspen.state.packets.table import answer_ttls
 log = structlog.get_logger("aspen.pkarr.network")
 
 Found = SignedPacket | InvalidItem | None
-"""The most recent item of a key."""
+"""The newest item that the DHT has for a key, if any."""
 
 
-class _Entry(NamedTuple):
+class _CacheEntry(NamedTuple):
     """The result of the last lookup of a key."""
 
-    found: Found
+    item: Found
     answers: bytes | None
-    """The packet's ready-made answers."""
-    good_until_ms: int
+    """The packet's precomputed DNS answers."""
+    expires_ms: int
 
 
 class DhtNetwork:
     def __init__(
         self, dht: DhtClient, now_ms: Callable[[], int], store: Callable[[SignedPacket], Awaitable[object]]
     ) -> None:
-        """`now_ms` is monotonic. `store` is called with each packet found, and may raise `AspenError`."""
+        """`now_ms` must be a monotonic clock.
+
+        `store` is called with each packet that is found, so that the caller can replicate it. It may raise
+        `AspenError`.
+        """
         self._dht = dht
         self._now = now_ms
         self._store = store
-        self._cache: dict[bytes, _Entry] = {}
+        self._cache: dict[bytes, _CacheEntry] = {}
         self._lookups: dict[bytes, asyncio.Task[Found]] = {}
         self._clients: dict[bytes, str | None] = {}
-        """Key → the client that has caused its lookup."""
+        """Maps the key of each running lookup to the client that started it."""
         self._unreachable_until_ms = -1
         self._tasks = Tasks()
         self.lookups = 0
@@ -62,90 +68,98 @@ class DhtNetwork:
         await self._tasks.stop()
 
     def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Whether the cache has a result for a key, and the DNS answers if a packet was found."""
-        entry = self._fresh(public_key)
+        """Return whether the cache has a result for a key, and the DNS answers if the result is a packet."""
+        entry = self._get_cached(public_key)
         return (entry is not None, entry.answers if entry is not None else None)
 
     async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
+        """Return the newest item for a key. With `anew`, bypass the cache and start a new lookup.
+
+        Raises `NetworkError` if the DHT is unreachable or too many lookups are running.
+        """
         if anew:
             if (task := self._lookups.get(public_key)) is not None:
-                await asyncio.wait({task})  # it may have begun before a packet was published
-        elif (entry := self._fresh(public_key)) is not None:
-            return entry.found
+                await asyncio.wait({task})  # That lookup may have started before the latest publication.
+        elif (entry := self._get_cached(public_key)) is not None:
+            return entry.item
         if (task := self._lookups.get(public_key)) is None:
             if self._now() < self._unreachable_until_ms:
-                raise NetworkError("network_unreachable", "no node of the DHT answers")
-            own, running = list(self._clients.values()).count(client), len(self._lookups)
-            if own >= limits.DHT_LOOKUPS - running:
-                reason = f"{running} keys are being looked up already, {own} of them for you"
+                raise NetworkError("network_unreachable", "no DHT node is responding")
+            client_lookups = list(self._clients.values()).count(client)
+            running = len(self._lookups)
+            if client_lookups >= limits.DHT_LOOKUPS - running:
+                reason = (
+                    f"too many DHT lookups: {running} are running, {client_lookups} of them for this client"
+                )
                 raise NetworkError("network_busy", reason)
-            task = self._begin_lookup(public_key)
+            task = self._start_lookup(public_key)
             self._clients[public_key] = client
-        return await asyncio.shield(task)  # others may wait for it too
+        return await asyncio.shield(task)  # Other requests may be waiting for the same lookup.
 
     def look_again(self, public_key: bytes) -> None:
-        """Start a lookup in the background, unless many are running."""
+        """Refresh a key in the background, unless the DHT is unreachable or half of the slots are in use."""
         if len(self._lookups) < limits.DHT_LOOKUPS // 2 and self._now() >= self._unreachable_until_ms:
-            self._begin_lookup(public_key)
+            self._start_lookup(public_key)
 
     async def look_up(self, public_key: bytes, client: str) -> None:
-        """Update the result of `known`. Errors are only logged."""
+        """Look up a key so that `known` has a result for it. Errors are logged instead of raised."""
         try:
             await self.resolve(public_key, client)
         except NetworkError as error:
-            log.debug("not looked up", error=error.code)
+            log.debug("dht_lookup_failed", error=error.code)
 
-    def _fresh(self, public_key: bytes) -> _Entry | None:
+    def _get_cached(self, public_key: bytes) -> _CacheEntry | None:
         entry = self._cache.get(public_key)
-        return entry if entry is not None and self._now() < entry.good_until_ms else None
+        return entry if entry is not None and self._now() < entry.expires_ms else None
 
-    def _begin_lookup(self, public_key: bytes) -> asyncio.Task[Found]:
+    def _start_lookup(self, public_key: bytes) -> asyncio.Task[Found]:
         if (task := self._lookups.get(public_key)) is None:
-            task = self._lookups[public_key] = self._tasks.start(self._lookup(public_key))
-            task.add_done_callback(lambda done: self._looked_up(public_key, done))
+            task = self._tasks.start(self._lookup(public_key))
+            self._lookups[public_key] = task
+            task.add_done_callback(lambda done: self._on_lookup_done(public_key, done))
         return task
 
-    def _looked_up(self, public_key: bytes, task: asyncio.Task[Found]) -> None:
+    def _on_lookup_done(self, public_key: bytes, task: asyncio.Task[Found]) -> None:
         self._lookups.pop(public_key, None)
         self._clients.pop(public_key, None)
         if not task.cancelled():
-            task.exception()  # retrieved, even if nothing waits for it any more
+            task.exception()  # Mark the exception as retrieved, in case all waiters have left.
 
     async def _lookup(self, public_key: bytes) -> Found:
         self.lookups += 1
         lookup = await self._dht.get(public_key)
         if not lookup.nodes_answered:
             self._unreachable_until_ms = self._now() + limits.DHT_UNREACHABLE_MS
-        found: Found = lookup.result() or lookup.invalid
-        cached = self._cache[public_key].found if public_key in self._cache else None
-        if found is not None and cached is not None and _order(cached) > _order(found):
-            found = cached  # the nodes that have it didn't answer this time
-        self.remember(public_key, found)
-        if isinstance(found, SignedPacket):
+        item: Found = lookup.result() or lookup.invalid
+        cached = self._cache[public_key].item if public_key in self._cache else None
+        if item is not None and cached is not None and _order(cached) > _order(item):
+            item = cached  # The nodes that store the newer item didn't respond this time.
+        self.remember(public_key, item)
+        if isinstance(item, SignedPacket):
             self.found += 1
-            await self._store_found(found)
-        return found
+            await self._store_found(item)
+        return item
 
-    def remember(self, public_key: bytes, found: Found) -> None:
-        """Cache what the DHT has under a key."""
+    def remember(self, public_key: bytes, item: Found) -> None:
+        """Cache the DHT's item for a key, or the absence of one."""
         answers = None
-        good_ms = limits.DHT_NEGATIVE_MS
-        if isinstance(found, SignedPacket):
-            answers = build_ready_answers(found.message, found.z32.encode())
-            ttl_ms = 1_000 * min(answer_ttls(found.message), default=0)
-            good_ms = min(max(ttl_ms, limits.DHT_CACHE_MIN_MS), limits.DHT_CACHE_MAX_MS)
-        entry = _Entry(found, answers, self._now() + good_ms)
+        cache_ms = limits.DHT_NEGATIVE_MS
+        if isinstance(item, SignedPacket):
+            answers = build_ready_answers(item.message, item.z32.encode())
+            ttl_ms = 1_000 * min(answer_ttls(item.message), default=0)
+            cache_ms = min(max(ttl_ms, limits.DHT_CACHE_MIN_MS), limits.DHT_CACHE_MAX_MS)
+        entry = _CacheEntry(item, answers, self._now() + cache_ms)
         keep_latest(self._cache, public_key, entry, limits.DHT_CACHE_ENTRIES)
 
     async def _store_found(self, packet: SignedPacket) -> None:
         try:
             await self._store(packet)
         except AspenError as error:
-            log.info("found in the DHT, not stored", key=packet.z32, reason=str(error))
+            log.info("dht_result_not_stored", key=packet.z32, reason=str(error))
 
 
 def _order(item: SignedPacket | InvalidItem) -> tuple[int, bytes]:
-    """Of two items under one key, the one with the larger order is more recent."""
+    """Return a sort key that orders the items of one public key from oldest to newest."""
     if isinstance(item, InvalidItem):
         return item.sequence, b""
     return item.timestamp_us, item.message

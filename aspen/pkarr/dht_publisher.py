@@ -1,20 +1,20 @@
-"""The queue of packets that a node publishes to the DHT (pkarr's relay specification, "PUT"; BEP 44).
+"""The queue of packets that a node publishes to the DHT (BEP 44; "PUT" in pkarr's relay specification).
 
-Every accepted PUT queues its packet, even if the DHT had it before: only a new publication shows that it
-still does. Publications start at a fixed rate, however many packets arrive, and many are in progress at once,
-because each spends most of its time waiting for unreachable nodes.
+Every accepted PUT queues its packet, even if it was published before, because the DHT may have dropped it.
+Publications start at a fixed rate, no matter how many packets arrive. Each start is called a *slot*. Many
+publications run concurrently, because each spends most of its time waiting for unreachable nodes.
 
-The queue holds one packet per key, the most recent. It has four lanes, which are served in the order of
-`Lane`. A key may wait in several, and leaves all of them when its publication starts. There are two
-exceptions to that order:
+The queue holds only the newest packet of each key. It has four priority *lanes*, which are served in the
+order in which `Lane` lists them. A key may wait in several lanes, and leaves all of them when its publication
+starts. Two rules modify this order:
 
-- Every second slot is offered to the leader's round first. Otherwise a busy relay would let the packets of
-  offline owners expire.
-- The most recent `AWAITED` packet goes first, and may borrow slots from the next second. Under overload, some
-  clients then get their result in time, rather than all of them too late.
+- Every other slot is offered to the leader's republishing round first. Otherwise, a busy pkarr relay would
+  let the packets of offline owners expire from the DHT.
+- The `AWAITED` lane is last-in, first-out, and may borrow slots from the next second. Under overload, some
+  clients then get their result in time, instead of all clients getting it too late.
 
-Anybody can replay a packet, and a publication costs forty datagrams or more. So publications of the same
-packet are also limited per key. Beyond that limit, a PUT shares the result of the last one.
+Anyone can replay a packet, and a publication costs at least forty datagrams. Repeated publications of the
+same packet are therefore rate-limited per key. A PUT over that limit gets the previous publication's result.
 """
 
 from __future__ import annotations
@@ -42,27 +42,27 @@ _NOT_STORED: Final = Stored(0, None, ())
 
 class Lane(Enum):
     AWAITED = auto()
-    """A client waits for the result."""
+    """A client is waiting for the result."""
     CHANGED = auto()
-    """The records are new."""
+    """The packet has new records."""
     RENEWED = auto()
-    """The records are those that were stored before."""
+    """The packet has the same records as its predecessor."""
     ROUND = auto()
-    """The leader republishes a stored packet."""
+    """The leader is republishing a stored packet."""
 
 
 class Publication:
-    """A packet that is queued, being published, or was published."""
+    """Tracks one packet from the queue to the end of its publication."""
 
     def __init__(self, packet: SignedPacket) -> None:
         self.packet = packet
         self.put: DhtPut | None = None
-        """Set while the publication is in progress."""
+        """The running operation, or None before it starts and after it ends."""
         self.started_s = 0.0
         self.ended = asyncio.Event()
-        """Also set if a more recent packet has replaced this one in the queue."""
+        """Set when the publication ends, or when a newer packet replaces this one in the queue."""
         self.was_unreachable = False
-        """Whether it has ended without an answer from any node."""
+        """True if the publication ended without a response from any node."""
         self._result = _NOT_STORED
 
     @property
@@ -71,7 +71,7 @@ class Publication:
         return self._result if self.put is None else self.put.stored
 
     def end(self) -> None:
-        """Keep the result, and free the state of the lookup."""
+        """Save the result, release the lookup's state, and wake any waiters."""
         if self.put is not None:
             self._result = self.put.stored
             self.was_unreachable = not (self.put.reached_dht or self._result.is_outdated)
@@ -83,19 +83,21 @@ class DhtPublisher:
     def __init__(
         self, client: DhtClient, per_s: int, adopt: Callable[[SignedPacket], Awaitable[None]]
     ) -> None:
-        """`per_s` publications start each second. If one finds a more recent packet in the DHT, `adopt` is
-        called with it before the publication ends."""
+        """Start at most `per_s` publications per second.
+
+        If a publication finds a newer packet in the DHT, it passes that packet to `adopt` before it ends.
+        """
         self._client = client
         self.per_s = per_s
         self._adopt = adopt
         self._queued: dict[bytes, Publication] = {}
         self._lanes: dict[Lane, OrderedDict[bytes, None]] = {lane: OrderedDict() for lane in Lane}
         self._started: OrderedDict[bytes, Publication] = OrderedDict()
-        """The last publication that has started for each key, for a bounded number of keys."""
+        """The last publication that was started for each of the most recent keys."""
         repeats = Rate(1_000 / limits.DHT_REPEAT_MS, limits.DHT_REPEAT_BURST)
         self._repeats = RateLimiter(repeats, limits.DHT_PUBLISH_WAITING)
         self._in_progress = 0
-        self._is_rounds_slot = False
+        self._is_republish_slot = False
         self._has_work = asyncio.Event()
         self._tasks = Tasks()
         self.published = 0
@@ -111,7 +113,7 @@ class DhtPublisher:
 
     @property
     def waiting(self) -> int:
-        """How many packets are queued."""
+        """The number of queued packets."""
         return len(self._queued)
 
     @property
@@ -119,7 +121,7 @@ class DhtPublisher:
         return len(self._lanes[Lane.ROUND])
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
-        """Queue the packet of an accepted PUT. If its lane is full, it is left to the leader's next round."""
+        """Queue the packet of an accepted PUT. If its lane is full, leave it to the leader's next round."""
         key = packet.public_key
         last = self._started.get(key)
         is_repeat = last is not None and last.packet == packet and key not in self._queued
@@ -130,10 +132,11 @@ class DhtPublisher:
             self._enqueue(packet, lane)
         else:
             self.dropped += 1
-            self._started.pop(key, None)  # `report` must not take its result for that of this PUT
+            # Keep `report` from mistaking the previous publication's result for the result of this PUT.
+            self._started.pop(key, None)
 
     def republish(self, packet: SignedPacket) -> Publication:
-        """Queue a packet for the leader's round, which bounds its own lane."""
+        """Queue a packet for the leader's round. The caller is responsible for limiting that lane's size."""
         last = self._started.get(packet.public_key)
         if last is not None and last.packet == packet:
             is_recent = time.monotonic() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
@@ -142,8 +145,10 @@ class DhtPublisher:
         return self._enqueue(packet, Lane.ROUND)
 
     async def report(self, packet: SignedPacket, wait_s: float) -> Stored:
-        """The result for a packet that was just passed to `publish`. If the publication doesn't end within
-        `wait_s`, this is the result so far."""
+        """Wait for the publication of a packet that was just passed to `publish`, and return its result.
+
+        If the publication takes longer than `wait_s`, return the partial result.
+        """
         key = packet.public_key
         publication = self._started.get(key)
         if key in self._queued or publication is None or packet.more_recent_than(publication.packet):
@@ -151,7 +156,7 @@ class DhtPublisher:
                 return _NOT_STORED
             publication = self._enqueue(packet, Lane.AWAITED)
         if publication.packet != packet:
-            return Stored(0, publication.packet, (), is_outdated=True)  # another PUT has overtaken it
+            return Stored(0, publication.packet, (), is_outdated=True)  # Another PUT has superseded it.
         store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
         await _wait(publication.ended, wait_s - store_s)
         if publication.put is not None:
@@ -165,27 +170,28 @@ class DhtPublisher:
         return len(self._lanes[lane]) < limits.DHT_PUBLISH_WAITING
 
     def _enqueue(self, packet: SignedPacket, lane: Lane) -> Publication:
-        """Returns the key's queued publication. A more recent packet takes over the place of an older one."""
+        """Add a key to a lane and return its publication. A newer packet takes an older one's place."""
         key = packet.public_key
         publication = self._queued.get(key)
         if publication is None or packet.more_recent_than(publication.packet):
             if publication is not None:
                 publication.end()
-            publication = self._queued[key] = Publication(packet)
+            publication = Publication(packet)
+            self._queued[key] = publication
         self._lanes[lane][key] = None
         self._has_work.set()
         return publication
 
     def _demote(self, key: bytes) -> None:
-        """Take a key out of the `AWAITED` lane, because its client has been answered."""
+        """Remove a key from the `AWAITED` lane once its client has stopped waiting."""
         self._lanes[Lane.AWAITED].pop(key, None)
         if not any(key in keys for keys in self._lanes.values()):
-            self._queued.pop(key).end()  # `publish` has counted it as dropped
+            self._queued.pop(key).end()  # `publish` has already counted the packet as dropped.
 
     def _dequeue(self) -> Publication:
-        self._is_rounds_slot = not self._is_rounds_slot
-        order = (Lane.ROUND, *Lane) if self._is_rounds_slot else tuple(Lane)
-        lane = next(each for each in order if self._lanes[each])
+        self._is_republish_slot = not self._is_republish_slot
+        order = (Lane.ROUND, *Lane) if self._is_republish_slot else tuple(Lane)
+        lane = next(candidate for candidate in order if self._lanes[candidate])
         key, _ = self._lanes[lane].popitem(last=lane is Lane.AWAITED)
         for keys in self._lanes.values():
             keys.pop(key, None)
@@ -195,21 +201,21 @@ class DhtPublisher:
         """Start publications at even intervals."""
         now = asyncio.get_running_loop().time
         interval_s = 1 / self.per_s
-        next_s = now()
+        next_slot_s = now()
         while True:
             if not self._queued:
                 self._has_work.clear()
                 await self._has_work.wait()
-                next_s = max(next_s, now())
+                next_slot_s = max(next_slot_s, now())
                 continue
             borrow_s = limits.DHT_PUBLISH_BORROW_MS / 1_000 if self._lanes[Lane.AWAITED] else 0.0
             is_saturated = self._in_progress >= self.per_s * limits.DHT_PUBLISH_OVERLAP_S
-            if now() + borrow_s < next_s or is_saturated:
+            if now() + borrow_s < next_slot_s or is_saturated:
                 await asyncio.sleep(interval_s)
                 continue
             self._start(self._dequeue())
-            # Slots that were missed because the event loop was busy are made up for, within a bound.
-            next_s = max(next_s, now() - limits.DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
+            # Catch up on a limited number of slots that were missed while the event loop was busy.
+            next_slot_s = max(next_slot_s, now() - limits.DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
 
     def _start(self, publication: Publication) -> None:
         self._in_progress += 1
@@ -224,17 +230,17 @@ class DhtPublisher:
             stored = await put.run()
             if stored.is_outdated:
                 self.conflicts += 1
-                log.info("the DHT has a more recent packet", key=key, is_packet=stored.newer is not None)
+                log.info("dht_publish_superseded", key=key, is_packet=stored.newer is not None)
                 if stored.newer is not None:
                     await self._adopt(stored.newer)
             elif stored.nodes:
                 self.published += 1
             else:
                 self.failures += 1
-                if put.reached_dht:  # an outage would log every packet
-                    log.info("no node of the DHT took a packet", key=key, said=stored.refusals[:3])
+                if put.reached_dht:  # Don't log every packet during an outage.
+                    log.info("dht_publish_rejected", key=key, errors=stored.refusals[:3])
         except Exception:
-            log.exception("publication failed", key=key)
+            log.exception("dht_publish_crashed", key=key)
         finally:
             self._in_progress -= 1
             publication.end()

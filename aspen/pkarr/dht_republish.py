@@ -1,14 +1,14 @@
-"""The leader's hourly round, which republishes all stored packets: DHT nodes drop an item after two hours
-(BEP 44).
+"""Republishes all stored packets to the DHT, because DHT nodes drop an item after two hours (BEP 44).
 
-A round goes through the keys in order, as fast as `DhtPublisher` allows. The next one begins an hour after
-the last one began, or at once if that is over. So each packet is republished once an hour, or once per round
-if rounds take longer.
+The leader does this in *rounds*. A round visits all keys in order, as fast as `DhtPublisher` allows. The next
+round starts an hour after the previous one started, or immediately if that one took longer than an hour.
 
-The round's position is a replicated setting, so a new or restarted leader resumes there. It is the last key
-up to which all publications have ended: a change of leader repeats a few seconds of work, and skips nothing.
-A position derived from the time would need no state, but would skip keys whenever the cluster is down or the
-round is late. The position doesn't advance while the DHT is unreachable.
+A round's *position* is the last key up to which all publications have finished. It is stored as a replicated
+setting, so a new or restarted leader resumes there. A failover thus repeats a few seconds of work, but skips
+nothing. The position doesn't advance while the DHT is unreachable.
+
+Deriving the position from the time of day would need no state, but would skip keys whenever the cluster is
+down or a round is running late.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from aspen.state.settings import LmdbSettings, SettingPut
 log = structlog.get_logger("aspen.pkarr.republish")
 
 _SETTING: Final = "dht/republish"
-_QUEUED_TURNS: Final = 2
-"""Packets are queued for this many turns, so that a late turn doesn't leave the publisher idle."""
+_QUEUED_RUNS: Final = 2
+"""Packets are queued for this many runs of the task, so that a late run doesn't leave the publisher idle."""
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -41,13 +41,13 @@ class Round(msgspec.Struct, frozen=True):
 
     began_ms: int
     after: bytes | None
-    """All keys up to this one have been republished; None if the round is complete."""
+    """All keys up to and including this one have been republished. None means that the round is complete."""
     last_took_ms: int = 0
     """The duration of the last complete round."""
 
 
 class DhtRepublish:
-    """A periodic leader task (`aspen.cluster.duties.Duty`)."""
+    """The periodic leader task that runs the rounds (see `aspen.cluster.duties.Duty`)."""
 
     name: Final = "dht-republish"
 
@@ -62,19 +62,19 @@ class DhtRepublish:
         self._led_for_ms = 0
         self._round: Round | None = None
         self._saved_at_ms = 0
-        """As `led_for_ms`."""
+        """The value of `led_for_ms` when the position was last saved."""
         self._pending: deque[Publication] = deque()
-        """The publications after the round's position, in the order of their keys."""
+        """The publications beyond the round's position, in key order."""
         self._next_after: bytes | None = None
-        """The last key that was read from the store; None if there are no more."""
+        """The last key that was read from the store, or None if there are no more keys."""
         self._is_probing = False
-        """Whether the DHT was unreachable. Then one packet at a time is tried."""
+        """True while the DHT seems to be unreachable. Only one packet at a time is tried then."""
 
     def interval_s(self, now_ms: int) -> float:
-        """How long a packet goes without being republished, at worst. Every member can tell.
+        """Estimate the longest time that a packet goes without being republished. Works on any member.
 
-        That is the longest of the period, the time that the stored packets need at the configured rate, the
-        duration of the last round, and the time since the current one began.
+        The estimate is the maximum of the configured period, the time needed for all packets at the
+        configured rate, the duration of the last round, and the age of the current round.
         """
         count = self._packets.count()
         durations_ms = [limits.DHT_REPUBLISH_MS, 1_000 * count // self._publisher.per_s]
@@ -85,7 +85,7 @@ class DhtRepublish:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         current = self._round
         if current is None or led_for_ms <= self._led_for_ms:
-            # A new term: another leader may have continued meanwhile.
+            # This is a new term, so another leader may have advanced the position.
             self._round = None
             await self._proposer.barrier(Consistency.CONSISTENT)
             current = self._load() or Round(now_ms, b"")
@@ -99,7 +99,7 @@ class DhtRepublish:
             current = self._advance(current)
             await self._queue_more()
             if not self._pending and self._next_after is None:
-                current = _completed(current, now_ms)
+                current = _complete_round(current, now_ms)
         self._round = current
         await self._save(current, led_for_ms)
         return False
@@ -109,7 +109,7 @@ class DhtRepublish:
         self._next_after = current.after
 
     def _advance(self, current: Round) -> Round:
-        """Move the position past the publications that have ended."""
+        """Advance the position past the publications that have finished."""
         while self._pending and self._pending[0].ended.is_set():
             publication = self._pending.popleft()
             self._is_probing = publication.was_unreachable
@@ -121,13 +121,15 @@ class DhtRepublish:
 
     async def _queue_more(self) -> None:
         per_s = self._publisher.per_s
-        ahead = max(1, _QUEUED_TURNS * per_s * self.interval_ms // 1_000)
-        most_pending = 1 if self._is_probing else per_s * limits.DHT_REPUBLISH_PENDING_S
-        wanted = min(ahead - self._publisher.waiting_in_round, most_pending - len(self._pending))
-        if self._next_after is None or wanted <= 0:
+        queue_target = max(1, _QUEUED_RUNS * per_s * self.interval_ms // 1_000)
+        max_pending = 1 if self._is_probing else per_s * limits.DHT_REPUBLISH_PENDING_S
+        count = min(queue_target - self._publisher.waiting_in_round, max_pending - len(self._pending))
+        if self._next_after is None or count <= 0:
             return
-        page = self._packets.payloads(self._next_after, wanted)
-        self._next_after = page[-1][0] if len(page) == wanted else None
+        page = self._packets.payloads(self._next_after, count)
+        self._next_after = None
+        if len(page) == count:
+            self._next_after, _ = page[-1]
         pace = Pace()
         for public_key, payload in page:
             with pace:
@@ -138,7 +140,7 @@ class DhtRepublish:
         try:
             packet = SignedPacket.parse(public_key, payload)
         except PacketError as error:
-            log.error("a stored packet doesn't verify", key=public_key.hex(), reason=str(error))
+            log.error("stored_packet_invalid", key=public_key.hex(), reason=str(error))
         else:
             self._pending.append(self._publisher.republish(packet))
 
@@ -147,8 +149,11 @@ class DhtRepublish:
         return None if value is None else msgspec.json.decode(value, type=Round)
 
     async def _save(self, current: Round, led_for_ms: int) -> None:
-        """Each change of a setting empties the DNS caches, so the position is saved rarely. A new leader
-        saves it more often, so that the round advances even if no leader lasts."""
+        """Save the position if it is time to do so.
+
+        Every change of a setting flushes the DNS caches, so the position is saved infrequently. A new leader
+        saves it more often, so that the round makes progress even if leadership changes all the time.
+        """
         saved = self._load()
         if current == saved or (saved is None and not self._packets.count()):
             return
@@ -158,8 +163,12 @@ class DhtRepublish:
             self._saved_at_ms = led_for_ms
 
 
-def _completed(current: Round, now_ms: int) -> Round:
+def _complete_round(current: Round, now_ms: int) -> Round:
     took_ms = max(0, now_ms - current.began_ms)
     if took_ms > limits.DHT_REPUBLISH_MS:
-        log.warning("republishing takes longer than its period", took_s=took_ms // 1_000)
+        log.warning(
+            "dht_republish_slow",
+            took_s=took_ms // 1_000,
+            hint="the round took over an hour; check that the DHT is reachable, or raise dht_publish_per_sec",
+        )
     return Round(current.began_ms, None, took_ms)

@@ -1,26 +1,30 @@
-"""The leader's duty that evicts packets when the store exceeds its bounds (`aspen.pkarr.relay.capacity`).
+"""Evicts packets when the store exceeds its limits (see `aspen.pkarr.relay.capacity`).
 
-It reads the admission list from the oldest key to the newest, and gives each key a score. The keys with the
-highest scores are evicted, and no more of them than necessary.
+The *admission list* is a replicated table of all evictable keys, in the order in which they were first
+published. Each row identifies the network and the address that published the key. The leader scans this list
+from oldest to newest, scores each key, and evicts as many of the highest-scoring keys as necessary.
 
-- Each key has a *weight* that grows with its position in the list: the newest weighs 1, the oldest 1/64.
-- Its *score* is the total weight that its network had added up to and including this key, plus the same total
+- A key's *weight* grows with its position in the list, from 1/64 for the oldest key to 1 for the newest.
+- A key's *score* is the total weight of its network's keys up to and including itself, plus the same total
   for its address.
 
-So the newest keys of the network that has recently added the most go first, and within a network those of
-the busiest address. A key isn't charged for keys that came after it, so it survives a later flood even from
-its own address. If a flood uses a new network for each key, the weights alone decide, and the newest keys go.
-That would hit every new user at once, so a key in the newest tenth of the list is spared if it is the first
-of its network.
+The first victims are thus the newest keys of the network that has recently added the most, and within that
+network, the keys of the busiest address. A key's score doesn't include later keys, so a key survives a later
+flood even from the same address.
 
-Renewals play no part: a flood can renew its keys, and an honest user may publish rarely. Everything is
-derived from replicated state, so a new leader makes the same choice.
+If a flood uses a different network for each key, only the weights matter, and the newest keys are evicted.
+That would hit every new user immediately. A key in the newest tenth of the list is therefore spared if it is
+the first key of its network.
 
-`max_bytes` bounds pages, and those include *gaps*: a large packet splits a page, and LMDB merges pages only
-when they are less than a quarter full. A flood of large packets can therefore more than double the size of
-the table without keeping a single key in it. Other users must not be evicted for that, so the size of the
-table alone evicts only near the end of the headroom, which gaps between packets that fitted don't reach.
-Below that, the *live bytes* decide: the size of the packets themselves, estimated from a sample.
+Renewals don't affect the score, because an attacker can renew keys, while an honest user may publish rarely.
+All inputs are replicated, so a new leader makes the same choices.
+
+`max_bytes` limits the table's LMDB pages, which include *gaps*. A large packet splits a page, and LMDB merges
+pages only when they are less than a quarter full. A flood of large packets can therefore more than double the
+size of the table, even if all of its keys are evicted. Other users must not lose their packets because of
+that. So in an oversized table, eviction is driven by the *live bytes*: the size of the packets themselves,
+estimated from a sample. The size of the pages matters again only near the end of the headroom, which gaps
+alone can't reach.
 """
 
 from __future__ import annotations
@@ -51,11 +55,11 @@ _TAGS: Final[int] = 256**TAG_BYTES
 
 
 class Ranking:
-    """Takes the rows of the admission list in order, and keeps the keys with the highest scores."""
+    """Scores the rows of the admission list in order, and keeps the highest-scoring keys."""
 
-    def __init__(self, rows: int, newcomers: int, wanted: int, exempt: frozenset[bytes]) -> None:
-        """The list has `rows` rows, of which the last `newcomers` may be spared."""
-        self._wanted = wanted
+    def __init__(self, rows: int, newcomers: int, max_victims: int, exempt: frozenset[bytes]) -> None:
+        """Select up to `max_victims` keys from `rows` rows. The last `newcomers` rows may be spared."""
+        self._max_victims = max_victims
         self._exempt = exempt
         self._rows_left = rows
         self._newcomers = newcomers
@@ -68,7 +72,7 @@ class Ranking:
         """A min-heap of scores and public keys."""
 
     def add(self, page: list[bytes]) -> None:
-        """Rank the next rows. Those that were appended after the list was counted are ignored."""
+        """Score the next rows, ignoring any that were appended after the list was counted."""
         # This loop runs for millions of rows, so it works on local variables.
         networks = self._networks
         addresses = self._addresses
@@ -82,20 +86,22 @@ class Ranking:
             weight *= growth
             network, address = divmod(int.from_bytes(row[:PKARR_SOURCE_BYTES], "big"), _TAGS)
             network_before = networks[network]
-            networks[network] = network_total = network_before + weight
-            addresses[address] = address_total = addresses[address] + weight
+            network_total = network_before + weight
+            address_total = addresses[address] + weight
+            networks[network] = network_total
+            addresses[address] = address_total
             score = network_total + address_total
             if score > threshold and (network_before or rows_left >= newcomers):
-                threshold = self._keep(score, row[PKARR_SOURCE_BYTES:])
+                threshold = self._add_candidate(score, row[PKARR_SOURCE_BYTES:])
         self._weight = weight
         self._rows_left = rows_left
 
-    def _keep(self, score: float, public_key: bytes) -> float:
-        """Add a candidate unless it is exempt. Returns the score that the next one must exceed."""
+    def _add_candidate(self, score: float, public_key: bytes) -> float:
+        """Add a candidate unless it is exempt, and return the score that further candidates must exceed."""
         highest = self._highest
         if public_key not in self._exempt:
             heapq.heappush(highest, (score, public_key))
-        if len(highest) > self._wanted:
+        if len(highest) > self._max_victims:
             self._threshold = heapq.heappop(highest)[0]
         return self._threshold
 
@@ -106,20 +112,23 @@ class Ranking:
 
 
 def _totals_by_tag() -> memoryview[float]:
-    """An array with a zero for each tag. Unlike a dictionary it has a bound, and never stalls to resize. The
-    kernel provides its pages on first use."""
+    """Return a zero-filled array with one float for each possible tag.
+
+    Unlike a dictionary, the array has a fixed size and never stalls to resize. The kernel allocates its pages
+    on first use.
+    """
     return memoryview(mmap.mmap(-1, _FLOAT_BYTES * _TAGS, flags=mmap.MAP_PRIVATE)).cast("f")
 
 
-def _packets_beyond(packets: int, total_bytes: int, bound_bytes: int) -> int:
-    """How many packets of the average size `total_bytes` is above the bound."""
-    if total_bytes <= bound_bytes:
+def _packets_over_limit(packets: int, total_bytes: int, limit_bytes: int) -> int:
+    """Return how many packets of average size must be removed to reduce `total_bytes` to the limit."""
+    if total_bytes <= limit_bytes:
         return 0
-    return packets * (total_bytes - bound_bytes) // total_bytes
+    return packets * (total_bytes - limit_bytes) // total_bytes
 
 
 class PacketEviction:
-    """A `Duty`."""
+    """The periodic leader task that evicts packets."""
 
     name: Final = "packet eviction"
 
@@ -136,8 +145,8 @@ class PacketEviction:
         self._admissions = admissions
         self._capacity = capacity
         self._allowed_keys = allowed_keys
-        self._fitting: int | None = None
-        """The number of packets to hold steady while the table is above `max_bytes`, but not oversized."""
+        self._steady_count: int | None = None
+        """The packet count to maintain while the table is above `max_bytes`, but not yet oversized."""
         self._sampled_at = PacketUsage(0, 0)
         """The usage when the live bytes were last estimated."""
         self._led_for_ms = 0
@@ -145,87 +154,94 @@ class PacketEviction:
         self._next_log_s = 0.0
         self.interval_ms = limits.PKARR_CAPACITY_NEAR_MS
         self.evicted = 0
-        """Packets and tombstones that this node has evicted as the leader."""
+        """The number of packets and tombstones that this node has evicted as the leader."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        if led_for_ms < self._led_for_ms:  # a new term
-            self._fitting = None
+        if led_for_ms < self._led_for_ms:  # This is a new term.
+            self._steady_count = None
         self._led_for_ms = led_for_ms
         usage = self._packets.usage()
         is_far = self._capacity.is_far(usage)
         self.interval_ms = limits.PKARR_CAPACITY_FAR_MS if is_far else limits.PKARR_CAPACITY_NEAR_MS
         fits = usage.disk_bytes <= self._capacity.max_bytes
-        if self._fitting is None or fits or self._capacity.is_oversized(usage):
-            self._fitting = usage.packets
-        began_s = time.monotonic()
-        if began_s < self._next_scan_s or not (self._excess(usage, 0) or self._needs_sample(usage)):
+        if self._steady_count is None or fits or self._capacity.is_oversized(usage):
+            self._steady_count = usage.packets
+        started_s = time.monotonic()
+        if started_s < self._next_scan_s or not (self._excess(usage, 0) or self._needs_sample(usage)):
             return False
         self._sampled_at = usage
-        rows, sample = await self._survey(usage)
+        rows, sample = await self._count_and_sample(usage)
         live_bytes = usage.packets * sum(sample) // max(len(sample), 1)
         excess = self._excess(usage, live_bytes)
         victims: list[bytes] = []
         if excess:
-            victims = await self._choose(
+            victims = await self._choose_victims(
                 rows, min(excess, limits.PKARR_EVICTED_PER_SCAN), usage.packets - excess
             )
         if excess <= limits.PKARR_EVICTED_PER_SCAN or not victims:
             now_s = time.monotonic()
-            self._next_scan_s = now_s + (now_s - began_s) * limits.PKARR_EVICTION_IDLE_FACTOR
+            self._next_scan_s = now_s + (now_s - started_s) * limits.PKARR_EVICTION_IDLE_FACTOR
         await self._evict(victims, live_bytes)
         return False
 
     def _needs_sample(self, usage: PacketUsage) -> bool:
-        """Whether the table is oversized, and has changed enough since the last sample to take a new one."""
+        """Return True if the table is oversized and has changed enough to need a new sample."""
         if not self._capacity.is_oversized(usage):
             return False
         pairs = zip(usage, self._sampled_at, strict=True)
-        return any(abs(now - then) > now // limits.PKARR_RESAMPLE_PART for now, then in pairs)
+        return any(
+            abs(current - sampled) > current // limits.PKARR_RESAMPLE_PART for current, sampled in pairs
+        )
 
     def _excess(self, usage: PacketUsage, live_bytes: int) -> int:
-        """How many packets to evict.
+        """Return the number of packets to evict.
 
-        Evicting until the size is back at `max_bytes` could take more than half of all packets. New keys fill
-        the gaps instead, and it is usually enough to hold the number of packets steady. If the table becomes
-        oversized nevertheless, either packets have grown or gaps have, and the live bytes tell which.
+        Shrinking the table back to `max_bytes` could require evicting more than half of all packets. It is
+        usually enough to keep the packet count steady, and let new keys fill the gaps. If the table becomes
+        oversized anyway, either the packets or the gaps have grown. The live bytes distinguish the two cases.
         """
         capacity = self._capacity
         excess = 0
         if capacity.max_packets:
             excess = max(excess, usage.packets - capacity.max_packets)
         if capacity.is_oversized(usage):
-            excess = max(excess, _packets_beyond(usage.packets, live_bytes, capacity.max_live_bytes))
-            excess = max(excess, _packets_beyond(usage.packets, usage.disk_bytes, capacity.ceiling_bytes))
-        elif 0 < capacity.max_bytes < usage.disk_bytes and self._fitting is not None:
-            excess = max(excess, usage.packets - self._fitting)
+            excess = max(excess, _packets_over_limit(usage.packets, live_bytes, capacity.max_live_bytes))
+            excess = max(excess, _packets_over_limit(usage.packets, usage.disk_bytes, capacity.ceiling_bytes))
+        elif 0 < capacity.max_bytes < usage.disk_bytes and self._steady_count is not None:
+            excess = max(excess, usage.packets - self._steady_count)
         return excess
 
-    async def _survey(self, usage: PacketUsage) -> tuple[int, list[int]]:
-        """The number of rows in the admission list and, if the table is oversized, the sizes of a random
-        sample of their packets."""
+    async def _count_and_sample(self, usage: PacketUsage) -> tuple[int, list[int]]:
+        """Count the rows of the admission list, and return the count and a sample of packet sizes.
+
+        The sample is empty unless the table is oversized.
+        """
         rows = 0
         sample: list[int] = []
         is_sampling = self._capacity.is_oversized(usage)
         stride = max(usage.packets // limits.PKARR_SAMPLED_PACKETS, 1)
-        # One row is drawn from each stride, so that a flood can't tell which of its keys will be measured.
-        drawn = secrets.randbelow(stride)
+        # Pick a random row from each stride, so that an attacker can't predict which keys will be measured.
+        next_sampled_row = secrets.randbelow(stride)
         async for (page,) in Pace().batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
-            while is_sampling and drawn < rows + len(page):
-                sample.append(self._size(page[drawn - rows][PKARR_SOURCE_BYTES:]))
-                drawn = len(sample) * stride + secrets.randbelow(stride)
+            while is_sampling and next_sampled_row < rows + len(page):
+                sample.append(self._size(page[next_sampled_row - rows][PKARR_SOURCE_BYTES:]))
+                next_sampled_row = len(sample) * stride + secrets.randbelow(stride)
             rows += len(page)
         return rows, sample
 
     def _size(self, public_key: bytes) -> int:
-        """The live bytes of one key."""
+        """Return the live bytes of one key."""
         record = self._packets.get(public_key)
         return 0 if record is None else len(record.payload) + len(record.answers)
 
-    async def _choose(self, rows: int, wanted: int, staying: int) -> list[bytes]:
-        """Up to `wanted` of the first `rows` keys to evict, in order. `staying` packets fit."""
+    async def _choose_victims(self, rows: int, max_victims: int, survivors: int) -> list[bytes]:
+        """Select up to `max_victims` keys from the first `rows` rows, and return them highest score first.
+
+        `survivors` is the number of packets that will remain in the store.
+        """
         pace = Pace()
-        newcomers = staying // limits.PKARR_NEWCOMER_PART
-        ranking = Ranking(rows, newcomers, wanted, self._allowed_keys())
+        newcomers = survivors // limits.PKARR_NEWCOMER_PART
+        ranking = Ranking(rows, newcomers, max_victims, self._allowed_keys())
         async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
             ranking.add(page)
         victims: list[bytes] = []
@@ -234,7 +250,7 @@ class PacketEviction:
         return victims[::-1]
 
     async def _evict(self, victims: list[bytes], live_bytes: int) -> None:
-        """Evict from the start of `victims` until the store is within its bounds."""
+        """Evict `victims` in order until the store is within its limits."""
         position = 0
         evicted_before = self.evicted
         while position < len(victims):
@@ -245,7 +261,7 @@ class PacketEviction:
                 count = min(count, 1 + usage.packets // limits.PKARR_EVICTION_STEP_PART)
             if not count:
                 break
-            allowed = self._allowed_keys()  # the list may have changed during the scan
+            allowed = self._allowed_keys()  # The allow list may have changed during the scan.
             keys = tuple(key for key in victims[position : position + count] if key not in allowed)
             position += count
             if keys:
@@ -253,7 +269,7 @@ class PacketEviction:
                     live_bytes -= sum(map(self._size, keys))
                 result = await self._proposer.propose(PacketsEvict(keys))
                 if not isinstance(result, EvictResult):
-                    raise InvariantViolation("the result is that of another command")
+                    raise InvariantViolation("unexpected result type for this command")
                 self.evicted += result.removed
         if self.evicted > evicted_before and time.monotonic() >= self._next_log_s:
             self._next_log_s = time.monotonic() + limits.PKARR_EVICTION_LOG_MS / 1_000

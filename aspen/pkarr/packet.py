@@ -1,4 +1,4 @@
-"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.core.packet`."""
+"""Compatibility aliases for version 0.1.0. New code should import from `aspen.pkarr.core.packet`."""
 
 from aspen.pkarr.core.packet import SignedPacket, order, parse_key, signable
 

@@ -1,4 +1,4 @@
-"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.core.records`."""
+"""Compatibility aliases for version 0.1.0. New code should import from `aspen.pkarr.core.records`."""
 
 from aspen.pkarr.core.records import PkarrRecord as Record
 from aspen.pkarr.core.records import build_message, format_message, parse_record

@@ -1,4 +1,4 @@
-"""An alias for programs written for version 0.1.0. New code imports `aspen.pkarr.client`."""
+"""Compatibility aliases for version 0.1.0. New code should import from `aspen.pkarr.client`."""
 
 from aspen.pkarr.client import PkarrRelayClient as RelayClient
 from aspen.pkarr.client import parse_relay_url

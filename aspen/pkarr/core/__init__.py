@@ -1,1 +1,1 @@
-"""Signed packets, their records, and the messages of the DHT. Sans-IO."""
+"""The sans-I/O core of pkarr: signed packets, their records, and the DHT protocol."""

@@ -1,12 +1,15 @@
-"""Finds the nodes closest to a target (Kademlia, Maymounkov and Mazières 2002, §2.3; BEP 5).
+"""The Kademlia node lookup (Maymounkov and Mazières 2002, §2.3; BEP 5).
 
-A lookup asks the closest known nodes, a few at a time, for closer ones, until the `DHT_CLOSEST` closest live
-nodes have answered. Answers to a `get` contain the item too, so reading and finding the nodes to store at are
-the same lookup.
+A lookup queries the closest known nodes, a few at a time, for nodes that are even closer to the target. It
+ends when the `DHT_CLOSEST` closest live nodes have responded. The response to a `get` also contains the item,
+so the same lookup serves both to read an item and to find the nodes that should store it.
 
-Several rules limit what malicious nodes can do. A node whose id doesn't match its address (BEP 42) counts as
-farther than all others. Of several nodes at one public address, one is used. An answer may name a limited
-number of nodes, and a node at a public address can't name a private one.
+These rules limit the influence of malicious nodes:
+
+- A node whose ID doesn't match its address (BEP 42) is treated as farther away than all other nodes.
+- Only one node is used per public IP address.
+- Only a limited number of contacts is used from each response.
+- A node with a public address can't refer the lookup to a private address.
 """
 
 from __future__ import annotations
@@ -20,12 +23,13 @@ from aspen.identity import Address
 from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
 from aspen.pkarr.core.krpc import DhtContact, is_public, is_valid
 
-_FARTHEST = 1 << 160
+_INVALID_ID_PENALTY = 1 << 160
+"""This exceeds any XOR distance between two 160-bit IDs."""
 
 
 class _State(Enum):
     NEW = 1
-    ASKED = 2
+    QUERIED = 2
     ANSWERED = 3
     FAILED = 4
 
@@ -34,117 +38,124 @@ class _State(Enum):
 class Candidate:
     address: Address
     node_id: bytes | None
-    """None if only the address is known."""
+    """None for a bootstrap node that hasn't responded yet."""
     distance: int
     state: _State = _State.NEW
     token: bytes | None = None
 
 
 class Lookup:
-    """One lookup. Ask the nodes that `next_to_ask` returns, and report each with `answered` or `failed`,
-    until `done`."""
+    """The state machine of one lookup.
+
+    Until `done` is true, query the nodes that `next_to_ask` returns, and report each outcome by calling
+    `answered` or `failed`.
+    """
 
     def __init__(self, target: bytes, seeds: Iterable[DhtContact], bootstrap: Iterable[Address]) -> None:
-        """`bootstrap` are addresses of nodes whose ids aren't known; they are asked first."""
+        """`bootstrap` contains addresses of nodes with unknown IDs. They are queried first."""
         self._target = int.from_bytes(target, "big")
         self._candidates: dict[Address, Candidate] = {}
-        self._at_host: dict[str, Address] = {}
-        """Public address → the node that is used there."""
+        self._address_by_host: dict[str, Address] = {}
+        """Maps each IP address to the node that is used at that address."""
         self.asked = 0
         self.answers = 0
         for contact in seeds:
             self._add(contact)
         for address in bootstrap:
-            # They count as closest until they answer, and then by their ids.
+            # A bootstrap node sorts first until its response reveals its ID.
             self._candidates.setdefault(address, Candidate(address, None, -1))
 
-    def next_to_ask(self, at_once: int) -> list[Address]:
-        """The nodes to ask now, so that no more than `at_once` queries are open. They count as asked."""
-        in_flight = sum(each.state is _State.ASKED for each in self._candidates.values())
-        chosen = [each for each in self._closest_alive() if each.state is _State.NEW]
-        chosen = chosen[: max(0, min(at_once - in_flight, DHT_LOOKUP_QUERIES - self.asked))]
+    def next_to_ask(self, max_in_flight: int) -> list[Address]:
+        """Return the nodes to query next, and mark them as queried."""
+        in_flight = sum(node.state is _State.QUERIED for node in self._candidates.values())
+        budget = max(0, min(max_in_flight - in_flight, DHT_LOOKUP_QUERIES - self.asked))
+        unqueried = [node for node in self._closest_alive() if node.state is _State.NEW]
+        chosen = unqueried[:budget]
         for candidate in chosen:
-            candidate.state = _State.ASKED
+            candidate.state = _State.QUERIED
         self.asked += len(chosen)
         return [candidate.address for candidate in chosen]
 
     def answered(
         self, address: Address, node_id: bytes, contacts: Iterable[DhtContact], token: bytes | None
     ) -> None:
-        """A node that was asked has answered."""
-        candidate = self._settle(address, _State.ANSWERED)
+        """Record the response of a queried node."""
+        candidate = self._finish_query(address, _State.ANSWERED)
         if candidate is None:
             return
         self.answers += 1
         if candidate.node_id is not None and candidate.node_id != node_id:
-            candidate.state = _State.FAILED  # not the node that it was said to be
+            candidate.state = _State.FAILED  # The node's ID differs from the one that was advertised.
             return
-        candidate.node_id, candidate.distance = node_id, self._distance(node_id, address)
+        candidate.node_id = node_id
+        candidate.distance = self._distance(node_id, address)
         candidate.token = token
         for contact in list(contacts)[:DHT_CONTACTS_PER_ANSWER]:
-            if contact.address not in self._candidates and _may_name(address, contact.address):
+            if contact.address not in self._candidates and _is_valid_referral(address, contact.address):
                 self._add(contact)
 
     def failed(self, address: Address) -> None:
-        """A node has sent an error, or no answer in time."""
-        self._settle(address, _State.FAILED)
+        """Record that a query has timed out or returned an error."""
+        self._finish_query(address, _State.FAILED)
 
     @property
     def done(self) -> bool:
-        """Whether no further query can find closer nodes."""
-        deciding = {each.state for each in self._closest_alive()}
-        if _State.ASKED in deciding:
+        """True if the closest nodes have all responded, or the query budget is exhausted."""
+        states = {node.state for node in self._closest_alive()}
+        if _State.QUERIED in states:
             return False
-        return _State.NEW not in deciding or self.asked >= DHT_LOOKUP_QUERIES
+        return _State.NEW not in states or self.asked >= DHT_LOOKUP_QUERIES
 
     @property
     def closest(self) -> list[Candidate]:
-        """The closest nodes that answered, closest first."""
-        answered = (each for each in self._candidates.values() if each.state is _State.ANSWERED)
-        return sorted(answered, key=lambda each: each.distance)[:DHT_CLOSEST]
+        """The closest nodes that have responded, in order of distance."""
+        answered = (node for node in self._candidates.values() if node.state is _State.ANSWERED)
+        return sorted(answered, key=lambda node: node.distance)[:DHT_CLOSEST]
 
     def _closest_alive(self) -> list[Candidate]:
-        """The closest nodes that haven't failed, and all that are known by address only."""
-        alive = [each for each in self._candidates.values() if each.state is not _State.FAILED]
-        alive.sort(key=lambda each: each.distance)
-        unnamed = sum(each.node_id is None for each in alive)
-        return alive[: DHT_CLOSEST + unnamed]
+        """Return the closest nodes that haven't failed, plus all bootstrap nodes with unknown IDs."""
+        alive = [node for node in self._candidates.values() if node.state is not _State.FAILED]
+        alive.sort(key=lambda node: node.distance)
+        bootstrap_count = sum(node.node_id is None for node in alive)
+        return alive[: DHT_CLOSEST + bootstrap_count]
 
-    def _settle(self, address: Address, state: _State) -> Candidate | None:
+    def _finish_query(self, address: Address, state: _State) -> Candidate | None:
         candidate = self._candidates.get(address)
-        if candidate is None or candidate.state is not _State.ASKED:
+        if candidate is None or candidate.state is not _State.QUERIED:
             return None
         candidate.state = state
         return candidate
 
     def _add(self, contact: DhtContact) -> None:
         host = contact.address[0]
-        if contact.address in self._candidates or self._is_taken(host):
+        if contact.address in self._candidates or self._is_host_in_use(host):
             return
         distance = self._distance(contact.node_id, contact.address)
         if len(self._candidates) >= DHT_LOOKUP_CANDIDATES:
-            # Drop the farthest node that hasn't been asked, if this one is closer.
-            idle = [each for each in self._candidates.values() if each.state is _State.NEW]
-            farthest = max(idle, key=lambda each: each.distance, default=None)
+            # Make room by dropping the farthest unqueried node, provided that the new node is closer.
+            unqueried = [node for node in self._candidates.values() if node.state is _State.NEW]
+            farthest = max(unqueried, key=lambda node: node.distance, default=None)
             if farthest is None or farthest.distance <= distance:
                 return
             del self._candidates[farthest.address]
         self._candidates[contact.address] = Candidate(contact.address, contact.node_id, distance)
-        self._at_host[host] = contact.address
+        self._address_by_host[host] = contact.address
 
-    def _is_taken(self, host: str) -> bool:
-        """Whether another node at this public address is used already."""
-        there = self._candidates.get(self._at_host[host]) if host in self._at_host else None
-        return there is not None and there.state is not _State.FAILED and is_public(host)
+    def _is_host_in_use(self, host: str) -> bool:
+        """Return True if `host` is a public address at which another node is already in use."""
+        existing = (
+            self._candidates.get(self._address_by_host[host]) if host in self._address_by_host else None
+        )
+        return existing is not None and existing.state is not _State.FAILED and is_public(host)
 
     def _distance(self, node_id: bytes, address: Address) -> int:
         distance = int.from_bytes(node_id, "big") ^ self._target
-        return distance if is_valid(node_id, address[0]) else distance + _FARTHEST
+        return distance if is_valid(node_id, address[0]) else distance + _INVALID_ID_PENALTY
 
 
-def _may_name(source: Address, named: Address) -> bool:
-    """Whether a node may name an address: private ones only if its own is private."""
-    there = IPv4Address(named[0])
-    if there.is_multicast or there.is_reserved or there.is_unspecified:
+def _is_valid_referral(source: Address, referral: Address) -> bool:
+    """Return True if the node at `source` may refer a lookup to the address `referral`."""
+    ip = IPv4Address(referral[0])
+    if ip.is_multicast or ip.is_reserved or ip.is_unspecified:
         return False
-    return is_public(named[0]) or not is_public(source[0])
+    return is_public(referral[0]) or not is_public(source[0])

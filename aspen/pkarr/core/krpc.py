@@ -1,22 +1,22 @@
-"""The formats of the BitTorrent DHT: messages (BEP 5 "KRPC"), ids of nodes, and packets as items.
+"""Wire formats of the BitTorrent DHT: KRPC messages (BEP 5), node IDs, and packets stored as items.
 
-Aspen only sends queries (BEP 43, `ro`) and ignores those of others. So it works behind any firewall, and
-stores nothing for other nodes.
+Aspen is a read-only node (BEP 43, `ro`). It sends queries, but ignores those of other nodes. It therefore
+works behind any firewall, and stores nothing for others.
 
-Each datagram is one message. Its encoding, bencoding (BEP 3), has integers, byte strings, lists, and
-dictionaries with byte strings as keys. The encoder sorts the keys. The decoder accepts any order, since not
-all nodes sort them, but no other deviation, and limits the depth.
+Each datagram contains one bencoded message (BEP 3). Bencoding supports integers, byte strings, lists, and
+dictionaries with byte strings as keys. The encoder sorts the keys. The decoder accepts them in any order,
+because some implementations don't sort them. It is strict in all other respects, and limits nesting.
 
-A node's address and three random bits determine the first 21 bits of its id (BEP 42). Without this rule, an
-attacker could choose ids close to a key's target and hide the packet published there.
+The first 21 bits of a node's ID are derived from its IP address and three random bits (BEP 42). Without this
+rule, an attacker could pick IDs close to a key's target and hide the packet that is published there.
 
-A signed packet is a mutable item without salt (BEP 44): its DNS message is the value `v`, its timestamp the
-sequence number `seq`, and its signature is that of BEP 44. So anyone who has a packet can publish it without
-the secret key. The item is stored by the nodes whose ids are closest to its *target*, the SHA-1 of the public
-key.
+A signed packet is a mutable item without a salt (BEP 44). Its DNS message is the value `v`, its timestamp is
+the sequence number `seq`, and its signature is the item's signature. Anyone who has a packet can thus publish
+it without the private key. An item is stored on the nodes whose IDs are closest to its *target*, which is the
+SHA-1 hash of the public key.
 
-Nodes accept values of up to 1000 octets. libtorrent counts the bencoded value, so its limit for a packet is
-996 octets; mainline, which pkarr uses, counts the packet itself.
+Nodes accept values of up to 1000 bytes. libtorrent applies this limit to the bencoded value, which leaves 996
+bytes for the DNS message. The `mainline` library, which pkarr uses, applies it to the message itself.
 """
 
 from __future__ import annotations
@@ -45,28 +45,33 @@ _ADDRESS_BYTES: Final = 6
 
 
 class DhtContact(NamedTuple):
-    """Id and address of a node, as given by itself or by another node."""
+    """The ID and address of a node, as reported by the node itself or by another node."""
 
     node_id: bytes
     address: Address
 
 
 class DhtAnswer(NamedTuple):
+    """A successful response to a query."""
+
     transaction: bytes
     node_id: bytes
     contacts: tuple[DhtContact, ...]
-    """The nodes closest to the target that it knows."""
+    """The nodes closest to the target that the responder knows."""
     token: bytes | None
-    """Required in a `put` to this node."""
+    """The write token, which a `put` to this node must include."""
     fields: Mapping[bytes, Value]
-    """All fields of the answer, those of an item included (`read_item`)."""
+    """All fields of the response, including those of an item (see `read_item`)."""
     own_host: str | None = None
-    """The source address of our query, as the node saw it (BEP 42)."""
+    """The source address of our query, as seen by the responder (BEP 42)."""
 
 
 class DhtError(NamedTuple):
-    """An error from a node. Codes: 201 to 204 (BEP 5), 205 too big, 206 signature, 301 CAS, 302 too old (BEP
-    44)."""
+    """An error response.
+
+    BEP 5 defines the codes 201 to 204. BEP 44 adds 205 (message too big), 206 (invalid signature), 301
+    (compare-and-swap mismatch) and 302 (sequence number too low).
+    """
 
     transaction: bytes
     code: int
@@ -74,23 +79,25 @@ class DhtError(NamedTuple):
 
 
 class InvalidItem(NamedTuple):
-    """An item that the key's owner has signed, but that isn't a valid packet. Like any item, it supersedes
-    those with lower sequence numbers."""
+    """A correctly signed item whose value isn't a valid packet.
+
+    Like any other item, it supersedes items with lower sequence numbers.
+    """
 
     sequence: int
 
 
 TOO_OLD: Final = 302
-"""The node has an item with a higher sequence number."""
+"""The error code of a node that already has an item with a higher sequence number."""
 
 
 def get_query(own_id: bytes, target: bytes, transaction: bytes) -> bytes:
-    """Asks for an item and for nodes closer to it."""
+    """Encode a `get` query, which requests an item and the nodes closest to its target."""
     return _query(transaction, b"get", {b"id": own_id, b"target": target})
 
 
 def put_query(own_id: bytes, token: bytes, item: Mapping[bytes, Value], transaction: bytes) -> bytes:
-    """Asks the node that sent `token` to store an item."""
+    """Encode a `put` query, which stores an item on the node that issued `token`."""
     return _query(transaction, b"put", {b"id": own_id, b"token": token, **item})
 
 
@@ -99,13 +106,14 @@ def _query(transaction: bytes, method: bytes, arguments: dict[bytes, Value]) -> 
 
 
 def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
-    """Decode a datagram. Raises `InputError` if it is no answer to a query."""
+    """Decode a datagram. Raises `InputError` unless it is a response or an error."""
     message = decode(datagram_untrusted)
     if not isinstance(message, Mapping):
-        raise InputError("not a KRPC message: no dictionary")
-    transaction, kind = message.get(b"t"), message.get(b"y")
+        raise InputError("invalid KRPC message: not a dictionary")
+    transaction = message.get(b"t")
+    kind = message.get(b"y")
     if not isinstance(transaction, bytes) or len(transaction) > _TRANSACTION_BYTES:
-        raise InputError("not a KRPC message: no transaction id")
+        raise InputError("invalid KRPC message: missing or invalid transaction ID")
     if kind == b"e":
         match message.get(b"e"):
             case [int(code), bytes(text), *_]:
@@ -113,30 +121,38 @@ def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
         return DhtError(transaction, 0, "")
     fields = message.get(b"r")
     if kind != b"r" or not isinstance(fields, Mapping):
-        raise InputError("not a KRPC message: neither answer nor error")
+        raise InputError("invalid KRPC message: neither a response nor an error")
     node_id = fields.get(b"id")
     if not isinstance(node_id, bytes) or len(node_id) != ID_BYTES:
-        raise InputError("an answer without a node id")
+        raise InputError("invalid KRPC message: missing or invalid node ID")
     token = fields.get(b"token")
     if not isinstance(token, bytes) or len(token) > _TOKEN_BYTES:
         token = None
     nodes = fields.get(b"nodes")
-    contacts = _contacts(nodes) if isinstance(nodes, bytes) else ()
-    own = message.get(b"ip")
-    own_host = str(IPv4Address(own[:4])) if isinstance(own, bytes) and len(own) == _ADDRESS_BYTES else None
+    contacts = _decode_contacts(nodes) if isinstance(nodes, bytes) else ()
+    own_address = message.get(b"ip")
+    own_host = None
+    if isinstance(own_address, bytes) and len(own_address) == _ADDRESS_BYTES:
+        own_host = str(IPv4Address(own_address[:4]))  # The last two bytes are the port.
     return DhtAnswer(transaction, node_id, contacts, token, fields, own_host)
 
 
-def _contacts(compact: bytes) -> tuple[DhtContact, ...]:
-    """Decode "compact node info" (BEP 5); an incomplete contact at the end is ignored."""
-    whole = len(compact) - len(compact) % _CONTACT.size
-    contacts = [_contact(compact[at : at + _CONTACT.size]) for at in range(0, whole, _CONTACT.size)]
+def _decode_contacts(compact: bytes) -> tuple[DhtContact, ...]:
+    """Decode "compact node info" (BEP 5), ignoring an incomplete contact at the end."""
+    usable_bytes = len(compact) - len(compact) % _CONTACT.size
+    contacts = [
+        _decode_contact(compact[offset : offset + _CONTACT.size])
+        for offset in range(0, usable_bytes, _CONTACT.size)
+    ]
     return tuple([contact for contact in contacts if contact is not None])
 
 
 @lru_cache(DHT_NODES)
-def _contact(compact: bytes) -> DhtContact | None:
-    """The answers to one lookup mostly name the same nodes, hence the cache. None if the port is 0."""
+def _decode_contact(compact: bytes) -> DhtContact | None:
+    """Decode one contact, or return None if its port is 0.
+
+    The result is cached, because the responses to a lookup mostly list the same nodes.
+    """
     node_id, *host, port = _CONTACT.unpack(compact)
     return DhtContact(node_id, (".".join(map(str, host)), port)) if port else None
 
@@ -144,14 +160,14 @@ def _contact(compact: bytes) -> DhtContact | None:
 Value = int | bytes | Sequence["Value"] | Mapping[bytes, "Value"]
 
 DEPTH: Final = 8
-"""How deep lists and dictionaries may be nested; the DHT's messages have two levels."""
-_DIGITS: Final = 20
-"""Of an integer: a signed 64-bit integer has at most 19 digits and a sign."""
+"""The maximum nesting depth of lists and dictionaries. DHT messages need only two levels."""
+_MAX_INTEGER_CHARS: Final = 20
+"""The maximum length of an integer. A signed 64-bit integer has up to 19 digits and a sign."""
 _LENGTH_PREFIX: Final = re.compile(rb"(0|[1-9][0-9]{0,19}):")
 
 
 def encode(value: Value) -> bytes:
-    """The canonical encoding: sorted keys, no leading zeros."""
+    """Return the canonical bencoding of `value`, with sorted keys and no leading zeros."""
     if isinstance(value, bytes):
         return b"%d:%b" % (len(value), value)
     if isinstance(value, int):
@@ -163,85 +179,89 @@ def encode(value: Value) -> bytes:
 
 
 def decode(data_untrusted: bytes) -> Value:
-    """Decode one value that takes all of the octets. Raises `InputError`."""
-    value, end = _value(data_untrusted, 0, DEPTH)
+    """Decode a single bencoded value. Raises `InputError` if it is malformed or followed by other data."""
+    value, end = _decode_value(data_untrusted, 0, DEPTH)
     if end != len(data_untrusted):
-        raise InputError(f"{len(data_untrusted) - end} octets follow the bencoded value")
+        raise InputError(f"{len(data_untrusted) - end} trailing bytes after the bencoded value")
     return value
 
 
-def _value(data: bytes, at: int, depth: int) -> tuple[Value, int]:
-    mark = data[at : at + 1]
-    if mark.isdigit():
-        return _string(data, at)
-    if mark == b"i":
-        end = _find(data, b"e", at + 1, _DIGITS)
-        return _integer(data[at + 1 : end], at), end + 1
-    if mark not in (b"l", b"d"):
-        raise InputError(f"no bencoded value begins at offset {at}")
+def _decode_value(data: bytes, offset: int, depth: int) -> tuple[Value, int]:
+    marker = data[offset : offset + 1]
+    if marker.isdigit():
+        return _decode_string(data, offset)
+    if marker == b"i":
+        end = _find(data, b"e", offset + 1, _MAX_INTEGER_CHARS)
+        return _decode_integer(data[offset + 1 : end], offset), end + 1
+    if marker not in (b"l", b"d"):
+        raise InputError(f"expected a bencoded value at offset {offset}")
     if not depth:
-        raise InputError(f"bencoded values lie more than {DEPTH} deep in each other")
-    at += 1
+        raise InputError(f"bencoded values are nested more than {DEPTH} levels deep")
+    offset += 1
     items: list[Value] = []
     entries: dict[bytes, Value] = {}
-    while data[at : at + 1] != b"e":
-        if mark == b"d":
-            key, at = _string(data, at)
-            entries[key], at = _value(data, at, depth - 1)
+    while data[offset : offset + 1] != b"e":
+        if marker == b"d":
+            key, offset = _decode_string(data, offset)
+            entries[key], offset = _decode_value(data, offset, depth - 1)
         else:
-            item, at = _value(data, at, depth - 1)
+            item, offset = _decode_value(data, offset, depth - 1)
             items.append(item)
-    return (entries if mark == b"d" else items), at + 1
+    return (entries if marker == b"d" else items), offset + 1
 
 
-def _string(data: bytes, at: int) -> tuple[bytes, int]:
-    prefix = _LENGTH_PREFIX.match(data, at)
+def _decode_string(data: bytes, offset: int) -> tuple[bytes, int]:
+    prefix = _LENGTH_PREFIX.match(data, offset)
     if prefix is None:
-        raise InputError(f"no string begins at offset {at}")
+        raise InputError(f"expected a string at offset {offset}")
     start = prefix.end()
     end = start + int(prefix[1])
     if end > len(data):
-        raise InputError(f"the string at offset {at} is cut short")
+        raise InputError(f"the string at offset {offset} is truncated")
     return data[start:end], end
 
 
-def _find(data: bytes, mark: bytes, start: int, reach: int) -> int:
-    found = data.find(mark, start, start + reach + 1)
-    if found < 0:
-        raise InputError(f"the number at offset {start} has no end")
-    return found
+def _find(data: bytes, marker: bytes, start: int, max_length: int) -> int:
+    position = data.find(marker, start, start + max_length + 1)
+    if position < 0:
+        raise InputError(f"unterminated integer at offset {start}")
+    return position
 
 
-def _integer(digits: bytes, at: int) -> int:
+def _decode_integer(digits: bytes, offset: int) -> int:
     magnitude = digits[1:] if digits[:1] == b"-" else digits
     if not magnitude.isdigit() or (magnitude[:1] == b"0" and digits != b"0"):
-        raise InputError(f"no number at offset {at}")
+        raise InputError(f"invalid integer at offset {offset}")
     return int(digits)
 
 
 _POLYNOMIAL: Final = 0x82F63B78
-"""Castagnoli's, lowest bit first."""
+"""The CRC-32C (Castagnoli) polynomial, in reversed bit order."""
 _ADDRESS_MASK: Final = 0x030F3FFF
+"""The bits of an IPv4 address that determine a node's ID (BEP 42)."""
 _PREFIX_BITS: Final = 21
 _PREFIX_SHIFT: Final = 8 * ID_BYTES - _PREFIX_BITS
 
 
 @lru_cache(DHT_NODES)
 def is_public(host: str) -> bool:
-    """Whether an IPv4 address is globally reachable."""
+    """Return True if an IPv4 address is globally reachable."""
     return IPv4Address(host).is_global
 
 
 def is_valid(node_id: bytes, host: str) -> bool:
-    """Whether a node at this IPv4 address may have this id. On private networks it may have any."""
+    """Return True if BEP 42 permits this ID for a node at `host`. Private addresses may use any ID."""
     return not is_public(host) or node_id == make_id(host, node_id)
 
 
-def make_id(host: str, chance: bytes) -> bytes:
-    """A valid id for a node at this address, from 20 random octets."""
-    wanted = _crc32c(int(IPv4Address(host)) & _ADDRESS_MASK | (chance[-1] & 7) << 29) >> (32 - _PREFIX_BITS)
-    rest = int.from_bytes(chance, "big") & ((1 << _PREFIX_SHIFT) - 1)
-    return (wanted << _PREFIX_SHIFT | rest).to_bytes(ID_BYTES, "big")
+def make_id(host: str, random_bytes: bytes) -> bytes:
+    """Derive a valid ID for a node at `host` from 20 random bytes (BEP 42)."""
+    # The lowest three bits of the ID replace the highest three bits of the masked address.
+    random_bits = random_bytes[-1] & 0b111
+    seed = (int(IPv4Address(host)) & _ADDRESS_MASK) | (random_bits << 29)
+    prefix = _crc32c(seed) >> (32 - _PREFIX_BITS)
+    suffix = int.from_bytes(random_bytes, "big") & ((1 << _PREFIX_SHIFT) - 1)
+    return (prefix << _PREFIX_SHIFT | suffix).to_bytes(ID_BYTES, "big")
 
 
 def _crc32c(word: int) -> int:
@@ -254,13 +274,15 @@ def _crc32c(word: int) -> int:
 
 
 def target(public_key: bytes) -> bytes:
-    """The 20 octets that node ids are compared with, by XOR, to find a key's item."""
+    """Return the 20-byte target of a key, which is the position of its item in the space of node IDs."""
     return hashlib.sha1(public_key, usedforsecurity=False).digest()
 
 
 def item_fields(packet: SignedPacket) -> dict[bytes, Value]:
-    """The item's fields in a `put`, and its target. BEP 44 doesn't have the target there, but mainline's
-    nodes ignore a `put` without it."""
+    """Return the arguments of a `put` query for a packet.
+
+    BEP 44 doesn't specify `target` here, but nodes that use the `mainline` library ignore a `put` without it.
+    """
     return {
         b"target": target(packet.public_key),
         b"k": packet.public_key,
@@ -271,27 +293,29 @@ def item_fields(packet: SignedPacket) -> dict[bytes, Value]:
 
 
 def read_item(public_key: bytes, fields_untrusted: Mapping[bytes, Value]) -> SignedPacket | None:
-    """The verified packet in the answer to a `get`; None if the answer has no item.
+    """Return the verified packet in a `get` response, or None if the response contains no item.
 
     Raises `PacketError` if the item is invalid or belongs to another key.
     """
     fields = fields_untrusted
     if b"v" not in fields:
         return None
-    value, signature, sequence = fields[b"v"], fields.get(b"sig"), fields.get(b"seq")
+    value = fields[b"v"]
+    signature = fields.get(b"sig")
+    sequence = fields.get(b"seq")
     if fields.get(b"k", public_key) != public_key:
-        raise PacketError("key", "the item is another key's")
+        raise PacketError("key", "the item belongs to another key")
     if not isinstance(value, bytes):
         raise PacketError("dns", "the item's value is not a string")
-    if not isinstance(signature, bytes) or len(signature) != 64:
-        raise PacketError("signature", "the item has no signature of 64 octets")
+    if not isinstance(signature, bytes) or len(signature) != SIGNATURE_BYTES:
+        raise PacketError("signature", "the item doesn't have a 64-byte signature")
     if not isinstance(sequence, int) or not 0 < sequence < 2**63:
-        raise PacketError("timestamp", "the item's sequence number is no timestamp")
+        raise PacketError("timestamp", "the item's sequence number is not a valid timestamp")
     return SignedPacket.parse(public_key, signature + sequence.to_bytes(8, "big") + value)
 
 
 def read_invalid_item(public_key: bytes, fields_untrusted: Mapping[bytes, Value]) -> InvalidItem | None:
-    """Verify the signature of an item that `read_item` has refused. Returns None if it is forged."""
+    """Verify the signature of an item that `read_item` rejected. Return None if the item is forged."""
     value = fields_untrusted.get(b"v")
     signature = fields_untrusted.get(b"sig")
     sequence = fields_untrusted.get(b"seq")

@@ -1,15 +1,17 @@
-"""Signed packets (https://pkarr.org; the signature is that of BEP 44's mutable items).
+"""Signed pkarr packets (https://pkarr.org).
 
-A packet is a DNS message signed by the key under which it is published. Relays have the key in the URL, and
-this payload in the body::
+A packet is a DNS message that is signed with the key under which it is published. In the HTTP API of a pkarr
+relay, the key is part of the URL, and the body is this *payload*::
 
-    signature (64) ‖ timestamp u64 BE, microseconds (8) ‖ DNS message (at most 1000)
+    signature (64 bytes) ‖ timestamp (8 bytes, big-endian microseconds) ‖ DNS message (up to 1000 bytes)
 
-The signature covers BEP 44's buffer without a salt: `3:seqi<timestamp>e1:v<length>:<message>`. Of two packets
-under one key, the one with the higher timestamp is more recent; if the timestamps are equal, the one with the
-lexicographically larger message.
+The signature is that of a BEP 44 mutable item without a salt, so it covers the bytes
+`3:seqi<timestamp>e1:v<length>:<message>`.
 
-The constructor of `SignedPacket` checks everything, so each instance is valid.
+Of two packets for the same key, the one with the higher timestamp is more recent. If the timestamps are
+equal, the lexicographically larger message wins.
+
+The constructor of `SignedPacket` performs all checks, so every instance is valid.
 """
 
 from __future__ import annotations
@@ -28,64 +30,68 @@ from aspen.limits import PKARR_PACKET_BYTES, PKARR_PAYLOAD_BYTES
 KEY_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
 MESSAGE_START: Final = 72
-"""Where the DNS message begins in a payload."""
+"""The offset of the DNS message in a payload."""
 TIMESTAMP_MAX_US: Final = 2**63 - 1
 """BEP 44's sequence number is a signed 64-bit integer."""
 
 
 @final
 class SignedPacket:
-    """A verified packet."""
+    """A packet whose signature and DNS message have been verified."""
 
     __slots__ = ("payload", "public_key", "record_types", "timestamp_us")
 
     public_key: bytes
     payload: bytes
-    """Signature ‖ timestamp ‖ message."""
+    """The concatenation of the signature, the timestamp and the DNS message."""
     timestamp_us: int
     record_types: set[int]
 
     def __init__(self, public_key: bytes, payload_untrusted: bytes) -> None:
-        """Verify a payload. Raises `PacketError` with the code of the first check that fails: `key`, `size`,
-        `timestamp`, `signature`, `dns`."""
+        """Verify a payload.
+
+        Raises `PacketError` if a check fails. Its code is `key`, `size`, `timestamp`, `signature` or `dns`.
+        """
         if len(public_key) != KEY_BYTES:
-            raise PacketError("key", f"a public key is {KEY_BYTES} bytes, not {len(public_key)}")
+            raise PacketError("key", f"a public key must be {KEY_BYTES} bytes long, not {len(public_key)}")
         size = len(payload_untrusted)
         if not MESSAGE_START < size <= PKARR_PAYLOAD_BYTES:
             raise PacketError(
                 "size",
-                f"a payload is {MESSAGE_START + 1} to {PKARR_PAYLOAD_BYTES} bytes "
+                f"a payload must be {MESSAGE_START + 1} to {PKARR_PAYLOAD_BYTES} bytes "
                 f"(signature 64, timestamp 8, DNS message up to {PKARR_PACKET_BYTES}), not {size}",
             )
         timestamp_us = int.from_bytes(payload_untrusted[SIGNATURE_BYTES:MESSAGE_START], "big")
         if not 0 < timestamp_us <= TIMESTAMP_MAX_US:
             raise PacketError(
-                "timestamp", f"a timestamp is 1 to 2^63 - 1 microseconds since 1970, not {timestamp_us}"
+                "timestamp",
+                f"the timestamp must be 1 to 2^63 - 1 microseconds since 1970, not {timestamp_us}",
             )
         message = payload_untrusted[MESSAGE_START:]
         signed = payload_untrusted[:SIGNATURE_BYTES] + signable(timestamp_us, message)
         try:
             crypto_sign_open(signed, public_key)
         except BadSignatureError:
-            raise _refusal(public_key) from None
+            raise _verification_error(public_key) from None
         try:
             self.record_types = validate_message(message)
         except DnsWireError as error:
-            raise PacketError("dns", f"not a DNS message: {error}") from None
+            raise PacketError("dns", f"invalid DNS message: {error}") from None
         self.public_key = public_key
         self.payload = payload_untrusted
         self.timestamp_us = timestamp_us
 
     @classmethod
     def parse(cls, public_key: bytes, payload_untrusted: bytes) -> Self:
-        """Raises as the constructor does."""
+        """Verify a payload. This is equivalent to calling the constructor."""
         return cls(public_key, payload_untrusted)
 
     @classmethod
     def verified(cls, public_key: bytes, payload: bytes) -> Self:
-        """A packet that another process of this node has verified. Its record types are unknown."""
+        """Wrap a payload that this node has already verified. The result has no `record_types`."""
         packet = cls.__new__(cls)
-        packet.public_key, packet.payload = public_key, payload
+        packet.public_key = public_key
+        packet.payload = payload
         packet.timestamp_us = int.from_bytes(payload[SIGNATURE_BYTES:MESSAGE_START], "big")
         return packet
 
@@ -93,7 +99,7 @@ class SignedPacket:
     def sign(cls, identity: Identity, message: bytes, timestamp_us: int) -> Self:
         """Sign a DNS message. Raises `PacketError` if it is invalid."""
         if not 0 < timestamp_us <= TIMESTAMP_MAX_US:
-            raise PacketError("timestamp", "a timestamp is 1 to 2^63 - 1 microseconds since 1970")
+            raise PacketError("timestamp", "the timestamp must be 1 to 2^63 - 1 microseconds since 1970")
         signature = identity.sign(signable(timestamp_us, message))
         return cls(identity.endpoint_id, signature + timestamp_us.to_bytes(8, "big") + message)
 
@@ -133,18 +139,18 @@ def parse_key(text_untrusted: str) -> bytes:
 
 
 def signable(timestamp_us: int, message: bytes) -> bytes:
-    """The bytes that are signed (BEP 44, "Mutable items", no salt)."""
+    """Return the bytes that the signature covers (BEP 44, "Mutable items", without a salt)."""
     return b"3:seqi%de1:v%d:%b" % (timestamp_us, len(message), message)
 
 
 def order(payload: bytes) -> bytes:
-    """Of two payloads under one key, the one with the larger order is more recent."""
-    # The timestamp is big-endian, so timestamp ‖ message can be compared as bytes.
+    """Return a sort key that orders the payloads of one public key from oldest to newest."""
+    # The timestamp is big-endian and precedes the message, so a plain byte comparison gives the right order.
     return payload[SIGNATURE_BYTES:]
 
 
-def _refusal(public_key: bytes) -> PacketError:
-    """libsodium reports an invalid signature and an invalid key alike; find out which it is."""
+def _verification_error(public_key: bytes) -> PacketError:
+    """Explain a failed verification. libsodium reports the same error for a bad signature and a bad key."""
     if not crypto_core_ed25519_is_valid_point(public_key):
-        return PacketError("key", "the key is not an Ed25519 public key (no point of the main subgroup)")
-    return PacketError("signature", "the signature is not this key's over this timestamp and message")
+        return PacketError("key", "invalid Ed25519 public key (not a point in the main subgroup)")
+    return PacketError("signature", "the signature is not valid for this key, timestamp and message")

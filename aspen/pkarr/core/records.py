@@ -1,12 +1,12 @@
-"""The records of a packet: as lines that dig prints, as its DNS message, and as an iroh endpoint's addresses.
+"""Converts between a packet's DNS message, records in text form, and the addresses of an iroh endpoint.
 
-A line is `owner [TTL] [IN] type rdata`. Owners are relative to the key: `_iroh`, `foo.bar`, `@` for the key
-itself. In the message, the key's z-base-32 is their top-level domain. A line copied from dig works too:
-labels behind the key's, which are the origin of the server asked, are removed.
+The text form of a record is `owner [TTL] [IN] type rdata`. Owner names are relative to the key, for example
+`_iroh`, `foo.bar`, or `@` for the key itself. In the DNS message, the key in z-base-32 is their top-level
+domain. Lines copied from dig work too, because any labels after the key (the pkarr origin) are removed.
 
-iroh publishes an endpoint (its `endpoint_info`) as TXT records at `_iroh.<key>`, with one attribute each:
-`relay=<URL>`, `addr=<ip:port>` and `user-data=<text>`. Unknown attributes and invalid addresses are ignored
-here. iroh itself rejects a packet that has an unknown attribute, so no others may be written.
+iroh publishes an endpoint's `endpoint_info` as TXT records at `_iroh.<key>`. Each record has one attribute:
+`relay=<URL>`, `addr=<ip:port>` or `user-data=<text>`. This module ignores unknown attributes and invalid
+addresses when reading. It must never write other attributes, because iroh would reject the whole packet.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from aspen.pkarr.core.packet import SignedPacket
 
 DEFAULT_TTL: Final = 30
 TTL_MAX: Final = 2**31 - 1
-"""RFC 2181 §8."""
+"""The highest valid TTL (RFC 2181 §8)."""
 
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RR_FIXED: Final = struct.Struct(">HHI")
 _RESPONSE_AUTHORITATIVE: Final = 0x8400
 _POINTER_MARK: Final = 0xC000
-_POINTER_REACH: Final = 0x3FFF
+_POINTER_MAX_OFFSET: Final = 0x3FFF
 _CLASSES: Final = {1: "IN", 3: "CH", 4: "HS"}
 
 
@@ -60,9 +60,9 @@ class PkarrRecord(NamedTuple):
 
 
 def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int = DEFAULT_TTL) -> bytes:
-    """The DNS message that publishes `records` under a key.
+    """Build the DNS message that publishes `records` under a key.
 
-    Raises `InputError` that names the record and what is wrong with it.
+    Raises `InputError` if a record is invalid or the records don't fit into a packet.
     """
     zone_label = encode_key(public_key).encode()
     zone = bytes((len(zone_label),)) + zone_label + ROOT
@@ -77,7 +77,7 @@ def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int
     for alias in (record for record in answers if record.rrtype == CNAME):
         if sum(record.owner == alias.owner for record in answers) > 1:  # RFC 1034 §3.6.2
             raise InputError(
-                f"{name_to_text(alias.owner)} has a CNAME and other records; an alias stands alone"
+                f"{name_to_text(alias.owner)} has a CNAME and other records, which is not allowed"
             )
     message = _write_message(answers)
     if len(message) > PKARR_PACKET_BYTES:
@@ -87,28 +87,28 @@ def build_message(public_key: bytes, records: Iterable[str], *, default_ttl: int
     try:
         validate_message(message)
     except DnsWireError as error:
-        raise InputError(f"the records make no valid DNS message: {error}") from None
+        raise InputError(f"the records don't form a valid DNS message: {error}") from None
     return message
 
 
 def parse_record(text: str, zone: bytes, default_ttl: int) -> PkarrRecord:
-    """Parse one line. Owners are relative to the wire name `zone`. Raises `InputError`."""
-    found = list(WORD.finditer(text))
-    words = [match.group() for match in found]
+    """Parse one record. Its owner is relative to `zone`, a name in wire format. Raises `InputError`."""
+    matches = list(WORD.finditer(text))
+    words = [match.group() for match in matches]
     if len(words) < 2:
-        raise InputError("a record is: owner [TTL] [IN] type rdata")
-    owner = _owner(words[0], zone)
+        raise InputError("expected a record of the form: owner [TTL] [IN] type rdata")
+    owner = _parse_owner(words[0], zone)
     position = 1
     ttl = None
     has_class = False
-    while position < len(words):  # TTL and class in either order
+    while position < len(words):  # The TTL and the class may appear in either order.
         word = words[position]
         if ttl is None and word.isascii() and word.isdigit():
             ttl = int(word)
         elif not has_class and word.upper() == "IN":
             has_class = True
         elif word.upper() in ("CH", "HS", "CS"):
-            raise InputError(f"the class {word.upper()} can't be published; leave it out, or write IN")
+            raise InputError(f"the class {word.upper()} can't be published; omit the class or use IN")
         else:
             break
         position += 1
@@ -116,27 +116,30 @@ def parse_record(text: str, zone: bytes, default_ttl: int) -> PkarrRecord:
         raise InputError("the type is missing")
     ttl = default_ttl if ttl is None else ttl
     if not 0 <= ttl <= TTL_MAX:
-        raise InputError(f"a TTL is 0 to {TTL_MAX} seconds, not {ttl}")
+        raise InputError(f"the TTL must be 0 to {TTL_MAX} seconds, not {ttl}")
     if is_quoted(words[position]):
         raise InputError(f"the type is missing before {words[position]}")
     rrtype = presentation.type_number(words[position])
-    data = typed_words(rrtype, text[found[position].end() :])
+    data = typed_words(rrtype, text[matches[position].end() :])
     return PkarrRecord(owner, rrtype, ttl, presentation.parse_rdata(rrtype, data, zone))
 
 
 def format_message(message: bytes) -> list[str]:
-    """The records of a valid DNS message, one line each, as dig prints them.
+    """Format the records of a DNS message as dig does, one per line.
 
-    Raises `DnsWireError` if it isn't one.
+    Raises `DnsWireError` if the message is invalid.
     """
     validate_message(message)
     records = (record for record in read_records(message, 3) if record.rrtype != OPT)
-    return [_line(record, rdata_of(message, record)) for record in records]
+    return [_format_record(record, rdata_of(message, record)) for record in records]
 
 
 def check_answers(message: bytes, record_types: set[int]) -> None:
-    """Check that the RDATA of each answer in a valid message fits its type: many DNS clients drop a whole
-    answer for one malformed record. `record_types` are the types in the message. Raises `PacketError`."""
+    """Raise `PacketError` if the RDATA of any answer is malformed for its type.
+
+    Many DNS clients discard a whole response because of one malformed record. `message` must have passed
+    `validate_message`, which also returns its `record_types`.
+    """
     if record_types <= presentation.CHECKED_BY_FORM:
         return
     for record in read_records(message):
@@ -145,70 +148,79 @@ def check_answers(message: bytes, record_types: set[int]) -> None:
             try:
                 presentation.check_rdata(record.rrtype, rdata)
             except InputError as error:
-                shown = _line(record, rdata).replace("\t", " ")
-                raise PacketError("dns", f"DNS clients can't read the record `{shown}`: {error}") from None
+                line = _format_record(record, rdata).replace("\t", " ")
+                raise PacketError("dns", f"DNS clients can't read the record `{line}`: {error}") from None
 
 
-def _line(record: RecordView, rdata: bytes) -> str:
+def _format_record(record: RecordView, rdata: bytes) -> str:
     rrclass = _CLASSES.get(record.rrclass, f"CLASS{record.rrclass}")
-    owner, kind = name_to_text(record.owner), presentation.type_name(record.rrtype)
-    return f"{owner}\t{record.ttl}\t{rrclass}\t{kind}\t{presentation.format_rdata(record.rrtype, rdata)}"
+    owner = name_to_text(record.owner)
+    rrtype = presentation.type_name(record.rrtype)
+    return f"{owner}\t{record.ttl}\t{rrclass}\t{rrtype}\t{presentation.format_rdata(record.rrtype, rdata)}"
 
 
-def _owner(text: str, zone: bytes) -> bytes:
+def _parse_owner(text: str, zone: bytes) -> bytes:
+    """Return the lower-cased owner name in wire format, without any labels that follow the key."""
     absolute = parse_name(text if text == "@" or text.endswith(".") else text + ".", zone)
-    folded = absolute.lower()
+    lowercased = absolute.lower()
     zone_label = zone[:-1]
-    for start in label_offsets(folded)[:-1]:
-        if folded[start : start + len(zone_label)] == zone_label:
-            return folded[:start] + zone
+    for start in label_offsets(lowercased)[:-1]:
+        if lowercased[start : start + len(zone_label)] == zone_label:
+            return lowercased[:start] + zone
     if text.endswith("."):
-        raise InputError(f"the name {text} is not under the key; without its final dot it will be put there")
+        raise InputError(f"the name {text} is not under the key; omit the final dot to make it relative")
     return parse_name(text, zone).lower()
 
 
 def _write_message(records: list[PkarrRecord]) -> bytes:
-    """With compressed names (RFC 1035 §4.1.4), since a packet may have only 1000 bytes."""
+    """Encode records as a DNS message. Names are compressed (RFC 1035 §4.1.4) to fit into 1000 bytes."""
     message = bytearray(_HEADER.pack(0, _RESPONSE_AUTHORITATIVE, 0, len(records) & 0xFFFF, 0, 0))
-    places: dict[bytes, int] = {}
+    name_offsets: dict[bytes, int] = {}
     for record in records:
-        message += _compressed(record.owner, len(message), places)
+        message += _compress_name(record.owner, len(message), name_offsets)
+        # The last two bytes are a placeholder for RDLENGTH.
         message += _RR_FIXED.pack(record.rrtype, CLASS_IN, record.ttl) + b"\0\0"
         start = len(message)
         for kind, octets in read_rdata(record.rdata, record.rrtype, 0, len(record.rdata)):
-            message += _compressed(octets, len(message), places) if kind == NAME else octets
-        if (length := len(message) - start) > 0xFFFF:
-            raise InputError(f"a {presentation.type_name(record.rrtype)} record of {length} bytes")
+            message += _compress_name(octets, len(message), name_offsets) if kind == NAME else octets
+        length = len(message) - start
+        if length > 0xFFFF:
+            raise InputError(
+                f"a {presentation.type_name(record.rrtype)} record of {length} bytes is too large"
+            )
         message[start - 2 : start] = length.to_bytes(2, "big")
     return bytes(message)
 
 
-def _compressed(name: bytes, at: int, places: dict[bytes, int]) -> bytes:
-    """A name for this offset of a message. `places` has the offsets of earlier names, and gets its own."""
+def _compress_name(name: bytes, position: int, name_offsets: dict[bytes, int]) -> bytes:
+    """Compress a name that will be written at `position` in the message.
+
+    `name_offsets` maps the suffixes of earlier names to their offsets. This name's suffixes are added to it.
+    """
     for offset in label_offsets(name)[:-1]:
         suffix = name[offset:].lower()
-        if suffix in places:
-            return name[:offset] + (_POINTER_MARK | places[suffix]).to_bytes(2, "big")
-        if at + offset <= _POINTER_REACH:
-            places[suffix] = at + offset
+        if suffix in name_offsets:
+            return name[:offset] + (_POINTER_MARK | name_offsets[suffix]).to_bytes(2, "big")
+        if position + offset <= _POINTER_MAX_OFFSET:
+            name_offsets[suffix] = position + offset
     return name
 
 
-assert len(encode_key(bytes(32))) <= DNS_LABEL_BYTES  # a key fits into one label
+assert len(encode_key(bytes(32))) <= DNS_LABEL_BYTES  # A key must fit into one label.
 
 
 LABEL: Final = "_iroh"
 
 
 class EndpointInfo(NamedTuple):
-    """How an endpoint can be reached, according to itself."""
+    """The addresses that an iroh endpoint advertises."""
 
     addresses: tuple[Address, ...] = ()
     relay_urls: tuple[str, ...] = ()
     user_data: str | None = None
 
     def records(self) -> list[str]:
-        """Its records, for `build_message`."""
+        """Return the endpoint's TXT records in the text form that `build_message` accepts."""
         attributes = [f"relay={url}" for url in self.relay_urls]
         attributes += [f"addr={format_address(address)}" for address in self.addresses]
         if self.user_data is not None:
@@ -217,7 +229,7 @@ class EndpointInfo(NamedTuple):
 
     @classmethod
     def of_attributes(cls, texts_untrusted: Iterable[str]) -> Self:
-        """From the texts at `_iroh`."""
+        """Parse the `name=value` attributes from the TXT records at `_iroh.<key>`."""
         addresses: dict[Address, None] = {}
         relay_urls: dict[str, None] = {}
         user_data = None
@@ -237,18 +249,20 @@ class EndpointInfo(NamedTuple):
 
 
 def texts_at(message: bytes, name: str) -> Sequence[str]:
-    """The TXT records at a name in the answers of a valid message, the strings of each record joined. No
-    label of the name may contain a dot."""
-    wanted = b"".join(bytes((len(label),)) + label.encode() for label in name.split(".")) + b"\0"
+    """Return the text of each TXT record for `name` in the answer section of a valid message.
+
+    The character strings of each record are concatenated. Labels of `name` can't contain escaped dots.
+    """
+    owner = b"".join(bytes((len(label),)) + label.encode() for label in name.split(".")) + b"\0"
     texts = []
     for record in read_records(message):
-        if record.rrtype == TXT and record.rrclass == CLASS_IN and record.owner.lower() == wanted.lower():
+        if record.rrtype == TXT and record.rrclass == CLASS_IN and record.owner.lower() == owner.lower():
             texts.append(b"".join(strings_of(message, record)).decode("utf-8", "replace"))
     return texts
 
 
 def parse_address(text_untrusted: str) -> Address | None:
-    """`192.0.2.1:7300` or `[2001:db8::1]:7300`; None if it is neither."""
+    """Parse an address such as `192.0.2.1:7300` or `[2001:db8::1]:7300`. Return None if it is invalid."""
     host, colon, port = text_untrusted.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -264,8 +278,9 @@ def parse_address(text_untrusted: str) -> Address | None:
 
 
 def strings_of(message: bytes, record: RecordView) -> Iterator[bytes]:
-    """The character strings of a TXT record in a valid message."""
+    """Yield the character strings of a TXT record in a valid message."""
     rdata = message[record.rdata_start : record.rdata_end]
     while rdata:
-        yield rdata[1 : 1 + rdata[0]]
-        rdata = rdata[1 + rdata[0] :]
+        end = 1 + rdata[0]  # Each string is prefixed with its length.
+        yield rdata[1:end]
+        rdata = rdata[end:]

@@ -1,1 +1,1 @@
-"""The pkarr relay: its HTTP routes, and the policy for publishing."""
+"""The pkarr relay: its HTTP routes, write pipeline and publishing policy."""

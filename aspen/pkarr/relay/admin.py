@@ -1,6 +1,7 @@
-"""Admin routes for packets: show, delete, and list the keys that may or may not publish.
+"""Admin routes that inspect and delete packets, and manage the allow list and the deny list of keys.
 
-The lists are settings of the whole cluster. A node's configuration can add keys for that node.
+Both lists are replicated settings. A node's configuration can add further keys, which apply only to that
+node.
 """
 
 from __future__ import annotations
@@ -22,34 +23,34 @@ from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
 
 class PacketField(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A field of a payload, with its offset and size in octets."""
+    """One field of a payload, with its offset and size in bytes."""
 
     offset: int
     size: int
     name: str
     value: str
     problem: str = ""
-    """What is wrong with it, if anything."""
+    """An error message if the field is invalid."""
 
 
 class PacketInfo(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What is stored under a key."""
+    """The packet or tombstone that is stored for a key."""
 
     key: str
     timestamp_us: int
-    """The signer's."""
+    """The timestamp that the key's owner signed."""
     last_seen_ms: int
-    """When it was last published, by the clock of the leader."""
+    """The time when the packet was last published, according to the leader's clock."""
     state: str
-    """`live`, `expired` (and about to be removed), `unpublished` by its owner or `deleted`."""
+    """`live`, `expired` (awaiting removal), `unpublished` (by its owner) or `deleted` (by an operator)."""
     payload: bytes
-    """Empty if it was deleted."""
+    """The signed payload. It is empty if the packet was deleted."""
     fields: tuple[PacketField, ...] = ()
     """The fields of the payload, if requested."""
 
 
 class ListedKeys(msgspec.Struct, frozen=True):
-    """The keys on a list and the reason for each."""
+    """The keys on a list, each with the reason why it was added."""
 
     keys: dict[str, str]
 
@@ -66,40 +67,47 @@ def add_packet_admin(
         require_data(proposer)
         stored = packets.get(public_key)
         if stored is None:
-            raise HttpError(404, "not_found", "nothing is stored under this key")
+            raise HttpError(404, "not_found", "nothing is stored for this key")
         if stored.tombstone:
             state = "unpublished" if stored.payload else "deleted"
         else:
             state = "expired" if life.is_over(stored, clock) else "live"
         explained = explain(stored.payload, public_key) if call.query.get("fields") and stored.payload else ()
-        key, fields = encode_key(public_key), tuple(PacketField(*field) for field in explained)
+        key = encode_key(public_key)
+        fields = tuple(PacketField(*field) for field in explained)
         return PacketInfo(key, stored.timestamp_us, stored.received_at_ms, state, stored.payload, fields)
 
     async def delete(_call: Call, public_key: bytes) -> None:
-        """Replace a packet by a tombstone."""
+        """Replace a packet with a tombstone."""
         result = await proposer.propose(PacketDelete(public_key))
         if not isinstance(result, PacketResult):
-            raise InvariantViolation("the result is that of another command")
+            raise InvariantViolation("unexpected result type for this command")
         if result.outcome is PacketOutcome.ABSENT:
-            raise HttpError(404, "not_found", "there is no packet under this key")
+            raise HttpError(404, "not_found", "no packet is stored for this key")
 
-    async def listed(prefix: str, _call: Call) -> ListedKeys:
+    async def list_keys(prefix: str, _call: Call) -> ListedKeys:
         require_data(proposer)
-        found = settings.under(prefix).items()
-        return ListedKeys({name[len(prefix) :]: value.decode("utf-8", "replace") for name, value in found})
+        entries = settings.under(prefix).items()
+        return ListedKeys({name[len(prefix) :]: value.decode("utf-8", "replace") for name, value in entries})
 
-    async def put_on(prefix: str, _call: Call, public_key: bytes, reason: bytes) -> None:
+    async def add_key(prefix: str, _call: Call, public_key: bytes, reason: bytes) -> None:
         try:
             reason.decode("utf-8")
         except UnicodeDecodeError:
-            raise HttpError(400, "bad_reason", "the reason is not UTF-8 text") from None
+            raise HttpError(400, "bad_reason", "the reason must be UTF-8 text") from None
         await proposer.propose(SettingPut(prefix + encode_key(public_key), reason))
 
-    async def take_off(prefix: str, _call: Call, public_key: bytes) -> None:
+    async def remove_key(prefix: str, _call: Call, public_key: bytes) -> None:
         if not await propose_setting(proposer, SettingDelete(prefix + encode_key(public_key))):
-            raise HttpError(404, "not_found", "the key was not on the list")
+            raise HttpError(404, "not_found", "the key is not on the list")
 
     router.add({pkarr.SHOW: show, pkarr.DELETE: delete})
-    for (to_list, to_put_on, to_take_off), prefix in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
-        router.add({to_list: partial(listed, prefix), to_put_on: partial(put_on, prefix)})
-        router.add({to_take_off: partial(take_off, prefix)})
+    for routes, prefix in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
+        list_route, add_route, remove_route = routes
+        router.add(
+            {
+                list_route: partial(list_keys, prefix),
+                add_route: partial(add_key, prefix),
+                remove_route: partial(remove_key, prefix),
+            }
+        )

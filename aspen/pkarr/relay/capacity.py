@@ -1,17 +1,19 @@
-"""The bounds of the packet store, and whether a new key is admitted.
+"""The size limits of the packet store, and admission control for new keys.
 
-Keys cost nothing, so refusing new keys at the bound would let one client lock out all others. Instead the
-relay admits them into some *headroom* above the bound, and the leader evicts the excess
-(`aspen.pkarr.eviction`). For that, each new key is stored with its *source*: a keyed hash of the
-client's network (IPv4 /24, IPv6 /48) and one of its address (IPv6 /64), three bytes each.
+Anyone can generate keys for free. If the pkarr relay rejected new keys at the limit, one client could fill
+the store and lock out all others. Instead, it admits new keys into some *headroom* above the limit, and the
+leader evicts the excess (see `aspen.pkarr.eviction`).
 
-| the store is | a new key is |
+To make eviction fair, each new key is stored with its *source*. A source consists of two *tags*, which are
+three-byte keyed hashes of the client's network (IPv4 /24, IPv6 /48) and of its address (IPv6 /64).
+
+| Size of the store | New keys are |
 |---|---|
-| below its bounds | admitted |
-| in the headroom | admitted at a limited rate per address and network, so that eviction keeps up |
-| beyond the headroom | refused |
+| Below the limits | admitted |
+| Within the headroom | admitted at a limited rate per address and network, so that eviction can keep up |
+| Beyond the headroom | rejected |
 
-Below level 6 nothing can be evicted, and there is no headroom.
+Eviction requires feature level 6. Below that level, there is no headroom.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ from aspen.state.packets.table import LmdbPackets, PacketUsage
 from aspen.state.settings import LmdbSettings
 
 TAG_BYTES: Final = limits.PKARR_SOURCE_BYTES // 2
-"""A source is the tag of a network, followed by that of an address."""
+"""The size of one tag. A source is a network tag followed by an address tag."""
 _SOURCE_CONTEXT: Final = "aspen 2026 packet source v1"
 _V6_NETWORK_BYTES: Final = 6
 _V6_HOST_BYTES: Final = 8
@@ -41,7 +43,7 @@ _V6_HOST_BYTES: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """The bounds of the store; 0 means no limit. Tombstones count as packets."""
+    """The size limits of the store, where 0 means unlimited. Tombstones count as packets."""
 
     max_packets: int
     max_bytes: int
@@ -49,43 +51,46 @@ class Capacity:
     @property
     def headroom_packets(self) -> int:
         if self.max_packets < limits.PKARR_NEWCOMER_PART:
-            return 0  # the part for newcomers would be empty, so a new key would be evicted at once
+            return 0  # No newcomer would be spared, so a new key would be evicted immediately.
         return max(self.max_packets // limits.PKARR_HEADROOM_PART, limits.PKARR_HEADROOM_MIN_PACKETS)
 
     @property
     def headroom_bytes(self) -> int:
-        """This is a larger share than that of packets, because eviction leaves pages partly empty."""
+        """The headroom for bytes is larger than for packets, because eviction leaves pages partly empty."""
         return max(self.max_bytes * limits.PKARR_HEADROOM_BYTES_FACTOR, limits.PKARR_HEADROOM_MIN_BYTES)
 
     @property
     def ceiling_bytes(self) -> int:
-        """Above this size of the table, packets are evicted even if most of it is gaps."""
+        """The table size above which packets are evicted even if the table consists mostly of gaps."""
         return self.max_bytes + int(self.headroom_bytes * limits.PKARR_HEADROOM_GAP_SHARE)
 
     @property
     def max_live_bytes(self) -> int:
-        """The size of the packets that fit into `max_bytes` of normally filled pages."""
+        """The total size of the packets that fit into `max_bytes` of normally filled pages."""
         return int(self.max_bytes * limits.PKARR_PAGE_FILL)
 
     def is_oversized(self, usage: PacketUsage) -> bool:
-        """Whether the table is larger than replacing packets with others of the same size would make it."""
+        """Return True if the table is larger than normal turnover of equally sized packets can explain."""
         return 0 < self.max_bytes * limits.PKARR_OVERSIZE_FACTOR < usage.disk_bytes
 
-    def reached(self, usage: PacketUsage, more_packets: int = 0, more_bytes: int = 0) -> str | None:
-        """The bound that `usage` has reached, in words, if the bounds are moved by these amounts."""
-        if self.max_packets and usage.packets >= self.max_packets + more_packets:
+    def reached(self, usage: PacketUsage, extra_packets: int = 0, extra_bytes: int = 0) -> str | None:
+        """Return a description of the limit that `usage` has reached, or None if it is below both.
+
+        The optional arguments are added to the limits before the comparison.
+        """
+        if self.max_packets and usage.packets >= self.max_packets + extra_packets:
             return f"{self.max_packets} packets"
-        if self.max_bytes and usage.disk_bytes >= self.max_bytes + more_bytes:
+        if self.max_bytes and usage.disk_bytes >= self.max_bytes + extra_bytes:
             return f"{self.max_bytes // 1_048_576} MiB of packets"
         return None
 
     def is_far(self, usage: PacketUsage) -> bool:
-        """Whether no bound can be reached within `PKARR_CAPACITY_FAR_MS`."""
+        """Return True if the store can't reach a limit within `PKARR_CAPACITY_FAR_MS`."""
         return self.reached(usage, -limits.PKARR_FAR_PACKETS, -limits.PKARR_FAR_BYTES) is None
 
 
 class KeyAdmission:
-    """Admits new keys on this node, and attaches their sources to commands."""
+    """Decides whether this node accepts a new key, and attaches the keys' sources to commands."""
 
     def __init__(
         self, capacity: Capacity, packets: LmdbPackets, settings: LmdbSettings, secret: ClusterSecret
@@ -100,10 +105,10 @@ class KeyAdmission:
         self._has_level = False
 
     def check(self, address: str | None) -> None:
-        """Raises `HttpError` 507 if there is no room for a new key from this address.
+        """Raise `HttpError` 507 if there is no room for a new key from `address`.
 
-        A key from the DHT has no address, and displaces no other key. Packets that are being replicated
-        aren't counted yet, so a bound may be exceeded by a few.
+        A key that was found in the DHT has no address, and is never admitted into the headroom. Packets that
+        are still being replicated aren't counted, so the store may slightly exceed a limit.
         """
         now_s = time.monotonic()
         if now_s < self._has_room_until_s:
@@ -112,26 +117,26 @@ class KeyAdmission:
         usage = self._packets.usage()
         if capacity.is_far(usage):
             self._has_room_until_s = now_s + limits.PKARR_CAPACITY_FAR_MS / 1_000
-        bound = capacity.reached(usage)
-        if bound is None:
+        limit = capacity.reached(usage)
+        if limit is None:
             return
-        reason = f"this relay keeps {bound} at most, and has them"
+        reason = f"this pkarr relay is full: it stores at most {limit}"
         has_headroom = capacity.reached(usage, capacity.headroom_packets, capacity.headroom_bytes) is None
         if address is None or not has_headroom or not self._can_evict():
             raise HttpError(507, "full", reason)
         source = self._source(address)
-        # The address comes first, so that one host can't use up the rate of its neighbours.
+        # Check the address first, so that one host can't exhaust the rate limit of its whole network.
         if self._addresses.take(source, now_s) or self._networks.take(source[:TAG_BYTES], now_s):
             raise HttpError(507, "full", f"{reason}; your network is adding too many keys")
 
     def with_sources(self, put: PutCommand, addresses: Sequence[str]) -> PutCommand | PacketsFrom:
-        """The command to propose for `put`. `addresses` has the client of each packet, or is empty."""
+        """Return the command to propose for `put`. `addresses` is empty, or has each packet's client."""
         if not self._can_evict():
             return put
         return PacketsFrom(put, tuple([self._source(address) for address in addresses]))
 
     def _can_evict(self) -> bool:
-        if not self._has_level:  # the level never falls
+        if not self._has_level:  # The feature level never decreases.
             self._has_level = cluster_level(self._settings) >= LEVELS[PacketsFrom]
         return self._has_level
 

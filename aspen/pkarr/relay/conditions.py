@@ -1,8 +1,9 @@
-"""Conditional requests (RFC 9110 §13) and the entity tags of packets.
+"""Conditional requests (RFC 9110 §13) and entity tags for packets.
 
-On a PUT, a condition is a compare-and-swap: the packet only replaces the one that its author has seen, or
-none. pkarr's clients send the timestamp of that one in microseconds without quotes as `If-Match` (versions
-3.5 to 6), or its date as `If-Unmodified-Since` (3.0 to 3.5).
+A conditional PUT is a compare-and-swap: it succeeds only if the stored packet is the one that the client
+expects. Besides entity tags, we support the conventions of pkarr's clients. Versions 3.5 to 6 send the
+expected packet's timestamp in `If-Match`, in microseconds and without quotes. Versions 3.0 to 3.5 send its
+date in `If-Unmodified-Since`.
 """
 
 from __future__ import annotations
@@ -19,56 +20,61 @@ _TAG: Final = re.compile(r'(?:W/)?"[^"]*"|[^\s,]+')
 _ANY: Final = "*"
 
 
-Validated = PacketRecord | SignedPacket
-"""A packet, from the replica or the DHT."""
+AnyPacket = PacketRecord | SignedPacket
+"""A verified packet from either the replica or the DHT."""
 
 
-def etag(packet: Validated) -> str:
-    """A strong entity tag (RFC 9110 §8.8.3)."""
+def etag(packet: AnyPacket) -> str:
+    """Return a strong entity tag for a packet (RFC 9110 §8.8.3)."""
     return f'"{packet.timestamp_us:x}-{blake2b(packet.payload, digest_size=8).hexdigest()}"'
 
 
 class Conditions(NamedTuple):
+    """The preconditions of a PUT. A field is None if the request doesn't have the corresponding header."""
+
     match: frozenset[str] | None
     none_match: frozenset[str] | None
     unless_after_us: int | None
-    """A date means its whole second; an invalid one is ignored."""
+    """The last microsecond of the `If-Unmodified-Since` date, or None if the date is invalid."""
 
     @classmethod
-    def of(cls, request: Request) -> Conditions:
+    def from_request(cls, request: Request) -> Conditions:
         since = request.if_unmodified_since if "If-Unmodified-Since" in request.headers else None
         return cls(
-            _tags(request, "If-Match"),
-            _tags(request, "If-None-Match", weakly=True),
+            _parse_tags(request, "If-Match"),
+            _parse_tags(request, "If-None-Match", allow_weak=True),
             None if since is None else int(since.timestamp()) * 1_000_000 + 999_999,
         )
 
     @property
-    def name_packets(self) -> bool:
-        """Whether they name packets, rather than a date."""
+    def has_entity_tags(self) -> bool:
+        """True if the conditions include `If-Match` or `If-None-Match`, and not just a date."""
         return self.match is not None or self.none_match is not None
 
-    def failure(self, stored: PacketRecord | None, is_live: bool) -> str:
-        """Why they don't hold for the stored packet; empty if they do. `is_live`: a GET would return it."""
-        names = {_ANY} if is_live else set()
+    def failure_reason(self, stored: PacketRecord | None, is_live: bool) -> str:
+        """Return the reason why the stored packet fails the conditions, or "" if it satisfies them.
+
+        `is_live` indicates whether a GET would return the stored packet.
+        """
+        stored_tags = {_ANY} if is_live else set()
         if stored is not None and stored.payload:
-            names |= {etag(stored), str(stored.timestamp_us)}
-        if self.match is not None:  # then the date doesn't count (RFC 9110 §13.2.2)
-            return "" if self.match & names else "what is stored under this key is not what If-Match names"
-        if self.none_match is not None and self.none_match & names:
-            return "what is stored under this key is what If-None-Match names"
+            stored_tags |= {etag(stored), str(stored.timestamp_us)}
+        if self.match is not None:  # If-Match takes precedence over the date (RFC 9110 §13.2.2).
+            return "" if self.match & stored_tags else "the stored packet doesn't match If-Match"
+        if self.none_match is not None and self.none_match & stored_tags:
+            return "the stored packet matches If-None-Match"
         unless_after_us = self.unless_after_us
         if unless_after_us is not None and stored is not None and stored.timestamp_us > unless_after_us:
-            return "a packet later than If-Unmodified-Since is stored under this key"
+            return "the stored packet is newer than If-Unmodified-Since"
         return ""
 
 
 NO_CONDITIONS: Final = Conditions(None, None, None)
 
 
-def _tags(request: Request, name: str, *, weakly: bool = False) -> frozenset[str] | None:
-    """The entity tags in a header, those without quotes included; None if there is no such header."""
+def _parse_tags(request: Request, name: str, *, allow_weak: bool = False) -> frozenset[str] | None:
+    """Return the quoted and unquoted entity tags in a header, or None if the header is absent."""
     if name not in request.headers:
         return None
-    found = _TAG.findall(",".join(request.headers.getall(name)))
-    return frozenset(tag.removeprefix("W/") if weakly else tag for tag in found)
+    tags = _TAG.findall(",".join(request.headers.getall(name)))
+    return frozenset(tag.removeprefix("W/") if allow_weak else tag for tag in tags)

@@ -1,8 +1,8 @@
-"""Who may publish packets, how often, and how many there may be.
+"""The pkarr relay's publishing policy: allow and deny lists, rate limits, and the capacity check.
 
-The limit by address is checked before anything of a request is read, so that a flood costs little. All else
-is checked after the signature, since otherwise anyone could use up the limit of another's key, and invalid
-packets could use up the limit for all clients together.
+The per-address rate limit is checked before the request body is read, so that a flood is cheap to reject. All
+other checks run after the signature has been verified. Otherwise, anyone could exhaust the rate limit of
+someone else's key, and invalid packets could exhaust the global rate limit.
 """
 
 from __future__ import annotations
@@ -29,28 +29,29 @@ from aspen.state.settings import LmdbSettings
 _LISTS: Final = "pkarr/"
 DENIED: Final = _LISTS + "denied/"
 ALLOWED: Final = _LISTS + "allowed/"
-"""Settings of the whole cluster: these prefixes and a key's z-base-32; the value is a reason."""
+"""Each list entry is a replicated setting that maps the prefix plus a z-base-32 key to a reason."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
+_DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
 
 
 @dataclass(frozen=True, slots=True)
 class PublishRules:
-    """Settings of this node."""
+    """The parts of the policy that come from this node's configuration."""
 
     put_per_address: Rate
     put_per_key: Rate
     put_in_all: Rate
     get_per_address: Rate
     limit_loopback: bool
-    """Whether rates are limited for clients on this machine too."""
+    """If True, the rate limits also apply to clients on this machine."""
     trusted_proxies: Sequence[Network]
     denied: frozenset[bytes]
     allowed: frozenset[bytes]
-    """If there are any, here or in the cluster's settings, other keys are refused."""
+    """If this set or the cluster's allow list is non-empty, only the listed keys may publish."""
 
 
 class PublishPolicy:
-    """Every check raises `HttpError`: 403, 429 or 507."""
+    """Enforces the policy. A failed check raises `HttpError` with status 403, 429 or 507."""
 
     def __init__(self, rules: PublishRules, settings: LmdbSettings, admission: KeyAdmission) -> None:
         self._rules = rules
@@ -61,34 +62,35 @@ class PublishPolicy:
         self._keys = RateLimiter(rules.put_per_key)
         self._all = RateLimiter(rules.put_in_all, 1)
         self._gets = RateLimiter(rules.get_per_address)
-        self._watches: Guard[object] = Guard(sys.maxsize, PKARR_WATCHES_PER_CLIENT)  # listeners limit all
+        # The total number of streams is limited by the listeners, so only the per-client limit applies here.
+        self._watches: Guard[object] = Guard(sys.maxsize, PKARR_WATCHES_PER_CLIENT)
         self.limited: Counter[str] = Counter()
-        """Requests refused for coming too often, by the limit they exceeded, of `LIMITS`."""
+        """Counts rate-limited requests by the limit that they exceeded (see `LIMITS`)."""
 
-    def client_of(self, request: Request) -> str | None:
-        """The client that a request counts for; None if it isn't limited."""
-        return self.client_at(self.addresses.of(request))
+    def client_for_request(self, request: Request) -> str | None:
+        """Return the rate limit key for a request's client, or None if the client is exempt."""
+        return self.client_for_address(self.addresses.of(request))
 
-    def client_at(self, address: str) -> str | None:
-        """The same for an address that `addresses` has returned."""
+    def client_for_address(self, address: str) -> str | None:
+        """Return the rate limit key for an address from `self.addresses`, or None if it is exempt."""
         if ":" in address:
-            peer, is_loopback = _known(address)
+            peer, is_loopback = _classify_address(address)
         else:  # An IPv4 address needs no parsing.
             peer = address
             is_loopback = address.startswith("127.")
         return None if is_loopback and not self._rules.limit_loopback else peer
 
     def limit_puts(self, client: str | None) -> None:
-        """Count a PUT for its client. Call it before reading the body."""
+        """Count a PUT against its client's rate limit. Call this before reading the body."""
         if client is not None and not self._puts.rate.unlimited:
-            self._take(self._puts, client, "put_per_address", "packets from your address")
+            self._consume(self._puts, client, "put_per_address", "packets from your address")
 
     def limit_gets(self, client: str | None) -> None:
         if client is not None and not self._gets.rate.unlimited:
-            self._take(self._gets, client, "get_per_address", "lookups from your address")
+            self._consume(self._gets, client, "get_per_address", "lookups from your address")
 
     def has_lists(self) -> bool:
-        """Whether keys are allowed by a list, or the cluster's settings deny some."""
+        """Return True if this node has an allow list, or the cluster has an allow list or a deny list."""
         return bool(self._rules.allowed) or self._settings.any_under(_LISTS)
 
     def check(
@@ -100,61 +102,65 @@ class PublishPolicy:
         writer: str | None = None,
         has_lists: bool = True,
     ) -> None:
-        """Whether packets may be published under a key. Without `has_lists` that takes no read.
+        """Raise `HttpError` unless a packet may be published for a key.
 
-        `adds_key`: there is none yet, so there must be room for one more from `address`. `writer`: the
-        client whose packet is about to be written, which counts for the limits by key and for all clients.
+        If `adds_key` is set, the key is new, and the store must have room for another key from `address`.
+        If `writer` is set, that client's packet is about to be written, and counts against the per-key and
+        global rate limits. Passing `has_lists=False` skips reading the cluster's lists.
         """
         self._check_lists(public_key, has_lists)
         if adds_key:
             self.admission.check(address)
         if writer is not None:
-            self._take(self._keys, public_key, "put_per_key", "packets under this key")
-            self._take(self._all, None, "put_in_all", "packets from all clients together")
+            self._consume(self._keys, public_key, "put_per_key", "packets under this key")
+            self._consume(self._all, None, "put_in_all", "packets from all clients together")
 
     def _check_lists(self, public_key: bytes, has_lists: bool) -> None:
-        rules, settings = self._rules, self._settings
+        rules = self._rules
+        settings = self._settings
         if public_key in rules.denied:
-            raise HttpError(403, "denied", "this relay accepts no packets under this key")
+            raise HttpError(403, "denied", _DENIED_MESSAGE)
         if not has_lists:
             return
         z32 = encode_key(public_key)
         if (reason := settings.get(DENIED + z32)) is not None:
             text = reason.decode("utf-8", "replace")
-            raise HttpError(403, "denied", text or "this relay accepts no packets under this key")
+            raise HttpError(403, "denied", text or _DENIED_MESSAGE)
         is_restricted = bool(rules.allowed) or settings.any_under(ALLOWED)
         if is_restricted and public_key not in rules.allowed and settings.get(ALLOWED + z32) is None:
-            raise HttpError(403, "not_allowed", "this relay accepts packets only under the keys on its list")
+            raise HttpError(403, "not_allowed", "this key is not on the pkarr relay's allow list")
 
     def allowed_keys(self) -> frozenset[bytes]:
-        """The keys on this node's allow list and on the cluster's."""
+        """Return the union of this node's allow list and the cluster's."""
         listed = self._settings.under(ALLOWED)
         return self._rules.allowed | {decode_key(name.removeprefix(ALLOWED)) for name in listed}
 
     @contextmanager
     def watching(self, request: Request) -> Iterator[None]:
-        """Inside, the client has one more stream open. Their number is limited."""
+        """Count a watch stream against its client's limit for the duration of the context."""
         watch = object()
-        if not self._watches.admit(watch, self.client_of(request)):
+        if not self._watches.admit(watch, self.client_for_request(request)):
             self.limited["watches"] += 1
-            raise _too_often(f"{PKARR_WATCHES_PER_CLIENT} streams to your address are open", 1)
+            raise _rate_limit_error(f"your address already has {PKARR_WATCHES_PER_CLIENT} open streams", 1)
         try:
             yield
         finally:
             self._watches.release(watch)
 
-    def _take(self, limiter: RateLimiter, peer: str | bytes | None, name: str, what: str) -> None:
+    def _consume(self, limiter: RateLimiter, peer: str | bytes | None, name: str, description: str) -> None:
         wait_s = limiter.take(peer, time.monotonic())
         if wait_s > 0:
             self.limited[name] += 1
-            raise _too_often(f"too many {what}: {limiter.rate.per_s:g} a second are taken", wait_s)
+            raise _rate_limit_error(
+                f"too many {description}: the limit is {limiter.rate.per_s:g} per second", wait_s
+            )
 
 
 @lru_cache(RATE_LIMIT_PEERS)
-def _known(address: str) -> tuple[str, bool]:
-    """The client that an address counts for, and whether it is this machine."""
+def _classify_address(address: str) -> tuple[str, bool]:
+    """Return the rate limit key for an address, and whether it is a loopback address."""
     return peer_of(address), ip_address(address).is_loopback
 
 
-def _too_often(reason: str, wait_s: float) -> HttpError:
+def _rate_limit_error(reason: str, wait_s: float) -> HttpError:
     return HttpError(429, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})

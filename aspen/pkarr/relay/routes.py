@@ -1,14 +1,13 @@
-"""The pkarr relay: publishing and resolving signed packets over HTTP (https://pkarr.org, "Relays").
+"""The HTTP handlers that publish and resolve signed packets (https://pkarr.org, "Relays").
 
-A PUT is read here, and then taken by `aspen.pkarr.relay.intake`, which replicates the packet and queues it
-for the DHT. At `/{key}`, the answer also waits for the DHT's result.
+The pkarr relay serves two paths: `/pkarr/{key}`, which iroh uses, and `/{key}`, which pkarr's own clients
+use. On both, the body is a payload: signature ‖ timestamp ‖ DNS message.
 
-`Relay.get` answers from the local replica and, if the client's `policy` allows it, from the DHT. A packet
-from there is verified but not replicated, and `Aspen-Source` says so. `NetworkOnly` asks both the DHT and the
-cluster.
+A PUT is parsed here and passed to `aspen.pkarr.relay.intake`, which replicates the packet and queues it for
+the DHT. On `/{key}`, the response also waits for the result of the DHT publication.
 
-Two forms of the path are served: `/pkarr/{key}`, which iroh uses, and pkarr's own `/{key}`. Bodies are
-payloads: signature ‖ timestamp ‖ DNS message.
+A GET is served from the local replica or, if the `policy` parameter allows it, from the DHT. A packet from
+the DHT is verified but not necessarily replicated, and is marked by the `Aspen-Source` header.
 """
 
 from __future__ import annotations
@@ -35,19 +34,19 @@ from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_key
 from aspen.pkarr.dht import Stored
 from aspen.pkarr.dht_network import Found
-from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions, Validated, etag
+from aspen.pkarr.relay.conditions import NO_CONDITIONS, AnyPacket, Conditions, etag
 from aspen.pkarr.relay.intake import Intake, Put
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.telemetry.tracing import CURRENT, Trace
 
 _KEY_LIKE_CHARS: Final = 40
-"""A path of one segment is taken for a key if it is at least this long."""
+"""A single path segment is treated as a key if it is at least this long."""
 _SOURCE: Final = "Aspen-Source"
 
 
 class GetPolicy(StrEnum):
-    """Where a GET looks."""
+    """The values of the `policy` parameter, which selects the sources for a GET."""
 
     CACHE_ONLY = "CacheOnly"
     CACHE_FIRST = "CacheFirst"
@@ -59,13 +58,15 @@ class Relay:
         self._proposer = proposer
         self._packets = packets
         self._intake = intake
-        self._policy, self._network, self._life = intake.policy, intake.network, intake.life
+        self._policy = intake.policy
+        self._network = intake.network
+        self._life = intake.life
 
     def add_routes(self, router: Router) -> None:
         router.take_usual_put = self.take_usual_put
         router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
-        router.add({pkarr.BARE_PUT: _bare(self.put_and_report)})
-        router.add({pkarr.BARE_GET: _bare(partial(self.get, RELAY_PAYLOAD))})
+        router.add({pkarr.BARE_PUT: _at_root_path(self.put_and_report)})
+        router.add({pkarr.BARE_GET: _at_root_path(partial(self.get, RELAY_PAYLOAD))})
 
     # --- PUT ----------------------------------------------------------------------------------
 
@@ -74,55 +75,59 @@ class Relay:
         return web.Response(status=204)
 
     async def _accept(self, call: Call, key_untrusted: str) -> SignedPacket:
-        """Returns the request's packet once it is replicated."""
-        request, trace = call.request, CURRENT.get()
+        """Submit the request's packet, and return it once it has been replicated."""
+        request = call.request
+        trace = CURRENT.get()
         assert trace is not None
         address = self._policy.addresses.of(request)
-        client = self._policy.client_at(address)
+        client = self._policy.client_for_address(address)
         try:
             self._policy.limit_puts(client)
             key = parse_key(key_untrusted)
             payload_untrusted = await read_body(request, limits.PKARR_PAYLOAD_BYTES, code="size")
         except errors.AspenError as error:
-            self._intake.count(error)
+            self._intake.count_error(error)
             raise
-        ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
 
-        def answer(error: Exception | None) -> None:
-            if not ended.cancelled():
-                ended.set_result(error)
+        def respond(error: Exception | None) -> None:
+            if not outcome.cancelled():
+                outcome.set_result(error)
 
-        self._intake.take(Put(key, payload_untrusted, address, client, Conditions.of(request), trace, answer))
-        if (failure := await ended) is not None:
+        self._intake.submit(
+            Put(key, payload_untrusted, address, client, Conditions.from_request(request), trace, respond)
+        )
+        if (failure := await outcome) is not None:
             raise failure
         return SignedPacket.verified(key, payload_untrusted)
 
-    def take_usual_put(self, put: UsualPut, host: str, trace: Trace, answer: Answer) -> bool:
-        """As `put`, for a request that needs no handler. Returns false if it does."""
+    def take_usual_put(self, put: UsualPut, host: str, trace: Trace, respond: Answer) -> bool:
+        """Handle a PUT on the fast path. Return False if the request needs the regular handler."""
         path, _, key_untrusted = put.path.rpartition("/")
-        reports = self._network is not None and self._network.publishes
-        if (path != "/pkarr" and (path or reports)) or len(put.body_untrusted) > limits.PKARR_PAYLOAD_BYTES:
+        waits_for_dht = self._network is not None and self._network.publishes
+        is_fast_path = path == "/pkarr" or (not path and not waits_for_dht)
+        if not is_fast_path or len(put.body_untrusted) > limits.PKARR_PAYLOAD_BYTES:
             return False
         try:
             key = parse_key(key_untrusted)
         except errors.PacketError:
             return False
         address = self._policy.addresses.behind(host, put.headers)
-        client = self._policy.client_at(address)
+        client = self._policy.client_for_address(address)
         try:
             self._policy.limit_puts(client)
         except errors.HttpError as error:
-            self._intake.count(error)
-            asyncio.get_running_loop().call_soon(answer, error)
+            self._intake.count_error(error)
+            asyncio.get_running_loop().call_soon(respond, error)
         else:
-            self._intake.take(Put(key, put.body_untrusted, address, client, NO_CONDITIONS, trace, answer))
+            self._intake.submit(Put(key, put.body_untrusted, address, client, NO_CONDITIONS, trace, respond))
         return True
 
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
-        """Answer as a pkarr relay does, with the DHT's result.
+        """Handle `PUT /{key}`, and report how many DHT nodes stored the packet, as pkarr's own relay does.
 
-        A count of 0 is stated too, because pkarr's clients read a missing header as 1. It is no error, as it
-        is for a pkarr relay: the packet is durable, and the cluster serves it.
+        The header is sent even if the count is 0, because pkarr's clients treat a missing header as 1. Unlike
+        in pkarr's relay, a count of 0 isn't an error: the packet is durable, and the cluster serves it.
         """
         deadline_s = time.monotonic() + limits.DHT_REPORT_MS / 1_000
         packet = await self._accept(call, key_untrusted)
@@ -130,49 +135,54 @@ class Relay:
         if self._network is not None and self._network.publishes:
             stored = await self._network.report(packet, max(0.0, deadline_s - time.monotonic()))
             if stored.is_outdated:
-                raise _outdated(stored)
+                raise _outdated_error(stored)
             nodes = stored.nodes
         return web.Response(status=204, headers={pkarr.STORED_NODES: str(nodes)})
 
     # --- GET ----------------------------------------------------------------------------------
 
     async def get(self, media_type: str, call: Call, key_untrusted: str) -> web.StreamResponse:
-        """Answer with the most recent packet that the client's policy lets us find."""
-        client = self._policy.client_of(call.request)
+        """Respond with the newest packet from the sources that the request's policy allows."""
+        client = self._policy.client_for_request(call.request)
         self._policy.limit_gets(client)
         public_key = parse_key(key_untrusted)
         policy = call.query["policy"]
-        found: Found = None
+        dht_item: Found = None
         failure: errors.AspenError | None = None
         if policy == GetPolicy.NETWORK_ONLY:
-            found, failure = await self._ask_all(public_key, client)
+            dht_item, failure = await self._query_all_sources(public_key, client)
         require_data(self._proposer)
         headers = freshness_headers(self._proposer)
         stored = self._packets.get(public_key)
         live = self._intake.live(stored)
         if policy == GetPolicy.CACHE_FIRST and self._network is not None and self._network.asks:
             if live is None:
-                found = await self._network.resolve(public_key, client)
+                dht_item = await self._network.resolve(public_key, client)
             else:
                 self._network.served(public_key)
-        # A packet that was unpublished here must not return from the DHT.
-        known = live if stored is None or not stored.tombstone else stored
-        if isinstance(found, InvalidItem) and (known is None or found.sequence > known.timestamp_us):
-            headers[pkarr.INVALID_ITEM_SEQUENCE] = str(found.sequence)
+        # A packet that was unpublished here must not be resurrected from the DHT.
+        local = live if stored is None or not stored.tombstone else stored
+        if isinstance(dht_item, InvalidItem) and (local is None or dht_item.sequence > local.timestamp_us):
+            headers[pkarr.INVALID_ITEM_SEQUENCE] = str(dht_item.sequence)
             return problem(404, "not_found", "the DHT's most recent item is not a valid packet", headers)
-        if isinstance(found, SignedPacket) and (known is None or order(found.payload) > known.order):
+        if isinstance(dht_item, SignedPacket) and (local is None or order(dht_item.payload) > local.order):
             headers[_SOURCE] = "network"
-            return self._serve(call.request, found, media_type, headers)
+            return self._serve(call.request, dht_item, media_type, headers)
         if live is not None:
             headers[_SOURCE] = "replica"
             return self._serve(call.request, live, media_type, headers)
         if failure is not None:
-            raise failure  # the source that failed may have a packet
+            raise failure  # A 404 would be wrong, because the source that failed may have a packet.
         return _not_found(stored, headers)
 
-    async def _ask_all(self, public_key: bytes, client: str | None) -> tuple[Found, errors.AspenError | None]:
-        """Wait until the replica is up to date, and ask the DHT if that is switched on. Returns its item,
-        and the error if one of the two failed; raises `ProposalError` or `NetworkError` if both did."""
+    async def _query_all_sources(
+        self, public_key: bytes, client: str | None
+    ) -> tuple[Found, errors.AspenError | None]:
+        """Wait until the replica is up to date, and query the DHT if lookups are enabled.
+
+        Return the DHT's item and, if one of the two steps failed, its error. Raises `ProposalError` or
+        `NetworkError` if all sources failed.
+        """
         failure: errors.AspenError | None = None
         try:
             await self._proposer.barrier(Consistency.CONSISTENT)
@@ -190,73 +200,78 @@ class Relay:
             return None, error
 
     def _serve(
-        self, request: Request, found: Validated, media_type: str, headers: dict[str, str]
+        self, request: Request, packet: AnyPacket, media_type: str, headers: dict[str, str]
     ) -> web.StreamResponse:
-        headers["ETag"] = tag = etag(found)
-        modified_us = min(found.timestamp_us, self._intake.wall_us())
+        tag = etag(packet)
+        headers["ETag"] = tag
+        modified_us = min(packet.timestamp_us, self._intake.wall_us())
         headers["Last-Modified"] = format_date_time(modified_us // 1_000_000)
-        headers["Cache-Control"] = f"public, max-age={self._cache_seconds(found, media_type)}"
+        headers["Cache-Control"] = f"public, max-age={self._cache_seconds(packet, media_type)}"
         headers["Vary"] = "Accept"
-        if _unmodified(request, tag, modified_us):
+        if _is_unmodified(request, tag, modified_us):
             return web.Response(status=304, headers=headers)
         headers["Content-Type"] = _media_type(request, media_type)
-        return web.Response(body=found.payload, headers=headers)
+        return web.Response(body=packet.payload, headers=headers)
 
-    def _cache_seconds(self, found: Validated, media_type: str) -> int:
-        """How long the answer may be cached: for the lowest TTL, or with strict TTLs for the rest of it. At
-        `/{key}` there is a minimum, as in the pkarr relay."""
-        message, is_strict = found.payload[MESSAGE_START:], self._life.strict_ttl
+    def _cache_seconds(self, packet: AnyPacket, media_type: str) -> int:
+        """Return the `max-age` of a response.
+
+        This is the packet's lowest TTL or, with `strict_ttl`, the remainder of that TTL. Without
+        `strict_ttl`, `/{key}` has a minimum, as in pkarr's own relay.
+        """
+        message = packet.payload[MESSAGE_START:]
+        is_strict = self._life.strict_ttl
         if media_type == RELAY_PAYLOAD and not is_strict:
             return cache_ms(message) // 1_000
-        if not isinstance(found, PacketRecord):
-            return 0  # this node may have kept it for its TTL already
-        left_ms = min(1_000 * min(answer_ttls(message), default=0), limits.PKARR_CACHE_MAX_MS)
+        if not isinstance(packet, PacketRecord):
+            return 0  # The packet may already have spent its whole TTL in this node's DHT cache.
+        remaining_ms = min(1_000 * min(answer_ttls(message), default=0), limits.PKARR_CACHE_MAX_MS)
         if is_strict:
-            left_ms -= self._intake.wall_us() // 1_000 - found.received_at_ms
-        return max(0, left_ms) // 1_000
+            remaining_ms -= self._intake.wall_us() // 1_000 - packet.received_at_ms
+        return max(0, remaining_ms) // 1_000
 
 
-def _outdated(stored: Stored) -> errors.HttpError:
+def _outdated_error(stored: Stored) -> errors.HttpError:
     if stored.newer is None:
-        return errors.HttpError(409, "older", "the DHT has a more recent item under this key")
+        return errors.HttpError(409, "older", "the DHT has a more recent item for this key")
     details = {"stored_timestamp_us": stored.newer.timestamp_us}
-    return errors.HttpError(409, "older", "the DHT has a more recent packet under this key", details=details)
+    return errors.HttpError(409, "older", "the DHT has a more recent packet for this key", details=details)
 
 
 def _not_found(stored: PacketRecord | None, headers: dict[str, str]) -> web.Response:
     if stored is not None and stored.tombstone:
-        reason = "the packet under this key was unpublished"
+        reason = "the packet for this key was unpublished"
         return problem(404, "not_found", reason, headers, timestamp_us=stored.timestamp_us)
-    return problem(404, "not_found", "there is no packet under this key", headers)
+    return problem(404, "not_found", "no packet is stored for this key", headers)
 
 
-def _bare(handler: Handler) -> Handler:
-    """A handler for `/{key}`. There, what doesn't look like a key is an unknown path, not a bad key."""
+def _at_root_path(handler: Handler) -> Handler:
+    """Wrap a handler for `/{key}`, so that a path that doesn't resemble a key gets a 404 instead of a 400."""
 
     async def handle(call: Call, segment: str) -> object:
         if "/" in segment or (len(segment) < _KEY_LIKE_CHARS and call.request.method != "PUT"):
-            reason = f"there is nothing at this path (a key has {KEY_CHARS} characters)"
+            reason = f"unknown path (a pkarr key has {KEY_CHARS} characters)"
             return problem(404, "not_found", reason)
         return await handler(call, segment)
 
     return handle
 
 
-def _unmodified(request: Request, tag: str, modified_us: int) -> bool:
-    """Whether the client has this packet (RFC 9110 §13.2.2: an entity tag has precedence over a date).
+def _is_unmodified(request: Request, tag: str, modified_us: int) -> bool:
+    """Return True if the client already has this packet. An entity tag overrides a date (RFC 9110 §13.2.2).
 
-    Dates have whole seconds, and several packets may belong to one second. So a date only counts for a packet
-    from the very start of its second.
+    HTTP dates have a resolution of one second, in which several packets may be published. A date therefore
+    matches only a packet whose timestamp is no later than the very start of that second.
     """
     if "If-None-Match" in request.headers:
-        given = request.if_none_match or ()
-        return any(each.value in (tag.strip('"'), "*") for each in given)
+        client_tags = request.if_none_match or ()
+        return any(client_tag.value in (tag.strip('"'), "*") for client_tag in client_tags)
     since = request.if_modified_since
     return since is not None and modified_us <= int(since.timestamp()) * 1_000_000
 
 
 def _media_type(request: Request, default: str) -> str:
-    """The path's media type, unless `Accept` names only the other one."""
+    """Return the path's default media type, unless `Accept` lists only the other type."""
     accept = request.headers.get("Accept", "")
     if default in accept:
         return default

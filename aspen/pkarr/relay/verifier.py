@@ -1,9 +1,11 @@
-"""Verifies the packets that clients publish: under load in a process of its own, otherwise in place.
+"""Verifies published packets, either inline or, under load, in a subprocess.
 
-The signature takes nearly half of a PUT's time. A thread would gain little, because it needs the
-interpreter's lock after each one. The process gets keys and payloads on its standard input, and answers one
-byte for each on the same socket. It only saves time: what it refuses, and all that it has when it fails, is
-verified in place.
+Checking the signature takes almost half of the time of a PUT. A thread would help little, because it would
+have to reacquire the GIL after every signature.
+
+The subprocess's standard input is a socket. It reads keys and payloads from that socket, and writes back one
+byte per packet to indicate whether it is valid. The subprocess is only an optimization. Packets that it
+rejects are verified again inline to get the error, and so are any that are pending when it fails.
 """
 
 from __future__ import annotations
@@ -30,38 +32,38 @@ from aspen.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.pkarr")
 
-_HEAD: Final = struct.Struct(f"{KEY_BYTES}sH?")
-"""The key, the length of the payload, and whether it is the last of its batch."""
+_FRAME_HEADER: Final = struct.Struct(f"{KEY_BYTES}sH?")
+"""The header of a frame: the public key, the payload's length, and whether the frame ends its batch."""
 
 Unverified = tuple[bytes, bytes]
 """A public key and a payload."""
-Then = Callable[[Sequence[SignedPacket | Exception]], None]
+Callback = Callable[[Sequence[SignedPacket | Exception]], None]
 
 
 class Verifier:
     def __init__(self, *, may_start_process: bool) -> None:
         self._may_start = may_start_process
         self._channel: _Channel | None = None
-        """The channel to the process, while that runs."""
+        """The channel to the subprocess, or None if it isn't running."""
         self._tasks = Tasks()
 
-    def verify(self, batch: Sequence[Unverified], then: Then) -> None:
-        """Check size, signature, DNS message and records. `then` gets the packet or the error of each."""
+    def verify(self, batch: Sequence[Unverified], callback: Callback) -> None:
+        """Verify a batch, and call `callback` with the packet or the error for each item."""
         if len(batch) >= limits.PKARR_VERIFIER_FROM and self._may_start:
             self._may_start = False
-            self._tasks.start(self._keep_running(), "verifier")
+            self._tasks.start(self._supervise(), "verifier")
         channel = self._channel
-        # The way to the process and back takes longer than one signature.
+        # For a single signature, the round trip to the subprocess takes longer than verifying it here.
         if channel is None or not channel.is_ready or (len(batch) == 1 and not channel.pending):
-            then([_verified(*each) for each in batch])
+            callback([_verify(key, payload) for key, payload in batch])
         else:
-            channel.send(batch, then)
+            channel.send(batch, callback)
 
     async def close(self) -> None:
         self._may_start = False
         await self._tasks.stop()
 
-    async def _keep_running(self) -> None:
+    async def _supervise(self) -> None:
         try:
             log.warning("put_worker_ended", status=await self._run())
         except OSError as error:
@@ -70,29 +72,29 @@ class Verifier:
         self._may_start = True
 
     async def _run(self) -> int:
-        """Returns the exit status of the process."""
-        ours, theirs = socket.socketpair()
+        """Run the subprocess until it fails, and return its exit status."""
+        parent_socket, child_socket = socket.socketpair()
         channel = _Channel()
-        # Unlike the event loop's transports, this one releases the interpreter lock while it writes. The
-        # kernel often runs the woken process in our place, and the writer thread would wait meanwhile.
-        transport = TcpTransport(Poller(), ours, None, channel)
+        # Unlike the event loop's transports, this one releases the GIL while it writes. The kernel often runs
+        # the woken subprocess in our place, and holding the GIL during that time would block the log writer.
+        transport = TcpTransport(Poller(), parent_socket, None, channel)
         transport.start()
         process = None
         try:
-            with theirs:
-                # With -P, it imports nothing from the working directory.
+            with child_socket:
+                # -P keeps the working directory out of the import path.
                 command = (sys.executable, "-P", "-m", __name__)
-                # Its output must not be the socket: what a library prints would pass for verdicts.
+                # Keep stdout off the socket, or anything that a library prints would be read as verdicts.
                 process = await asyncio.create_subprocess_exec(
-                    *command, stdin=theirs.fileno(), stdout=asyncio.subprocess.DEVNULL
+                    *command, stdin=child_socket.fileno(), stdout=asyncio.subprocess.DEVNULL
                 )
             self._channel = channel
             await channel.wait_until_failed()
         finally:
             self._channel = None
             transport.abort()
-            for batch, then in channel.take_pending():
-                self.verify(batch, then)
+            for batch, callback in channel.take_pending():
+                self.verify(batch, callback)
             if process is not None:
                 with suppress(ProcessLookupError):
                     process.kill()
@@ -101,13 +103,13 @@ class Verifier:
 
 
 class _Channel(asyncio.Protocol):
-    """The socket to the verifying process, which sends one byte when it is ready, and then its verdicts."""
+    """The connection to the subprocess, which sends one byte when it is ready and then one per verdict."""
 
     _transport: asyncio.Transport
 
     def __init__(self) -> None:
         self.is_ready = False
-        self.pending: deque[tuple[Sequence[Unverified], Then]] = deque()
+        self.pending: deque[tuple[Sequence[Unverified], Callback]] = deque()
         self._verdicts = bytearray()
         self._waiting_since_s = 0.0
         self._closed = asyncio.Event()
@@ -118,12 +120,15 @@ class _Channel(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._closed.set()
 
-    def send(self, batch: Sequence[Unverified], then: Then) -> None:
+    def send(self, batch: Sequence[Unverified], callback: Callback) -> None:
         if not self.pending:
             self._waiting_since_s = time.monotonic()
-        self.pending.append((batch, then))
+        self.pending.append((batch, callback))
         last = len(batch) - 1
-        frames = [_HEAD.pack(key, len(body), at == last) + body for at, (key, body) in enumerate(batch)]
+        frames = [
+            _FRAME_HEADER.pack(key, len(body), index == last) + body
+            for index, (key, body) in enumerate(batch)
+        ]
         self._transport.write(b"".join(frames))
 
     def data_received(self, data: bytes) -> None:
@@ -134,39 +139,43 @@ class _Channel(asyncio.Protocol):
         self._waiting_since_s = time.monotonic()
         self._verdicts += data
         while self.pending and len(self._verdicts) >= len(self.pending[0][0]):
-            batch, then = self.pending.popleft()
+            batch, callback = self.pending.popleft()
             pairs = zip(batch, self._verdicts[: len(batch)], strict=True)
             del self._verdicts[: len(batch)]
-            then([SignedPacket.verified(*each) if good else _verified(*each) for each, good in pairs])
+            packets: list[SignedPacket | Exception] = []
+            for (key, payload), is_valid in pairs:
+                packets.append(SignedPacket.verified(key, payload) if is_valid else _verify(key, payload))
+            callback(packets)
 
-    def take_pending(self) -> list[tuple[Sequence[Unverified], Then]]:
+    def take_pending(self) -> list[tuple[Sequence[Unverified], Callback]]:
         batches = list(self.pending)
         self.pending.clear()
         return batches
 
     async def wait_until_failed(self) -> None:
-        """Return when the process has ended, or has let a batch wait for `PKARR_VERIFIER_MS`."""
+        """Wait until the subprocess exits, or a batch has been pending for `PKARR_VERIFIER_MS`."""
         while not self._closed.is_set():
             waited_s = time.monotonic() - self._waiting_since_s if self.pending else 0.0
-            left_s = limits.PKARR_VERIFIER_MS / 1_000 - waited_s
-            if left_s <= 0:
+            remaining_s = limits.PKARR_VERIFIER_MS / 1_000 - waited_s
+            if remaining_s <= 0:
                 return
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._closed.wait(), left_s)
+                await asyncio.wait_for(self._closed.wait(), remaining_s)
 
 
-def _verified(public_key: bytes, payload_untrusted: bytes) -> SignedPacket | Exception:
+def _verify(public_key: bytes, payload_untrusted: bytes) -> SignedPacket | Exception:
     try:
         packet = SignedPacket(public_key, payload_untrusted)
         check_answers(packet.message, packet.record_types)
-    except Exception as error:  # even a bug concerns one request only
+    except Exception as error:  # Even a bug should fail only this one request.
         return error
     return packet
 
 
 def main() -> None:
-    """The process. It ends with its input."""
-    for number in signal.SIGTERM, signal.SIGINT:  # they go to all processes, and the node still answers
+    """Run the subprocess, which exits when its input is closed."""
+    # These signals may be sent to the whole process group, while the node still has requests to finish.
+    for number in signal.SIGTERM, signal.SIGINT:
         signal.signal(number, signal.SIG_IGN)
     with suppress(ConnectionError), open(sys.stdin.fileno(), "wb", closefd=False) as verdicts:
         _serve(sys.stdin.buffer, verdicts)
@@ -176,9 +185,9 @@ def _serve(source: BinaryIO, verdicts: BinaryIO) -> None:
     verdicts.write(b"\1")
     verdicts.flush()
     batch = bytearray()
-    while len(head := source.read(_HEAD.size)) == _HEAD.size:
-        key, size, is_last = _HEAD.unpack(head)
-        batch.append(isinstance(_verified(key, source.read(size)), SignedPacket))
+    while len(header := source.read(_FRAME_HEADER.size)) == _FRAME_HEADER.size:
+        key, size, is_last = _FRAME_HEADER.unpack(header)
+        batch.append(isinstance(_verify(key, source.read(size)), SignedPacket))
         if is_last:
             verdicts.write(batch)
             verdicts.flush()

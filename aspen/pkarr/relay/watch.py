@@ -1,10 +1,10 @@
-"""Streams changes of packets: each once and in order, even if the client continues at another member.
+"""Streams packet changes as server-sent events, exactly once and in order.
 
-A change has the number of its log entry, which is the same on all members. A client that has seen number n
-continues from n + 1 on any member.
+Each event's ID is the index of the log entry that caused it, which is the same on all members. A client that
+has seen index n can therefore resume from n + 1 on any member.
 
-Changes are read from the replica (`state/packets/events.py`), so a slow client needs no queue. If changes
-that it hasn't seen may have been deleted, it gets the error `compacted` and must read the packets.
+Events are read from the replica (`state/packets/events.py`), so a slow client needs no queue. If events that
+the client hasn't seen may have been deleted, it gets the error `compacted` and must fetch the packets again.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from aspen.state.ports import Proposer, require_data
 
 
 class PacketWatch:
-    """The handlers. Call `progressed` on the loop when the replica has applied entries."""
+    """The watch handlers. Call `progressed` on the event loop whenever the replica has applied entries."""
 
     def __init__(
         self,
@@ -45,9 +45,9 @@ class PacketWatch:
         self._applied_index = applied_index
         self._policy = policy
         self._seen = 0
-        """All changes up to this index have been reported to the watchers in `_waiting`."""
+        """The watchers in `_waiting` have received all changes up to this index."""
         self._waiting: dict[bytes | None, set[asyncio.Event]] = {}
-        """Events of watchers that are up to date, by key; None for those of all keys."""
+        """The wake-up events of idle watchers, by public key. Watchers of all keys are under None."""
         self._waker = Waker()
 
     def add_routes(self, router: Router) -> None:
@@ -58,115 +58,132 @@ class PacketWatch:
         applied = self._applied_index()
         if applied == self._seen:
             return
-        first, self._seen = self._seen + 1, applied
+        first = self._seen + 1
+        self._seen = applied
         if not self._waiting:
             return
         page = self._events.page(first, PKARR_WATCH_BATCH)
-        # A watcher that is woken without need reads the replica and waits again.
+        # When in doubt, wake everyone. A spurious wake-up only makes a watcher read the replica again.
         if page is None or page.more:
-            concerned = list(self._waiting)
+            affected = list(self._waiting)
         else:
-            concerned = [key for event in page.events for key in event.keys]
+            affected = [key for event in page.events for key in event.keys]
             if page.events:
-                concerned.append(None)
-        for key in concerned:
+                affected.append(None)
+        for key in affected:
             self._waker.wake(self._waiting.pop(key, ()))
 
     async def watch_key(self, call: Call) -> web.StreamResponse:
-        given = call.query.get("key")
-        if given is None:
-            raise HttpError(400, "bad_query", "which key? `key` is missing")
-        key = parse_key(given)
+        key_text = call.query.get("key")
+        if key_text is None:
+            raise HttpError(400, "bad_query", "the query parameter `key` is required")
+        key = parse_key(key_text)
         with self._policy.watching(call.request):
             return await self.stream(call, key)
 
     async def stream(self, call: Call, key: bytes | None = None) -> web.StreamResponse:
-        """The changes of one key, or of all."""
+        """Stream the changes of one key, or of all keys if `key` is None."""
         require_data(self._proposer)
         point = resume_point(call.request, call.query.get("from"))
         start = self._applied_index() + 1 if point is None else point
         if self._events.page(start, 1) is None:
-            raise _compacted(start)
+            raise _compacted_error(start)
         watcher = _Watcher(self, key, start)
         return await event_stream(call.request, watcher.batches(), progress=watcher.progress)
 
-    def seen_by(self, key: bytes | None, waiting: asyncio.Event) -> int:
-        """The index up to which a waiting watcher is up to date; 0 if there is news for it."""
+    def idle_position(self, key: bytes | None, waiting: asyncio.Event) -> int:
+        """Return the index up to which an idle watcher is up to date, or 0 if it has been woken."""
         return self._seen if waiting in self._waiting.get(key, ()) else 0
 
     @contextmanager
     def waiting(self, key: bytes | None) -> Iterator[asyncio.Event]:
-        """An event that is set when a key may have changed. Enter this before awaiting anything else."""
+        """Register an event that is set when `key` may have changed.
+
+        To avoid missing a change, enter this context right after reading, without awaiting anything.
+        """
         event = asyncio.Event()
-        others = self._waiting.setdefault(key, set())
-        others.add(event)
+        events = self._waiting.setdefault(key, set())
+        events.add(event)
         try:
             yield event
         finally:
-            others.discard(event)
-            if not others and self._waiting.get(key) is others:
+            events.discard(event)
+            if not events and self._waiting.get(key) is events:
                 del self._waiting[key]
 
-    def look(self, position: int) -> tuple[Sequence[PacketEvent], int, bool]:
-        """Changes from `position` on, the index up to which they are complete, and whether there are more.
+    def read_page(self, position: int) -> tuple[Sequence[PacketEvent], int, bool]:
+        """Read a page of changes, starting at `position`.
 
-        Raises `HttpError` if some may have been deleted.
+        Return the changes, the index up to which they are complete, and whether there are more. Raises
+        `HttpError` 410 if some changes may have been deleted.
         """
-        applied = self._applied_index()  # read this first, so that the page has everything up to it
+        applied = self._applied_index()  # Read this first, so that the page covers everything up to it.
         page = self._events.page(position, PKARR_WATCH_BATCH)
         if page is None:
-            raise _compacted(position)
+            raise _compacted_error(position)
         last = page.events[-1].log_index if page.events else 0
-        return page.events, max(last, 0 if page.more else applied, position - 1), page.more
+        complete_through = max(last, position - 1)
+        if not page.more:
+            complete_through = max(complete_through, applied)
+        return page.events, complete_through, page.more
 
 
 class _Watcher:
-    """The position of one stream in the log."""
+    """Tracks the position of one stream in the log."""
 
     def __init__(self, watch: PacketWatch, key: bytes | None, start: int) -> None:
         self._watch = watch
         self._key = key
         self._next = start
-        self._news: asyncio.Event | None = None
+        self._wakeup: asyncio.Event | None = None
 
     def progress(self) -> ServerSentEvent:
-        """An event with the index up to which this watcher is up to date."""
-        if self._news is not None:
-            self._next = max(self._next, self._watch.seen_by(self._key, self._news) + 1)
+        """Return a `progress` event with the index up to which this watcher is up to date."""
+        if self._wakeup is not None:
+            self._next = max(self._next, self._watch.idle_position(self._key, self._wakeup) + 1)
         return ServerSentEvent({"index": self._next - 1}, self._next - 1, "progress")
 
     async def batches(self) -> AsyncGenerator[Sequence[ServerSentEvent], None]:
         watch = self._watch
-        yield (self.progress(),)  # the client learns its position before the first change
+        yield (self.progress(),)  # Send the starting position before the first change.
         while True:
-            found, looked_at, more = watch.look(self._next)
-            self._next = looked_at + 1
-            entries = [[*entry] for _, entry in groupby(found, attrgetter("log_index"))]
-            concerned = [[event for event in entry if self._key in (None, *event.keys)] for entry in entries]
-            events = [_told(entry, self._key) for entry in concerned if entry]
+            changes, complete_through, more = watch.read_page(self._next)
+            self._next = complete_through + 1
+            events = []
+            for _, entry in groupby(changes, attrgetter("log_index")):
+                matching = [change for change in entry if self._key is None or self._key in change.keys]
+                if matching:
+                    events.append(_build_event(matching, self._key))
             if events:
                 yield events
             elif more:
                 await asyncio.sleep(0)
             else:
-                with watch.waiting(self._key) as self._news:
-                    await self._news.wait()
-                self._news = None
+                with watch.waiting(self._key) as self._wakeup:
+                    await self._wakeup.wait()
+                self._wakeup = None
 
 
-def _told(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSentEvent:
-    """The changes that one log entry has made to this key, or to all."""
-    index, kind = changes[-1].log_index, changes[-1].kind
-    stamps = {each: change.timestamp_us for change in changes for each in change.keys if key in (None, each)}
-    data: dict[str, Any] = {"index": index, "keys": [encode_key(each) for each in stamps]}
+def _build_event(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSentEvent:
+    """Combine the changes that one log entry made to `key`, or to all keys, into a single event."""
+    index = changes[-1].log_index
+    kind = changes[-1].kind
+    timestamps: dict[bytes, int] = {}
+    for change in changes:
+        for changed_key in change.keys:
+            if key is None or changed_key == key:
+                timestamps[changed_key] = change.timestamp_us
+    data: dict[str, Any] = {"index": index, "keys": [encode_key(changed_key) for changed_key in timestamps]}
     if kind not in (PacketEventKind.EXPIRED, PacketEventKind.EVICTED):
-        data["timestamp_us"] = max(stamps.values())
-        if len(stamps) > 1:
-            data["timestamps_us"] = [*stamps.values()]
+        data["timestamp_us"] = max(timestamps.values())
+        if len(timestamps) > 1:
+            data["timestamps_us"] = [*timestamps.values()]
     return ServerSentEvent(data, index, kind.name.lower())
 
 
-def _compacted(index: int) -> HttpError:
+def _compacted_error(index: int) -> HttpError:
     return HttpError(
-        410, "compacted", f"changes since {index} may be forgotten: look at the packets, then watch from now"
+        410,
+        "compacted",
+        f"changes since index {index} were compacted; fetch the packets and start a new watch",
     )
