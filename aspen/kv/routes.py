@@ -255,7 +255,7 @@ class KvRoutes:
         await self._authorize_lease(call, lease_id, write=False)
         lease = self.leases.get(lease_id)
         if lease is None:
-            raise KeyValueStoreError.LeaseNotFound(f"lease {lease_id} not found")
+            raise KeyValueStoreError.LeaseNotFound(f"there is no lease {lease_id}")
         attached = self.leases.keys(lease_id, limits.KV_SCAN_DEFAULT)
         return {**self._describe_lease(lease), "attached": attached}
 

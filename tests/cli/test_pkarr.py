@@ -95,8 +95,8 @@ def test_publish_and_resolve_by_relays_of_which_one_is_away_or_lies(node, closed
     away = ("--relay", f"http://{closed}/pkarr")
     places = json.loads(pkarr("publish", RECORD, "--relay", url, *away, "--json", code=1).stdout)["places"]
     assert [each["published"] for each in places] == [True, False]
-    assert "gave no answer" in places[1]["reason"]
-    pkarr("resolve", Z32, "--relay", url, *away, says="gave no answer")
+    assert "didn't respond" in places[1]["reason"]
+    pkarr("resolve", Z32, "--relay", url, *away, says="didn't respond")
     pkarr("resolve", Z32, *away, code=4)
     node.packets[Z32] = packet(by=BOB).payload
     assert "signature" in pkarr("resolve", Z32, "--relay", url, code=4).stderr
@@ -104,7 +104,7 @@ def test_publish_and_resolve_by_relays_of_which_one_is_away_or_lies(node, closed
 
 def test_what_is_no_relay_or_no_dns_server_is_said():
     for url in ("ftp://example.com", "nonsense", "https://example.com/?a=b", ""):
-        assert "not the URL of a pkarr relay" in pkarr("publish", RECORD, "--relay", url, code=2).stderr
+        assert "invalid pkarr relay URL" in pkarr("publish", RECORD, "--relay", url, code=2).stderr
     for server in ("", ":53", "host:0", "host:70000", "host:x", "host:" + "9" * 5_000):
         assert "not a valid DNS server address" in pkarr("resolve", Z32, "--dns", server, code=2).stderr
 
@@ -183,15 +183,15 @@ def test_show_explains_a_packet_field_by_field(tmp_path):
 
 def test_show_says_what_is_wrong_and_where():
     for payload, name, offset, problem in (
-        (b"x" * 65, "payload", 0, "ends at octet 65, inside the timestamp"),
-        (b"x" * 71, "payload", 0, "ends at octet 71, inside the timestamp"),
-        (edited(0, b"\0\0"), "signature", 0, "not a signature by the key that the records"),
-        (edited(71, b"\1"), "signature", 0, "over this timestamp and message"),
-        (edited(64, bytes(8)), "timestamp", 64, "1 to 2^63 - 1"),
-        (edited(64, b"\xff" * 8), "timestamp", 64, "1 to 2^63 - 1"),
+        (b"x" * 65, "payload", 0, "truncated at octet 65, inside the timestamp"),
+        (b"x" * 71, "payload", 0, "truncated at octet 71, inside the timestamp"),
+        (edited(0, b"\0\0"), "signature", 0, "and the key in the record names"),
+        (edited(71, b"\1"), "signature", 0, "not valid for this timestamp"),
+        (edited(64, bytes(8)), "timestamp", 64, "between 1 and 2^63 - 1"),
+        (edited(64, b"\xff" * 8), "timestamp", 64, "between 1 and 2^63 - 1"),
         (PAYLOAD + bytes(1_000), "message", 72, "more than the 1000 allowed"),
         (PAYLOAD + b"tail", "rest", len(PAYLOAD), "octets after the end"),
-        (PAYLOAD[:80], "header", 72, "ends at octet 8, inside its header"),
+        (PAYLOAD[:80], "header", 72, "truncated at octet 8, inside the 12-octet header"),
         (PAYLOAD[:-3], "answer 1 of 1", 84, "past the end"),
         (edited(79, b"\2"), "answer 2 of 2", len(PAYLOAD), "the message ends here"),
         (edited(84, b"\xc0\x0c"), "answer 1 of 1", 84, "pointer"),
@@ -205,7 +205,7 @@ def test_show_verifies_by_the_key_given_which_a_packet_without_records_needs():
     empty = signed(build_message(KEY, []))
     assert "no key was given" in fields_of(empty, valid=False)[0]["problem"]
     problem = fields_of(PAYLOAD, "--key", BOB.z32, valid=False)[0]["problem"]
-    assert problem == "not a signature by the key over this timestamp and message"
+    assert problem == "the signature is not valid for this timestamp, this message and the given key"
     for payload in (PAYLOAD, empty):
         fields_of(payload, "--key", Z32, valid=True)
 

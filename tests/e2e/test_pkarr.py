@@ -173,7 +173,7 @@ def test_nodes_that_know_only_ids_find_each_other_by_a_relay_once_it_is_back(sin
     relay.kill()
     try:
         strangers.node(1).start()
-        wait_until(lambda: "not published" in strangers.node(1).log(), "the relay is missed", 30)
+        wait_until(lambda: "pkarr_publish_failed" in strangers.node(1).log(), "the relay is missed", 30)
         single.restore()
         assert strangers.node(1).alive
         strangers.restore()

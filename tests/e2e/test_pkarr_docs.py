@@ -1,15 +1,17 @@
-"""The commands of docs/how-to/pkarr.md, run as they stand against a node."""
+"""Runs the examples of docs/how-to/pkarr.md against a node, and checks the settings there and in iroh.md."""
 
+import asyncio
 import re
 import shutil
 import tomllib
 
 import pytest
 
+from aspen.base.z32 import decode_key
 from aspen.config import setting_types
 from tests.support.cli.documented import ROOT, blocks_for, run
 
-DOCUMENT = (ROOT / "docs" / "how-to/pkarr.md").read_text("utf-8")
+DOCUMENT = "".join((ROOT / "docs/how-to" / page).read_text("utf-8") for page in ("pkarr.md", "iroh.md"))
 
 
 def blocks(kind: str) -> list[str]:
@@ -27,10 +29,19 @@ def test_the_commands_do_what_the_page_says(request, node, tmp_path):
     assert node.request("GET", f"/pkarr/{key}").status == 404
 
 
-def test_the_settings_and_imports_on_the_page_exist():
+def test_settings_on_the_pages_exist():
     types = setting_types()
     for block in blocks("toml"):
         for section, values in tomllib.loads(block).items():
             assert {f"{section}.{name}" for name in values} <= types.keys()
+
+
+@pytest.mark.long
+def test_python_example_fetches_a_packet(node, tmp_path):
+    script = "aspen pkarr publish --key bob.key '@ A 192.0.2.1' >/dev/null; aspen pkarr show bob.key"
+    key = run(script, tmp_path, node.ports).strip()
     (code,) = blocks("python")
-    exec(code, {})
+    example = {}
+    exec(code, example)
+    url = f"http://127.0.0.1:{node.ports['http']}/pkarr"
+    assert asyncio.run(example["fetch_packet"](url, decode_key(key))).z32 == key

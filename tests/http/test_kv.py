@@ -26,10 +26,10 @@ PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}
 PUT /v1/kv/e → 200 {"revision":2,"changed":1}
 GET /v1/kv/a → 200 {"key":"YQ==","value":"MQ==","create_revision":1,"mod_revision":1,"version":1,"lease":0}
 GET /v1/kv/e → 200 {"key":"ZQ==","value":"","create_revision":2,"mod_revision":2,"version":1,"lease":0}
-GET /v1/kv/x → 404 {"error":"not_found","reason":"there is no such key"}
-PUT /v1/kv/x?if_value=0 2 → 409 {"error":"compare_failed","reason":"the key is not as expected",\
+GET /v1/kv/x → 404 {"error":"not_found","reason":"key not found"}
+PUT /v1/kv/x?if_value=0 2 → 409 {"error":"compare_failed","reason":"the key doesn't satisfy the condition",\
 "revision":2,"current":null}
-DELETE /v1/kv/a?if_value=9 → 409 {"error":"compare_failed","reason":"the key is not as expected",\
+DELETE /v1/kv/a?if_value=9 → 409 {"error":"compare_failed","reason":"the key doesn't satisfy the condition",\
 "revision":2,"current":{"key":"YQ==","value":"MQ==","create_revision":1,"mod_revision":1,"version":1,"lease":0}}
 PUT /v1/kv/a?if_value=1 2 → 200 {"revision":3,"changed":1}
 POST /v1/kv/n {"delta":-5} → 200 {"revision":4,"value":-5}
@@ -103,7 +103,8 @@ async def test_every_answer_is_that_of_the_released_version(nodes, node):
 
 CONDITIONS = """
 PUT /v1/kv/a?if_mod_revision=0 1 → 200 {"revision":1,"changed":1}
-PUT /v1/kv/a?if_mod_revision=0 2 → 409 {"error":"compare_failed","reason":"the key is not as expected",\
+PUT /v1/kv/a?if_mod_revision=0 2 → 409 {"error":"compare_failed",\
+"reason":"the key doesn't satisfy the condition",\
 "revision":1,"current":{"key":"YQ==","value":"MQ==",…
 PUT /v1/kv/a?if_value=1 2 → 200 …
 PUT /v1/kv/a?if_mod_revision=1 3 → 409 {"error":"compare_failed"…

@@ -225,7 +225,7 @@ async def test_a_full_relay_takes_no_new_keys_while_a_member_is_older(start, set
                 await client.put(f"/{owner.z32}", signed_packets.signed(large[72:], identity=owner))
             ).status == 204
     answer = await client.put(*BOBS)
-    assert (answer.error, f"keeps {most} at most" in answer.json["reason"]) == ((507, "full"), True)
+    assert (answer.error, f"stores at most {most}" in answer.json["reason"]) == ((507, "full"), True)
     assert await statuses(client, later(1)) == [204]  # those that are there go on
 
 
@@ -254,7 +254,7 @@ async def test_an_operator_looks_at_a_packet_has_it_taken_apart_and_deletes_it(c
     assert places == [(0, 64, "signature"), (64, 8, "timestamp")]
     assert not any("problem" in field for field in fields)
     await client.write(PacketPut(KEY, signed_packets.edited(71, b"\1")))
-    assert "not a signature" in (await client.get(ADMIN + "?fields=true")).json["fields"][0]["problem"]
+    assert "signature is not valid" in (await client.get(ADMIN + "?fields=true")).json["fields"][0]["problem"]
     assert (await client.get(ADMIN + "?fields=trueish")).error == (400, "bad_query")
     assert (await client.request("DELETE", ADMIN)).status == 204
     assert client.commands[-1] == PacketDelete(KEY)

@@ -30,14 +30,14 @@ def test_what_was_encoded_decodes_and_garbage_is_an_input_error(value, garbage):
 def test_bencoding_sorts_keys_as_raw_strings_and_says_what_is_wrong():
     assert encode({b"b": 1, b"a": [b"x", -2]}) == b"d1:al1:xi-2ee1:bi1ee"
     for reason, *texts in (
-        ("no bencoded value begins at offset 0", b"", b"x"),
-        ("3 octets follow", b"i1ei2e"),
-        ("no number at offset 0", b"i01e", b"i-e", b"i-0e"),
-        ("has no end", b"i1", b"i123456789012345678901234e"),
-        ("the string at offset 0 is cut short", b"5:abcd", b"99999999999999999999:a"),
-        ("no bencoded value begins at offset 4", b"d1:a"),
-        ("no string begins at offset 7", b"d1:ai1e"),
-        ("no string begins at offset 1", b"di1ei2ee"),
+        ("expected a bencoded value at offset 0", b"", b"x"),
+        ("3 trailing bytes", b"i1ei2e"),
+        ("invalid integer at offset 0", b"i01e", b"i-e", b"i-0e"),
+        ("unterminated integer", b"i1", b"i123456789012345678901234e"),
+        ("the string at offset 0 is truncated", b"5:abcd", b"99999999999999999999:a"),
+        ("expected a bencoded value at offset 4", b"d1:a"),
+        ("expected a string at offset 7", b"d1:ai1e"),
+        ("expected a string at offset 1", b"di1ei2ee"),
         ("deep", b"l" * (krpc.DEPTH + 1) + b"e" * (krpc.DEPTH + 1)),
     ):
         for text in texts:

@@ -64,7 +64,7 @@ async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_a
         turn_clock(20)
         found = await getting
         assert found.nodes_answered == 2
-        with pytest.raises(NetworkError, match="too few nodes"):
+        with pytest.raises(NetworkError, match="too few DHT nodes"):
             found.result()
         is_asked.clear()
         asking = asyncio.create_task(client.ask_for(nodes[2].address, TARGET))

@@ -38,7 +38,11 @@ async def test_libtorrent_reads_what_we_put_and_an_older_packet_is_not_put(nodes
     assert (stored.nodes, stored.newer, (await dht.get(owner.endpoint_id)).packet) == (0, new, new)
     monkeypatch.setattr(SignedPacket, "more_recent_than", lambda self, other: False)
     stored = await dht.put(old)  # behind our own check's back: the nodes refuse it
-    assert (stored.nodes, stored.newer, set(stored.refusals)) == (0, None, {"a more recent packet is there"})
+    assert (stored.nodes, stored.newer, set(stored.refusals)) == (
+        0,
+        None,
+        {"the node has a more recent packet"},
+    )
 
 
 async def test_we_read_what_libtorrent_put_if_it_is_a_dns_message(nodes, dht):

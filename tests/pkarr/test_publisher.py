@@ -146,7 +146,7 @@ async def test_what_a_relay_answers_otherwise_is_an_error_that_says_it(relay):
     codes = {400: "refused", 413: "refused", 429: "busy"} | dict.fromkeys((302, 500, 503), "unreachable")
     for relay.status, code in codes.items():
         for action, argument in ((relay.publish, OLD), (relay.find, KEY)):
-            with refused(NetworkError, f"relay_{code}", f"answered {relay.status}: as told"):
+            with refused(NetworkError, f"relay_{code}", f"status {relay.status}: as told"):
                 await action(argument)
 
 
@@ -186,7 +186,7 @@ async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle():
     places = [Place("failing", fail=1), Place("hanging", NEW, delay_s=60), Place("good", OLD)]
     found = await Resolver(places, timeout_ms=10).resolve(KEY)  # the others answer before any timer
     assert found.source == "good"
-    assert found.failures == ("failing: nobody there", "hanging: no answer in 0.01 seconds")
+    assert found.failures == ("failing: nobody there", "hanging: timed out after 0.01 seconds")
 
 
 async def test_dns_counts_only_where_nobody_has_a_packet():

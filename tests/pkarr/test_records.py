@@ -87,7 +87,7 @@ def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_pub
 @pytest.mark.parametrize(
     ("record", "reason"),
     [
-        *((record, "a record is: owner") for record in ("", "@")),
+        *((record, "of the form: owner") for record in ("", "@")),
         *((record, "the type is missing") for record in ("@ 30 IN", '@ "x"')),
         ("@ FOO 1", "unknown record type 'FOO'"),
         ("@ ANY 1", "ANY is not a record type"),
@@ -103,7 +103,7 @@ def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_pub
         ("@ A 192.0.2.1 ; mine", "and everything after it (`192.0.2.1`)"),
         ("@ TXT \\999", "out of range (0 to 255)"),
         ("@ CH TXT x", "class CH can't be published"),
-        ("@ 4294967296 A 192.0.2.1", "a TTL is 0 to"),
+        ("@ 4294967296 A 192.0.2.1", "the TTL must be 0 to"),
         *((f"{owner} A 192.0.2.1", "empty or longer than 63") for owner in ("a..b", "l" * 64)),
         (".".join("l" * 50 for _ in range(5)) + " A 192.0.2.1", "longer than 255"),
         ("www.example.com. A 192.0.2.1", "is not under the key"),
@@ -126,7 +126,7 @@ def test_a_bad_record_says_what_is_wrong(record, reason):
 
 def test_records_that_make_no_packet():
     for reason, records in (
-        ("an alias stands alone", ["a CNAME b", "a TXT x"]),
+        ("has a CNAME and other records", ["a CNAME b", "a TXT x"]),
         ("at most 1000 fit", [f'n{n} TXT "{"a" * 250}"' for n in range(4)]),
         ("not valid HTTPS data", ["@ HTTPS 1 . key3=abc"]),  # a port of three octets
     ):
