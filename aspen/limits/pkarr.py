@@ -27,9 +27,9 @@ PKARR_VERIFIED_TOGETHER: Final = 32
 # The verifier subprocess is started when this many packets arrive in one iteration of the event loop.
 PKARR_VERIFIER_FROM: Final = 8
 # The subprocess is killed if it takes longer than this to verify a batch.
-PKARR_VERIFIER_MS: Final = 2_000
+PKARR_VERIFIER_TIMEOUT_MS: Final = 2_000
 # After the subprocess has exited, no new one is started for this long.
-PKARR_VERIFIER_PAUSE_MS: Final = 10_000
+PKARR_VERIFIER_BACKOFF_MS: Final = 10_000
 
 # --- Capacity ---------------------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ DHT_REPUBLISH_SAVE_MS: Final = 10_000
 # A new leader saves it more often: its time as the leader, divided by this number, caps the interval.
 DHT_REPUBLISH_SAVE_PART: Final = 4
 # The leader queues more packets for the round at this interval.
-DHT_REPUBLISH_TURN_MS: Final = 1_000
+DHT_REPUBLISH_TICK_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert PKARR_VERIFIED_TOGETHER <= PKARR_PUT_BATCH

@@ -54,7 +54,7 @@ class DhtRepublish:
     def __init__(
         self, publisher: DhtPublisher, packets: LmdbPackets, settings: LmdbSettings, proposer: Proposer
     ) -> None:
-        self.interval_ms = limits.DHT_REPUBLISH_TURN_MS
+        self.interval_ms = limits.DHT_REPUBLISH_TICK_MS
         self._publisher = publisher
         self._packets = packets
         self._settings = settings

@@ -103,14 +103,14 @@ async def test_under_load_a_process_verifies_and_may_fail(start, monkeypatch, ha
     def told(event: str) -> int:
         return [entry["event"] for entry in logged].count(event)
 
-    set_limit(monkeypatch, "PKARR_VERIFIER_PAUSE_MS", 0)
+    set_limit(monkeypatch, "PKARR_VERIFIER_BACKOFF_MS", 0)
     client = await start(dns={"workers": 1})
     with capture_logs() as logged:
         await publish(1)
         await within(30, lambda: told("put_workers_ready"))
         await publish(10)
         assert (await client.get(f"/pkarr/{somebody(18).z32}")).body == packet(by=somebody(18)).payload
-        set_limit(monkeypatch, "PKARR_VERIFIER_MS", 50)
+        set_limit(monkeypatch, "PKARR_VERIFIER_TIMEOUT_MS", 50)
         os.kill(verifying_process(), harm)
         await publish(20)
         await within(30, lambda: told("put_worker_ended"))

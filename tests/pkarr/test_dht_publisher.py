@@ -121,7 +121,7 @@ async def test_rate_holds_while_nodes_are_unreachable(dht, turn_clock):
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     """It stores `PACKETS`. At 1,000 publications a second, a turn queues ten."""
-    set_limit(monkeypatch, "DHT_REPUBLISH_TURN_MS", 5)
+    set_limit(monkeypatch, "DHT_REPUBLISH_TICK_MS", 5)
     set_limit(monkeypatch, "DHT_REPUBLISH_SKIP_MS", 0)
     async with real_node(tmp_path) as started:
         await asyncio.gather(*(started.proposer.propose(PacketPut(p.public_key, p.payload)) for p in PACKETS))

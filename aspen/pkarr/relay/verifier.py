@@ -68,7 +68,7 @@ class Verifier:
             log.warning("put_worker_ended", status=await self._run())
         except OSError as error:
             log.error("put_worker_cannot_start", error=str(error))
-        await asyncio.sleep(limits.PKARR_VERIFIER_PAUSE_MS / 1_000)
+        await asyncio.sleep(limits.PKARR_VERIFIER_BACKOFF_MS / 1_000)
         self._may_start = True
 
     async def _run(self) -> int:
@@ -153,10 +153,10 @@ class _Channel(asyncio.Protocol):
         return batches
 
     async def wait_until_failed(self) -> None:
-        """Wait until the subprocess exits, or a batch has been pending for `PKARR_VERIFIER_MS`."""
+        """Wait until the subprocess exits, or a batch has been pending for `PKARR_VERIFIER_TIMEOUT_MS`."""
         while not self._closed.is_set():
             waited_s = time.monotonic() - self._waiting_since_s if self.pending else 0.0
-            remaining_s = limits.PKARR_VERIFIER_MS / 1_000 - waited_s
+            remaining_s = limits.PKARR_VERIFIER_TIMEOUT_MS / 1_000 - waited_s
             if remaining_s <= 0:
                 return
             with suppress(TimeoutError):
