@@ -84,7 +84,7 @@ def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addr
             assert (answer.body, time.monotonic() - began < CLIENT_CONNECT_MS / 1_000) == (b"{}", True)
 
     with ExitStack() as stack:
-        asyncio.run(ask(stack))  # uvloop would look the name up itself
+        asyncio.run(request(stack))  # uvloop would look the name up itself
 
 
 @pytest.mark.parametrize("part", HALVES)
@@ -99,7 +99,7 @@ async def test_half_an_answer_is_none_and_a_request_without_one_is_not_sent_agai
 async def test_what_takes_too_long_ends(way):
     async with answering(stays=True) as node:
         for action, error in ((put, ClientOutcomeUnknown), (get, ClientUnavailable)):
-            with pytest.raises(error, match="no response from .*: timed out"):
+            with pytest.raises(error, match=r"no response from .*: timed out"):
                 await way(node.address, action, timeout_ms=200)
 
 

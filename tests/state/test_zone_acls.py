@@ -70,14 +70,17 @@ async def test_missing_key_of_an_entry_is_reported(node):
     assert (await configure(node, transfer_acl=[KEYED]))["missing_keys"] == ["transfer.example."]
 
 
-async def test_keyed_entry_needs_all_members_upgraded(node, monkeypatch):
+async def test_keyed_entry_needs_all_members_upgraded(tmp_path, monkeypatch):
     set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", 0)
-    await node.propose(SettingPut(CLUSTER_SETTING, b"5"))
-    with pytest.raises(LevelTooLow, match="NETWORK#KEY"):
-        await node.zones.configure("example.com", transfer_acl=[KEYED])
-    created = await node.create("example.net", settings={"update_acl": [KEYED]})
-    assert "NETWORK#KEY" in created.body.decode()
-    assert (await node.send("GET", "/v1/zones/example.net")).status == 404
+    async with zone_node(tmp_path) as node:
+        # This comes first, because a node caches the highest feature level that it has seen.
+        await node.propose(SettingPut(CLUSTER_SETTING, b"5"))
+        await node.create()
+        with pytest.raises(LevelTooLow, match="NETWORK#KEY"):
+            await node.zones.configure("example.com", transfer_acl=[KEYED])
+        created = await node.create("example.net", settings={"update_acl": [KEYED]})
+        assert "NETWORK#KEY" in created.body.decode()
+        assert (await node.send("GET", "/v1/zones/example.net")).status == 404
 
 
 async def test_warnings(node):
