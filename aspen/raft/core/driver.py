@@ -96,7 +96,7 @@ class DiskGuard:
         self.full: StorageFull | None = None
         """The error that prevents writes, or None while there is disk space."""
         self.stalled = False
-        """Whether a write or sync is overdue."""
+        """True while a write or fsync is overdue."""
         self._raw = raw
         self._election_seconds = election_seconds
         self._lead_until = 0.0

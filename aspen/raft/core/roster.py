@@ -86,7 +86,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def joint(self) -> bool:
-        """Whether the configuration is joint (Raft §6)."""
+        """True if the configuration is joint (Raft §6)."""
         return bool(self.conf_state.voters_outgoing)
 
     @property

@@ -315,7 +315,7 @@ class LogFiles:
     """
 
     def __init__(self, folder: Path) -> None:
-        """Raises `StorageError` if a file can't be read or is damaged."""
+        """Open the log. Raises `StorageError` if a file is unreadable or damaged."""
         self._folder = folder
         self._descriptor = -1
         self._commit_map: mmap | None = None
