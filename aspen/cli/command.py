@@ -1,8 +1,13 @@
-"""Functions as commands of typer, with options that several commands share.
+"""Turns functions into typer commands.
 
-A parameter whose class is a kind of `Options` stands for the options that its constructor takes. What a
-command raises is `reported`. A command that is `async def` runs without an event loop: it may wait only for
-`Nodes.kv`.
+This module adds four things to typer:
+
+- Shared options. A parameter annotated with a subclass of `Options` expands to the options that the class's
+  constructor declares, and the function receives an instance.
+- Error reporting. Every command runs inside `report_errors`, which turns an exception into a message and an
+  exit code.
+- Fast startup. A command is built only when it is used, and simple values are converted without pydantic.
+- Commands defined with `async def`. They run without an event loop, so they may await only `Nodes.kv`.
 """
 
 from __future__ import annotations
@@ -17,12 +22,12 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from aspen.cli.failures import EXIT_CODES, reported
+from aspen.cli.failures import EXIT_CODES, report_errors
 from aspen.errors import InputError
 
-_PLAIN: Final[dict[str, Any]] = {
-    "rich_markup_mode": None,  # plain help: square brackets stay, and rich isn't loaded for it
-    "pretty_exceptions_enable": False,  # a traceback with local variables could show a secret
+_TYPER_SETTINGS: Final[dict[str, Any]] = {
+    "rich_markup_mode": None,  # Plain help keeps square brackets and avoids importing rich.
+    "pretty_exceptions_enable": False,  # A traceback with local variables could reveal a secret.
 }
 
 RENAMED_OPTIONS: Final = {
@@ -37,11 +42,14 @@ F = TypeVar("F", bound=Callable[..., object])
 
 
 def option(usage: str = "", help: str | None = None, **settings: Any) -> Any:
-    """Declares an option as --help shows it. `usage` is `--from ADDRESS`, `--all` for a flag, or `ADDRESS` if
-    the option has its parameter's name. The settings are those of typer."""
+    """Declare an option, written as it appears in --help.
+
+    `usage` is `--from ADDRESS`, or `--all` for a flag, or just `ADDRESS` if the option is named after its
+    parameter. `settings` are passed to `typer.Option`.
+    """
     names = [word for word in usage.split() if word.startswith("-")]
-    value = " ".join(usage.split()[len(names) :])
-    return typer.Option(*names, metavar=value or None, help=help, **settings)
+    metavar = " ".join(usage.split()[len(names) :])
+    return typer.Option(*names, metavar=metavar or None, help=help, **settings)
 
 
 def argument(usage: str, help: str, **settings: Any) -> Any:
@@ -49,106 +57,119 @@ def argument(usage: str, help: str, **settings: Any) -> Any:
 
 
 class Options:
-    """Options that several commands share: the parameters of the constructor."""
+    """Base class for a set of shared options. A subclass declares them as parameters of its constructor."""
 
 
 class Group(typer.Typer):
-    """`also` has further names of commands, with their arguments."""
+    """A group of subcommands. `aliases` maps an alternative name to a subcommand and its arguments."""
 
     def __init__(
-        self, summary: str = "", also: Mapping[str, Sequence[str]] | None = None, *, completion: bool = False
+        self,
+        summary: str = "",
+        aliases: Mapping[str, Sequence[str]] | None = None,
+        *,
+        completion: bool = False,
     ) -> None:
-        self.makers: dict[str, Callable[[], Any]] = {}
-        """Name → function that makes the command."""
+        self.factories: dict[str, Callable[[], Any]] = {}
+        """Maps the name of each subcommand to a function that builds it."""
         super().__init__(
             help=f"{summary}\n\n{EXIT_CODES}",
-            cls=type("GroupCommand", (_GroupCommand,), {"makers": self.makers, "also": also or {}}),
+            cls=type(
+                "GroupCommand", (_GroupCommand,), {"factories": self.factories, "aliases": aliases or {}}
+            ),
             no_args_is_help=True,
             add_completion=completion,
-            **_PLAIN,
+            **_TYPER_SETTINGS,
         )
-        self.callback()(lambda: None)
+        self.callback()(lambda: None)  # The callback makes typer treat this as a group.
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[F], F]:
-        """Settings are those of `command_of`."""
+        """Return a decorator that registers a subcommand. `settings` are passed to `build_command`."""
 
         def register(function: F) -> F:
-            known_as = name or function.__name__.replace("_", "-")
-            self.makers[known_as] = partial(command_of, function, known_as, **settings)
+            command_name = name or function.__name__.replace("_", "-")
+            self.factories[command_name] = partial(build_command, function, command_name, **settings)
             return function
 
         return register
 
     def add_group(self, name: str, group: Group) -> None:
-        self.makers[name] = partial(typer.main.get_command, group)
+        self.factories[name] = partial(typer.main.get_command, group)
 
 
-class _Commands(Mapping[str, Any]):
-    """Makes a command when it is used. Importing and making all takes longer than a short command."""
+class _LazyCommands(Mapping[str, Any]):
+    """Builds each command on first access. Building them all would take longer than most commands run."""
 
-    def __init__(self, makers: Mapping[str, Callable[[], Any]]) -> None:
-        self._makers = makers
-        self._made: dict[str, Any] = {}
+    def __init__(self, factories: Mapping[str, Callable[[], Any]]) -> None:
+        self._factories = factories
+        self._built: dict[str, Any] = {}
 
     def __getitem__(self, name: str) -> Any:
-        if name not in self._made:
-            self._made[name] = self._makers[name]()
-            self._made[name].name = name
-        return self._made[name]
+        if name not in self._built:
+            self._built[name] = self._factories[name]()
+            self._built[name].name = name
+        return self._built[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._makers)
+        return iter(self._factories)
 
     def __len__(self) -> int:
-        return len(self._makers)
+        return len(self._factories)
 
 
-def command_of(
+def build_command(
     function: Callable[..., object], name: str | None = None, *, example: str = "", **settings: Any
 ) -> Any:
-    """The function as a command that can be run. --help ends with the example and exit codes; typer has the
-    other settings."""
-    first, dot, _ = " ".join((function.__doc__ or "").partition("\n\n")[0].split()).partition(". ")
-    told = {
-        "short_help": first + dot.strip(),  # typer would cut it to one line
+    """Build a runnable command from a function.
+
+    The help text ends with `example` and the exit codes. `settings` are passed to typer.
+    """
+    first_paragraph = " ".join((function.__doc__ or "").partition("\n\n")[0].split())
+    first_sentence, period, _ = first_paragraph.partition(". ")
+    defaults = {
+        "short_help": first_sentence + period.strip(),  # By default, typer truncates it to one line.
         "epilog": f"Example: {example}\n\n{EXIT_CODES}" if example else EXIT_CODES,
     }
-    alone = typer.Typer(add_completion=False, **_PLAIN)
-    alone.command(name, cls=_Command, **{**told, **settings})(_with_options(function))
-    return typer.main.get_command(alone)
+    app = typer.Typer(add_completion=False, **_TYPER_SETTINGS)
+    app.command(name, cls=_Command, **{**defaults, **settings})(_with_options(function))
+    return typer.main.get_command(app)
 
 
 def _with_options(function: Callable[..., object]) -> Callable[..., None]:
-    """The function as typer takes it: with the options that its `Options` stand for, after its own."""
+    """Wrap `function` for typer, expanding each `Options` parameter into the options that it declares."""
     signature = inspect.signature(function, eval_str=True)
-    own: list[inspect.Parameter] = []
+    direct: list[inspect.Parameter] = []
     shared: dict[str, Mapping[str, inspect.Parameter]] = {}
     for name, parameter in signature.parameters.items():
         if isinstance(parameter.annotation, type) and issubclass(parameter.annotation, Options):
             shared[name] = inspect.signature(parameter.annotation, eval_str=True).parameters
         else:
-            own.append(parameter)
+            direct.append(parameter)
 
     old_options = _old_options(signature.parameters)
 
-    def command(**given: Any) -> None:
-        with reported(as_json=given.get("as_json", False)):
+    def command(**values: Any) -> None:
+        with report_errors(as_json=values.get("as_json", False)):
             for old_option in old_options:
-                _merge_old_option(given, old_option.name)
-            made = {
-                name: signature.parameters[name].annotation(**{each: given.pop(each) for each in options})
-                for name, options in shared.items()
-            }
-            if inspect.isawaitable(call := function(**made, **given)):
+                _merge_old_option(values, old_option.name)
+            instances = {}
+            for name, options in shared.items():
+                options_class = signature.parameters[name].annotation
+                instances[name] = options_class(**{key: values.pop(key) for key in options})
+            result = function(**instances, **values)
+            if inspect.isawaitable(result):
                 from aspen.client.plain import finish
 
-                finish(call)
+                finish(result)
 
-    parameters = [*own, *old_options, *(each for options in shared.values() for each in options.values())]
-    keyword = inspect.Parameter.KEYWORD_ONLY
-    command.__signature__ = signature.replace(parameters=[each.replace(kind=keyword) for each in parameters])  # type: ignore[attr-defined]
-    command.__annotations__ = {each.name: each.annotation for each in parameters}
-    command.__name__, command.__doc__ = function.__name__, function.__doc__
+    parameters = [*direct, *old_options]
+    for options in shared.values():
+        parameters.extend(options.values())
+    keywords = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
+    command.__signature__ = signature.replace(parameters=keywords)  # type: ignore[attr-defined]
+    command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    command.__name__ = function.__name__
+    command.__doc__ = function.__doc__
     return command
 
 
@@ -181,82 +202,102 @@ def _flag(parameter_name: str) -> str:
     return "--" + parameter_name.replace("_", "-")
 
 
-# --- values ----------------------------------------------------------------------------------------
+# --- fast conversion of values ---------------------------------------------------------------------
 
 
-def _quick(parameters: list[Any], callback: Callable[..., Any] | None) -> list[Any]:
-    """Have plain values converted here. typer does it with pydantic, whose import takes as long as a short
-    command, so it gets only what is wrong, for the message."""
-    known = {} if callback is None else inspect.signature(callback, eval_str=True).parameters
-    for each in parameters:
-        kind, about = get_args(known[each.name].annotation) if each.name in known else (str, None)
-        each.process_value = partial(_value, each, _plain(kind), about)
+def _install_fast_conversion(parameters: list[Any], callback: Callable[..., Any] | None) -> list[Any]:
+    """Make the parameters convert simple values without typer's help.
+
+    typer converts values with pydantic, and importing pydantic takes as long as a short command. With this
+    fast path, typer sees only invalid values, for which it produces the error message.
+    """
+    declared = {} if callback is None else inspect.signature(callback, eval_str=True).parameters
+    for parameter in parameters:
+        if parameter.name in declared:
+            annotation, info = get_args(declared[parameter.name].annotation)
+        else:
+            annotation = str
+            info = None
+        parameter.process_value = partial(_process_value, parameter, _scalar_type(annotation), info)
     return parameters
 
 
-def _value(parameter: Any, kind: Any, about: Any, ctx: Any, given: Any) -> Any:
-    value = None if given == () else given
+def _process_value(parameter: Any, value_type: Any, info: Any, ctx: Any, raw: Any) -> Any:
+    value = None if raw == () else raw
     try:
         if value is None and parameter.required:
             raise ValueError
-        value = _converted(kind, about, value)
+        value = _convert(value_type, info, value)
     except ValueError:
-        return type(parameter).process_value(parameter, ctx, given)
+        return type(parameter).process_value(parameter, ctx, raw)  # Fall back to typer.
     return value if parameter.callback is None else parameter.callback(ctx, parameter, value)
 
 
-def _plain(kind: Any) -> Any:
-    """The type of a single value that isn't None."""
-    parts = [part for part in get_args(kind) if part is not type(None)]
-    return kind if get_origin(kind) is Literal or not parts else _plain(parts[0])
+def _scalar_type(annotation: Any) -> Any:
+    """Strip lists and `None` from an annotation. For example, `list[str] | None` becomes `str`."""
+    inner = [arg for arg in get_args(annotation) if arg is not type(None)]
+    if get_origin(annotation) is Literal or not inner:
+        return annotation
+    return _scalar_type(inner[0])
 
 
-def _converted(kind: Any, about: Any, given: Any) -> Any:
-    """Raises `ValueError`."""
-    if isinstance(given, tuple | list):
-        return [_converted(kind, about, each) for each in given]
-    if not isinstance(given, str):  # a flag, or what isn't given
-        return given
-    if about is not None and about.parser is not None:
-        return about.parser(given)
-    if get_origin(kind) is Literal:
-        return get_args(kind)[get_args(kind).index(given)]
-    if kind not in (str, int, float, Path):
+def _convert(value_type: Any, info: Any, raw: Any) -> Any:
+    """Convert a command-line value. Raises `ValueError` if it is invalid or its type is not supported.
+
+    `info` is the parameter's declaration, as returned by `option` or `argument`.
+    """
+    if isinstance(raw, tuple | list):
+        return [_convert(value_type, info, item) for item in raw]
+    if not isinstance(raw, str):  # A flag, or an option that was not given.
+        return raw
+    if info is not None and info.parser is not None:
+        return info.parser(raw)
+    if get_origin(value_type) is Literal:
+        choices = get_args(value_type)
+        return choices[choices.index(raw)]
+    if value_type not in (str, int, float, Path):
         raise ValueError
-    value = kind(given)
-    if kind is float and math.isnan(value):  # which older versions of typer take
-        raise typer.BadParameter(f"{given!r} is not a number")
-    if kind in (int, float):
-        least = -math.inf if about.min is None else about.min
-        if not least <= value <= (math.inf if about.max is None else about.max):
+    value = value_type(raw)
+    if value_type is float and math.isnan(value):  # Older versions of typer accept NaN.
+        raise typer.BadParameter(f"{raw!r} is not a number")
+    if value_type in (int, float):
+        minimum = -math.inf if info.min is None else info.min
+        maximum = math.inf if info.max is None else info.max
+        if not minimum <= value <= maximum:
             raise ValueError
     return value
 
 
 class _Command(TyperCommand):
-    """With `ignore_unknown_options`, only words with one dash are data; with `allow_extra_args`, all are."""
+    """A command with fast value conversion and a stricter `ignore_unknown_options`.
+
+    That setting lets arguments start with one dash, as in `-5`, but an unknown `--option` is still an error.
+    If `allow_extra_args` is also set, all unknown options are passed through.
+    """
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _quick(super().get_params(ctx), self.callback)
+        return _install_fast_conversion(super().get_params(ctx), self.callback)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         if ctx.ignore_unknown_options and not ctx.allow_extra_args:
-            known = {name for each in self.get_params(ctx) for name in (*each.opts, *each.secondary_opts)}
-            given = {word.partition("=")[0] for word in args if word.startswith("--")}
-            ctx.ignore_unknown_options = given <= known
+            known: set[str] = set()
+            for parameter in self.get_params(ctx):
+                known.update(parameter.opts, parameter.secondary_opts)
+            used = {word.partition("=")[0] for word in args if word.startswith("--")}
+            ctx.ignore_unknown_options = used <= known
         return super().parse_args(ctx, args)
 
 
 class _GroupCommand(TyperGroup):
-    makers: Mapping[str, Callable[[], Any]]
-    also: Mapping[str, Sequence[str]]
+    factories: Mapping[str, Callable[[], Any]]
+    aliases: Mapping[str, Sequence[str]]
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.commands = _Commands(self.makers)  # type: ignore[assignment]  # read-only
+        self.commands = _LazyCommands(self.factories)  # type: ignore[assignment]  # read-only
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _quick(super().get_params(ctx), self.callback)
+        return _install_fast_conversion(super().get_params(ctx), self.callback)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        return super().resolve_command(ctx, [*self.also.get(args[0], args[:1]), *args[1:]])
+        return super().resolve_command(ctx, [*self.aliases.get(args[0], args[:1]), *args[1:]])

@@ -1,9 +1,10 @@
-"""What every command shares: options, how nodes are asked, and how results are printed.
+"""Options, node access and output helpers shared by all commands.
 
-A command that asks a node has `Nodes` as its first parameter, any other one `Output`: they stand for the
-options --json, --addr and --token. Results go to standard output, as a table or text for people, or with
---json as one JSON document. A command that fails raises an `AspenError` (`failures.py`).
-Heavy modules (aiohttp, rich) are imported where they are used, so that `--help` is quick.
+A command that contacts a node has a `Nodes` parameter, which adds --json, --addr and --token. Other commands
+have an `Output` parameter, which adds only --json. Results go to standard output, as text or as one JSON
+document. A command fails by raising an `AspenError` (see `failures.py`).
+
+Heavy modules such as aiohttp and rich are imported where they are used, to keep `--help` fast.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import typer
 
 from aspen.base.files import decode_text
 from aspen.cli.command import Options, option
-from aspen.cli.failures import reported
+from aspen.cli.failures import report_errors
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
 from aspen.errors import AspenError, ClientUnavailable, InputError
@@ -35,13 +36,12 @@ C = TypeVar("C", bound="NodeCalls")
 
 DEFAULT_ADDR = "http://127.0.0.1:8080"
 
-Json = Annotated[bool, option("--json", "Print one JSON document, for programs.")]
+Json = Annotated[bool, option("--json", "Print the result as one JSON document.")]
 Addrs = Annotated[
     list[str] | None,
     option(
         "--addr URL",
-        "HTTP address of a node. If you name several (with commas or by repeating "
-        "--addr), the next one is asked when one can't answer.",
+        "HTTP address of a node. Repeat the option or use commas to list several nodes for failover.",
         envvar="ASPEN_ADDR",
         show_envvar=True,
         show_default=DEFAULT_ADDR,
@@ -49,14 +49,14 @@ Addrs = Annotated[
 ]
 Token = Annotated[
     str | None,
-    option("--token", "Bearer token of the admin routes.", envvar="ASPEN_ADMIN_TOKEN", show_envvar=True),
+    option("--token", "Bearer token for the admin API.", envvar="ASPEN_ADMIN_TOKEN", show_envvar=True),
 ]
 DataDir = Annotated[Path, option("DIR", "The node's data directory.")]
 Consistency = Annotated[
     Literal["consistent", "leader", "stale"],
     option(
-        help="How fresh the answer is: consistent (linearizable), leader (only the leader answers), "
-        "stale (the node's own copy)."
+        help="Read consistency: consistent (linearizable), leader (served only by the leader) or "
+        "stale (served from the node's local replica)."
     ),
 ]
 
@@ -65,20 +65,24 @@ Consistency = Annotated[
 
 
 class Output(Options):
+    """The --json option, and methods that print results according to it."""
+
     def __init__(self, as_json: Json = False) -> None:
         self.as_json = as_json
 
     def confirm(self, facts: str, question: str, flag: str) -> None:
-        """Ask before a loss; end the command unless the user agrees. Without a terminal the message names the
-        `flag` that allows it."""
+        """Ask the user to confirm a destructive action, and raise `AspenError` if they decline.
+
+        If the command is not interactive, the error names the `flag` that skips the prompt.
+        """
         if self.as_json or sys.stdin is None or not (sys.stdin.isatty() and sys.stderr.isatty()):
-            raise AspenError(f"{facts} Nothing was changed; add {flag} if you want this.")
+            raise AspenError(f"{facts} Nothing was changed; add {flag} to proceed.")
         print(facts, file=sys.stderr)
         if not typer.confirm(question, err=True):
             raise AspenError("nothing was changed")
 
     def show(self, document: Any, text: object) -> None:
-        """Print the document with --json, else the text; `text` may be a function that prints it."""
+        """Print `document` with --json, and `text` otherwise. `text` may be a function that prints."""
         if self.as_json:
             print_json(document)
         elif callable(text):
@@ -90,31 +94,35 @@ class Output(Options):
         self.show(document, lambda: print_table(None, columns, rows))
 
     def note(self, text: str) -> None:
-        """Tell people what happens, on standard error; not with --json."""
+        """Print a progress message to standard error, unless --json is set."""
         if not self.as_json:
             print(text, file=sys.stderr, flush=True)
 
 
 class Nodes(Output):
-    """Asks the nodes that --addr names."""
+    """The --addr and --token options, and methods that send requests to those nodes."""
 
     def __init__(self, as_json: Json = False, addr: Addrs = None, token: Token = None) -> None:
         super().__init__(as_json)
         self.token = token
         named = [part.strip() for text in addr or () for part in text.split(",")]
-        self.given = [part for part in named if part]
-        """Without the default."""
-        self.addrs = self.given or [DEFAULT_ADDR]
+        self.explicit_addrs = [part for part in named if part]
+        """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""
+        self.addrs = self.explicit_addrs or [DEFAULT_ADDR]
 
-    def ask(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
-        """Run `action` with a client of the first node. The next node gets it only if it can't have been
-        begun."""
+    def call(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
+        """Run `action` with a blocking client for the first available node.
+
+        If a node is unavailable, the action is retried on the next one, unless it has already sent a write.
+        """
         from aspen.client.plain import PlainNode, finish
 
-        return finish(self._ask(lambda addr: nullcontext(PlainNode(addr, token=self.token)), action))
+        return finish(
+            self._with_failover(lambda addr: nullcontext(PlainNode(addr, token=self.token)), action)
+        )
 
-    def ask_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
-        return self.ask(lambda client: action(self._zones(client)))
+    def call_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+        return self.call(lambda client: action(self._zones(client)))
 
     def _zones(self, client: NodeCalls) -> NodeZones:
         from aspen.client.zones import NodeZones
@@ -123,26 +131,28 @@ class Nodes(Output):
 
     @cached_property
     def kv(self) -> KvCalls:
-        """A client of all nodes. A request that one node didn't carry out goes to the next; a write of
-        unknown outcome does so only under an idempotency key."""
+        """A blocking key-value client that fails over between the nodes.
+
+        A write whose outcome is unknown is retried on another node only if it has an idempotency key.
+        """
         from aspen.client.plain import PlainCluster, PlainNode
 
         nodes = [PlainNode(addr, token=self.token) for addr in self.addrs]
         return nodes[0] if len(nodes) == 1 else PlainCluster(nodes)
 
-    def talk(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
-        """`ask` for an action that needs streams or an event loop, which take longer to start."""
+    def call_async(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
+        """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""
         import asyncio
 
         from aspen.client import NodeClient
 
-        return asyncio.run(self._ask(lambda addr: NodeClient(addr, token=self.token), action))
+        return asyncio.run(self._with_failover(lambda addr: NodeClient(addr, token=self.token), action))
 
-    def talk_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
-        return self.talk(lambda client: action(self._zones(client)))
+    def call_zones_async(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+        return self.call_async(lambda client: action(self._zones(client)))
 
-    def talk_kv(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
-        """Run such an action with a client like `kv`."""
+    def call_kv_async(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
+        """Run `action` in an event loop, with an asynchronous client that fails over like `kv`."""
         import asyncio
 
         from aspen.client import Client, NodeClient
@@ -155,12 +165,14 @@ class Nodes(Output):
 
         return asyncio.run(run())
 
-    async def _ask(
-        self, opened: Callable[[str], AbstractAsyncContextManager[C]], action: Callable[[C], Awaitable[T]]
+    async def _with_failover(
+        self,
+        open_client: Callable[[str], AbstractAsyncContextManager[C]],
+        action: Callable[[C], Awaitable[T]],
     ) -> T:
         failures: list[ClientUnavailable] = []
         for addr in self.addrs:
-            async with opened(addr) as client:
+            async with open_client(addr) as client:
                 try:
                     return await action(client)
                 except ClientUnavailable as error:
@@ -176,8 +188,8 @@ class Nodes(Output):
 # --- input and output ----------------------------------------------------------------------------
 
 
-def input_text(limit: int) -> str:
-    """The text on standard input. Raises `InputError` if it isn't UTF-8 or has more than `limit` bytes."""
+def read_stdin(limit: int) -> str:
+    """Read standard input as text. Raises `InputError` if it is not UTF-8 or exceeds `limit` bytes."""
     data = sys.stdin.buffer.read(limit + 1)
     if len(data) > limit:
         raise InputError(f"standard input is longer than {limit} bytes")
@@ -188,48 +200,49 @@ def input_text(limit: int) -> str:
 
 
 @contextmanager
-def writing(file: str) -> Iterator[IO[bytes]]:
-    """The file to write results to; `-` is standard output."""
+def open_output(file: str) -> Iterator[IO[bytes]]:
+    """Open an output file. `-` means standard output."""
     with nullcontext(sys.stdout.buffer) if file == "-" else open(file, "wb") as out:
         yield out
         out.flush()
 
 
 def json_text(value: Any) -> str:
-    """JSON on one line. Characters that standard output can't encode are escaped."""
+    """Return `value` as one line of JSON, escaping non-ASCII characters unless standard output is UTF-8."""
     is_utf8 = (sys.stdout.encoding or "").lower() == "utf-8"
     return json.dumps(value, ensure_ascii=not is_utf8)
 
 
 def print_json(value: Any) -> None:
-    with reported(as_json=False):  # in words, as when the results fail only in the last flush
+    # Report a write error as plain text, to match an error during the final flush in `main`.
+    with report_errors(as_json=False):
         print(json_text(value))
 
 
 class JsonList:
-    """Prints one JSON document with a long list, part by part."""
+    """Streams a JSON object whose first field is a long list."""
 
     def __init__(self, name: str) -> None:
-        self._before = f"{{{json.dumps(name)}: ["
+        self._prefix = f"{{{json.dumps(name)}: ["
 
     def add(self, items: Iterable[Any]) -> None:
         for item in items:
-            sys.stdout.write(self._before + json_text(item))
-            self._before = ", "
+            sys.stdout.write(self._prefix + json_text(item))
+            self._prefix = ", "
 
-    def end(self, **others: Any) -> None:
-        """End the list and the document; `others` are its further members."""
-        rest = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in others.items())
-        print(f"{self._before.removeprefix(', ')}]{rest}}}")
+    def end(self, **extra_fields: Any) -> None:
+        """Close the list and the object. `extra_fields` become additional fields."""
+        rest = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in extra_fields.items())
+        print(f"{self._prefix.removeprefix(', ')}]{rest}}}")
 
 
 Advance = Callable[[int, int], None]
-"""Called with the new progress, and with the number of things that are done in total."""
+"""Advances a progress bar. The arguments are the increment and the number of items done so far."""
 
 
 @contextmanager
-def progress(what: str, total: int | None) -> Iterator[Advance]:
-    """The bar is shown if standard error is a terminal. Without a total, only the count is shown."""
+def progress(label: str, total: int | None) -> Iterator[Advance]:
+    """Show a progress bar if standard error is a terminal. If `total` is None, show only the count."""
     if not sys.stderr.isatty():
         yield lambda _more, _done: None
         return
@@ -238,5 +251,5 @@ def progress(what: str, total: int | None) -> Iterator[Advance]:
 
     columns = (BarColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True)) as bar:
-        task = bar.add_task(f"{what} 0", total=total)
-        yield lambda more, done: bar.update(task, advance=more, description=f"{what} {done}")
+        task = bar.add_task(f"{label} 0", total=total)
+        yield lambda more, done: bar.update(task, advance=more, description=f"{label} {done}")

@@ -1,4 +1,4 @@
-"""`aspen config`: a node's settings, where each value comes from, and whether the node can use them."""
+"""`aspen config`: show and validate a node's settings, with the source of each value."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ if TYPE_CHECKING:
 
 app = Group(
     "Show and check a node's configuration.\n\n"
-    "Later sources replace earlier ones: defaults, ASPEN_* variables, TOML file, flags of `aspen node run`."
+    "Later sources override earlier ones: defaults, ASPEN_* variables, TOML file, flags of `aspen node run`."
 )
 
-# Settings that are often given only when a node is started.
-_GIVEN_AT_START: Final = {"node_id": 1, "cluster_secret": "stands in for the real one"}
-# … and the settings with which the node receives them when it joins its cluster.
-_TOLD_BY: Final = {"node_id": ("ticket", "auto_cluster", "init"), "cluster_secret": ("ticket",)}
+# Placeholder values for required settings that are often supplied only when the node is started.
+_PLACEHOLDERS: Final = {"node_id": 1, "cluster_secret": "stands in for the real one"}
+# For each of those settings, the alternatives that let a node obtain the value when it joins a cluster.
+_ALTERNATIVES: Final = {"node_id": ("ticket", "auto_cluster", "init"), "cluster_secret": ("ticket",)}
 
-_INSTALLED: Final = Path("/etc/aspen/aspen.toml")
-_NAME: Final = re.compile(r"[a-z_]+")
+_INSTALLED_CONFIG: Final = Path("/etc/aspen/aspen.toml")
+_SETTING_NAME: Final = re.compile(r"[a-z_]+")
 
 
 class ConfigFile(Options):
     def __init__(
         self,
         file: Annotated[Path | None, argument("FILE", "The node's TOML file.")] = None,
-        config: Annotated[Path | None, option("--config FILE", "Another way to name FILE.")] = None,
+        config: Annotated[Path | None, option("--config FILE", "Same as the FILE argument.")] = None,
     ) -> None:
         self.path = config or file
 
@@ -45,54 +45,67 @@ Origin = Annotated[bool, option("--origin", "Show all settings, and the source o
 
 @app.command()
 def check(file: ConfigFile, output: Output, origin: Origin = False) -> None:
-    """Check a configuration (the environment and FILE) as a node does when it starts.
+    """Validate the configuration in the environment and FILE, as a node does at startup.
 
-    Exits 2 if a node would refuse it. The node id and the cluster secret may be missing, because they are
-    often given only at the start; the command then says that they are still needed.
+    Exits 2 if a node would reject it. A missing node ID or cluster secret is reported but is not an error,
+    because these are often supplied only at startup.
     """
     problems: Problems = []
-    loaded, overruled, unit = load(file.path, problems)
-    missing, warnings, security = checked(loaded, problems)
-    warnings = [*warnings, *overruled]
+    loaded, overridden, unit = load_node_config(file.path, problems)
+    missing, warnings, security = validate_config(loaded, problems)
+    warnings = [*warnings, *overridden]
     rows = _rows(loaded, everything=origin)
     if output.as_json:
         # Scripts compare these values, so the cluster secret keeps its released name here.
         needed = ["cookie" if name == "cluster_secret" else name for name in missing]
-        told = {"valid": True, "settings": _document(rows), "still_needed": needed, "warnings": warnings}
-        print_json({**told, "security": security, "unit": unit.name if unit else None})
+        print_json(
+            {
+                "valid": True,
+                "settings": _document(rows),
+                "still_needed": needed,
+                "warnings": warnings,
+                "security": security,
+                "unit": unit.name if unit else None,
+            }
+        )
         return
     if unit is not None:
-        print(f"Read as {unit.name} does, with the environment and the flags that it gives the node.")
+        print(f"Using the environment and flags of {unit.name}.")
     if rows:
         _print_settings(rows, with_origin=True)
     print_table(None, ("security", ""), list(security.items()))
     for text in warnings:
         print(f"warning: {text}")
     for name in missing:
-        print(f"still needed to start a node: {name} (or {' or '.join(_TOLD_BY[name])})")
-    if missing and file.path is None and _INSTALLED.parent.is_dir():
-        print(f"The installed node has settings of its own: aspen config check {_INSTALLED}")
+        print(f"still needed to start a node: {name} (or {' or '.join(_ALTERNATIVES[name])})")
+    if missing and file.path is None and _INSTALLED_CONFIG.parent.is_dir():
+        print(f"To check the installed node, run: aspen config check {_INSTALLED_CONFIG}")
     print("The configuration is valid.")
 
 
 @app.command()
 def show(file: ConfigFile, output: Output, origin: Origin = False) -> None:
-    """Show all settings as a node would use them, without secrets. They are not checked."""
-    loaded, _overruled, _unit = load(file.path)
+    """Show all effective settings, with secrets hidden. The settings are not validated."""
+    loaded, _overridden, _unit = load_node_config(file.path)
     rows = _rows(loaded, everything=True)
     output.show(_document(rows), lambda: _print_settings(rows, with_origin=origin))
 
 
-def load(file: Path | None, problems: Problems | None = None) -> tuple[LoadedConfig, list[str], Unit | None]:
-    """The configuration as a node would use it, warnings about settings that were overruled, and the unit
-    that starts the node. For `problems` see `load_config`."""
-    from aspen.cli.node.installed import as_node_of, unit_of
+def load_node_config(
+    file: Path | None, problems: Problems | None = None
+) -> tuple[LoadedConfig, list[str], Unit | None]:
+    """Load the configuration as the node would.
+
+    Returns the configuration, warnings about overridden settings, and the systemd unit that uses the file, if
+    any. `problems` is passed to `load_config`.
+    """
+    from aspen.cli.node.installed import as_unit_user, find_unit
     from aspen.config.security import apply_security_defaults
     from aspen.config.sources import NODE_DEFAULTS, load_config
 
-    unit = unit_of(file)
+    unit = find_unit(file)
     absolute = file.absolute() if file is not None and unit is not None else file
-    with as_node_of(unit):
+    with as_unit_user(unit):
         loaded = load_config(
             config_file=absolute,
             environment=os.environ if unit is None else unit.environment,
@@ -100,14 +113,19 @@ def load(file: Path | None, problems: Problems | None = None) -> tuple[LoadedCon
             defaults=NODE_DEFAULTS,
             problems=problems,
         )
-    overruled = apply_security_defaults(loaded.config)
-    for path in overruled:
+    overridden = apply_security_defaults(loaded.config)
+    for path in overridden:
         loaded.sources[path] += " (overruled)"
-    return loaded, list(overruled.values()), unit
+    return loaded, list(overridden.values()), unit
 
 
-def checked(loaded: LoadedConfig, problems: Problems) -> tuple[list[str], list[str], Mapping[str, str]]:
-    """Settings still missing, warnings, the report on security. Raises `ConfigError` with all problems."""
+def validate_config(
+    loaded: LoadedConfig, problems: Problems
+) -> tuple[list[str], list[str], Mapping[str, str]]:
+    """Validate a configuration, and return the missing settings, the warnings and the security report.
+
+    Raises a `ConfigError` that lists every problem, including those already in `problems`.
+    """
     from aspen.config.security import security_report
     from aspen.config.sources import LoadedConfig
     from aspen.discovery.core.join import parse_ticket
@@ -119,17 +137,17 @@ def checked(loaded: LoadedConfig, problems: Problems) -> tuple[list[str], list[s
             problems.append(("ticket", f"ticket: {error}"))
     missing = [
         name
-        for name in _GIVEN_AT_START
-        if not any(getattr(loaded.config, setting) for setting in (name, *_TOLD_BY[name]))
+        for name in _PLACEHOLDERS
+        if not any(getattr(loaded.config, setting) for setting in (name, *_ALTERNATIVES[name]))
     ]
-    stand_ins = {name: _GIVEN_AT_START[name] for name in missing if name not in loaded.sources}
-    complete = LoadedConfig(loaded.config.replace(**stand_ins), loaded.sources)
+    placeholders = {name: _PLACEHOLDERS[name] for name in missing if name not in loaded.sources}
+    complete = LoadedConfig(loaded.config.replace(**placeholders), loaded.sources)
     try:
         warnings = complete.validate()
     except ConfigError as error:
-        # Ignored settings have their defaults now; problems with those would be misleading.
-        left_out = {path.rpartition(".")[2] for path, _text in problems}
-        problems += [("", text) for text in error.problems if not left_out & set(_NAME.findall(text))]
+        # Settings that failed to parse have their default values here, so errors about them would mislead.
+        unparsed = {path.rpartition(".")[2] for path, _text in problems}
+        problems += [("", text) for text in error.problems if not unparsed & set(_SETTING_NAME.findall(text))]
     if problems:
         raise ConfigError(*(text for _setting, text in problems))
     https = loaded.config.dns_server.https_config
@@ -138,13 +156,13 @@ def checked(loaded: LoadedConfig, problems: Problems) -> tuple[list[str], list[s
 
         try:
             Files(Path(https.cert_file), Path(https.key_file)).load(0)
-        except CertificateError as error:  # no problem yet: the files may be for another machine
-            warnings = [*warnings, f"a node doesn't start with this certificate: {error}"]
+        except CertificateError as error:  # Only a warning, because the files may be on another machine.
+            warnings = [*warnings, f"a node will not start with this certificate: {error}"]
     return missing, warnings, security_report(loaded.config, loaded.origin)
 
 
 def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str]]:
-    """Name, value and origin of what was given, or of every setting."""
+    """Return the name, value and source of each explicit setting, or of all settings with `everything`."""
     from aspen.config import RENAMED_SETTINGS, SECRET_SETTINGS, settings
     from aspen.config.sources import OTHER_SPELLINGS
 
@@ -152,8 +170,8 @@ def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str
     for path, value, _default in sorted(settings(loaded.config), key=lambda setting: setting[0]):
         if path in RENAMED_SETTINGS and path not in loaded.old_names:
             continue
-        given = RENAMED_SETTINGS.get(path, path) in loaded.sources
-        if not given and (not everything or path in OTHER_SPELLINGS):
+        is_explicit = RENAMED_SETTINGS.get(path, path) in loaded.sources
+        if not is_explicit and (not everything or path in OTHER_SPELLINGS):
             continue
         shown = value if value is None or isinstance(value, bool | int | float | list) else str(value)
         if path in SECRET_SETTINGS and value:
@@ -177,7 +195,7 @@ def _print_settings(rows: list[tuple[str, Any, str]], *, with_origin: bool) -> N
     from aspen.config.values import shortened
 
     def text(value: Any) -> str:
-        if isinstance(value, list):  # of thousands of keys, say; --json has it whole
+        if isinstance(value, list):  # A list may have thousands of items. --json prints all of them.
             return shortened(", ".join(map(str, value)), CONFIG_TEXT_CHARS) or "–"
         return "–" if value is None or value == "" else str(value)
 

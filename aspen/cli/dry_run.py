@@ -1,4 +1,4 @@
-"""`--dry-run`: a command that changes records runs as always, and shows the difference as its result."""
+"""The `--dry-run` option: a command that changes records prints the diff instead of applying it."""
 
 from __future__ import annotations
 
@@ -12,40 +12,45 @@ if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
     from aspen.client.zones import NodeZones
 
-DryRun = Annotated[bool, option("--dry-run", "Show what would change, and change nothing.")]
+DryRun = Annotated[bool, option("--dry-run", "Show the changes without applying them.")]
 
 
-class Changing(Nodes):
+class DryRunNodes(Nodes):
+    """Like `Nodes`, with --dry-run added. In a dry run, the client collects the changes in `diff`."""
+
     def __init__(
         self, dry_run: DryRun = False, as_json: Json = False, addr: Addrs = None, token: Token = None
     ) -> None:
         super().__init__(as_json, addr, token)
         self.dry_run = dry_run
-        self.found: dict[str, Any] = {}
+        self.diff: dict[str, Any] = {}
 
     def _zones(self, client: NodeCalls) -> NodeZones:
         from aspen.client.zones import DryZones
 
-        return DryZones(client, self.found) if self.dry_run else super()._zones(client)
+        return DryZones(client, self.diff) if self.dry_run else super()._zones(client)
 
     def show(self, document: Any, text: object) -> None:
         if self.dry_run:
-            found = {key: value for key, value in self.found.items() if key not in ("answer", "check")}
-            document, text = {**document, "dry_run": found}, "\n".join(_lines(found))
+            diff = {key: value for key, value in self.diff.items() if key not in ("answer", "check")}
+            document = {**document, "dry_run": diff}
+            text = "\n".join(_diff_lines(diff))
         super().show(document, text)
 
 
-def _lines(found: dict[str, Any]) -> Iterator[str]:
-    for rrset in found["rrsets"]:
-        old, new = ({*record_lines([each] if each else [])} for each in (rrset["before"], rrset["after"]))
+def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
+    for rrset in diff["rrsets"]:
+        old = set(record_lines([rrset["before"]] if rrset["before"] else []))
+        new = set(record_lines([rrset["after"]] if rrset["after"] else []))
         yield from (f"-{line}" for line in sorted(old - new))
         yield from (f"+{line}" for line in sorted(new - old))
-    if found["more"]:
+    if diff["more"]:
         yield "… and more"
-    yield f"dry run, nothing was changed: {found['removed']} to remove, {found['added']} to add"
+    yield f"dry run, nothing was changed: {diff['removed']} to remove, {diff['added']} to add"
 
 
 def record_lines(records: Iterable[dict[str, Any]]) -> Iterator[str]:
+    """Yield each record of the given RRsets as a line in zone file format."""
     for record in records:
         for data in record["data"]:
             yield printable(f"{record['name']} {record['ttl']} IN {record['type']} {data}")

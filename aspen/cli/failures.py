@@ -1,4 +1,4 @@
-"""How a command fails: what it raises becomes a message on standard error and an exit code."""
+"""Turns the exceptions that commands raise into a message on standard error and an exit code."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from aspen.errors import (
 )
 
 EXIT_CODES: Final = (
-    "Exit codes: 0 done, 1 failed or refused, 2 wrong usage or configuration, 3 not found, "
-    "4 no node answers or no leader is known (nothing was changed), "
-    "5 a write was sent but its outcome is unknown, 6 a key is not as expected (nothing was changed)."
+    "Exit codes: 0 success, 1 failed or rejected, 2 invalid usage or configuration, 3 not found, "
+    "4 no reachable node or no leader (nothing was changed), "
+    "5 a write was sent but its outcome is unknown, 6 a precondition failed (nothing was changed)."
 )
 _SHOWN_CHARS: Final = 60
 
@@ -44,38 +44,45 @@ class Exit(IntEnum):
     OUTCOME_UNKNOWN = 5
     COMPARE_FAILED = 6
     NO_MEMBER = 7
-    """`aspen node run` only: the node can't continue as a member. A service manager must not restart it."""
+    """Only for `aspen node run`: the node can no longer be a member and must not be restarted."""
 
 
 @contextmanager
-def reported(*, as_json: bool) -> Iterator[None]:
-    """If the block fails in a way that is no defect, end the process with a message and an exit code."""
+def report_errors(*, as_json: bool) -> Iterator[None]:
+    """Exit with a message and an exit code if the block raises an expected error. Bugs propagate."""
     try:
         yield
     except AspenError as error:
-        _end(error, as_json)
+        _exit_with_error(error, as_json)
     except BrokenPipeError:
-        raise  # the reader of the results has ended: this process ends without a message
+        raise  # The reader closed the pipe. `main` exits without a message.
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
-        _end(InputError(f"{error.filename}: {error.strerror}"), as_json)  # a wrong argument
+        _exit_with_error(
+            InputError(f"{error.filename}: {error.strerror}"), as_json
+        )  # A bad path is a usage error.
     except OSError as error:
-        sys.stdout.flush()  # if this is what fails, `main` reports it, and only once
-        _end(AspenError(f"{error.filename or 'input or output'}: {error.strerror or error}"), as_json)
+        sys.stdout.flush()  # If standard output is the cause, this raises again and only `main` reports it.
+        _exit_with_error(
+            AspenError(f"{error.filename or 'input or output'}: {error.strerror or error}"), as_json
+        )
     except UnicodeEncodeError:
         if sys.getfilesystemencoding() == "utf-8":
-            _end(InputError("an argument is not UTF-8 text"), as_json)
-        _end(InputError("the locale has only ASCII characters: set LC_ALL=C.UTF-8"), as_json)
+            _exit_with_error(InputError("an argument is not UTF-8 text"), as_json)
+        _exit_with_error(InputError("the locale supports only ASCII: set LC_ALL=C.UTF-8"), as_json)
     except KeyboardInterrupt:
         raise SystemExit(130) from None
 
 
-def _end(error: AspenError, as_json: bool) -> NoReturn:
+def _exit_with_error(error: AspenError, as_json: bool) -> NoReturn:
     problems = error.problems if isinstance(error, ConfigError) else ()
     if as_json:
         code = error.code if isinstance(error, ClientError | JoinError) else type(error).__name__
-        current = {"current": error.current} if isinstance(error, ClientCompareFailed) else {}
-        each = {"problems": problems} if problems else {}
-        lines = [json.dumps({"error": code, "reason": str(error), **current, **each})]
+        document: dict[str, Any] = {"error": code, "reason": str(error)}
+        if isinstance(error, ClientCompareFailed):
+            document["current"] = error.current
+        if problems:
+            document["problems"] = problems
+        lines = [json.dumps(document)]
     elif len(problems) > 1:
         lines = [f"aspen: {len(problems)} problems with the configuration:", *problems]
     else:
@@ -103,34 +110,34 @@ def exit_code(error: AspenError) -> Exit:
 
 
 def _hint(error: AspenError) -> str:
-    """What to do; empty if there is nothing to add."""
+    """Return advice on how to fix the error, or an empty string."""
     match error:
         case ClientError(code="unreachable"):
-            return "Start a node with `aspen dev`, or name another one with --addr or ASPEN_ADDR."
+            return "Start a node with `aspen dev`, or select another one with --addr or ASPEN_ADDR."
         case ClientError(code="key_exists"):
-            return "Add --replace to replace it."
+            return "Add --replace to overwrite it."
         case ClientError(code="certificate"):
-            return "The system's certificate authorities are trusted, and those in the file SSL_CERT_FILE."
+            return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):
-            return "Give a token with this right, or the admin token: --token or ASPEN_ADMIN_TOKEN."
+            return "Pass a token with this permission, or the admin token, in --token or ASPEN_ADMIN_TOKEN."
         case ClientError(status=401 | 403) if error.code not in ("reserved_key", "no_operator"):
-            return "This route needs the node's admin token: --token or ASPEN_ADMIN_TOKEN."
+            return "Pass the node's admin token in --token or ASPEN_ADMIN_TOKEN."
         case ClientCompareFailed():
-            return _current(error.current)
+            return _describe_current(error.current)
         case ClientOutcomeUnknown():
             return (
-                "The write may have happened, or may still happen. Read the value, and write again only "
-                "if it is as you saw it."
+                "The write may have been applied, or may still be applied. Read the value first, and make "
+                "any retry conditional on it."
             )
     return ""
 
 
-def _current(entry: dict[str, Any] | None) -> str:
-    """The present value of a key that a write expected to be different."""
+def _describe_current(entry: dict[str, Any] | None) -> str:
+    """Describe the current value of a key after a conditional write has failed."""
     import base64
 
     if entry is None:
-        return "There is no such key."
+        return "The key does not exist."
     value = text_or_escaped(base64.b64decode(entry.get("value", "")))
     shown = value if len(value) <= _SHOWN_CHARS else f"{value[:_SHOWN_CHARS]}…"
-    return f"It is {printable(shown)!r}, last changed at revision {entry.get('mod_revision')}."
+    return f"The current value is {printable(shown)!r}, last changed at revision {entry.get('mod_revision')}."

@@ -1,4 +1,4 @@
-"""Findings of `aspen doctor` and `aspen zone check`: what was checked, the result, and what to do."""
+"""Findings of `aspen doctor`, and lint warnings of `aspen zone check` and of commands that change zones."""
 
 from __future__ import annotations
 
@@ -20,66 +20,68 @@ MARKS: Final[dict[Level, str]] = {"ok": "✓", "warning": "!", "problem": "✗",
 class DoctorFinding:
     topic: str
     level: Level
-    says: str
-    do: str = ""
-    """What to do; empty if nothing is to be done."""
+    message: str
+    hint: str = ""
+    """How to fix the problem. Empty if no action is needed."""
 
 
-def ok(topic: str, says: str) -> DoctorFinding:
-    return DoctorFinding(topic, "ok", says)
+def ok(topic: str, message: str) -> DoctorFinding:
+    return DoctorFinding(topic, "ok", message)
 
 
-def warning(topic: str, says: str, do: str) -> DoctorFinding:
-    return DoctorFinding(topic, "warning", says, do)
+def warning(topic: str, message: str, hint: str) -> DoctorFinding:
+    return DoctorFinding(topic, "warning", message, hint)
 
 
-def problem(topic: str, says: str, do: str) -> DoctorFinding:
-    return DoctorFinding(topic, "problem", says, do)
+def problem(topic: str, message: str, hint: str) -> DoctorFinding:
+    return DoctorFinding(topic, "problem", message, hint)
 
 
-def skipped(topic: str, why: str) -> DoctorFinding:
-    return DoctorFinding(topic, "skipped", why)
+def skipped(topic: str, reason: str) -> DoctorFinding:
+    return DoctorFinding(topic, "skipped", reason)
 
 
-def counted(problems: int, warnings: int) -> str:
-    """The last line of what a check prints."""
-    told = ((problems, "problem"), (warnings, "warning"))
-    return ", ".join(f"{count} {level}{'' if count == 1 else 's'}" for count, level in told)
+def format_counts(problems: int, warnings: int) -> str:
+    """Return the summary line of a check, such as `1 problem, 2 warnings`."""
+    counts = ((problems, "problem"), (warnings, "warning"))
+    return ", ".join(f"{count} {level}{'' if count == 1 else 's'}" for count, level in counts)
 
 
-async def of_change(
+async def lint_after_change(
     zones: NodeZones, zone: str, name: str | None = None, rrtype: str | None = None
 ) -> list[dict[str, Any]]:
-    """What `aspen zone check` finds in a zone that was changed, or at one name or in its records of one type,
-    as warnings of an import."""
+    """Lint a zone after a change, optionally only one name or one RRset.
+
+    The findings are returned in the same format as the warnings of a zone import.
+    """
     try:
-        found = (await zones.check(zone, name=name, signatures=False))["findings"]
-    except ClientError:  # such as an older node's: the change is made nevertheless
+        findings = (await zones.check(zone, name=name, signatures=False))["findings"]
+    except ClientError:  # Older nodes cannot lint. The change itself has succeeded, so don't fail.
         return []
     return [
         {
             "line": 0,
-            "reason": each["reason"],
-            "rule": each["rule"],
-            "record": f"{each['name']} {each['type']}".rstrip(),
+            "reason": finding["reason"],
+            "rule": finding["rule"],
+            "record": f"{finding['name']} {finding['type']}".rstrip(),
         }
-        for each in found
-        if rrtype is None or each["type"] in ("", rrtype.upper())
+        for finding in findings
+        if rrtype is None or finding["type"] in ("", rrtype.upper())
     ]
 
 
-def warn(remarks: Iterable[dict[str, Any]]) -> None:
-    for each in remarks:
-        print("warning: " + remark_line(each), file=sys.stderr)
+def print_warnings(remarks: Iterable[dict[str, Any]]) -> None:
+    for remark in remarks:
+        print("warning: " + format_remark(remark), file=sys.stderr)
 
 
-def remark_line(remark: dict[str, Any]) -> str:
-    """The place of a mistake, in the form file:line, the record, and the reason."""
-    place = f"{remark['file']}:{remark['line']}: " if remark["line"] else ""
+def format_remark(remark: dict[str, Any]) -> str:
+    """Format an error or warning as `file:line: record: reason`, omitting the parts that it lacks."""
+    location = f"{remark['file']}:{remark['line']}: " if remark["line"] else ""
     record = f"`{remark['record']}`: " if remark.get("record") else ""
-    return place + record + str(remark["reason"])
+    return location + record + str(remark["reason"])
 
 
-def is_open(zone: dict[str, Any]) -> bool:
-    """Whether a zone, as a node shows it, accepts unsigned updates from everywhere."""
-    return any(each["rule"] == "open-updates" for each in zone.get("warnings", ()))
+def accepts_unsigned_updates(zone: dict[str, Any]) -> bool:
+    """Return True if the zone's status shows that it accepts unsigned updates from any address."""
+    return any(finding["rule"] == "open-updates" for finding in zone.get("warnings", ()))

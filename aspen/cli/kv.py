@@ -1,7 +1,7 @@
-"""`aspen kv`: the replicated key-value store. Keys and values are bytes; `-` is standard input.
+"""`aspen kv`: commands for the replicated key-value store. Keys and values are byte strings.
 
-The files of export and import are JSON lines, one key each: `{"key": "a", "value": "1"}`, with `key_base64`
-and `value_base64` for bytes that are not text, and `ttl` if the key ends after so many seconds.
+`export` and `import` use JSON Lines, with one key per line: `{"key": "a", "value": "1"}`. Binary data goes in
+`key_base64` and `value_base64`. The optional `ttl` is the number of seconds until the key expires.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
 from aspen import limits
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, json_text, print_json, progress, writing
+from aspen.cli.common import Consistency, JsonList, Nodes, json_text, open_output, print_json, progress
 from aspen.cli.failures import Exit
-from aspen.cli.table import print_table, printable, shortened, text_or_escaped
+from aspen.cli.table import print_table, printable, text_or_escaped, truncate
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 
 
 def input_bytes(text: str) -> bytes:
-    """The bytes of an argument; `-` reads standard input."""
+    """Return the argument as bytes. `-` reads standard input."""
     return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1) if text == "-" else os.fsencode(text)
 
 
 def json_bytes(name: str, data: bytes) -> dict[str, str | None]:
-    """Bytes for programs: `name` has them as text (null if they aren't UTF-8), `name`_base64 always."""
+    """Return two JSON fields for `data`: `name` as text (null unless it is UTF-8), and `<name>_base64`."""
     try:
         text: str | None = data.decode()
     except UnicodeDecodeError:
@@ -46,73 +46,84 @@ def json_bytes(name: str, data: bytes) -> dict[str, str | None]:
 def entry_json(entry: KvEntry | Change) -> dict[str, Any]:
     from msgspec.structs import asdict
 
-    numbers = asdict(entry)
-    del numbers["key"], numbers["value"]
-    return {**json_bytes("key", entry.key), **json_bytes("value", entry.value), **numbers}
+    metadata = asdict(entry)
+    del metadata["key"], metadata["value"]
+    return {**json_bytes("key", entry.key), **json_bytes("value", entry.value), **metadata}
 
 
 def json_to_bytes(item: dict[str, Any], name: str) -> bytes:
-    """The bytes of the field `name` (text) or `name_base64`, or of both. Raises `InputError`."""
-    text, encoded = item.get(name), item.get(f"{name}_base64")
+    """Read bytes from the field `name` or `<name>_base64`. Raises `InputError` if both exist and differ."""
+    text = item.get(name)
+    encoded = item.get(f"{name}_base64")
     if encoded is None:
         if name not in item:
-            raise InputError(f"there is no {name} (text) or {name}_base64 in it")
-        return _encoded(text, name)
+            raise InputError(f"missing field: {name} or {name}_base64")
+        return _encode_text(text, name)
     try:
         data = base64.b64decode(encoded, validate=True)
     except (TypeError, ValueError):
-        raise InputError(f"{name}_base64 is not base64: {shortened(repr(encoded))}") from None
-    if text is not None and _encoded(text, name) != data:
-        raise InputError(f"{name} and {name}_base64 differ: leave out the one that is wrong")
+        raise InputError(f"{name}_base64 is not base64: {truncate(repr(encoded))}") from None
+    if text is not None and _encode_text(text, name) != data:
+        raise InputError(f"{name} and {name}_base64 differ: remove the wrong one")
     return data
 
 
-def _encoded(text: Any, name: str) -> bytes:
+def _encode_text(text: Any, name: str) -> bytes:
     try:
         return str.encode(text)
     except (TypeError, UnicodeEncodeError):
-        raise InputError(f"{name} is not text: {shortened(repr(text))}") from None
+        raise InputError(f"{name} is not text: {truncate(repr(text))}") from None
 
 
-# --- exported files -----------------------------------------------------------------------------
+# --- the import and export format ---------------------------------------------------------------
 
 _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"})
-_IGNORED: Final = frozenset({"create_revision", "mod_revision", "version", "lease", "type", "revision"})
-"""Fields that `aspen kv get`, `scan` and `watch` print beside `key_base64` with --json."""
+_IGNORED_FIELDS: Final = frozenset(
+    {"create_revision", "mod_revision", "version", "lease", "type", "revision"}
+)
+"""Additional fields in the --json output of `get`, `scan` and `watch`, so that it can be imported too."""
 
-_FORM: Final = (
-    'a line is one key, {"key": "a", "value": "1"}, or key_base64 and value_base64, and a ttl if it ends '
-    "(docs/how-to/migrate.md has the way from Consul and etcd)"
+_FORMAT_HINT: Final = (
+    'expected one key per line, as in {"key": "a", "value": "1"}, or with key_base64 and value_base64, and '
+    "an optional ttl (to migrate from Consul or etcd, see docs/how-to/migrate.md)"
 )
 
 
-def batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, int]]:
-    """The keys of a file that one command sets, their time to live, and the length of their lines. Raises
-    `InputError` that names the line."""
+def read_batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, int]]:
+    """Split an import file into batches that each fit into one write and share a TTL.
+
+    Yields the pairs, their TTL in milliseconds, and the number of input bytes consumed. Raises an
+    `InputError` that includes the line number.
+    """
     pairs: dict[bytes, bytes] = {}
-    size = octets = batch_ttl_ms = 0
-    lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")  # none much beyond its limit
+    size = 0
+    input_size = 0
+    batch_ttl_ms = 0
+    # Limit each read, so that an overlong line is detected without loading all of it.
+    lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")
     for number, line in enumerate(lines, 1):
-        octets += len(line)
+        input_size += len(line)
         if not line.strip():
             continue
         try:
-            key, value, ttl_ms = _read(line)
+            key, value, ttl_ms = _parse_line(line)
         except InputError as error:
             raise InputError(f"line {number}: {error}") from None
-        full = len(pairs) == limits.KV_BATCH_KEYS or size + len(key) + len(value) > limits.KV_IMPORT_BYTES
-        if pairs and (full or ttl_ms != batch_ttl_ms):
-            yield pairs, batch_ttl_ms, octets - len(line)
-            pairs, size, octets = {}, 0, len(line)
+        is_full = len(pairs) == limits.KV_BATCH_KEYS or size + len(key) + len(value) > limits.KV_IMPORT_BYTES
+        if pairs and (is_full or ttl_ms != batch_ttl_ms):
+            yield pairs, batch_ttl_ms, input_size - len(line)
+            pairs = {}
+            size = 0
+            input_size = len(line)
         pairs[key] = value
         batch_ttl_ms = ttl_ms
         size += len(key) + len(value)
     if pairs:
-        yield pairs, batch_ttl_ms, octets
+        yield pairs, batch_ttl_ms, input_size
 
 
-def _read(line: bytes) -> tuple[bytes, bytes, int]:
-    """Key, value and time to live in milliseconds. Raises `InputError`."""
+def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
+    """Parse a line into its key, value and TTL in milliseconds. Raises `InputError`."""
     if len(line) > limits.KV_JSON_BYTES:
         raise InputError(f"longer than {limits.KV_JSON_BYTES} bytes")
     try:
@@ -120,42 +131,49 @@ def _read(line: bytes) -> tuple[bytes, bytes, int]:
     except RecursionError:
         raise InputError("nested too deeply") from None
     except UnicodeDecodeError:
-        raise InputError("not UTF-8 text: save it as such, or convert it: iconv -f UTF-16 -t UTF-8") from None
+        raise InputError("not UTF-8 text: save it as UTF-8, or run iconv -f UTF-16 -t UTF-8") from None
     except json.JSONDecodeError as error:
-        raise InputError(f"not JSON: {error.msg} at column {error.colno}; {_FORM}") from None
+        raise InputError(f"not JSON: {error.msg} at column {error.colno}; {_FORMAT_HINT}") from None
     except ValueError as error:
         raise InputError(str(error)) from None
     if not isinstance(item, dict):
-        raise InputError(f"not an object; {_FORM}")
-    # An unknown field may change what the line means: in files of Consul and etcd, `value` is base64.
-    known = _FIELDS | _IGNORED if "key_base64" in item else _FIELDS
-    if unknown := sorted(item.keys() - known):
-        raise InputError(f"unknown field {shortened(unknown[0])!r}; {_FORM}")
+        raise InputError(f"not an object; {_FORMAT_HINT}")
+    # Reject unknown fields: they may indicate a Consul or etcd export, in which `value` is base64.
+    allowed = _FIELDS | _IGNORED_FIELDS if "key_base64" in item else _FIELDS
+    if unknown := sorted(item.keys() - allowed):
+        raise InputError(f"unknown field {truncate(unknown[0])!r}; {_FORMAT_HINT}")
     if item.get("lease"):
-        raise InputError("the lease it was under can't be imported: write ttl, in seconds, in place of lease")
+        raise InputError("leases can't be imported: replace lease with ttl, in seconds")
     return json_to_bytes(item, "key"), json_to_bytes(item, "value"), _ttl_ms(item.get("ttl", 0))
 
 
 def _ttl_ms(ttl_s: Any) -> int:
-    """Raises `InputError`."""
+    """Convert the `ttl` field to milliseconds. Raises `InputError` if it is invalid."""
     if isinstance(ttl_s, int | float) and not isinstance(ttl_s, bool):
         if ttl_s == 0:
             return 0
         if limits.LEASE_TTL_MIN_MS <= ttl_s * 1_000 <= limits.LEASE_TTL_MAX_MS:
             return round(ttl_s * 1_000)
-    least_s, most_s = limits.LEASE_TTL_MIN_MS // 1_000, limits.LEASE_TTL_MAX_MS // 1_000
-    raise InputError(f"ttl is {least_s} to {most_s} seconds, or 0 for ever")
+    min_s = limits.LEASE_TTL_MIN_MS // 1_000
+    max_s = limits.LEASE_TTL_MAX_MS // 1_000
+    raise InputError(f"ttl must be {min_s} to {max_s} seconds, or 0 for no expiry")
 
 
-app = Group("The replicated key-value store.", also={"ls": ["scan"]})
+app = Group("Read and write the replicated key-value store.", aliases={"ls": ["scan"]})
 
 Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
-Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB; - reads standard input.")]
+Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB, or - for standard input.")]
 IdempotencyKey = Annotated[
-    str | None, option("ID", "Idempotency key: sent twice within ten minutes, the write is done once.")
+    str | None,
+    option("ID", "Apply the write only once, even if it is retried with this ID within ten minutes."),
 ]
 IfRevision = Annotated[
-    int | None, option("--if-revision N", "Only if last modified at revision N (0: if absent).", min=0)
+    int | None,
+    option(
+        "--if-revision N",
+        "Require that the key was last modified at revision N, or is absent if N is 0.",
+        min=0,
+    ),
 ]
 
 
@@ -164,15 +182,16 @@ async def get(
     nodes: Nodes,
     key: Key,
     output: Annotated[
-        str | None, option("--output -o FILE", "Write the value's exact bytes to FILE (- is stdout).")
+        str | None,
+        option("--output -o FILE", "Write the raw value to FILE, or to standard output if FILE is -."),
     ] = None,
-    revision: Annotated[int | None, option("N", "As it was at revision N.", min=0)] = None,
+    revision: Annotated[int | None, option("N", "Read the value as of revision N.", min=0)] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """Print the value of KEY. Exits 3 if there is none."""
+    """Print the value of KEY. Exits 3 if the key does not exist."""
     entry = await nodes.kv.kv_get(os.fsencode(key), consistency, revision=revision)
     if output is not None:
-        with writing(output) as out:
+        with open_output(output) as out:
             out.write(entry.value)
     elif nodes.as_json:
         print_json(entry_json(entry))
@@ -186,12 +205,14 @@ async def put(
     nodes: Nodes,
     key: Key,
     value: Value,
-    lease: Annotated[int, option("ID", "Delete the key when this lease ends.", min=0)] = 0,
+    lease: Annotated[
+        int, option("ID", "Attach the key to this lease, so that they expire together.", min=0)
+    ] = 0,
     ttl: Annotated[
         float,
         option(
             "SECONDS",
-            "Delete the key after this time, unless it is set again; 0 keeps it.",
+            "Delete the key after this time, unless it is set again. 0 means no expiry.",
             min=0,
             max=31_536_000,
         ),
@@ -199,8 +220,9 @@ async def put(
     if_revision: IfRevision = None,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Set KEY to VALUE; returns once a quorum has it on disk."""
-    data, ttl_ms = input_bytes(value), round(ttl * 1_000)
+    """Set KEY to VALUE. Returns once a quorum has written it to disk."""
+    data = input_bytes(value)
+    ttl_ms = round(ttl * 1_000)
     written = await nodes.kv.kv_put(
         os.fsencode(key),
         data,
@@ -216,11 +238,11 @@ async def put(
 async def cas(
     nodes: Nodes,
     key: Key,
-    expected: Annotated[str, argument("EXPECTED", "The value that must be there.")],
+    expected: Annotated[str, argument("EXPECTED", "The value that the key must currently have.")],
     value: Value,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Set KEY to VALUE if its value is EXPECTED. Exits 6 if it isn't.
+    """Compare and swap: set KEY to VALUE if its current value is EXPECTED. Exits 6 otherwise.
 
     For a key that must not exist yet, use `put --if-revision 0`.
     """
@@ -235,73 +257,76 @@ async def cas(
 async def incr(
     nodes: Nodes,
     key: Key,
-    delta: Annotated[int, argument("DELTA", "What to add; write -1 as -- -1.")] = 1,
+    delta: Annotated[int, argument("DELTA", "Amount to add. Put -- before a negative number: -- -1.")] = 1,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Add to the number that KEY holds, and print the sum. A key that doesn't exist counts as 0."""
-    sum_ = await nodes.kv.kv_increment(os.fsencode(key), delta, idempotency_key=idempotency_key)
-    _show_write(nodes, key, str(sum_.value), value=sum_.value, revision=sum_.revision)
+    """Increment the integer stored at KEY and print the result. A missing key counts as 0."""
+    result = await nodes.kv.kv_increment(os.fsencode(key), delta, idempotency_key=idempotency_key)
+    _show_write(nodes, key, str(result.value), value=result.value, revision=result.revision)
 
 
 @app.command()
 async def delete(
     nodes: Nodes,
-    key: Annotated[str, argument("KEY", "The key; with --prefix, what keys begin with.")],
-    prefix: Annotated[bool, option("--prefix", "Delete every key that begins with KEY.")] = False,
+    key: Annotated[str, argument("KEY", "The key, or with --prefix the key prefix.")],
+    prefix: Annotated[bool, option("--prefix", "Delete all keys that start with KEY.")] = False,
     if_revision: IfRevision = None,
-    every: Annotated[bool, option("--all", "With --prefix and an empty KEY: every key.")] = False,
+    all_keys: Annotated[bool, option("--all", "Allow an empty prefix, which deletes all keys.")] = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Delete KEY. Exits 3 if there was none."""
-    octets = os.fsencode(key)
-    if prefix and not octets and not every:
-        raise InputError("every key begins with an empty prefix: add --all to delete all keys")
+    """Delete KEY. Exits 3 if the key does not exist."""
+    key_bytes = os.fsencode(key)
+    if prefix and not key_bytes and not all_keys:
+        raise InputError("an empty prefix matches every key: add --all to delete all keys")
     if prefix and idempotency_key is not None:
-        raise InputError("--idempotency-key is for one key: a prefix may need several commands")
+        raise InputError("--idempotency-key can't be used with --prefix, which may take several writes")
     if prefix and if_revision is not None:
-        raise InputError("--if-revision is for one key: the keys of a prefix have no common revision")
+        raise InputError("--if-revision can't be used with --prefix, because each key has its own revision")
     if prefix:
-        written = await nodes.kv.kv_delete_prefix(octets)
+        written = await nodes.kv.kv_delete_prefix(key_bytes)
     else:
         written = await nodes.kv.kv_delete(
-            octets, if_mod_revision=if_revision, idempotency_key=idempotency_key
+            key_bytes, if_mod_revision=if_revision, idempotency_key=idempotency_key
         )
-    what = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
-    _show_write(nodes, key, f"{what} {written.revision}", revision=written.revision, deleted=written.changed)
+    summary = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
+    _show_write(
+        nodes, key, f"{summary} {written.revision}", revision=written.revision, deleted=written.changed
+    )
 
 
-def _show_write(nodes: Nodes, key: str, text: str, **numbers: int) -> None:
-    nodes.show({**json_bytes("key", os.fsencode(key)), **numbers}, text)
+def _show_write(nodes: Nodes, key: str, text: str, **metadata: int) -> None:
+    nodes.show({**json_bytes("key", os.fsencode(key)), **metadata}, text)
 
 
 @app.command()
 async def scan(
     nodes: Nodes,
-    beginning: Annotated[str, argument("PREFIX", "Only keys that begin with this.")] = "",
-    prefix: Annotated[str, option(help="Another way to name PREFIX.")] = "",
-    start: Annotated[str | None, option("KEY", "From this key on.")] = None,
-    end: Annotated[str | None, option("KEY", "Before this key.")] = None,
+    prefix_argument: Annotated[str, argument("PREFIX", "List only keys with this prefix.")] = "",
+    prefix: Annotated[str, option(help="Same as the PREFIX argument.")] = "",
+    start: Annotated[str | None, option("KEY", "Start of the key range (inclusive).")] = None,
+    end: Annotated[str | None, option("KEY", "End of the key range (exclusive).")] = None,
     after: Annotated[str | None, option("KEY", "Continue after this key.")] = None,
     limit: Annotated[
-        int, option(help="Keys at most.", min=1, max=limits.KV_SCAN_MAX)
+        int, option(help="Maximum number of keys.", min=1, max=limits.KV_SCAN_MAX)
     ] = limits.KV_SCAN_DEFAULT,
-    every: Annotated[bool, option("--all", "List every key.")] = False,
-    keys_only: Annotated[bool, option("--keys-only", "Leave the values out.")] = False,
-    count: Annotated[bool, option("--count", "Only count the keys.")] = False,
-    descending: Annotated[bool, option("--desc", "From the last key to the first.")] = False,
-    revision: Annotated[int | None, option("N", "As it was at revision N.", min=0)] = None,
+    all_keys: Annotated[bool, option("--all", "List all matching keys, from a single revision.")] = False,
+    keys_only: Annotated[bool, option("--keys-only", "Omit the values.")] = False,
+    count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
+    descending: Annotated[bool, option("--desc", "Sort in descending order.")] = False,
+    revision: Annotated[int | None, option("N", "Read the keys as of revision N.", min=0)] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """List keys and values, in the order of the keys. With --all, they are all of one revision."""
+    """List keys and their values, sorted by key."""
     document = JsonList("entries")
     rows: list[tuple[str, str, str]] = []
-    counted, most = 0, None if count else limit
+    total = 0
+    page_size = None if count else limit
     page = await nodes.kv.kv_scan(
-        os.fsencode(beginning or prefix),
+        os.fsencode(prefix_argument or prefix),
         start=None if start is None else os.fsencode(start),
         end=None if end is None else os.fsencode(end),
         after=None if after is None else os.fsencode(after),
-        limit=most,
+        limit=page_size,
         revision=revision,
         keys_only=keys_only,
         count_only=count,
@@ -309,219 +334,227 @@ async def scan(
         consistency=consistency,
     )
     while True:
-        counted += page.count
+        total += page.count
         if nodes.as_json and not count:
             document.add(map(entry_json, page.entries))
         else:
             rows.extend(map(_row, page.entries))
-        if not ((every or count) and page.more and page.cursor):
+        if not ((all_keys or count) and page.more and page.cursor):
             break
-        if len(rows) >= limits.TABLE_SLICE_ROWS:  # prints the first lines early
+        if len(rows) >= limits.TABLE_SLICE_ROWS:  # Start printing before the scan is complete.
             print_table(None, _COLUMNS, rows)
             rows.clear()
-        page = await nodes.kv.kv_scan(cursor=page.cursor, limit=most, consistency=consistency)
+        page = await nodes.kv.kv_scan(cursor=page.cursor, limit=page_size, consistency=consistency)
     if count:
-        nodes.show({"count": counted, "revision": page.revision}, counted)
+        nodes.show({"count": total, "revision": page.revision}, total)
     elif nodes.as_json:
         document.end(more=page.more, revision=page.revision)
     else:
         print_table(None, _COLUMNS, rows)
         if page.more:
-            print("There are more: --all lists every key, --limit and --after a part of them.")
+            print("There are more keys. Use --all to list them all, or page with --limit and --after.")
 
 
 _COLUMNS: Final = ("key", "value", "revision")
 
 
 def _row(entry: KvEntry) -> tuple[str, str, str]:
-    return text_or_escaped(entry.key), shortened(text_or_escaped(entry.value)), str(entry.mod_revision)
+    return text_or_escaped(entry.key), truncate(text_or_escaped(entry.value)), str(entry.mod_revision)
 
 
-File = Annotated[str, argument("FILE|-", "A file of JSON lines; - is the standard stream.")]
+File = Annotated[str, argument("FILE|-", "A JSON Lines file, or - for standard input or output.")]
 
 
 @app.command()
 async def txn(
     nodes: Nodes,
-    file: Annotated[str, argument("FILE|-", "The transaction as JSON; - reads standard input.")] = "-",
-    idempotency_key: Annotated[str | None, option("ID", "Idempotency key.")] = None,
+    file: Annotated[
+        str, argument("FILE|-", "A JSON file with the transaction, or - for standard input.")
+    ] = "-",
+    idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Compare keys, then run one of two lists of operations. Exits 6 if the comparison failed.
+    """Run an atomic if/then/else transaction. Exits 6 if a comparison fails.
+
+    If all comparisons hold, the `success` operations run. Otherwise the `failure` operations run.
 
     \b
     {"compare": [{"key": "a", "value": "1"}],
      "success": [{"op": "put", "key": "a", "value": "2"}],
      "failure": [{"op": "get", "key": "a"}]}
 
-    Keys and values are text here, or key_base64 and value_base64; numbers are compared as in
-    {"key": "a", "is": ">", "version": 3}, existence as in {"key": "a", "exists": false}.
+    Use key_base64 and value_base64 for binary data. To compare a number, write
+    {"key": "a", "is": ">", "version": 3}. To test for existence, write {"key": "a", "exists": false}.
     """
     result = await nodes.kv.kv_txn(*_read_txn(file), idempotency_key=idempotency_key)
-    shown: list[dict[str, Any]] = []
+    results: list[dict[str, Any]] = []
     lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
         if outcome.op == "get":
-            shown.append({"op": "get", "entry": entry_json(outcome.entry) if outcome.entry else None})
-            found = "(none)" if outcome.entry is None else shortened(text_or_escaped(outcome.entry.value))
-            lines.append(f"  get: {found}")
+            results.append({"op": "get", "entry": entry_json(outcome.entry) if outcome.entry else None})
+            value = "(none)" if outcome.entry is None else truncate(text_or_escaped(outcome.entry.value))
+            lines.append(f"  get: {value}")
         else:
-            shown.append({"op": outcome.op, "changed": outcome.changed})
+            results.append({"op": outcome.op, "changed": outcome.changed})
             lines.append(f"  {outcome.op}: {outcome.changed} changed")
-    document = {"succeeded": result.succeeded, "revision": result.revision, "results": shown}
+    document = {"succeeded": result.succeeded, "revision": result.revision, "results": results}
     nodes.show(document, "\n".join(map(printable, lines)))
     if not result.succeeded:
         raise SystemExit(Exit.COMPARE_FAILED)
 
 
-_PARTS: Final = ("compare", "success", "failure")
+_TXN_FIELDS: Final = ("compare", "success", "failure")
 
 
 def _read_txn(file: str) -> list[list[dict[str, Any]]]:
-    with _reading(file) as source:
+    with _open_input(file) as source:
         data = source.read(limits.KV_JSON_BYTES + 1)
     if len(data) > limits.KV_JSON_BYTES:
         raise InputError(f"the transaction is longer than {limits.KV_JSON_BYTES} bytes")
     try:
-        given = json.loads(data)
+        transaction = json.loads(data)
     except RecursionError:
         raise InputError("the transaction is nested too deeply") from None
     except UnicodeDecodeError:
         raise InputError("the transaction is not JSON: it is not UTF-8 text") from None
     except ValueError as error:
         raise InputError(f"the transaction is not JSON: {error}") from None
-    if not isinstance(given, dict) or given.keys() - _PARTS:
-        raise InputError("a transaction has compare, success and failure, and nothing else")
-    return [list(_items(part, given.get(part, []))) for part in _PARTS]
+    if not isinstance(transaction, dict) or transaction.keys() - _TXN_FIELDS:
+        raise InputError("a transaction must be an object with only compare, success and failure")
+    return [list(_parse_txn_items(part, transaction.get(part, []))) for part in _TXN_FIELDS]
 
 
-def _items(part: str, items: object) -> Iterator[dict[str, Any]]:
+def _parse_txn_items(part: str, items: object) -> Iterator[dict[str, Any]]:
     if not isinstance(items, list):
         raise InputError(f"{part} is not a list")
     for item in items:
         if not isinstance(item, dict):
             raise InputError(f"an item of {part} is not an object")
         if any(isinstance(value, dict | list) for value in item.values()):
-            raise InputError(f"an item of {part} holds a list or an object")
-        read = {name: value for name, value in item.items() if not name.endswith("_base64")}
-        read["key"] = json_to_bytes(item, "key")
+            raise InputError(f"an item of {part} contains a list or an object")
+        parsed = {name: value for name, value in item.items() if not name.endswith("_base64")}
+        parsed["key"] = json_to_bytes(item, "key")
         if "value" in item or "value_base64" in item:
-            read["value"] = json_to_bytes(item, "value")
-        yield read
+            parsed["value"] = json_to_bytes(item, "value")
+        yield parsed
 
 
 @app.command()
 def watch(
     nodes: Nodes,
-    only: Annotated[str | None, argument("KEY", "Only this key.")] = None,
-    prefix: Annotated[str, option(help="Only keys that begin with this.")] = "",
-    key: Annotated[str | None, option("KEY", "Another way to name KEY.")] = None,
-    start: Annotated[int | None, option("--from N", "Start at revision N, not now.", min=0)] = None,
-    count: Annotated[int | None, option(help="End after so many changes.", min=1)] = None,
+    key_argument: Annotated[str | None, argument("KEY", "Watch only this key.")] = None,
+    prefix: Annotated[str, option(help="Watch only keys with this prefix.")] = "",
+    key: Annotated[str | None, option("KEY", "Same as the KEY argument.")] = None,
+    start: Annotated[int | None, option("--from N", "Start at revision N instead of now.", min=0)] = None,
+    count: Annotated[int | None, option(help="Exit after this many changes.", min=1)] = None,
 ) -> None:
-    """Print every change of keys as it happens. Each is a line, with --json a JSON document.
+    """Watch keys and print each change as it happens.
 
-    If --addr names several nodes, the watch continues when one of them fails.
+    Each change is one line, or one JSON document with --json. If --addr lists several nodes, the watch fails
+    over between them.
     """
     from aspen.client import SyncClient
 
-    name = only if key is None else key
-    octets = None if name is None else os.fsencode(name)
+    name = key_argument if key is None else key
+    key_bytes = None if name is None else os.fsencode(name)
     with SyncClient(nodes.addrs, token=nodes.token) as client:
-        watch = client.kv_watch(os.fsencode(prefix), key=octets, start=start)
-        lines = (line for told in watch for line in _change_lines(told, nodes.as_json))
+        watch = client.kv_watch(os.fsencode(prefix), key=key_bytes, start=start)
+        lines = (line for batch in watch for line in _change_lines(batch, nodes.as_json))
         for line in islice(lines, count):
             print(line, flush=True)
 
 
-def _change_lines(told: Changes, as_json: bool) -> Iterator[str]:
-    for change in told.changes:
+def _change_lines(batch: Changes, as_json: bool) -> Iterator[str]:
+    for change in batch.changes:
         if as_json:
-            shown = {"type": change.type, "revision": told.revision}
-            shown |= entry_json(change) if change.type == "put" else json_bytes("key", change.key)
-            yield json_text(shown)
+            document = {"type": change.type, "revision": batch.revision}
+            document |= entry_json(change) if change.type == "put" else json_bytes("key", change.key)
+            yield json_text(document)
         else:
-            value = f"  {shortened(text_or_escaped(change.value))!r}" if change.type == "put" else ""
-            yield f"{told.revision}  {change.type:<6}  {text_or_escaped(change.key)!r}{value}"
+            value = f"  {truncate(text_or_escaped(change.value))!r}" if change.type == "put" else ""
+            yield f"{batch.revision}  {change.type:<6}  {text_or_escaped(change.key)!r}{value}"
 
 
 @app.command("import")
 def import_(nodes: Nodes, file: File) -> None:
-    """Set the keys of a file. Batches of it are atomic, the whole is not. An import can be repeated.
+    """Import keys from a JSON Lines file.
+
+    Keys are written in atomic batches, so a failed import may be partly applied. It is safe to run it again.
 
     \b
-    {"key": "a", "value": "1"}                     each line is one key
-    {"key": "b", "value": "2", "ttl": 60}          deleted after 60 seconds
-    {"key_base64": "AA==", "value_base64": "/w=="} bytes that are not text
+    {"key": "a", "value": "1"}                     one key per line
+    {"key": "b", "value": "2", "ttl": 60}          expires after 60 seconds
+    {"key_base64": "AA==", "value_base64": "/w=="} binary data
     """
 
     async def action(client: KvCalls) -> int:
-        done = 0
+        key_count = 0
         size = None if file == "-" else os.stat(file).st_size
-        with _reading(file) as source, progress("imported", size) as advance:
-            for pairs, ttl_ms, octets in batches(source):
+        with _open_input(file) as source, progress("imported", size) as advance:
+            for pairs, ttl_ms, input_size in read_batches(source):
                 await client.kv_batch(pairs.items(), ttl_ms=ttl_ms)
-                done += len(pairs)
-                advance(octets, done)
-        return done
+                key_count += len(pairs)
+                advance(input_size, key_count)
+        return key_count
 
-    done = nodes.talk_kv(action)
-    nodes.show({"imported": done}, f"imported {done} keys")
+    key_count = nodes.call_kv_async(action)
+    nodes.show({"imported": key_count}, f"imported {key_count} keys")
 
 
 @app.command()
 def export(
     nodes: Nodes,
     file: File = "-",
-    prefix: Annotated[str, option(help="Only keys that begin with this.")] = "",
+    prefix: Annotated[str, option(help="Export only keys with this prefix.")] = "",
 ) -> None:
-    """Write the keys and values of one revision to a file. Fails if the history loses it meanwhile.
+    """Export keys and values to a JSON Lines file.
 
-    The line of a key with a lease says in how many seconds it ends (`ttl`); `import` sets it again.
+    All keys are read at one revision. The export fails if that revision is compacted before it finishes. A
+    key with a lease is exported with its remaining time in `ttl`, which `import` restores.
     """
 
     async def action(client: KvCalls) -> int:
-        done = 0
-        left_s: dict[int, int] = {}
+        key_count = 0
+        remaining_s: dict[int, int] = {}
         total = (await client.kv_scan(os.fsencode(prefix), count_only=True, limit=None)).count
         page = await client.kv_scan(os.fsencode(prefix), limit=limits.KV_SCAN_DEFAULT)
-        with writing(file) as out, progress("exported", total) as advance:
+        with open_output(file) as out, progress("exported", total) as advance:
             while True:
                 for entry in page.entries:
-                    if entry.lease and not left_s:
+                    if entry.lease and not remaining_s:
                         async for lease in _leases(client):
-                            left_s[lease.lease] = max(1, math.ceil(lease.remaining_ms / 1_000))
+                            remaining_s[lease.lease] = max(1, math.ceil(lease.remaining_ms / 1_000))
                     item: dict[str, Any] = json_bytes("key", entry.key) | json_bytes("value", entry.value)
-                    if entry.lease:  # a missing one has ended since, and its keys with it
-                        item["ttl"] = left_s.get(entry.lease, 1)
+                    if entry.lease:  # If the lease is not listed, it has expired since the scan began.
+                        item["ttl"] = remaining_s.get(entry.lease, 1)
                     out.write(json.dumps(item, ensure_ascii=False).encode() + b"\n")
-                done += len(page.entries)
-                advance(len(page.entries), done)
+                key_count += len(page.entries)
+                advance(len(page.entries), key_count)
                 if page.cursor is None:
-                    return done
+                    return key_count
                 page = await client.kv_scan(cursor=page.cursor, limit=limits.KV_SCAN_DEFAULT)
 
-    done = nodes.talk_kv(action)
+    key_count = nodes.call_kv_async(action)
     if file != "-":
-        nodes.show({"exported": done}, f"exported {done} keys")
+        nodes.show({"exported": key_count}, f"exported {key_count} keys")
 
 
-def _reading(file: str) -> AbstractContextManager[IO[bytes]]:
+def _open_input(file: str) -> AbstractContextManager[IO[bytes]]:
     return nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")
 
 
-lease_app = Group("Leases: keys attached to one are deleted when it ends.")
+lease_app = Group("Manage leases. When a lease expires or is revoked, its keys are deleted.")
 app.add_group("lease", lease_app)
 
-Id = Annotated[int, argument("LEASE", "The lease.", min=1)]
+Id = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
 
 
 @lease_app.command()
 async def grant(
     nodes: Nodes,
-    ttl: Annotated[float, argument("SECONDS", "Its time to live.", min=1, max=31_536_000)],
-    idempotency_key: Annotated[str | None, option("ID", "Idempotency key.")] = None,
+    ttl: Annotated[float, argument("SECONDS", "The TTL of the lease.", min=1, max=31_536_000)],
+    idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Make a lease and print its number."""
+    """Create a lease and print its ID."""
     granted = await nodes.kv.lease_grant(round(ttl * 1_000), idempotency_key=idempotency_key)
     nodes.show({"lease": granted.lease, "ttl_ms": granted.ttl_ms}, granted.lease)
 
@@ -530,9 +563,9 @@ async def grant(
 async def keep_alive(
     nodes: Nodes,
     lease: Id,
-    forever: Annotated[bool, option("--forever", "Continue until interrupted.")] = False,
+    forever: Annotated[bool, option("--forever", "Keep renewing until interrupted.")] = False,
 ) -> None:
-    """Renew the lease: its time to live starts again."""
+    """Renew a lease, resetting its TTL."""
     renewed = await nodes.kv.lease_keep_alive(lease)
     while forever:
         time.sleep(renewed.ttl_ms / 3_000)  # noqa: ASYNC251  there is no event loop
@@ -543,7 +576,7 @@ async def keep_alive(
 
 @lease_app.command()
 async def revoke(nodes: Nodes, lease: Id) -> None:
-    """End the lease and delete its keys."""
+    """Revoke a lease and delete its keys."""
     written = await nodes.kv.lease_revoke(lease)
     document = {"lease": lease, "deleted": written.changed, "revision": written.revision}
     nodes.show(document, f"revoked; {written.changed} keys deleted")
@@ -551,12 +584,12 @@ async def revoke(nodes: Nodes, lease: Id) -> None:
 
 @lease_app.command()
 async def show(nodes: Nodes, lease: Id, consistency: Consistency = "consistent") -> None:
-    """Show the lease and its first keys."""
-    found = await nodes.kv.lease_get(lease, consistency)
-    times = f"{found.ttl_ms / 1_000:g} s to live, about {found.remaining_ms / 1_000:.1f} s left"
-    lines = [f"lease {found.lease}: {times}, {found.keys} keys", *map(text_or_escaped, found.attached)]
-    attached = [json_bytes("key", key) for key in found.attached]
-    nodes.show({**_json(found), "attached": attached}, "\n  ".join(map(printable, lines)))
+    """Show a lease and the first keys attached to it."""
+    info = await nodes.kv.lease_get(lease, consistency)
+    times = f"TTL {info.ttl_ms / 1_000:g} s, about {info.remaining_ms / 1_000:.1f} s left"
+    lines = [f"lease {info.lease}: {times}, {info.keys} keys", *map(text_or_escaped, info.attached)]
+    attached = [json_bytes("key", key) for key in info.attached]
+    nodes.show({**_lease_json(info), "attached": attached}, "\n  ".join(map(printable, lines)))
 
 
 @lease_app.command("list")
@@ -565,7 +598,7 @@ async def list_(nodes: Nodes, consistency: Consistency = "consistent") -> None:
     if nodes.as_json:
         document = JsonList("leases")
         async for lease in _leases(nodes.kv, consistency):
-            document.add([_json(lease)])
+            document.add([_lease_json(lease)])
         document.end()
     else:
         rows = [_lease_row(lease) async for lease in _leases(nodes.kv, consistency)]
@@ -584,9 +617,10 @@ async def _leases(client: KvCalls, consistency: str = "consistent") -> AsyncIter
 
 
 def _lease_row(lease: LeaseInfo) -> tuple[str, str, str, str]:
-    ttl, left = f"{lease.ttl_ms / 1_000:g}", f"{lease.remaining_ms / 1_000:.1f}"
+    ttl = f"{lease.ttl_ms / 1_000:g}"
+    left = f"{lease.remaining_ms / 1_000:.1f}"
     return str(lease.lease), ttl, left, str(lease.keys)
 
 
-def _json(lease: LeaseInfo) -> dict[str, int]:
+def _lease_json(lease: LeaseInfo) -> dict[str, int]:
     return {name: getattr(lease, name) for name in ("lease", "ttl_ms", "remaining_ms", "keys")}

@@ -1,4 +1,4 @@
-"""The `aspen` and `aspen-node` commands. `PLACES` names the module of each command."""
+"""Entry points of the `aspen` and `aspen-node` programs."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from aspen.cli.command import Group, command_of, option
+from aspen.cli.command import Group, build_command, option
 from aspen.cli.failures import Exit
 
-PLACES: Final = {
+COMMANDS: Final = {
     "dev": "dev.commands:dev",
     "node": "node.run:app",
     "cluster": "cluster.commands:app",
@@ -31,31 +31,31 @@ PLACES: Final = {
     "pkarr": "pkarr:app",
     "relay": "relay:relay",
 }
-"""Command → module in this package, and the function or group in it."""
+"""Maps each top-level command to `module:attribute` in this package. Modules are imported on demand."""
 
 
 app = Group("Aspen: a Raft-replicated DNS and pkarr server.", completion=True)
 
 
-def _found(name: str) -> Any:
-    module, _, attribute = PLACES[name].partition(":")
-    found = getattr(import_module(f"aspen.cli.{module}"), attribute)
-    return typer.main.get_command(found) if isinstance(found, Group) else command_of(found)
+def _load_command(name: str) -> Any:
+    module, _, attribute = COMMANDS[name].partition(":")
+    target = getattr(import_module(f"aspen.cli.{module}"), attribute)
+    return typer.main.get_command(target) if isinstance(target, Group) else build_command(target)
 
 
-app.makers |= {name: partial(_found, name) for name in PLACES}
+app.factories |= {name: partial(_load_command, name) for name in COMMANDS}
 
 
 @app.command()
 def version() -> None:
-    """Print the version, and whether the modules that answer queries are compiled."""
+    """Print the version, and whether the query-path modules are compiled."""
     from aspen.build import describe
 
     print(describe())
 
 
-def _version(wanted: bool) -> None:
-    if wanted:
+def _print_version(requested: bool) -> None:
+    if requested:
         from aspen.build import version
 
         print(f"aspen {version()}")
@@ -64,16 +64,16 @@ def _version(wanted: bool) -> None:
 
 @app.callback()
 def _options(
-    _shown: Annotated[
-        bool, option("--version", "Print the version.", callback=_version, is_eager=True)
+    _show_version: Annotated[
+        bool, option("--version", "Print the version.", callback=_print_version, is_eager=True)
     ] = False,
 ) -> None:
-    """Options before any command."""
+    """Declare the global options."""
 
 
 TRACEBACK_VARIABLE: Final = "ASPEN_TRACEBACK"
-_MISREAD: Final = (AttributeError, LookupError, TypeError)
-"""Errors that JSON raises which isn't a node's answer."""
+_BAD_RESPONSE_ERRORS: Final = (AttributeError, LookupError, TypeError)
+"""Exceptions that typically result from a JSON response with an unexpected shape."""
 
 
 def main() -> None:
@@ -83,23 +83,23 @@ def main() -> None:
 def node_main() -> None:
     from aspen.cli.node.run import run
 
-    _run(command_of(run), "aspen-node")
+    _run(build_command(run), "aspen-node")
 
 
 def _run(command: Any, name: str) -> None:
     """Run the command. Unexpected errors are printed in one line, unless `TRACEBACK_VARIABLE` is set."""
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):  # a terminal may not have every character
+        if isinstance(stream, io.TextIOWrapper):  # The terminal's encoding may lack some characters.
             stream.reconfigure(errors="backslashreplace")
     try:
         try:
             command.main(prog_name=name)
         finally:
             sys.stdout.flush()
-    except OSError as error:  # where results are written to
-        if not isinstance(error, BrokenPipeError):  # as after `| head -1`
+    except OSError as error:  # Writing to standard output failed.
+        if not isinstance(error, BrokenPipeError):  # A broken pipe is normal, as in `aspen … | head -1`.
             print(f"aspen: {error.filename or 'input or output'}: {error.strerror or error}", file=sys.stderr)
-        sys.stdout = io.StringIO()  # Python would try to write the rest at the end, and complain
+        sys.stdout = io.StringIO()  # Otherwise Python flushes again at exit and prints a second error.
         sys.exit(Exit.FAILED)
     except Exception as error:
         if os.environ.get(TRACEBACK_VARIABLE):
@@ -107,10 +107,10 @@ def _run(command: Any, name: str) -> None:
         from aspen.telemetry.logs import redact
 
         print(f"aspen: unexpected {type(error).__name__}: {redact(str(error))}", file=sys.stderr)
-        cause = "This is a defect of Aspen"
-        if isinstance(error, _MISREAD):
-            cause += ", unless the server that answered is no Aspen node, or one of another version"
-        print(f"  {cause}. Set {TRACEBACK_VARIABLE}=1 to see the traceback, for a report.", file=sys.stderr)
+        cause = "This is a bug in Aspen"
+        if isinstance(error, _BAD_RESPONSE_ERRORS):
+            cause += ", unless the server is not an Aspen node or runs a different version"
+        print(f"  {cause}. Set {TRACEBACK_VARIABLE}=1 to get a traceback for a bug report.", file=sys.stderr)
         sys.exit(Exit.FAILED)
 
 

@@ -1,7 +1,10 @@
-"""Names and records as people type them. How they are read is printed.
+"""Parses domain names and records as users type them on the command line.
 
-Labels that aren't ASCII become A-labels (IDNA 2008, mapped by UTS 46). A name with an escape (`\\252`) stays
-as it is.
+Input is interpreted leniently: a URL stands for its host, a network for its reverse zone, and a name without
+a trailing dot may be relative. Each such interpretation is reported on standard error.
+
+Non-ASCII labels are converted to A-labels (IDNA 2008 with the UTS 46 mapping). A name that contains an escape
+such as `\\252` is not converted.
 """
 
 from __future__ import annotations
@@ -16,44 +19,45 @@ import typer
 from aspen.errors import InputError
 
 ROUTE_53_STAR: Final = r"\052"
-"""The octal escape of `*`. In DNS, escapes are decimal, and this is the digit 4 (RFC 1035 §5.1)."""
-_DOTS: Final = re.compile("[.\u3002\uff0e\uff61]")
-_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.")
+"""Route 53's octal escape for `*`. DNS escapes are decimal, so it means the digit 4 (RFC 1035 §5.1)."""
+_IDNA_DOTS: Final = re.compile("[.\u3002\uff0e\uff61]")
+"""The label separators of IDNA: the ASCII, ideographic, fullwidth and halfwidth full stops."""
+_UNESCAPED_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.")
 """A dot that isn't escaped."""
 _TTL: Final = re.compile(r"\d+(?:[wdhms]\d*)*", re.IGNORECASE | re.ASCII)
 _WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\S+')
-_NAMES_AT: Final[Mapping[str, tuple[int, ...]]] = {
+_NAME_FIELDS: Final[Mapping[str, tuple[int, ...]]] = {
     **dict.fromkeys(("ALIAS", "CNAME", "DNAME", "NS", "PTR"), (0,)),
     **dict.fromkeys(("AFSDB", "HTTPS", "KX", "LP", "MX", "RT", "SVCB"), (1,)),
     **dict.fromkeys(("RP", "SOA"), (0, 1)),
     "SRV": (3,),
     "NAPTR": (5,),
 }
-"""Which fields of a type's data are names."""
-_WITH_MAILBOX: Final = ("RP", "SOA")
+"""Maps a record type to the indexes of the RDATA fields that are domain names."""
+_TYPES_WITH_MAILBOX: Final = ("RP", "SOA")
 _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://([^/:?#]+)", re.IGNORECASE)
 _ADDRESS: Final = re.compile(r"[\d.]+|[\da-f:.]*:[\da-f:.]*", re.IGNORECASE | re.ASCII)
 _NETWORK: Final = re.compile(f"(?:{_ADDRESS.pattern})/\\d+", re.IGNORECASE | re.ASCII)
-_NOT_IN_NAMES: Final = re.compile(r'[@:,;<>"]')
-_NOT_IN_ZONES: Final = re.compile(r'[\s@,;:"()<>*]|(?<!\d)/|/(?!\d)|^[\d.]+$')
-"""A slash is between digits (RFC 2317)."""
+_INVALID_IN_NAME: Final = re.compile(r'[@:,;<>"]')
+_INVALID_IN_ZONE_NAME: Final = re.compile(r'[\s@,;:"()<>*]|(?<!\d)/|/(?!\d)|^[\d.]+$')
+"""Matches what a zone name must not contain. A slash is allowed only between digits (RFC 2317)."""
 
 
 def ascii_name(text: str) -> str:
-    """The name in the form that DNS uses. Raises `InputError`."""
+    """Convert an internationalized name to A-labels. Raises `InputError` if it is invalid."""
     if text.isascii() or "\\" in text:
         return text
-    import idna  # only rare names need it
+    import idna  # Rarely needed, so imported on demand.
 
     try:
         text.encode()
         labels = (
             label if label.isascii() else idna.encode(label, uts46=True).decode()
-            for label in _DOTS.split(text)
+            for label in _IDNA_DOTS.split(text)
         )
         name = ".".join(labels)
     except idna.IDNAError as error:
-        raise InputError(f"{text!r} can't be a name in DNS: {error}") from None
+        raise InputError(f"{text!r} is not a valid domain name: {error}") from None
     except UnicodeEncodeError:
         raise InputError(f"{text!r} is not UTF-8 text") from None
     print(f"{text} is written {name} in DNS", file=sys.stderr)
@@ -61,94 +65,99 @@ def ascii_name(text: str) -> str:
 
 
 def ascii_data(rrtype: str, data: str) -> str:
-    """A record's data with its names in ASCII, and mail addresses as names. Raises `InputError`."""
-    for found in _names(rrtype, data):
-        is_mailbox = rrtype.upper() in _WITH_MAILBOX and re.search(r"[^\\]@", found[0])
-        name = mailbox_argument(found[0]) if is_mailbox else ascii_name(found[0])
-        data = data[: found.start()] + name + data[found.end() :]
+    """Convert the names and email addresses in record data to ASCII domain names. Raises `InputError`."""
+    for match in _find_names(rrtype, data):
+        is_mailbox = rrtype.upper() in _TYPES_WITH_MAILBOX and re.search(r"[^\\]@", match[0])
+        name = mailbox_argument(match[0]) if is_mailbox else ascii_name(match[0])
+        data = data[: match.start()] + name + data[match.end() :]
     return data
 
 
-def _names(rrtype: str, data: str) -> list[re.Match[str]]:
-    """The names in a record's data, the last one first."""
+def _find_names(rrtype: str, data: str) -> list[re.Match[str]]:
+    """Find the domain names in record data, last first, so that replacing one does not shift the others."""
     words = [] if data.lstrip().startswith("\\#") else list(_WORD.finditer(data))
-    return [words[at] for at in reversed(_NAMES_AT.get(rrtype.upper(), ())) if at < len(words)]
+    return [words[index] for index in reversed(_NAME_FIELDS.get(rrtype.upper(), ())) if index < len(words)]
 
 
-class TypedNames:
-    """Completes names without a final dot as people mean them, and calls `note` to say how.
+class NameQualifier:
+    """Qualifies names that lack a trailing dot, and reports each decision through `note`.
 
-    One label is below the zone. Several are below it if that name exists there; else they are a full name.
-    Raises `InputError` for URLs, lists and addresses.
+    A single label is relative to the zone. A name with several labels is relative if the resulting name, or a
+    matching wildcard, exists in the zone. Otherwise it is absolute. URLs, lists and IP addresses raise
+    `InputError`.
     """
 
     def __init__(self, zone: str, exists: Callable[[str], bool], note: Callable[[str], None]) -> None:
         self._zone = zone
         self._exists = exists
         self._note = note
-        self._said = set[str]()
+        self._reported = set[str]()
 
-    def name(self, name: str) -> str:
-        dots = [dot.end() for dot in _DOT.finditer(name)]
+    def qualify(self, name: str) -> str:
+        dots = [dot.end() for dot in _UNESCAPED_DOT.finditer(name)]
         if name == "@" or name.startswith('"') or len(name) in dots:
             return name
-        if (wrong := _NOT_IN_NAMES.search(name)) and "\\" not in name:
-            raise InputError(f"{name!r} is no domain name because of {wrong[0]!r}")
-        full = self.below(name)
-        if dots and not (self._exists(full) or self._exists("*" + full[dots[0] - 1 :])):
+        if (invalid := _INVALID_IN_NAME.search(name)) and "\\" not in name:
+            raise InputError(f"{name!r} is not a domain name: it contains {invalid[0]!r}")
+        qualified = self.in_zone(name)
+        if dots and not (self._exists(qualified) or self._exists("*" + qualified[dots[0] - 1 :])):
             if not name.strip("0123456789."):
-                raise InputError(f"{name!r} is an address: write the name of a host that has it")
-            full = name + "."
-        if name not in self._said:
-            self._said.add(name)
-            self._note(f"{name} is read as {full}")
-        return full
+                raise InputError(f"{name!r} is an IP address, but a host name is expected")
+            qualified = name + "."
+        if name not in self._reported:
+            self._reported.add(name)
+            self._note(f"{name} is read as {qualified}")
+        return qualified
 
-    def owner(self, name: str) -> str:
-        """An owner is in the zone in any case."""
-        in_full = f".{name}".lower().endswith(f".{self._zone.strip('.')}".lower())
-        return self.name(name) if in_full else name
+    def qualify_owner(self, name: str) -> str:
+        """Qualify an owner name only if it ends with the zone's name. Others stay relative to the zone."""
+        ends_with_zone = f".{name}".lower().endswith(f".{self._zone.strip('.')}".lower())
+        return self.qualify(name) if ends_with_zone else name
 
-    def data(self, rrtype: str, data: str) -> str:
-        """A record's data with its names completed."""
-        for found in _names(rrtype, data):
-            data = data[: found.start()] + self.name(found[0]) + data[found.end() :]
+    def qualify_data(self, rrtype: str, data: str) -> str:
+        """Qualify each domain name in record data."""
+        for match in _find_names(rrtype, data):
+            data = data[: match.start()] + self.qualify(match[0]) + data[match.end() :]
         return data
 
-    def below(self, name: str) -> str:
+    def in_zone(self, name: str) -> str:
         return f"{name}.{self._zone.strip('.')}".rstrip(".") + "."
 
 
-class TypedRecord(NamedTuple):
+class ParsedRecord(NamedTuple):
     owner: str
     ttl: int | None
     type: str
     data: str
 
 
-def new_records(
+def parse_new_records(
     texts: Sequence[str], zone: str, note: Callable[[str], None]
-) -> tuple[TypedNames, list[TypedRecord]]:
-    """Records of master files for a zone that has no others yet, and what completes further names. Raises
-    `InputError`."""
+) -> tuple[NameQualifier, list[ParsedRecord]]:
+    """Parse records in zone file syntax for a new, empty zone. Raises `InputError`.
+
+    Returns a `NameQualifier` that knows these records, and the records with their names qualified.
+    """
     owners = set[str]()
-    names = TypedNames(zone, lambda name: name.lower() in owners, note)
+    names = NameQualifier(zone, lambda name: name.lower() in owners, note)
     records = []
     for text in texts:
-        count, ttl = before_type(text.split()[1:])
+        count, ttl = parse_ttl_and_class(text.split()[1:])
         words = text.split(None, count + 2)
         if len(words) != count + 3:
-            raise InputError(f"a record is written: name [TTL] [IN] type data, not {text!r}")
+            raise InputError(f"expected a record of the form name [TTL] [IN] type data, not {text!r}")
         owner, *_, rrtype, data = words
-        records.append(TypedRecord(names.owner(ascii_name(owner)), ttl, rrtype, ascii_data(rrtype, data)))
-    for each in records:
-        owners |= {each.owner.lower(), names.below(each.owner).lower()}
-    return names, [each._replace(data=names.data(each.type, each.data)) for each in records]
+        owner = names.qualify_owner(ascii_name(owner))
+        records.append(ParsedRecord(owner, ttl, rrtype, ascii_data(rrtype, data)))
+    for record in records:
+        owners |= {record.owner.lower(), names.in_zone(record.owner).lower()}
+    return names, [record._replace(data=names.qualify_data(record.type, record.data)) for record in records]
 
 
-def before_type(words: Sequence[str]) -> tuple[int, int | None]:
-    """How many words of a record come before its type, and the TTL, if it is one of them."""
-    ttl, count = None, 0
+def parse_ttl_and_class(words: Sequence[str]) -> tuple[int, int | None]:
+    """Parse the optional TTL and class that precede a record's type. Return their word count and the TTL."""
+    ttl = None
+    count = 0
     for word in words:
         if ttl is None and _TTL.fullmatch(word):
             ttl = ttl_argument(word)
@@ -159,12 +168,12 @@ def before_type(words: Sequence[str]) -> tuple[int, int | None]:
 
 
 def type_argument(text: str) -> str:
-    """A type by Aspen's name for it."""
+    """Normalize a record type: ANAME is another name for ALIAS."""
     return "ALIAS" if text.upper() == "ANAME" else text
 
 
 def ttl_argument(text: str) -> int:
-    """Seconds, or a time like `1h30m`."""
+    """Parse a TTL, given in seconds or with units, as in `1h30m`."""
     from aspen.dns.text.tokens import parse_ttl
 
     try:
@@ -174,10 +183,10 @@ def ttl_argument(text: str) -> int:
 
 
 def name_argument(text: str) -> str:
-    """As `ascii_name`, for arguments. An empty one may come from a shell variable that isn't set."""
+    """Parse a domain name argument. Reject an empty one, which often comes from an unset shell variable."""
     name = text.strip()
     if not name:
-        raise typer.BadParameter("it is empty: write '.' for the root, '@' for the zone's own name")
+        raise typer.BadParameter("the name is empty: use '.' for the root or '@' for the zone apex")
     name = name.removeprefix("@.") or name
     if name.startswith(ROUTE_53_STAR):
         name = name.replace(ROUTE_53_STAR, "*", 1)
@@ -190,17 +199,17 @@ def name_argument(text: str) -> str:
 
 
 def mailbox_argument(text: str) -> str:
-    """A mail address as the name that an SOA has for it (RFC 1035 §8)."""
-    user, at, host = text.strip().rpartition("@")
-    if not at:
+    """Convert an email address to the domain name form used in SOA records (RFC 1035 §8)."""
+    user, separator, host = text.strip().rpartition("@")
+    if not separator:
         return name_argument(text)
     if not (user and host):
-        raise typer.BadParameter(f"{text!r} is no mail address")
+        raise typer.BadParameter(f"{text!r} is not an email address")
     return re.sub(r"(?<!\\)\.", r"\.", user) + f".{zone_argument(host).rstrip('.')}."
 
 
 def reverse_name(text: str) -> str:
-    """The name that has the PTR records of an address. Other names stay as they are."""
+    """Convert an IP address to its reverse lookup name. Return any other text unchanged."""
     if not _ADDRESS.fullmatch(text):
         return text
     import ipaddress
@@ -214,8 +223,10 @@ def reverse_name(text: str) -> str:
 
 
 def zone_argument(text: str) -> str:
-    """The name of a zone. A network stands for its reverse zone, a URL for its host. What ends with a dot or
-    has a backslash is a name in any case."""
+    """Parse a zone name. A network stands for its reverse zone, and a URL for its host.
+
+    Text that ends with a dot or contains a backslash is always treated as a domain name.
+    """
     if text.endswith(".") or "\\" in text:
         return name_argument(text)
     name = text.strip()
@@ -223,8 +234,8 @@ def zone_argument(text: str) -> str:
         name = url[1]
     elif _NETWORK.fullmatch(name):
         name = _reverse_zone(name)
-    if wrong := _NOT_IN_ZONES.search(name):
-        raise typer.BadParameter(f"{text!r} is no domain name because of {wrong[0]!r}")
+    if invalid := _INVALID_IN_ZONE_NAME.search(name):
+        raise typer.BadParameter(f"{text!r} is not a domain name: it contains {invalid[0]!r}")
     if name != text.strip():
         print(f"{text} is read as {name}", file=sys.stderr)
         return name
@@ -232,32 +243,32 @@ def zone_argument(text: str) -> str:
 
 
 def rule_argument(text: str) -> str:
-    """`NAME TYPE,TYPE`."""
+    """Convert the name in a `NAME TYPE,TYPE` rule to ASCII."""
     return " ".join(map(ascii_name, text.split()))
 
 
 def resource_argument(text: str) -> str:
-    """What a token may reach, with the name of a zone as `zone_argument` reads it."""
+    """Parse a resource in a token's permissions, applying `zone_argument` to a zone name."""
     kind, _, name = text.partition(":")
     if kind == "keys" and name.endswith("*"):
         raise typer.BadParameter(
-            f"keys:PREFIX is for all keys that begin with it: leave off the * of {text!r}"
+            f"keys:PREFIX already matches all keys with that prefix: remove the * from {text!r}"
         )
     return f"zone:{zone_argument(name)}" if kind == "zone" and name not in ("", "*") else text
 
 
 def _reverse_zone(text: str) -> str:
-    import ipaddress  # only rare names need it
+    import ipaddress  # Rarely needed, so imported on demand.
 
     try:
         network = ipaddress.ip_network(text)
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-    bits = 8 if network.version == 4 else 4
-    if network.prefixlen % bits:
+    bits_per_label = 8 if network.version == 4 else 4
+    if network.prefixlen % bits_per_label:
         raise typer.BadParameter(
-            f"{text} has no reverse zone of its own, as its prefix is no multiple of {bits}: "
-            "name the zone that the provider delegates (RFC 2317)"
+            f"{text} has no standard reverse zone, because its prefix length is not a multiple of "
+            f"{bits_per_label}: use the name of the zone that your provider delegates (RFC 2317)"
         )
     labels = network.network_address.reverse_pointer.split(".")
-    return ".".join(labels[(network.max_prefixlen - network.prefixlen) // bits :])
+    return ".".join(labels[(network.max_prefixlen - network.prefixlen) // bits_per_label :])

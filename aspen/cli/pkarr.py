@@ -1,7 +1,7 @@
-"""`aspen pkarr`: keys, and the signed records published under them, at a node, relays and the DHT.
+"""`aspen pkarr`: create keys, and publish and resolve signed records using a node, pkarr relays or the DHT.
 
-Of several packets of a key, the newest counts. If the stored one was signed by a clock that ran ahead, ours
-is signed again with a timestamp one microsecond later than that.
+The packet with the newest timestamp wins. If the stored packet was signed by a clock that ran ahead, the new
+packet is signed again with a timestamp one microsecond after the stored one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable
 from aspen.cli.failures import Exit
-from aspen.cli.names import TypedRecord, new_records, ttl_argument
+from aspen.cli.names import ParsedRecord, parse_new_records, ttl_argument
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from aspen.pkarr.core.packet import SignedPacket
 
 SignPacket = Callable[[int], "SignedPacket"]
-"""Signs a packet with the present time, or later than a timestamp (in microseconds) if that is ahead."""
+"""Signs a packet with the current time, or just after the given timestamp (microseconds) if that is later."""
 
 
-class Places(Options):
-    """Relays and the DHT, instead of a node."""
+class RemoteOptions(Options):
+    """The options that select pkarr relays or the DHT instead of a node."""
 
     def __init__(
         self,
@@ -49,41 +49,48 @@ class Places(Options):
             bool, option("--dht", "Use the BitTorrent DHT instead of the node at --addr.")
         ] = False,
         bootstrap: Annotated[
-            list[str] | None, option("HOST:PORT", "With --dht: the first DHT node to ask. Repeatable.")
+            list[str] | None, option("HOST:PORT", "Bootstrap node for --dht. Repeatable.")
         ] = None,
     ) -> None:
-        self._relays, self._dht, self._bootstrap = relay or [], dht, bootstrap
-        self.given = bool(relay or dht)
+        self._relays = relay or []
+        self._dht = dht
+        self._bootstrap = bootstrap
+        self.is_selected = bool(relay or dht)
 
     async def open(self, stack: AsyncExitStack) -> list[Any]:
-        """Clients of the places, open until the stack is closed."""
+        """Open a client for each selected relay and the DHT. Closing `stack` closes them."""
         from aspen.pkarr.client import DhtSource, PkarrRelayClient
         from aspen.pkarr.dht import DhtClient, parse_bootstrap
 
-        opened: list[Any] = [await stack.enter_async_context(PkarrRelayClient(url)) for url in self._relays]
+        clients: list[Any] = [await stack.enter_async_context(PkarrRelayClient(url)) for url in self._relays]
         if self._dht:
             client = DhtClient(parse_bootstrap(self._bootstrap))
             await client.start()
             stack.push_async_callback(client.close)
-            opened.append(DhtSource(client))
-        return opened
+            clients.append(DhtSource(client))
+        return clients
 
 
-def prepare(
-    output: Output, key_file: Path, typed: list[str], ttl: int = 0
-) -> tuple[SignPacket, list[TypedRecord]]:
-    """A function that signs these records, and the records as they are read. If the key doesn't exist, it is
-    created for them."""
+def prepare_signer(
+    output: Output, key_file: Path, record_texts: list[str], ttl: int = 0
+) -> tuple[SignPacket, list[ParsedRecord]]:
+    """Parse the records, and return a function that signs them together with the parsed records.
+
+    If there are records and the key file does not exist, a new key is created.
+    """
     from aspen.identity import Identity
     from aspen.pkarr.core.packet import SignedPacket
     from aspen.pkarr.core.records import build_message
 
-    is_new = bool(typed) and not key_file.exists()
+    is_new = bool(record_texts) and not key_file.exists()
     identity = Identity.generate() if is_new else Identity.load(key_file)
-    _, records = new_records(typed, identity.z32, output.note)
-    texts = [f"{name} {ttl if own is None else own} {rrtype} {data}" for name, own, rrtype, data in records]
+    _, records = parse_new_records(record_texts, identity.z32, output.note)
+    texts = []
+    for record in records:
+        record_ttl = ttl if record.ttl is None else record.ttl
+        texts.append(f"{record.owner} {record_ttl} {record.type} {record.data}")
     message = build_message(identity.endpoint_id, texts)
-    if is_new:  # only now that the records are known to be valid
+    if is_new:  # Save the key only after the records have been validated.
         identity.save(key_file)
         output.note(f"created a new key: {key_file} (keep it secret)")
 
@@ -93,116 +100,120 @@ def prepare(
     return sign, records
 
 
-async def put(client: NodeCalls, sign: SignPacket) -> SignedPacket:
-    """Publish at a node. Returns the packet that it accepted; raises `ClientError`."""
+async def publish_to_node(client: NodeCalls, sign: SignPacket) -> SignedPacket:
+    """Publish to a node, and return the packet that it accepted. Raises `ClientError`."""
     packet = sign(0)
     try:
         await client.pkarr_put(packet.z32, packet.payload)
-    except errors.ClientOlder as older:
-        packet = sign(older.stored_timestamp_us)
+    except errors.ClientOlder as conflict:
+        packet = sign(conflict.stored_timestamp_us)
         try:
             await client.pkarr_put(packet.z32, packet.payload)
         except errors.ClientError as error:
             if error.code != "timestamp":
                 raise
             wait_s = packet.timestamp_us // 1_000_000 - int(time.time()) + 1
-            reason = f"the stored packet was signed {wait_s} seconds ahead: try again after that time"
+            reason = f"the stored packet is dated {wait_s} seconds in the future: try again after that time"
             raise errors.ClientError(error.status, error.code, reason) from None
     return packet
 
 
-def publish_at(places: Places, sign: SignPacket, output: Output) -> None:
-    """Publish at all places and print the results. Exits 1 unless all accepted the packet."""
+def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output) -> None:
+    """Publish to all selected relays and the DHT, and print the results. Exits 1 if any of them fails."""
     import asyncio
 
     async def run() -> tuple[SignedPacket, dict[str, str]]:
         async with AsyncExitStack() as stack:
-            opened = await places.open(stack)
+            clients = await remotes.open(stack)
             packet = sign(0)
-            newest_us, problems = await _publish(opened, packet)
+            newest_us, problems = await _publish(clients, packet)
             if newest_us:
                 packet = sign(newest_us)
-                _, problems = await _publish(opened, packet)
+                _, problems = await _publish(clients, packet)
             return packet, problems
 
     packet, problems = asyncio.run(run())
-    results = [{"name": name, "published": not why, "reason": why} for name, why in problems.items()]
-    lines = [packet.z32, *(f"{name}: {why or 'published'}" for name, why in problems.items())]
-    output.show({**_named(packet), "places": results}, "\n".join(lines))
+    results = [{"name": name, "published": not reason, "reason": reason} for name, reason in problems.items()]
+    lines = [packet.z32, *(f"{name}: {reason or 'published'}" for name, reason in problems.items())]
+    output.show({**_packet_json(packet), "places": results}, "\n".join(lines))
     if any(problems.values()):
         raise SystemExit(Exit.FAILED)
 
 
-async def _publish(places: Sequence[Any], packet: SignedPacket) -> tuple[int, dict[str, str]]:
-    """The timestamp of the newest packet that made a place refuse ours (or 0), and each place's reason."""
+async def _publish(remotes: Sequence[Any], packet: SignedPacket) -> tuple[int, dict[str, str]]:
+    """Publish to all clients concurrently.
+
+    Returns the timestamp of the newest packet that supersedes ours (0 if there is none), and each client's
+    error message (empty on success).
+    """
     import asyncio
 
-    async def publish(place: Any) -> tuple[int, str]:
+    async def publish(remote: Any) -> tuple[int, str]:
         try:
-            newer = await place.publish(packet)
+            newer = await remote.publish(packet)
         except errors.NetworkError as error:
             return 0, str(error)
         if newer is None:
             return 0, ""
         return newer.timestamp_us, f"a newer packet is stored there ({newer.timestamp_us})"
 
-    answers = await asyncio.gather(*map(publish, places))
-    problems = {place.name: problem for place, (_, problem) in zip(places, answers, strict=True)}
-    return max(timestamp_us for timestamp_us, _ in answers), problems
+    results = await asyncio.gather(*map(publish, remotes))
+    problems = {remote.name: problem for remote, (_, problem) in zip(remotes, results, strict=True)}
+    return max(timestamp_us for timestamp_us, _ in results), problems
 
 
 _KEY_FILE_BYTES = 64
-_READ_BYTES = 65_536
-"""Of a file that is shown; no packet is so long."""
+_MAX_READ_BYTES = 65_536
+"""The most that `show` reads from a file. This is larger than any packet."""
 
 
-def _read(file: Path) -> bytes:
+def _read_file(file: Path) -> bytes:
     if str(file) == "-":
-        return sys.stdin.buffer.read(_READ_BYTES)
+        return sys.stdin.buffer.read(_MAX_READ_BYTES)
     try:
-        with file.open("rb") as opened:
-            return opened.read(_READ_BYTES)
+        with file.open("rb") as source:
+            return source.read(_MAX_READ_BYTES)
     except OSError as error:
         raise errors.InputError(f"can't read {file}: {error.strerror or error}") from None
 
 
-def _print(fields: list[Field]) -> None:
+def _print_fields(fields: list[Field]) -> None:
     for field in fields:
-        where = f"{field.offset:>5} {field.size:>5}  {field.name}"
-        print(f"{where}: {printable(_readable(field))}")
+        prefix = f"{field.offset:>5} {field.size:>5}  {field.name}"
+        print(f"{prefix}: {printable(_format_field(field))}")
         if field.problem:
             print(f"{'':>11}  ↑ {printable(field.problem)}")
 
 
-def _readable(field: Field) -> str:
+def _format_field(field: Field) -> str:
     if field.name != "timestamp":
         return field.value
     seconds = int(field.value.split()[0]) // 1_000_000
     try:
-        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
+        timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
     except (OverflowError, ValueError, OSError):
         return field.value
-    return f"{field.value} ({when})"
+    return f"{field.value} ({timestamp})"
 
 
-app = Group("Publish and resolve signed records.")
+app = Group("Publish and resolve signed pkarr records.")
 
-KeyFile = Annotated[Path, option("--key FILE", "File with the secret key: 64 hexadecimal digits.")]
+KeyFile = Annotated[Path, option("--key FILE", "File containing the secret key as 64 hexadecimal digits.")]
 
 
 @app.command()
 def keygen(
     output: Output,
-    file: Annotated[Path, argument("FILE", "The new file of the secret key (mode 0600).")],
+    file: Annotated[Path, argument("FILE", "File to create for the secret key (mode 0600).")],
 ) -> None:
-    """Create a key and print its public half. An existing file is never overwritten."""
+    """Generate a key pair and print the public key. An existing file is never overwritten."""
     from aspen.identity import Identity
 
     identity = Identity.generate()
     try:
         identity.save(file)
     except FileExistsError:
-        raise errors.AspenError(f"{file} exists already; a key is not overwritten") from None
+        raise errors.AspenError(f"{file} already exists and was not overwritten") from None
     _show_key(output, identity)
 
 
@@ -210,139 +221,144 @@ def keygen(
 def show(
     output: Output,
     file: Annotated[
-        Path, argument("FILE", "A file with a secret key or a packet; - reads a packet from standard input.")
+        Path, argument("FILE", "A secret key file or a packet file. - reads a packet from standard input.")
     ],
-    key: Annotated[str | None, option("KEY", "The public key with which to verify a packet.")] = None,
+    key: Annotated[str | None, option("KEY", "Public key used to verify the packet.")] = None,
 ) -> None:
-    """Print the public half of a key; or the fields of a packet, and what is wrong with them.
+    """Print the public key of a key file, or decode and validate a packet.
 
-    A packet is what `publish --out` writes and a relay's GET returns: signature, timestamp, DNS message.
-    Exits 1 if something is wrong.
+    A packet consists of a signature, a timestamp and a DNS message, as written by `publish --out` or returned
+    by a pkarr relay. Exits 1 if the packet is invalid.
     """
     from aspen.identity import Identity, parse_endpoint_id
 
-    data = _read(file)
+    data = _read_file(file)
     if key is None and len(data.strip()) <= _KEY_FILE_BYTES and str(file) != "-":
         _show_key(output, Identity.load(file))
         return
     from aspen.pkarr.core.explain import explain
 
     fields = explain(data, None if key is None else parse_endpoint_id(key))
-    wrong = sum(bool(field.problem) for field in fields)
-    shown = [
-        {name: value for name, value in each._asdict().items() if name != "problem" or value}
-        for each in fields
-    ]
-    document = {"bytes": len(data), "valid": not wrong, "fields": shown}
-    output.show(document, lambda: _print(fields))
-    if wrong:
-        output.note(f"{wrong} of {len(fields)} fields are wrong")
+    invalid_count = sum(bool(field.problem) for field in fields)
+    entries = []
+    for field in fields:
+        entry = field._asdict()
+        if not field.problem:
+            del entry["problem"]
+        entries.append(entry)
+    document = {"bytes": len(data), "valid": not invalid_count, "fields": entries}
+    output.show(document, lambda: _print_fields(fields))
+    if invalid_count:
+        output.note(f"{invalid_count} of {len(fields)} fields are invalid")
         raise SystemExit(Exit.FAILED)
 
 
 @app.command()
 def publish(
-    places: Places,
+    remotes: RemoteOptions,
     nodes: Nodes,
     records: Annotated[
         list[str],
         argument(
             "RECORD",
-            "Records as dig prints them, names relative to the key: '_iroh TXT \"relay=https://…\"', "
-            "'@ 60 A 192.0.2.1'.",
+            "Records in zone file syntax, with names relative to the key: "
+            "'_iroh TXT \"relay=https://…\"', '@ 60 A 192.0.2.1'.",
         ),
     ],
     key: KeyFile,
     ttl: Annotated[
-        int, option("SECONDS", "TTL of records that have none: 300 or 5m.", parser=ttl_argument)
+        int, option("SECONDS", "Default TTL of the records, such as 300 or 5m.", parser=ttl_argument)
     ] = 30,
     out: Annotated[
         Path | None,
-        option("FILE", "Write the packet to this file instead, for `curl -X PUT --data-binary @FILE`."),
+        option("FILE", "Write the packet to this file instead of publishing it."),
     ] = None,
 ) -> None:
-    """Sign the records with the key and publish them. They replace the key's previous records.
+    """Sign and publish records, replacing all previous records of the key.
 
-    If the key file doesn't exist, it is created. With several relays and the DHT, the packet goes to all of
-    them; the command exits 1 if one of them did not accept it.
+    If the key file doesn't exist, it is created. With --relay or --dht, the packet is sent to every one of
+    them, and the command exits 1 if any of them does not accept it.
     """
-    sign, read = prepare(nodes, key, records, ttl)
-    if out is None and places.given:
-        publish_at(places, sign, nodes)
+    sign, parsed = prepare_signer(nodes, key, records, ttl)
+    if out is None and remotes.is_selected:
+        publish_to_remotes(remotes, sign, nodes)
         return
     if out is None:
 
         async def action(client: NodeCalls) -> tuple[SignedPacket, str | None, dict[str, Any]]:
-            return await put(client, sign), client.base.host, await _dns_status(client)
+            return await publish_to_node(client, sign), client.base.host, await _dns_status(client)
 
-        packet, host, where = nodes.ask(action)
-        dig = _dig_command(packet.z32, read[0], host, where)
-        text = f"published; ask any node for it:\n  {dig}"
+        packet, host, dns_status = nodes.call(action)
+        dig = _dig_command(packet.z32, parsed[0], host, dns_status)
+        text = f"published; query any node for it:\n  {dig}"
     else:
         from aspen.client.calls import parse_url
 
         packet = sign(0)
         out.write_bytes(packet.payload)
         url = parse_url(nodes.addrs[0])
-        dig = _dig_command(packet.z32, read[0], url.host, {})
+        dig = _dig_command(packet.z32, parsed[0], url.host, {})
         curl = f"curl -X PUT --data-binary @{out} {url}/pkarr/{packet.z32}"
         text = f"written to {out}; publish it with:\n  {curl}"
-    nodes.show({**_named(packet), "published": out is None, "dig": dig}, f"{packet.z32}\n{text}")
+    nodes.show({**_packet_json(packet), "published": out is None, "dig": dig}, f"{packet.z32}\n{text}")
 
 
 @app.command()
-def delete(places: Places, nodes: Nodes, key: KeyFile) -> None:
-    """Remove the key's records: publish a packet without records, which replaces the previous one."""
-    sign, _ = prepare(nodes, key, [])
-    if places.given:
-        publish_at(places, sign, nodes)
+def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
+    """Delete all records of a key by publishing an empty packet."""
+    sign, _ = prepare_signer(nodes, key, [])
+    if remotes.is_selected:
+        publish_to_remotes(remotes, sign, nodes)
         return
-    packet = nodes.ask(lambda client: put(client, sign))
-    nodes.show({**_named(packet), "deleted": True}, f"{packet.z32} has no records any more")
+    packet = nodes.call(lambda client: publish_to_node(client, sign))
+    nodes.show({**_packet_json(packet), "deleted": True}, f"deleted all records of {packet.z32}")
 
 
-_KEY_WITHIN: Final = re.compile(r"(?<![^:/@.])[a-z1-9]{52}(?![^.:/?#])", re.IGNORECASE)
-"""In `pk:KEY`, URLs and names, as clients of pkarr take them."""
+_EMBEDDED_KEY: Final = re.compile(r"(?<![^:/@.])[a-z1-9]{52}(?![^.:/?#])", re.IGNORECASE)
+"""Finds a public key in `pk:KEY`, a URL or a domain name, the forms that pkarr clients accept."""
 
 
 @app.command()
 def resolve(
-    places: Places,
+    remotes: RemoteOptions,
     nodes: Nodes,
     public_key: Annotated[
         str,
         argument(
-            "KEY", "The public key: 52 z-base-32 characters, also in a URL or name, or 64 hexadecimal digits."
+            "KEY",
+            "The public key, as 52 z-base-32 characters or 64 hexadecimal digits. A URL or domain "
+            "name that contains the z-base-32 form also works.",
         ),
     ],
     dns: Annotated[
         str | None,
         option(
             "SERVER",
-            "Ask this DNS server (host, host:port, `system`) for _iroh. DNS answers can't be verified.",
+            "Query this DNS server (host, host:port or `system`) for _iroh. DNS answers can't be verified.",
         ),
     ] = None,
-    origin: Annotated[str, option("NAME", "With --dns: the origin of the keys' names.")] = "dns.iroh.link",
+    origin: Annotated[str, option("NAME", "pkarr origin for --dns.")] = "dns.iroh.link",
 ) -> None:
-    """Find the records of KEY, verify the signature, and print them. Exits 3 if there are none.
+    """Look up the records of KEY, verify their signature and print them. Exits 3 if there are none.
 
-    If you ask several relays and the DHT, the newest packet is printed.
+    If several sources have a packet, the newest one is printed.
     """
     from aspen.identity import parse_endpoint_id
 
-    within = _KEY_WITHIN.search(public_key)
-    key = parse_endpoint_id(within[0].lower() if within else public_key)
-    if places.given or dns is not None:
-        _show_resolution(nodes, _resolve_at(places, key, dns, origin), key)
+    embedded = _EMBEDDED_KEY.search(public_key)
+    key = parse_endpoint_id(embedded[0].lower() if embedded else public_key)
+    if remotes.is_selected or dns is not None:
+        _show_resolution(nodes, _resolve_from_remotes(remotes, key, dns, origin), key)
         return
 
     from aspen.pkarr.core.packet import SignedPacket
 
-    _show_packet(nodes, SignedPacket.parse(key, nodes.ask(lambda client: client.pkarr_get(encode_key(key)))))
+    payload = nodes.call(lambda client: client.pkarr_get(encode_key(key)))
+    _show_packet(nodes, SignedPacket.parse(key, payload))
 
 
-def _resolve_at(places: Places, key: bytes, server: str | None, origin: str) -> ResolvedKey:
-    """Ask relays, the DHT and a DNS server."""
+def _resolve_from_remotes(remotes: RemoteOptions, key: bytes, server: str | None, origin: str) -> ResolvedKey:
+    """Resolve the key using the selected relays, the DHT and a DNS server."""
     import asyncio
 
     from aspen.dns.client import PlainDns, parse_server
@@ -350,7 +366,7 @@ def _resolve_at(places: Places, key: bytes, server: str | None, origin: str) -> 
 
     async def run() -> ResolvedKey:
         async with AsyncExitStack() as stack:
-            sources = await places.open(stack)
+            sources = await remotes.open(stack)
             servers = [parse_server(server)] if server not in (None, "system") else []
             dns = [DnsSource(origin, PlainDns(servers))] if server is not None else []
             return await Resolver(sources, dns).resolve(key)
@@ -358,30 +374,31 @@ def _resolve_at(places: Places, key: bytes, server: str | None, origin: str) -> 
     return asyncio.run(run())
 
 
-# --- what is printed --------------------------------------------------------------------------
+# --- output -----------------------------------------------------------------------------------
 
 
-def _named(packet: SignedPacket) -> dict[str, Any]:
+def _packet_json(packet: SignedPacket) -> dict[str, Any]:
     return {"public_key": packet.z32, "timestamp_us": packet.timestamp_us}
 
 
-def _show_resolution(output: Output, found: ResolvedKey, key: bytes) -> None:
-    if not output.as_json or found.packet is None:
-        for failure in found.failures:
+def _show_resolution(output: Output, resolved: ResolvedKey, key: bytes) -> None:
+    if not output.as_json or resolved.packet is None:
+        for failure in resolved.failures:
             print(f"aspen: {failure}", file=sys.stderr)
-    if found.packet is not None:
-        _show_packet(output, found.packet, found.source)
-    elif found.info is not None:
-        lines, z32 = found.info.records(), encode_key(key)
-        document = {"public_key": z32, "verified": False, "source": found.source, "records": lines}
-        head = f"; {z32} by {found.source}, not verified: DNS has no signatures"
+    if resolved.packet is not None:
+        _show_packet(output, resolved.packet, resolved.source)
+    elif resolved.info is not None:
+        lines = resolved.info.records()
+        z32 = encode_key(key)
+        document = {"public_key": z32, "verified": False, "source": resolved.source, "records": lines}
+        head = f"; {z32} from {resolved.source}, not verified: DNS answers do not include the signature"
         output.show(document, "\n".join([head, *map(printable, lines)]))
-    elif found.failures:
+    elif resolved.failures:
         raise errors.ClientUnavailable(
-            0, "unreachable", "no packet was found, and not every place has answered"
+            0, "unreachable", "no packet was found, and some sources did not respond"
         )
     else:
-        raise errors.ClientNotFound(404, "not_found", "no place has a packet of this key")
+        raise errors.ClientNotFound(404, "not_found", "no packet was found for this key")
 
 
 def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None:
@@ -389,37 +406,36 @@ def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None
 
     lines = format_message(packet.message)
     if output.as_json:
-        found_by = {"source": source} if source else {}
-        print_json({**_named(packet), "records": lines, "verified": True, **found_by})
+        source_field = {"source": source} if source else {}
+        print_json({**_packet_json(packet), "records": lines, "verified": True, **source_field})
         return
-    when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(packet.timestamp_us / 1_000_000))
-    by = f" by {source}" if source else ""
-    print(f"; {packet.z32}{by}, signed {when}, signature verified")
+    timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(packet.timestamp_us / 1_000_000))
+    source_note = f" from {source}" if source else ""
+    print(f"; {packet.z32}{source_note}, signed {timestamp}, signature verified")
     for line in lines:
         print(printable(line.expandtabs(1)))
 
 
 async def _dns_status(client: NodeCalls) -> dict[str, Any]:
-    """The node's DNS port and origins. Empty if its status is closed to this client, who may still
-    publish."""
+    """Return the node's DNS port and origins, or an empty dict if this client may not read the status."""
     try:
         return (await client.status()).get("dns") or {}
     except errors.ClientError:
         return {}
 
 
-def _dig_command(z32: str, record: TypedRecord, host: str | None, where: dict[str, Any]) -> str:
-    """The command that asks the node for the record."""
+def _dig_command(z32: str, record: ParsedRecord, host: str | None, dns_status: dict[str, Any]) -> str:
+    """Return a `dig` command that queries the node for the record."""
     from aspen.config import DEFAULT_DNS_PORT, DEFAULT_ORIGIN
 
     name = z32 if record.owner == "@" else f"{record.owner}.{z32}"
-    origin = (where.get("origins") or [DEFAULT_ORIGIN])[0].strip(".")
+    origin = (dns_status.get("origins") or [DEFAULT_ORIGIN])[0].strip(".")
     full_name = f"{name}.{origin}" if origin else f"{name}."
-    return f"dig @{host} -p {where.get('port', DEFAULT_DNS_PORT)} {full_name} {record.type.upper()}"
+    return f"dig @{host} -p {dns_status.get('port', DEFAULT_DNS_PORT)} {full_name} {record.type.upper()}"
 
 
 def _show_key(output: Output, identity: Identity) -> None:
-    text = identity.z32  # alone when piped, so that $(…) is the key
+    text = identity.z32  # When piped, print only the key, so that $(…) captures it.
     if sys.stdout.isatty():
         text += f"\nhexadecimal: {identity.endpoint_id.hex()}"
     output.show({"public_key": identity.z32, "public_key_hex": identity.endpoint_id.hex()}, text)

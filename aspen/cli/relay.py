@@ -1,4 +1,4 @@
-"""`aspen relay`: forward datagrams between nodes that can't reach each other."""
+"""`aspen relay`: a standalone NAT relay, for nodes that can't reach each other directly."""
 
 from __future__ import annotations
 
@@ -13,52 +13,52 @@ from aspen.limits import RELAY_BYTES_BURST, RELAY_BYTES_PER_S, RELAY_CLIENTS
 if TYPE_CHECKING:
     from aspen.nat_relay.core import RelayAccess
 
-_SECRET_VARIABLE = "ASPEN_CLUSTER_SECRET"  # noqa: S105  its name
-_OLD_SECRET_VARIABLE = "ASPEN_COOKIE"  # noqa: S105  its name
-_TOKEN_VARIABLE = "ASPEN_ADMIN_TOKEN"  # noqa: S105  its name
+_SECRET_VARIABLE = "ASPEN_CLUSTER_SECRET"  # noqa: S105  not a secret
+_OLD_SECRET_VARIABLE = "ASPEN_COOKIE"  # noqa: S105  not a secret
+_TOKEN_VARIABLE = "ASPEN_ADMIN_TOKEN"  # noqa: S105  not a secret
 _DEFAULT_LISTEN = "127.0.0.1:3340"
 
 
 def relay(
     listen: Annotated[str, option("HOST:PORT", "Address to listen on.")] = _DEFAULT_LISTEN,
-    tls_cert: Annotated[Path | None, option("FILE", "Certificate chain (PEM), to listen with HTTPS.")] = None,
-    tls_key: Annotated[Path | None, option("FILE", "Its private key (PEM).")] = None,
+    tls_cert: Annotated[Path | None, option("FILE", "Certificate chain (PEM). Enables HTTPS.")] = None,
+    tls_key: Annotated[Path | None, option("FILE", "Private key for --tls-cert (PEM).")] = None,
     cluster_secret_file: Annotated[
         list[Path] | None,
-        option("FILE", "Accept nodes that know a cluster secret in this file, one per line. Repeatable."),
+        option("FILE", "Accept nodes with a cluster secret listed in this file, one per line. Repeatable."),
     ] = None,
     allow: Annotated[
-        list[str] | None, option("ENDPOINT", "Accept the node with this endpoint id. Repeatable.")
+        list[str] | None, option("ENDPOINT", "Accept the node with this endpoint ID. Repeatable.")
     ] = None,
-    open_: Annotated[bool, option("--open", "Accept every node that proves its endpoint id.")] = False,
+    open_: Annotated[bool, option("--open", "Accept any node that proves its endpoint ID.")] = False,
     name: Annotated[
         list[str] | None,
         option(
             "HOST[:PORT]",
-            "Name of this relay in the URL that nodes use. Repeatable. [the names in its "
-            "certificate, and the address of the connection]",
+            "Host name that nodes use in this relay's URL. Repeatable. [the names in the certificate, and "
+            "the address that the node connected to]",
         ),
     ] = None,
     admin_addr: Annotated[
         str | None,
         option(
-            "HOST:PORT", "Address that serves /metrics. [--listen, if that is loopback or there is a token]"
+            "HOST:PORT", "Address for /metrics. [--listen, if it is a loopback address or a token is set]"
         ),
     ] = None,
     admin_token_file: Annotated[
         Path | None,
-        option("FILE", "File with the bearer tokens for /metrics, one per line; or set ASPEN_ADMIN_TOKEN."),
+        option("FILE", "File of bearer tokens for /metrics, one per line. Overrides ASPEN_ADMIN_TOKEN."),
     ] = None,
-    clients: Annotated[int | None, option(help="Most nodes that can be connected. [1024]", min=1)] = None,
+    clients: Annotated[int | None, option(help="Maximum number of connected nodes. [1024]", min=1)] = None,
     mib_per_s: Annotated[
-        float | None, option(help="Most data per second from one node. [4]", min=0.01)
+        float | None, option(help="Bandwidth limit per node, in MiB/s. [4]", min=0.01)
     ] = None,
-    log_format: Annotated[Literal["auto", "console", "json"], option(help="Format of the log.")] = "auto",
+    log_format: Annotated[Literal["auto", "console", "json"], option(help="Log format.")] = "auto",
 ) -> None:
-    """Run a relay until Ctrl-C. It forwards encrypted datagrams and stores nothing.
+    """Run a NAT relay until Ctrl-C. It forwards encrypted datagrams and stores nothing.
 
-    You must say who may use it: nodes that know the cluster secret (ASPEN_CLUSTER_SECRET or
-    --cluster-secret-file), nodes named by --allow, or with --open all nodes.
+    You must specify which nodes may use it: those with the cluster secret (ASPEN_CLUSTER_SECRET or
+    --cluster-secret-file), those listed with --allow, or all nodes with --open.
     """
     import asyncio
 
@@ -74,15 +74,15 @@ def relay(
     from aspen.telemetry import logs
     from aspen.telemetry.descriptors import raise_file_limit
 
-    access = _access(cluster_secret_file, allow, open_, name)
+    access = _build_access(cluster_secret_file, allow, open_, name)
     token = os.environ.get(_TOKEN_VARIABLE, "").strip()
     tokens = [token] if token else []
     if admin_token_file is not None:
         tokens = read_secrets("--admin-token-file", admin_token_file)
     logs.configure(LogFormat(log_format), LogLevel.INFO)
     logs.never_show(tokens)
-    per_s = RELAY_BYTES_PER_S if mib_per_s is None else mib_per_s * 1_048_576
-    limits = RelayLimits(clients=clients or RELAY_CLIENTS, bytes_=Rate(per_s, RELAY_BYTES_BURST))
+    bytes_per_s = RELAY_BYTES_PER_S if mib_per_s is None else mib_per_s * 1_048_576
+    limits = RelayLimits(clients=clients or RELAY_CLIENTS, bytes_=Rate(bytes_per_s, RELAY_BYTES_BURST))
     certificates = None
     if tls_cert is not None and tls_key is not None:
         from aspen.tls.certificates import Certificates, Files
@@ -107,7 +107,7 @@ def relay(
         if certificates is not None:
             certificates.start()
         await stop.wait()
-        remove_handlers()  # a second signal ends the process at once
+        remove_handlers()  # A second signal terminates the process immediately.
         await server.close()
         if certificates is not None:
             await certificates.stop()
@@ -117,31 +117,31 @@ def relay(
         runner.run(serve())
 
 
-def _access(
+def _build_access(
     secret_files: list[Path] | None, allow: list[str] | None, open_: bool, names: list[str] | None
 ) -> RelayAccess:
-    """Raises `ConfigError`."""
+    """Build the access policy. Raises `ConfigError` if the options are invalid or allow no node."""
     from aspen.config.sources import read_secrets
     from aspen.identity import ClusterSecrets, parse_endpoint_id
     from aspen.nat_relay.core import COOKIE_CONTEXT, RelayAccess
     from aspen.telemetry.logs import never_show
 
-    texts = [text for path in secret_files or () for text in read_secrets("--cluster-secret-file", path)]
+    secrets = [text for path in secret_files or () for text in read_secrets("--cluster-secret-file", path)]
     from_environment = {os.environ.get(name, "") for name in (_SECRET_VARIABLE, _OLD_SECRET_VARIABLE)} - {""}
     if len(from_environment) > 1:
         raise ConfigError(
             f"{_OLD_SECRET_VARIABLE} is the old name of {_SECRET_VARIABLE}, but they have different values"
         )
-    texts += from_environment
-    never_show(texts)
-    authenticators = ClusterSecrets.of(texts).authenticators(COOKIE_CONTEXT) if texts else ()
+    secrets += from_environment
+    never_show(secrets)
+    authenticators = ClusterSecrets.of(secrets).authenticators(COOKIE_CONTEXT) if secrets else ()
     try:
         endpoint_ids = frozenset(parse_endpoint_id(text) for text in allow or ())
     except IdentityError as error:
         raise ConfigError(f"--allow: {error}") from None
-    if not (texts or endpoint_ids or open_):
+    if not (secrets or endpoint_ids or open_):
         raise ConfigError(
-            f"say who may use this relay: {_SECRET_VARIABLE} or --cluster-secret-file for the nodes of a "
-            "cluster, --allow for single nodes, --open for all"
+            f"specify which nodes may use this relay: {_SECRET_VARIABLE} or --cluster-secret-file for a "
+            "cluster, --allow for individual nodes, or --open for all"
         )
     return RelayAccess(open_, endpoint_ids, authenticators, names or ())

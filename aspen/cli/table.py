@@ -1,15 +1,18 @@
-"""Tables on standard output, and stored data as text that is safe to print.
+"""Prints tables, and escapes stored data so that it is safe to print.
 
-rich measures the columns and formats the head, but not of a piped table that has room for everything: its
-import would take a quarter of a short command's time. The rows are formatted here, because rich takes a
-millisecond for each of them.
+Tables look like rich's `SIMPLE_HEAD` tables, but rich is too slow to do all the work. Importing it takes a
+quarter of a short command's run time, and it needs about a millisecond per row. There are two paths:
+
+- If the output is piped and the table needs no wrapping, `_print_plain` prints it without importing rich.
+- Otherwise, `_print_wrapped` lets rich choose the column widths and render the header, using a table with one
+  placeholder row. It then formats the real rows itself.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Iterable, Sequence
-from itertools import compress, zip_longest
+from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from aspen.limits import TABLE_SLICE_ROWS
@@ -17,88 +20,142 @@ from aspen.limits import TABLE_SLICE_ROWS
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
     from rich.measure import Measurement
+    from rich.table import Table
 
-_GAP_CHARS = 3  # between two columns
+_GAP_CHARS = 3
+"""The space between two columns."""
 _PIPED_CHARS = 200
+"""The line width when standard output is not a terminal."""
+
+_Row = Sequence[str]
 _Edges = tuple[str, str, str]
-"""What a row has before, between and after its cells."""
+"""The strings printed before, between and after the cells of a row."""
 
 
 def print_table(
-    title: str | None, columns: Sequence[str], rows: Sequence[Sequence[str]], *, whole: Collection[str] = ()
+    title: str | None, columns: Sequence[str], rows: Sequence[_Row], *, no_wrap: Collection[str] = ()
 ) -> None:
-    """Print a table. Control characters in cells are escaped.
+    """Print a table, escaping control characters in its cells.
 
-    Cells of the columns `whole` are never broken, so that people can copy them. In a terminal that is too
-    narrow for this, these columns stand below the table.
+    Columns named in `no_wrap` are never wrapped, so that their values can be copied. If the terminal is too
+    narrow for that, they are printed below the table.
     """
-    cells = [[printable(cell) for cell in row] for row in rows]
-    widest = [max(map(_cells, column)) for column in zip(*cells, strict=True)] or [0] * len(columns)
-    widths = [max(len(name), width) for name, width in zip(columns, widest, strict=True)]
-    width = sum(widths) + _GAP_CHARS * len(widths) - 1
+    rows = [[printable(cell) for cell in row] for row in rows]
+    if rows:
+        content_widths = [max(map(_display_width, column)) for column in zip(*rows, strict=True)]
+    else:
+        content_widths = [0] * len(columns)
+    widths = [max(len(name), width) for name, width in zip(columns, content_widths, strict=True)]
+
+    is_terminal = sys.stdout.isatty()
     is_utf8 = (sys.stdout.encoding or "").lower() == "utf-8"
-    fits = all(widths) and _cells(title or "") <= width <= _PIPED_CHARS
-    if fits and is_utf8 and not sys.stdout.isatty():
-        above = [title + " " * (width - _cells(title))] if title else []
-        names, *rest = (_joined(row, widths, (" ", " " * _GAP_CHARS, " ")) for row in (columns, *cells))
-        print(*above, " " * width, names, f" {'─' * (width - 2)} ", *rest, " " * width, sep="\n")
+    fits = all(widths) and _display_width(title or "") <= _table_width(widths) <= _PIPED_CHARS
+    if fits and is_utf8 and not is_terminal:
+        _print_plain(title, columns, rows, widths)
         return
-    from rich import box
+
     from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
 
     console = Console()
-    # Piped, a table must not be cut to some terminal's width.
-    console.width = console.width if sys.stdout.isatty() else _PIPED_CHARS
-    needed = width + 1
-    if whole and not sys.stdout.isatty():
-        console.width = max(console.width, needed)
-    elif whole and needed > console.width:
-        others = [[*compress(row, (name not in whole for name in columns))] for row in (columns, *cells)]
-        print_table(title, others[0], others[1:])
-        for row in (columns, *cells):
-            print(f" {row[0]:<{widths[0]}}", *compress(row, (name in whole for name in columns)), sep="   ")
-        return
+    # Piped output must not depend on the width of a terminal.
+    console.width = console.width if is_terminal else _PIPED_CHARS
+    required_width = _table_width(widths) + 1
+    if no_wrap and required_width > console.width:
+        if is_terminal:
+            _print_split(title, columns, rows, no_wrap, widths[0])
+            return
+        console.width = required_width
+    _print_wrapped(console, title, columns, rows, no_wrap, content_widths)
 
-    def made(rows: Iterable[Iterable[RenderableType]]) -> Table:
-        table = Table(title=title, title_justify="left", box=box.SIMPLE_HEAD, pad_edge=False)
-        for name in columns:
-            table.add_column(name, overflow="fold", no_wrap=name in whole)
-        for row in rows:
-            table.add_row(*row)
-        return table
 
-    fields = [_Field(width) for width in widest]
+def _table_width(widths: Sequence[int]) -> int:
+    """Return the width of an unwrapped table, including a one-character margin on each side."""
+    return sum(widths) + _GAP_CHARS * (len(widths) - 1) + 2
+
+
+def _print_plain(title: str | None, columns: _Row, rows: Sequence[_Row], widths: Sequence[int]) -> None:
+    """Print a table that needs no wrapping. The output is identical to rich's."""
+    table_width = _table_width(widths)
+    edges = (" ", " " * _GAP_CHARS, " ")
+    blank_line = " " * table_width
+    rule = " " + "─" * (table_width - 2) + " "
+
+    lines = [_pad(title, table_width)] if title else []
+    lines += [blank_line, _format_line(columns, widths, edges), rule]
+    lines += [_format_line(row, widths, edges) for row in rows]
+    lines.append(blank_line)
+    print("\n".join(lines))
+
+
+def _print_split(
+    title: str | None, columns: _Row, rows: Sequence[_Row], no_wrap: Collection[str], label_width: int
+) -> None:
+    """Print the table without its `no_wrap` columns, then list those columns, labelled by the first one."""
+    in_table = [index for index, name in enumerate(columns) if name not in no_wrap]
+    below_table = [index for index, name in enumerate(columns) if name in no_wrap]
+    print_table(title, _select(columns, in_table), [_select(row, in_table) for row in rows])
+    for row in (columns, *rows):
+        print(f" {row[0]:<{label_width}}", *_select(row, below_table), sep=" " * _GAP_CHARS)
+
+
+def _select(row: _Row, indexes: Iterable[int]) -> _Row:
+    return [row[index] for index in indexes]
+
+
+def _print_wrapped(
+    console: Console,
+    title: str | None,
+    columns: _Row,
+    rows: Sequence[_Row],
+    no_wrap: Collection[str],
+    content_widths: Sequence[int],
+) -> None:
+    """Print a table with the header and column widths that rich chooses for the console."""
+    from rich import box
+    from rich.text import Text
+
+    placeholders = [_Placeholder(width) for width in content_widths]
     with console.capture() as captured:
-        console.print(made([fields]))
-    if not any(widest) or not all(field.is_shown for field in fields):
-        # Without text, or in a terminal that has no room for every column.
-        console.print(made(map(Text, row) for row in cells))
+        console.print(_build_rich_table(title, columns, [placeholders], no_wrap))
+    if not any(content_widths) or not all(placeholder.has_final_width for placeholder in placeholders):
+        # The table is empty, or the terminal is too narrow for some column. Let rich render all of it.
+        console.print(_build_rich_table(title, columns, (map(Text, row) for row in rows), no_wrap))
         return
-    *head, _row, foot, _end = captured.get().split("\n")
-    used = box.SIMPLE_HEAD.substitute(console.options, safe=console.safe_box)
-    edges = (used.mid_left, f" {used.mid_vertical} ", f"{used.mid_right}\n")
-    widths = [field.width for field in fields]
-    sys.stdout.write("\n".join([*head, ""]))
-    for start in range(0, len(cells), TABLE_SLICE_ROWS):
-        lines = [_lines(console, row, widths, edges) for row in cells[start : start + TABLE_SLICE_ROWS]]
-        sys.stdout.write("".join(lines))
-    sys.stdout.write(f"{foot}\n")
+
+    *header, _placeholder_row, footer, _after_last_newline = captured.get().split("\n")
+    borders = box.SIMPLE_HEAD.substitute(console.options, safe=console.safe_box)
+    edges = (borders.mid_left, f" {borders.mid_vertical} ", f"{borders.mid_right}\n")
+    widths = [placeholder.width for placeholder in placeholders]
+    sys.stdout.write("\n".join([*header, ""]))
+    for start in range(0, len(rows), TABLE_SLICE_ROWS):
+        batch = rows[start : start + TABLE_SLICE_ROWS]
+        sys.stdout.write("".join(_format_row(console, row, widths, edges) for row in batch))
+    sys.stdout.write(f"{footer}\n")
 
 
-def _joined(row: Sequence[str], widths: Sequence[int], edges: _Edges) -> str:
-    left, between, right = edges
-    padded = (cell + " " * (width - _cells(cell)) for cell, width in zip(row, widths, strict=True))
-    return left + between.join(padded) + right
+def _build_rich_table(
+    title: str | None, columns: _Row, rows: Iterable[Iterable[RenderableType]], no_wrap: Collection[str]
+) -> Table:
+    from rich import box
+    from rich.table import Table
+
+    table = Table(title=title, title_justify="left", box=box.SIMPLE_HEAD, pad_edge=False)
+    for name in columns:
+        table.add_column(name, overflow="fold", no_wrap=name in no_wrap)
+    for row in rows:
+        table.add_row(*row)
+    return table
 
 
-class _Field:
-    """Represents a column whose widest cell is `width`. rich sets `width` to what there is room for."""
+class _Placeholder:
+    """A rich renderable that stands in for all cells of a column, to find out how wide rich makes it.
+
+    `width` starts as the width of the widest cell. Rendering replaces it with the width that rich assigned.
+    """
 
     def __init__(self, width: int) -> None:
         self.width = width
-        self.is_shown = not width  # rich doesn't render a column without a width
+        self.has_final_width = width == 0  # rich never renders a zero-width column.
 
     def __rich_measure__(self, _console: Console, _options: ConsoleOptions) -> Measurement:
         from rich.measure import Measurement
@@ -106,20 +163,31 @@ class _Field:
         return Measurement(0, self.width)
 
     def __rich_console__(self, _console: Console, options: ConsoleOptions) -> RenderResult:
-        self.width, self.is_shown = options.max_width, True
+        self.width = options.max_width
+        self.has_final_width = True
         yield ""
 
 
-def _lines(console: Console, row: Sequence[str], widths: Sequence[int], edges: _Edges) -> str:
-    """A row; several lines, if a cell is wider than its column."""
-    if all(_cells(cell) <= width for cell, width in zip(row, widths, strict=True)):
-        return _joined(row, widths, edges)
-    columns = [_folded(console, cell, width) for cell, width in zip(row, widths, strict=True)]
-    return "".join(_joined(parts, widths, edges) for parts in zip_longest(*columns, fillvalue=""))
+def _format_row(console: Console, row: _Row, widths: Sequence[int], edges: _Edges) -> str:
+    """Format a row, using several lines if a cell is wider than its column."""
+    if all(_display_width(cell) <= width for cell, width in zip(row, widths, strict=True)):
+        return _format_line(row, widths, edges)
+    wrapped_cells = [_wrap(console, cell, width) for cell, width in zip(row, widths, strict=True)]
+    return "".join(_format_line(line, widths, edges) for line in zip_longest(*wrapped_cells, fillvalue=""))
 
 
-def _folded(console: Console, cell: str, width: int) -> list[str]:
-    """The cell in lines of this width, broken between words where there are any."""
+def _format_line(cells: _Row, widths: Sequence[int], edges: _Edges) -> str:
+    left, separator, right = edges
+    padded = (_pad(cell, width) for cell, width in zip(cells, widths, strict=True))
+    return left + separator.join(padded) + right
+
+
+def _pad(text: str, width: int) -> str:
+    return text + " " * (width - _display_width(text))
+
+
+def _wrap(console: Console, cell: str, width: int) -> list[str]:
+    """Split a cell into lines of at most `width` columns, at word boundaries where possible."""
     if width < 1:
         return [""]
     if cell.isascii() and " " not in cell:
@@ -129,8 +197,8 @@ def _folded(console: Console, cell: str, width: int) -> list[str]:
     return [line.plain for line in Text(cell).wrap(console, width, justify="left", overflow="fold")]
 
 
-def _cells(text: str) -> int:
-    """How many columns of a terminal the text takes."""
+def _display_width(text: str) -> int:
+    """Return the number of terminal columns that the text occupies."""
     if text.isascii():
         return len(text)
     from rich.cells import cell_len
@@ -139,16 +207,16 @@ def _cells(text: str) -> int:
 
 
 def printable(text: str) -> str:
-    """The text with control characters escaped, so that stored data can't drive the terminal."""
+    """Escape control characters, so that stored data cannot inject terminal escape sequences."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
-def shortened(text: str, chars: int = 120) -> str:
+def truncate(text: str, chars: int = 120) -> str:
     return text if len(text) <= chars else text[: chars - 1] + "…"
 
 
 def text_or_escaped(data: bytes) -> str:
-    """Bytes for people: UTF-8 text, with escapes for bytes that aren't."""
+    """Decode UTF-8 for display, showing invalid bytes as backslash escapes."""
     return data.decode("utf-8", "backslashreplace")

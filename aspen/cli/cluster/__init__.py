@@ -1,1 +1,1 @@
-"""`aspen cluster`, `peers` and `health`: the cluster and its nodes."""
+"""The `aspen cluster`, `aspen peers` and `aspen health` commands."""

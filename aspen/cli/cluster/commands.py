@@ -1,4 +1,4 @@
-"""`aspen cluster`: members and their changes, backups and recovery, comparison of states, profiles."""
+"""`aspen cluster`: status, membership changes, backup and recovery, state hash checks and profiling."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ import typer
 
 from aspen import limits
 from aspen.base.z32 import encode_key
-from aspen.cli.cluster.members import SPELLINGS, MemberArgument, Members, Timeout, Yes, ms_of
+from aspen.cli.cluster.members import MEMBER_IDENTIFIERS, MemberArgument, Members, Timeout, Yes, timeout_to_ms
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Advance, DataDir, Nodes, Output, input_text, print_json, progress, writing
+from aspen.cli.common import Advance, DataDir, Nodes, Output, open_output, print_json, progress, read_stdin
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
@@ -29,134 +29,140 @@ if TYPE_CHECKING:
     from aspen.state.store.backup_format import Decoder
 
 app = Group(
-    "Show the cluster, and change its members.\n\n"
-    "You can ask any member for a change. The command returns when the change is in effect on that member. "
-    "Exit code 5 means that the change may have been made (see `aspen cluster status`); after any other code "
-    "except 0, it was not made."
+    "Inspect the cluster and manage its members.\n\n"
+    "You can send a membership change to any member. The command returns once the change has taken effect on "
+    "that member. Exit code 5 means that the outcome is unknown, so check `aspen cluster status`. Any other "
+    "non-zero code means that nothing was changed."
 )
 
-PEER_FORM: Final = "NODE@ENDPOINT@HOST:PORT"
+PEER_METAVAR: Final = "NODE@ENDPOINT@HOST:PORT"
 
 
 @app.command()
 def status(nodes: Nodes) -> None:
-    """Show the leader, the members and the log, as the node you ask sees them."""
-    _show(nodes, nodes.ask(lambda client: client.status()))
+    """Show the leader, the members and the log position, as seen by the node at --addr."""
+    _show_status(nodes, nodes.call(lambda client: client.status()))
 
 
 @app.command(example="aspen cluster init --member 2@<endpoint id>@192.0.2.2:7300")
 def init(
     nodes: Nodes,
     member: Annotated[
-        list[str] | None, option(PEER_FORM, "Another founder, already running. Repeatable.")
+        list[str] | None, option(PEER_METAVAR, "Another initial member. It must be running. Repeatable.")
     ] = None,
 ) -> None:
-    """Found a cluster with the node you ask, and with the members you name.
+    """Bootstrap a new cluster from the node at --addr and the given members.
 
-    The node must not belong to a cluster yet. The other founders must know this node: start them with it
-    among their --peers.
+    The node must not belong to a cluster yet. Start the other initial members with this node in their
+    --peers.
     """
-    founders = {"members": [_peer(text) for text in member or ()]}
-    _show(nodes, nodes.ask(lambda client: client.control("init", founders)))
+    request = {"members": [_parse_member(text) for text in member or ()]}
+    _show_status(nodes, nodes.call(lambda client: client.control("init", request)))
 
 
 @app.command(example="aspen cluster add-learner 4@<endpoint id>@192.0.2.4:7300")
 def add_learner(
     nodes: Nodes,
-    node: Annotated[str, argument(PEER_FORM, "The new member, already running.")],
+    node: Annotated[str, argument(PEER_METAVAR, "The new member. It must be running.")],
     timeout: Timeout = None,
 ) -> None:
-    """Add a member that receives the log but has no vote. `promote` gives it a vote.
+    """Add a learner, which replicates the log but does not vote. Use `promote` to make it a voter.
 
-    No other member may have its node id or endpoint id. For a node that is a member already, this changes its
-    address.
+    Its node ID and endpoint ID must be unique in the cluster. If the node is already a member, the command
+    updates its address.
     """
-    learner = _peer(node)
-    _show(nodes, Members(nodes).change("add-learner", learner, timeout))
+    learner = _parse_member(node)
+    _show_status(nodes, Members(nodes).change("add-learner", learner, timeout))
 
 
 @app.command()
 def promote(nodes: Nodes, node: MemberArgument, timeout: Timeout = None) -> None:
-    """Give a learner a vote, as soon as it has caught up with the log."""
+    """Promote a learner to a voter, once it has caught up with the log."""
     members = Members(nodes)
-    _show(nodes, members.change("promote", {"node_id": members.node_id(node)}, timeout))
+    _show_status(nodes, members.change("promote", {"node_id": members.node_id(node)}, timeout))
 
 
 @app.command()
 def remove(nodes: Nodes, node: MemberArgument, timeout: Timeout = None, yes: Yes = False) -> None:
-    """Remove a member from the cluster. Asks first if it is healthy and another one is silent.
+    """Remove a member from the cluster.
 
-    If it is the leader, another voter becomes leader first. The removed node reports its removal in its
-    status and its log, and stops voting. To use its machine again, delete its data directory (identity.key
-    too) and add it as a new member.
+    If the member is the leader, leadership is transferred to another voter first. The removed node stops
+    voting and reports the removal in its status and log. To reuse the machine, delete its data directory,
+    including identity.key, and add it as a new member.
+
+    The command asks for confirmation before it removes a healthy member while another member has failed.
     """
     members = Members(nodes)
     node_id = members.node_id(node)
-    members.check_loss({node_id}, yes=yes)
-    _show(nodes, members.change("remove", {"node_id": node_id}, timeout))
+    members.confirm_removal({node_id}, yes=yes)
+    _show_status(nodes, members.change("remove", {"node_id": node_id}, timeout))
 
 
 @app.command(example="aspen cluster change-membership 1 2 3")
 def change_membership(
     nodes: Nodes,
     voters: Annotated[
-        list[str], argument("NODE", f"All future voters, each by {SPELLINGS}. They must be members.")
+        list[str],
+        argument("NODE", f"The new set of voters, by {MEMBER_IDENTIFIERS}. All must be members already."),
     ],
     timeout: Timeout = None,
     yes: Yes = False,
 ) -> None:
-    """Make these members the voters, in one step. Present voters that you don't name are removed.
+    """Replace the set of voters in one step. Current voters that are not listed are removed.
 
-    Asks first if one of these is healthy and another member is silent.
+    The command asks for confirmation before it removes a healthy voter while another member has failed.
     """
     members = Members(nodes)
     node_ids = [members.node_id(voter) for voter in voters]
-    present = {member["node_id"] for member in members.all if member["role"] == "voter"}
-    members.check_loss(present - set(node_ids), yes=yes)
-    _show(nodes, members.change("change-membership", {"members": node_ids}, timeout))
+    current_voters = {member["node_id"] for member in members.all if member["role"] == "voter"}
+    members.confirm_removal(current_voters - set(node_ids), yes=yes)
+    _show_status(nodes, members.change("change-membership", {"members": node_ids}, timeout))
 
 
 @app.command()
 def transfer_leader(nodes: Nodes, node: MemberArgument, timeout: Timeout = None) -> None:
-    """Make another voter the leader."""
+    """Transfer leadership to another voter."""
     members = Members(nodes)
-    _show(nodes, members.change("transfer-leader", {"node_id": members.node_id(node)}, timeout))
+    _show_status(nodes, members.change("transfer-leader", {"node_id": members.node_id(node)}, timeout))
 
 
 @app.command()
 def snapshot(nodes: Nodes) -> None:
-    """Delete old log entries of the node you ask. Its stored state replaces them.
+    """Compact the Raft log of the node at --addr. The stored state serves as the snapshot.
 
-    Nodes do this by themselves. A member that needs deleted entries receives the state instead.
+    Nodes do this automatically. A member that still needs the deleted entries receives a snapshot instead.
     """
-    answer = nodes.ask(lambda client: client.control("snapshot", {}))
-    kept = f"node {answer.get('node_id')} has log entries from index {answer.get('first_index')}"
-    nodes.show(answer, f"{kept}; its state is that of index {answer.get('applied_index')}")
+    response = nodes.call(lambda client: client.control("snapshot", {}))
+    nodes.show(
+        response,
+        f"node {response.get('node_id')} has log entries from index {response.get('first_index')}; "
+        f"its state is at index {response.get('applied_index')}",
+    )
 
 
 @app.command()
 def ticket(
     nodes: Nodes,
     signed: Annotated[
-        bool, option("--signed", "Anyone who has the ticket can join until it expires: keep it secret.")
+        bool, option("--signed", "Print a signed ticket, which lets anyone join until it expires.")
     ] = False,
     ttl: Annotated[
         int | None,
         option(
             "SECONDS",
-            f"A signed ticket expires after this time. [{limits.TICKET_LIFE_S}]",
+            f"Lifetime of the ticket. Implies --signed. [{limits.TICKET_LIFE_S}]",
             min=limits.TICKET_LIFE_MIN_S,
             max=limits.TICKET_LIFE_MAX_S,
         ),
     ] = None,
 ) -> None:
-    """Print a ticket with which a new node can join: aspen cluster join TICKET.
+    """Print a ticket that a new node can pass to `aspen cluster join`.
 
-    A plain ticket has only the cluster's addresses. It isn't secret; the new node must also have the cluster
-    secret. A signed ticket is all that a new machine needs, so treat it like a password.
+    A plain ticket contains only the cluster's addresses and is not secret. The new node also needs the
+    cluster secret. A signed ticket is enough to join by itself, so treat it like a password.
     """
-    told = nodes.ask(lambda client: client.ticket(signed=signed or ttl is not None, ttl_s=ttl))
-    nodes.show({name: value for name, value in told.items() if value is not None}, told["ticket"])
+    response = nodes.call(lambda client: client.ticket(signed=signed or ttl is not None, ttl_s=ttl))
+    nodes.show({name: value for name, value in response.items() if value is not None}, response["ticket"])
 
 
 @app.command(
@@ -167,16 +173,18 @@ def join(
     context: typer.Context,
     ticket: Annotated[str, argument("TICKET", "A ticket, or - to read it from standard input.")],
 ) -> None:
-    """Join the cluster that a ticket describes, and run this node until Ctrl-C.
+    """Join a cluster using a ticket, then run this node until Ctrl-C.
 
-    The command takes all options of `aspen node run`. A new machine may need --data-dir, --host, --node-id
-    (by default the next free one) and --learner (a read replica, without a vote). With a plain ticket you
-    must set the cluster secret, too. The command prints its progress. If it is interrupted, run it again: it
-    continues. Once the node has joined, you can also start it with `aspen node run` and the same --data-dir.
+    Accepts all options of `aspen node run`. A new machine typically needs --data-dir and --host. The default
+    --node-id is the next free ID, and --learner joins as a non-voting read replica. A plain ticket also
+    requires the cluster secret.
+
+    If the command is interrupted, run it again to resume. Once the node has joined, you can also start it
+    with `aspen node run` and the same --data-dir.
     """
     from aspen.cli.node import run
 
-    text = input_text(limits.TICKET_CHARS).strip() if ticket == "-" else ticket
+    text = read_stdin(limits.TICKET_CHARS).strip() if ticket == "-" else ticket
     if not text:
         raise InputError("the ticket is empty: did `aspen cluster ticket` print one?")
     arguments = ["run", "--show-joining", f"--ticket={text}", *context.args]
@@ -185,36 +193,39 @@ def join(
 
 @app.command()
 def rotate_identity(nodes: Nodes, timeout: Timeout = None) -> None:
-    """Replace the identity key of the node you ask. The cluster stays available.
+    """Replace the identity key of the node at --addr. The cluster stays available.
 
-    The node creates a new key, and the members accept both keys for a while. If the node is the leader,
-    another one becomes leader. Then the node restarts with the new key. The command returns when all of this
-    is done. Name only one node with --addr. Afterwards correct its endpoint id where you have written it down
-    (`peers`).
+    The node generates a new key, and the members temporarily accept both keys. The node then gives up
+    leadership, if it is the leader, and restarts with the new key. The command returns when the node is back.
+
+    Pass exactly one node in --addr. Afterwards, update the endpoint ID wherever you have configured it, such
+    as in `peers`.
     """
-    told = nodes.talk(lambda client: _rotate(client, ms_of(timeout)))
-    nodes.show(told, f"node {told['node_id']} was {told['was']}\nand is now {told['becomes']}")
+    response = nodes.call_async(lambda client: _rotate(client, timeout_to_ms(timeout)))
+    nodes.show(
+        response, f"node {response['node_id']} was {response['was']}\nand is now {response['becomes']}"
+    )
 
 
 async def _rotate(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
     import asyncio
 
-    told = await client.control("rotate-identity", {}, timeout_ms=timeout_ms)
+    response = await client.control("rotate-identity", {}, timeout_ms=timeout_ms)
     deadline = time.monotonic() + limits.ROTATION_MS / 1000
     while time.monotonic() < deadline:
         await asyncio.sleep(limits.CONTROL_POLL_MS / 1000)
         try:
             status = await client.status()
         except ClientUnavailable:
-            continue  # it is starting
-        bound = {member["node_id"]: member["endpoint_id"] for member in status.get("members", ())}
-        if status["endpoint_id"] == told["becomes"] == bound.get(told["node_id"]):
-            return told
-    reason = f"node {told['node_id']} has not come back as {told['becomes']} yet: see its log"
+            continue  # The node is restarting.
+        endpoint_ids = {member["node_id"]: member["endpoint_id"] for member in status.get("members", ())}
+        if status["endpoint_id"] == response["becomes"] == endpoint_ids.get(response["node_id"]):
+            return response
+    reason = f"node {response['node_id']} has not restarted as {response['becomes']} yet: check its log"
     raise ClientOutcomeUnknown(0, "outcome_unknown", reason)
 
 
-def _peer(text: str) -> dict[str, Any]:
+def _parse_member(text: str) -> dict[str, Any]:
     from aspen.config import format_address, parse_peer
 
     peer = parse_peer(text, "the member")
@@ -222,94 +233,102 @@ def _peer(text: str) -> dict[str, Any]:
     return {"node_id": peer.node_id, "endpoint_id": peer.endpoint_id.hex(), "addresses": addresses}
 
 
-def _show(nodes: Nodes, answer: dict[str, Any]) -> None:
+def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
+    """Print a cluster status response."""
     if nodes.as_json:
-        print_json(answer)
+        print_json(status)
         return
-    leader = answer.get("leader_id") or 0
-    print(
-        f"node {answer.get('node_id')} · {answer.get('role', 'member')} · term {answer.get('term')} · "
-        f"{f'leader is node {leader}' if leader else 'no leader is known'}"
-    )
-    print(f"committed up to {answer.get('commit_index')}, applied up to {answer.get('applied_index')}")
-    own = {"node_id": answer.get("node_id"), "version": answer.get("version")}  # older nodes tell no other
-    members = [(own if m.get("node_id") == own["node_id"] else {}) | m for m in answer.get("members", [])]
-    rows = [_row(member, leader) for member in members]
-    if not rows:
-        this = f"{answer.get('node_id')}@{answer.get('endpoint_id')}@<host>:<QUIC port>"
-        print("This node belongs to no cluster. Found one with `aspen cluster init`, or add it at a member:")
-        print(f"  aspen cluster add-learner {this}")
+    node_id = status.get("node_id")
+    leader_id = status.get("leader_id") or 0
+    leader = f"leader is node {leader_id}" if leader_id else "no leader is known"
+    print(f"node {node_id} · {status.get('role', 'member')} · term {status.get('term')} · {leader}")
+    print(f"committed up to {status.get('commit_index')}, applied up to {status.get('applied_index')}")
+
+    members = []
+    for member in status.get("members", []):
+        if member.get("node_id") == node_id:
+            # Older nodes report only their own version, and only at the top level.
+            members.append({"version": status.get("version"), **member})
+        else:
+            members.append(member)
+    if not members:
+        print("This node is not in a cluster. Run `aspen cluster init` to bootstrap one, or run on a member:")
+        print(f"  aspen cluster add-learner {node_id}@{status.get('endpoint_id')}@<host>:<QUIC port>")
         return
-    if answer.get("outlook"):
-        voters = sum(member.get("role") == "voter" for member in answer["members"])
-        faults = sum(member.get("role") == "voter" for member in members if member.get("disk_fault"))
-        unable = f", {faults} unable to write to disk" if faults else ""
-        print(f"{answer['voters_heard']} of {voters} voters heard{unable}: {answer['outlook']}")
-    if answer.get("replacement"):
-        print(answer["replacement"]["says"])
-    if answer.get("former_data"):
-        print(f"node {own['node_id']} has joined anew; its earlier data are in {answer['former_data']}")
+
+    if status.get("outlook"):
+        voters = [member for member in members if member.get("role") == "voter"]
+        disk_faults = sum(1 for voter in voters if voter.get("disk_fault"))
+        fault_note = f", {disk_faults} unable to write to disk" if disk_faults else ""
+        print(f"{status['voters_heard']} of {len(voters)} voters reachable{fault_note}: {status['outlook']}")
+    if status.get("replacement"):
+        print(status["replacement"]["says"])
+    if status.get("former_data"):
+        print(f"node {node_id} has rejoined as a new member; its old data is in {status['former_data']}")
     columns = ("node", "role", "endpoint id", "addresses", "state", "name", "version")
-    print_table(None, columns, rows, whole={"endpoint id"})
+    rows = [_member_row(member, leader_id) for member in members]
+    print_table(None, columns, rows, no_wrap={"endpoint id"})
 
 
-def _row(member: dict[str, Any], leader: int) -> tuple[str, ...]:
+def _member_row(member: dict[str, Any], leader_id: int) -> tuple[str, ...]:
     node_id = member.get("node_id")
     addresses = ", ".join(member.get("addresses", ()))
     role = str(member.get("role", ""))
-    if node_id == leader and role != "leader":
+    if node_id == leader_id and role != "leader":
         role = f"{role}, leader"
     state = "heard" if member.get("heard", True) else "silent"
     if member.get("diverged") and state == "heard":
         state = "diverged"
     if member.get("disk_fault"):
         state = f"disk-{member['disk_fault']}"
-    about = (member.get("name") or "–", member.get("version") or "–")
-    return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, state, *about)
+    name = member.get("name") or "–"
+    version = member.get("version") or "–"
+    return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, state, name, version)
 
 
-Backup = Annotated[Path, argument("FILE", "A backup.")]
+Backup = Annotated[Path, argument("FILE", "The backup file.")]
 
 
 @app.command(example="aspen cluster backup aspen-2027-01-31.backup")
 def backup(
     nodes: Nodes,
-    file: Annotated[str, argument("FILE|-", "The new file; - is standard output.")],
+    file: Annotated[str, argument("FILE|-", "The file to write, or - for standard output.")],
 ) -> None:
-    """Write everything that the node you ask has stored to a file. The node continues to serve.
+    """Back up the state of the node at --addr to a file. The node keeps serving.
 
-    The backup shows the state at one moment. It is checked while it arrives, and gets its name when it is
-    complete. It contains the cluster's secrets (TSIG keys, sealed certificates), so only its owner can read
-    it.
+    The backup is a point-in-time snapshot. It is verified during the download and renamed to FILE only when
+    it is complete. It contains secrets (TSIG keys, encrypted certificates), so the file is readable only by
+    its owner.
     """
     from aspen.state.store.backup_format import Decoder
 
     async def action(client: NodeClient) -> Decoder:
         decoder = Decoder()
-        with writing(file) if file == "-" else _written(file) as out, _pairs_shown("backed up") as step:
-            async for part in client.backup():
-                for _ in decoder.feed(part):
-                    pass
-                out.write(part)
-                step(decoder)
+        destination = open_output(file) if file == "-" else _write_atomically(file)
+        with destination as out, _backup_progress("backed up") as show_progress:
+            async for chunk in client.backup():
+                for _ in decoder.feed(chunk):
+                    pass  # Decoding verifies the chunk.
+                out.write(chunk)
+                show_progress(decoder)
             decoder.finish()
         return decoder
 
-    decoder = nodes.talk(action)
+    decoder = nodes.call_async(action)
     if file != "-":
         _show_backup(nodes, file, decoder)
 
 
 @app.command()
 def verify(output: Output, file: Backup) -> None:
-    """Read a whole backup, and print its content or where it is damaged.
+    """Verify a backup and summarize its contents.
 
-    Exits 1 if it is damaged.
+    If the backup is corrupt, the command reports where and exits 1.
     """
     from aspen.cluster import offline
 
-    with open(file, "rb") as source, _pairs_shown("verified") as step:
-        decoder = offline.verify(source, step)
+    with open(file, "rb") as source, _backup_progress("verified") as show_progress:
+        decoder = offline.verify(source, show_progress)
     _show_backup(output, str(file), decoder)
 
 
@@ -318,45 +337,50 @@ def restore(
     output: Output,
     file: Backup,
     data_dir: DataDir,
-    node_id: Annotated[int, option(help="Id of the node that will start there.", min=1)],
+    node_id: Annotated[int, option(help="ID of the node that will use the data directory.", min=1)],
     address: Annotated[
-        list[str] | None, option("HOST:PORT", "QUIC address at which others will reach it. Repeatable.")
+        list[str] | None, option("HOST:PORT", "QUIC address to advertise to other nodes. Repeatable.")
     ] = None,
 ) -> None:
-    """Create the data directory of a new cluster with one node from a backup.
+    """Restore a backup into the data directory of a new single-node cluster.
 
-    The directory must not exist, or be empty except for a node's identity.key. The new cluster has its own
-    id, so members of the old cluster can't join it by mistake. Start the node with its usual settings (with
-    the same cluster secret, or its certificates can't be unsealed), then add the other nodes as learners.
+    The directory must be missing or empty, except for an identity.key. The new cluster gets a new cluster ID,
+    so members of the old cluster cannot join it by accident.
+
+    Start the node with its usual settings, then add the other nodes as learners. Use the old cluster secret,
+    or the node cannot decrypt its certificates.
     """
-    from aspen.cli.ports import start_line
+    from aspen.cli.ports import start_command
     from aspen.cluster import offline
     from aspen.config import parse_address
     from aspen.config.sources import variable_of
     from aspen.node.identity import IDENTITY_FILE
 
     addresses = tuple(parse_address("--address", text) for text in address or ())
-    with open(file, "rb") as source, _pairs_shown("restored") as step:
-        done = offline.restore(source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, step)
-    made = {
+    with open(file, "rb") as source, _backup_progress("restored") as show_progress:
+        restored = offline.restore(
+            source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, show_progress
+        )
+    document = {
         "data_dir": str(data_dir),
-        "node_id": done.node_id,
-        "endpoint_id": encode_key(done.endpoint_id),
-        "cluster_id": done.cluster_id.hex(),
-        "from_cluster_id": done.header.cluster_id.hex(),
-        "index": done.header.index,
-        "pairs": done.header.pairs_total,
-        "start": start_line(node_id, data_dir, addresses),
+        "node_id": restored.node_id,
+        "endpoint_id": encode_key(restored.endpoint_id),
+        "cluster_id": restored.cluster_id.hex(),
+        "from_cluster_id": restored.header.cluster_id.hex(),
+        "index": restored.header.index,
+        "pairs": restored.header.pairs_total,
+        "start": start_command(node_id, data_dir, addresses),
     }
     hint = " (set ASPEN_CLUSTER_SECRET; only the old secret decrypts the keys of signed zones)"
     secret_settings = ("cluster_secret", "cluster_secret_file", "cookie", "cookie_file")
     if any(variable_of(setting) in os.environ for setting in secret_settings):
         hint = ""
     output.show(
-        made,
-        f"restored {done.header.pairs_total} pairs, the state of index {done.header.index}, into {data_dir}\n"
-        f"cluster {made['cluster_id']}; its only voter is node {node_id} ({made['endpoint_id']})\n"
-        f"start it{hint}:\n  {made['start']}",
+        document,
+        f"restored {restored.header.pairs_total} pairs (state at index {restored.header.index}) "
+        f"into {data_dir}\n"
+        f"cluster {document['cluster_id']}; its only voter is node {node_id} ({document['endpoint_id']})\n"
+        f"start it{hint}:\n  {document['start']}",
     )
 
 
@@ -365,17 +389,20 @@ def recover(
     output: Output,
     data_dir: DataDir,
     accept_loss: Annotated[
-        bool, option("--accept-loss", "Recover, and lose all writes that only the lost members have.")
+        bool, option("--accept-loss", "Perform the recovery, losing writes that only the lost members have.")
     ] = False,
 ) -> None:
-    """Make a stopped member a new cluster, after a majority was lost.
+    """Turn a stopped member into a new cluster after a permanent loss of quorum.
 
-    Do this only if most voters are lost for good. If a majority still runs, or can be started again with its
-    data, start it instead: nothing is lost. Stop all remaining members first. Without --accept-loss the
-    command only prints what the node has. Recover the member whose log ends with the highest term and, among
-    those, the highest index. Delete the data of the others and add them again as learners. Never start lost
-    members with their old data: the new cluster refuses them, but together they may be a majority and answer
-    clients beside it. The command refuses if the members that it can reach are a majority with this one.
+    Use this only if a majority of the voters is gone for good. If a majority can be restarted with its data,
+    restart it instead and nothing is lost. The command fails if it can still reach a quorum.
+
+    Stop all surviving members first. Without --accept-loss, the command only prints the node's log position.
+    Recover the member with the highest last term, using the highest last index to break a tie. Then delete
+    the data of the other members and add them back as learners.
+
+    Never restart lost members with their old data. The new cluster rejects them, but together they could form
+    a quorum and serve clients as a second cluster (split brain).
     """
     import asyncio
 
@@ -383,32 +410,33 @@ def recover(
     from aspen.cluster.recovery_probe import require_lost_majority
 
     with stopped_node(data_dir) as node:
-        told = _survivor(node.survivor)
+        summary = _survivor_summary(node.survivor)
         if not output.as_json:
-            _print_survivor(node.survivor, told)
+            _print_survivor(node.survivor, summary)
         if accept_loss:
-            if told["voters"] == [told["node_id"]]:
-                raise AspenError("this node is the only voter: start it, there is nothing to recover from")
+            if summary["voters"] == [summary["node_id"]]:
+                raise AspenError("this node is the only voter, so there is nothing to recover: just start it")
             asyncio.run(require_lost_majority(data_dir, node.survivor.node_id, node.survivor.roster))
-            told["new_cluster_id"] = node.recover().cluster_id.hex()
+            summary["new_cluster_id"] = node.recover().cluster_id.hex()
     if output.as_json:
-        print_json({"recovered": accept_loss, **told})
+        print_json({"recovered": accept_loss, **summary})
     elif accept_loss:
-        print(f"node {told['node_id']} is now cluster {told['new_cluster_id']}, alone. Start it, make a")
-        print("backup, delete the data of all other members (identity.key too), and add them as learners.")
+        print(f"node {summary['node_id']} is now the only member of cluster {summary['new_cluster_id']}.")
+        print("Start it and take a backup. Then delete the data of all other members, including")
+        print("identity.key, and add them as learners.")
     else:
-        print("Nothing was changed. A recovery loses the writes that only the lost members have. If you")
-        print("accept this, add --accept-loss.")
+        print("Nothing was changed. Recovery loses any writes that only the lost members have.")
+        print("To proceed, add --accept-loss.")
     if not accept_loss:
         raise SystemExit(Exit.FAILED)
 
 
-# --- what is printed ------------------------------------------------------------------------------
+# --- backup and recovery output -------------------------------------------------------------------
 
 
 def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
     header = decoder.header
-    assert header is not None  # `finish` refuses a file without one
+    assert header is not None  # `Decoder.finish` rejects a file without a header.
     members = [
         {"node_id": m.node_id, "endpoint_id": encode_key(m.endpoint_id), "voter": m.voter}
         for m in header.members
@@ -423,7 +451,7 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
         "index": header.index,
         "term": header.term,
         "revision": header.revision,
-        "created_at": _time(header.created_at_ms),
+        "created_at": _format_time(header.created_at_ms),
         "aspen_version": header.aspen_version,
         "members": members,
         "tables": header.pairs,
@@ -433,13 +461,13 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
         return
     ids = ", ".join(str(member["node_id"]) for member in members)
     print(f"{file}: complete; {decoder.pairs} pairs in {decoder.chunks} chunks, {decoder.offset} bytes")
-    print(f"cluster {document['cluster_id']} (members {ids}), stored by node {header.node_id}")
+    print(f"cluster {document['cluster_id']} (members {ids}), taken from node {header.node_id}")
     position = f"index {header.index}, term {header.term}, revision {header.revision}"
     print(f"at {document['created_at']}: {position}; aspen {header.aspen_version}")
     print_table(None, ("table", "pairs"), [(name, str(n)) for name, n in header.pairs.items() if n])
 
 
-def _survivor(survivor: Survivor) -> dict[str, Any]:
+def _survivor_summary(survivor: Survivor) -> dict[str, Any]:
     return {
         "node_id": survivor.node_id,
         "cluster_id": survivor.roster.cluster_id.hex(),
@@ -449,23 +477,23 @@ def _survivor(survivor: Survivor) -> dict[str, Any]:
         "last_term": survivor.last_term,
         "commit_index": survivor.commit_index,
         "applied_index": survivor.applied_index,
-        "newest_write": _time(survivor.newest_write_ms),
-        "disk_written": _time(survivor.disk_written_ms),
+        "newest_write": _format_time(survivor.newest_write_ms),
+        "disk_written": _format_time(survivor.disk_written_ms),
     }
 
 
-def _print_survivor(survivor: Survivor, told: dict[str, Any]) -> None:
-    voters, committed = ", ".join(map(str, told["voters"])), survivor.commit_index
+def _print_survivor(survivor: Survivor, summary: dict[str, Any]) -> None:
+    voters = ", ".join(map(str, summary["voters"]))
     others = [str(m.node_id) for m in survivor.roster.members if m.node_id != survivor.node_id]
-    print(f"node {survivor.node_id} of cluster {told['cluster_id']}; voters are {voters}")
-    print(f"its log ends at index {survivor.last_index}, term {survivor.last_term};")
-    print(f"it knows that entries up to {committed} were committed: those after it are kept as well")
-    print(f"newest write here: {told['newest_write']}; last written to disk: {told['disk_written']}")
+    print(f"node {survivor.node_id} of cluster {summary['cluster_id']}; voters are {voters}")
+    print(f"its log ends at index {survivor.last_index}, term {survivor.last_term}")
+    print(f"entries up to {survivor.commit_index} are known to be committed; later ones are kept as well")
+    print(f"latest write: {summary['newest_write']}; last written to disk: {summary['disk_written']}")
     if others:
-        print(f"a recovery removes: {', '.join(others)}")
+        print(f"recovery removes: {', '.join(others)}")
 
 
-def _time(ms: int) -> str:
+def _format_time(ms: int) -> str:
     return datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="seconds") if ms else "never"
 
 
@@ -473,42 +501,44 @@ def _time(ms: int) -> str:
 
 
 @contextmanager
-def _written(file: str) -> Iterator[IO[bytes]]:
-    """A file that gets its name when the block ends without error, and is on disk then."""
+def _write_atomically(file: str) -> Iterator[IO[bytes]]:
+    """Open a temporary file, then fsync it and rename it to `file` if the block succeeds."""
     target = Path(file)
     if not target.name:
-        raise InputError(f"{file!r} is not the name of a file")
-    aside = target.with_name(target.name + ".part")
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        raise InputError(f"{file!r} is not a file name")
+    temporary = target.with_name(target.name + ".part")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as out:
             yield out
             out.flush()
             os.fsync(out.fileno())
-        os.replace(aside, target)
+        os.replace(temporary, target)
     except BaseException:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
 
 
 @contextmanager
-def _pairs_shown(what: str) -> Iterator[Callable[[Decoder], None]]:
-    """Progress in pairs. The bar appears with the header, which tells how many there are."""
+def _backup_progress(verb: str) -> Iterator[Callable[[Decoder], None]]:
+    """Yield a progress callback. The bar appears once the header, which has the total, has been decoded."""
     advance: Advance | None = None
-    before = 0
+    reported_pairs = 0
 
-    def step(decoder: Decoder) -> None:
-        nonlocal advance, before
-        if decoder.header is not None:
-            advance = advance or stack.enter_context(progress(f"pairs {what}:", decoder.header.pairs_total))
-            advance(decoder.pairs - before, decoder.pairs)
-            before = decoder.pairs
+    def show_progress(decoder: Decoder) -> None:
+        nonlocal advance, reported_pairs
+        if decoder.header is None:
+            return
+        if advance is None:
+            advance = stack.enter_context(progress(f"pairs {verb}:", decoder.header.pairs_total))
+        advance(decoder.pairs - reported_pairs, decoder.pairs)
+        reported_pairs = decoder.pairs
 
     with ExitStack() as stack:
-        yield step
+        yield show_progress
 
 
-# --- states and profiles ------------------------------------------------------------------------
+# --- state hash check and profiling -------------------------------------------------------------
 
 
 @app.command()
@@ -518,65 +548,71 @@ def check(
         float | None,
         option(
             "SECONDS",
-            f"Wait this long for the members' answers. [{limits.CHECKPOINT_MS // 1000}]",
+            f"How long to wait for the members to respond. [{limits.CHECKPOINT_MS // 1000}]",
             min=0,
             max=limits.CONTROL_MAX_MS // 1000,
         ),
     ] = None,
 ) -> None:
-    """Compare the states of all members, and print which ones differ.
+    """Check that all members have the same state.
 
-    Each member computes a hash of its state at the same index of the log; writes continue meanwhile. The
-    command waits only briefly for members that the node can't reach. Exits 1 if a member differs, 4 if none
-    does but some don't answer.
+    Each member hashes its state at the same log index. Writes are not blocked. The command waits only briefly
+    for unreachable members. Exits 1 if a hash differs, or 4 if none differs but some members did not respond.
     """
-    timeout_ms = ms_of(timeout, limits.CHECKPOINT_MS)
+    timeout_ms = timeout_to_ms(timeout, limits.CHECKPOINT_MS)
     names = Members(nodes).names
-    answer = nodes.talk(lambda client: _compared(client, timeout_ms, nodes, names))
-    members = answer.get("members", [])
+    report = nodes.call_async(lambda client: _poll_hash_check(client, timeout_ms, nodes, names))
+    members = report.get("members", [])
     if nodes.as_json:
-        print_json(answer)
+        print_json(report)
     else:
-        print(f"state at index {answer.get('index')}:")
-        rows = [_compared_row(member, names) for member in members]
-        print_table(None, ("node", "state", "hash", "name"), rows, whole={"hash"})
+        print(f"state at index {report.get('index')}:")
+        rows = [_hash_row(member, names) for member in members]
+        print_table(None, ("node", "state", "hash", "name"), rows, no_wrap={"hash"})
     if any(member.get("state") == "differs" for member in members):
         raise SystemExit(Exit.FAILED)
-    if not answer.get("alike"):
+    if not report.get("alike"):
         raise SystemExit(Exit.UNAVAILABLE)
 
 
-async def _compared(client: NodeClient, timeout_ms: int, output: Output, names: dict[int, str]) -> Json:
-    """The node's last report. Until then, notes tell which members have answered."""
+async def _poll_hash_check(
+    client: NodeClient, timeout_ms: int, output: Output, names: dict[int, str]
+) -> Json:
+    """Poll the state hash check until every member has responded or time runs out. Return the last report."""
     import asyncio
 
-    started, told = time.monotonic(), set[int]()
+    started = time.monotonic()
+    announced: set[int] = set()
     request: dict[str, Any] = {}
     while True:
-        asked = time.monotonic()
-        look_ms = max(0, min(limits.CHECKPOINT_LOOK_MS, timeout_ms - round((asked - started) * 1000)))
-        answer = await client.control("check", request, timeout_ms=look_ms)
-        silent = [member for member in answer.get("members", ()) if member.get("state") == "silent"]
+        polled_at = time.monotonic()
+        remaining_ms = timeout_ms - round((polled_at - started) * 1000)
+        poll_ms = max(0, min(limits.CHECKPOINT_LOOK_MS, remaining_ms))
+        report = await client.control("check", request, timeout_ms=poll_ms)
+        pending = [member for member in report.get("members", ()) if member.get("state") == "silent"]
         waited_ms = round((time.monotonic() - started) * 1000)
-        patience_ms = timeout_ms
-        if not any(member.get("reached", True) for member in silent):
-            patience_ms = min(timeout_ms, limits.CHECKPOINT_UNREACHED_MS)
-        if not silent or waited_ms >= patience_ms:
-            return answer
-        for member in answer.get("members", ()):
-            if member not in silent and member["node_id"] not in told:
-                told.add(member["node_id"])
+        max_wait_ms = timeout_ms
+        if not any(member.get("reached", True) for member in pending):
+            max_wait_ms = min(timeout_ms, limits.CHECKPOINT_UNREACHED_MS)
+        if not pending or waited_ms >= max_wait_ms:
+            return report
+        for member in report.get("members", ()):
+            if member not in pending and member["node_id"] not in announced:
+                announced.add(member["node_id"])
                 output.note(with_names(f"node {member['node_id']} has hashed its state", names))
-        waiting = ", ".join(
-            f"node {m['node_id']}{'' if m.get('reached', True) else ', not reached'}" for m in silent
-        )
-        line = f"waiting for {waiting}: {waited_ms / 1000:.0f} of {patience_ms / 1000:g} s"
+        waiting = ", ".join(_describe_pending(member) for member in pending)
+        line = f"waiting for {waiting}: {waited_ms / 1000:.0f} of {max_wait_ms / 1000:g} s"
         output.note(with_names(line, names))
-        request = {"index": answer["index"]}
-        await asyncio.sleep(asked + look_ms / 1000 - time.monotonic())
+        request = {"index": report["index"]}  # Continue this check instead of starting a new one.
+        await asyncio.sleep(polled_at + poll_ms / 1000 - time.monotonic())
 
 
-def _compared_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, ...]:
+def _describe_pending(member: dict[str, Any]) -> str:
+    suffix = "" if member.get("reached", True) else ", not reached"
+    return f"node {member['node_id']}{suffix}"
+
+
+def _hash_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, ...]:
     state = str(member.get("state"))
     if state == "silent" and not member.get("reached", True):
         state = "silent, not reached"
@@ -587,45 +623,45 @@ def _compared_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, .
 def profile(
     nodes: Nodes,
     seconds: Annotated[
-        float, option(help="How long to measure.", min=0.1, max=limits.PROFILE_MS / 1000)
+        float, option(help="How long to sample.", min=0.1, max=limits.PROFILE_MS / 1000)
     ] = limits.PROFILE_DEFAULT_MS / 1000,
     node: Annotated[
-        str | None, option("NODE", f"Profile this member, by {SPELLINGS}, instead of the node you ask.")
+        str | None, option("NODE", f"Member to profile, by {MEMBER_IDENTIFIERS}. [the node at --addr]")
     ] = None,
-    top: Annotated[int, option(help="Functions to show.", min=1)] = 15,
+    top: Annotated[int, option(help="Number of functions to show.", min=1)] = 15,
     flame: Annotated[
         Path | None,
         option(
             "FILE",
-            "Write the stacks to this file: a flame graph if its name ends with .svg, else one "
-            "stack per line with its number of samples.",
+            "Write the stacks to this file: a flame graph if the name ends in .svg, otherwise folded stacks "
+            "(one stack per line, with its sample count).",
         ),
     ] = None,
 ) -> None:
-    """Show which functions a running node spends its time in.
+    """Profile a running node and show where it spends its time.
 
-    The node samples the stacks of its threads. Shares are of the time in which a thread was active, including
-    waits for the disk. UDP workers are separate processes: only their processor time is shown. Sampling takes
-    a few percent of the node's time. You can ask any member for the profile of any other.
+    The node samples the stacks of its threads, at an overhead of a few percent. Percentages are relative to
+    the time in which a thread was active, including disk waits. UDP workers are separate processes, so only
+    their CPU time is shown. Any member can profile any other member.
     """
     node_id = None if node is None else Members(nodes).node_id(node)
-    told = nodes.ask(lambda client: client.profile(seconds, node_id))
-    title = f"{told['samples']} samples in {told['seconds']:g} s"
+    result = nodes.call(lambda client: client.profile(seconds, node_id))
+    title = f"{result['samples']} samples in {result['seconds']:g} s"
     if flame is not None and flame.suffix == ".svg":
         from aspen.cli.cluster.flame import flame_graph
 
-        flame.write_text(flame_graph(told["stacks"], title), "utf-8")
+        flame.write_text(flame_graph(result["stacks"], title), "utf-8")
     elif flame is not None:
-        flame.write_text("".join(f"{stack} {count}\n" for stack, count in told["stacks"].items()), "utf-8")
-    nodes.show(told, lambda: _print_profile(told, title, top))
+        flame.write_text("".join(f"{stack} {count}\n" for stack, count in result["stacks"].items()), "utf-8")
+    nodes.show(result, lambda: _print_profile(result, title, top))
 
 
-def _print_profile(told: dict[str, Any], title: str, top: int) -> None:
+def _print_profile(result: dict[str, Any], title: str, top: int) -> None:
     def share(count: int) -> str:
-        return f"{100 * count / max(1, told['samples']):.1f} %"
+        return f"{100 * count / max(1, result['samples']):.1f} %"
 
-    cpu = (f"{name} {100 * s / max(0.001, told['seconds']):.0f} %" for name, s in told["cpu"].items())
-    print(f"{title}; of a core: {', '.join(cpu)}")
-    print_table(None, ("part", "share"), [(part, share(count)) for part, count in told["parts"].items()])
-    rows = [(share(f["own"]), share(f["total"]), f["name"], f["place"]) for f in told["functions"][:top]]
+    cpu = (f"{name} {100 * s / max(0.001, result['seconds']):.0f} %" for name, s in result["cpu"].items())
+    print(f"{title}; CPU (of one core): {', '.join(cpu)}")
+    print_table(None, ("part", "share"), [(part, share(count)) for part, count in result["parts"].items()])
+    rows = [(share(f["own"]), share(f["total"]), f["name"], f["place"]) for f in result["functions"][:top]]
     print_table(None, ("own", "with callees", "function", "place"), rows)

@@ -1,4 +1,4 @@
-"""`aspen health` and `aspen peers`: how a node is, and which nodes it knows."""
+"""`aspen health` and `aspen peers`: a node's health checks and its peer table."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from aspen.cli.failures import Exit
 
 
 def health(nodes: Nodes) -> None:
-    """Show the health of a node, check by check.
+    """Show the result of each of a node's health checks.
 
-    Exits 1 if the node is unhealthy. A degraded node serves, but needs attention soon; then the code is 0.
+    Exits 1 if the node is unhealthy. A degraded node still serves but needs attention soon, and exits 0.
     """
-    told = nodes.ask(lambda client: client.health())
-    nodes.show(told, lambda: _print(told))
-    if told["status"] == "unhealthy":
+    response = nodes.call(lambda client: client.health())
+    nodes.show(response, lambda: _print_health(response))
+    if response["status"] == "unhealthy":
         raise SystemExit(Exit.FAILED)
 
 
-def _print(told: dict[str, Any]) -> None:
-    print(f"{told['status']}, {'ready' if told['ready'] else 'not ready'}")
-    rows = [(check["name"], check["status"], check["reason"] or "–") for check in told["checks"]]
+def _print_health(response: dict[str, Any]) -> None:
+    print(f"{response['status']}, {'ready' if response['ready'] else 'not ready'}")
+    rows = [(check["name"], check["status"], check["reason"] or "–") for check in response["checks"]]
     print_table(None, ("check", "status", "reason"), rows)
 
 
@@ -31,41 +31,52 @@ _SHORT_CHARS = 12
 
 
 def peers(nodes: Nodes) -> None:
-    """Show the other nodes that a node knows.
+    """List a node's peers and how it reaches them.
 
-    The table shows how the node reaches them. After each address stands its source. `connected` and `inbound`
-    are proven by a connection, others are not.
+    Each address is followed by its sources. Only `connected` and `inbound` addresses have been verified by a
+    connection.
     """
-    told = nodes.ask(lambda client: client.peers())
+    response = nodes.call(lambda client: client.peers())
     if nodes.as_json:
-        print_json(told)
+        print_json(response)
         return
     names = Members(nodes).names
-    rows = [(*_row(peer), names.get(peer["node_id"]) or "–") for peer in told["peers"]]
-    whole = {"addresses"} if all(peer["member"] for peer in told["peers"]) else {"endpoint id", "addresses"}
-    print_table(f"{len(rows)} peers; gossip with {told['neighbours']}", _COLUMNS, rows, whole=whole)
-    if told["refused"]:
-        refused = ", ".join(f"{reason} {count}" for reason, count in told["refused"].items())
-        print(f"announcements refused: {refused}")
+    rows = [(*_peer_row(peer), names.get(peer["node_id"]) or "–") for peer in response["peers"]]
+    no_wrap = {"addresses"}
+    if not all(peer["member"] for peer in response["peers"]):
+        no_wrap.add("endpoint id")
+    print_table(f"{len(rows)} peers; gossip with {response['neighbours']}", _COLUMNS, rows, no_wrap=no_wrap)
+    if response["refused"]:
+        rejected = ", ".join(f"{reason} {count}" for reason, count in response["refused"].items())
+        print(f"announcements rejected: {rejected}")
 
 
-def transport_of(peer: dict[str, Any]) -> str:
-    """What carries most of the messages to a peer."""
-    by_tcp = any(connection.get("tcp") for connection in peer["connections"])  # older nodes don't say
-    return "TCP" if by_tcp else "QUIC" if peer["connections"] else "–"
+def peer_transport(peer: dict[str, Any]) -> str:
+    """Return the name of the transport that carries most messages to the peer."""
+    if not peer["connections"]:
+        return "–"
+    # Older nodes omit the `tcp` field.
+    uses_tcp = any(connection.get("tcp") for connection in peer["connections"])
+    return "TCP" if uses_tcp else "QUIC"
 
 
-def _row(peer: dict[str, Any]) -> tuple[str, ...]:
+def _peer_row(peer: dict[str, Any]) -> tuple[str, ...]:
     rtts = [connection["rtt_ms"] for connection in peer["connections"]]
-    announced = peer["announced_ms_ago"]
-    addresses = " ".join(f"{known['address']} ({', '.join(known['sources'])})" for known in peer["addresses"])
+    announced_ms_ago = peer["announced_ms_ago"]
+    addresses = " ".join(f"{entry['address']} ({', '.join(entry['sources'])})" for entry in peer["addresses"])
+    node = str(peer["node_id"] or "?")
+    endpoint_id = peer["endpoint_id"]
+    if peer["member"]:
+        # The node ID identifies a member, so its endpoint ID can be abbreviated.
+        endpoint_id = endpoint_id[:_SHORT_CHARS] + "…"
+    else:
+        node += " (not a member)"
     return (
-        (str(peer["node_id"]) if peer["node_id"] else "?") + ("" if peer["member"] else " (no member)"),
-        # A member is identified by its node id, any other node only by its whole endpoint id.
-        peer["endpoint_id"][:_SHORT_CHARS] + "…" if peer["member"] else peer["endpoint_id"],
+        node,
+        endpoint_id,
         peer["path"],
         f"{min(rtts):.1f}" if rtts else "-",
-        f"{announced / 1000:.0f} s ago" if announced >= 0 else "-",
+        f"{announced_ms_ago / 1000:.0f} s ago" if announced_ms_ago >= 0 else "-",
         addresses or "-",
-        transport_of(peer),
+        peer_transport(peer),
     )

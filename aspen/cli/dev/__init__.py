@@ -1,1 +1,1 @@
-"""`aspen dev`: a cluster on this machine, to try things out."""
+"""`aspen dev`: a local cluster for development and experiments."""

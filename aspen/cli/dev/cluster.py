@@ -1,17 +1,16 @@
-"""Prepares the data directory of `aspen dev`, and runs its node processes.
+"""Prepares the data directory of `aspen dev` and runs its node processes.
 
 ::
 
-    <data-dir>/dev.lock           held by the `aspen dev` that runs
-    <data-dir>/cookie             the cluster secret, 0600
-    <data-dir>/node-<i>/          node i's data directory
-        identity.key              0600, created here: every configuration has the endpoint ids of all nodes
-        node.toml                 its configuration, rewritten at every start; holds no secret
-        node.pid                  its process id while it runs
+    <data-dir>/dev.lock           locked while `aspen dev` is running
+    <data-dir>/cookie             the cluster secret (mode 0600)
+    <data-dir>/node-<i>/          the data directory of node i
+        identity.key              created up front, because each node.toml lists the other endpoint IDs
+        node.toml                 the configuration, rewritten at every start; contains no secrets
+        node.pid                  the process ID, while the node is running
 
-Every node is an ordinary `aspen node run --config <data-dir>/node-<i>/node.toml`. A node that ends isn't
-restarted, so that you can kill one and watch the others; the message that reports its end has the command
-that starts it again.
+Each node is an ordinary `aspen node run --config <data-dir>/node-<i>/node.toml`. A node that exits is not
+restarted, so you can kill one and watch how the others react. `aspen dev` prints the command to restart it.
 """
 
 from __future__ import annotations
@@ -47,10 +46,10 @@ from aspen.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
 
 HOST: Final = "127.0.0.1"
 MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"
-"""Environment variable with the target of the Makefile that runs `aspen dev`."""
+"""The environment variable in which the Makefile passes the name of the target that runs `aspen dev`."""
 _PORT_POLL_MS: Final = 100
 _PORT_STEP: Final = 10
-"""Distance between the ports that are tried when one is in use."""
+"""The step between candidate ports when searching for a free range."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,13 +76,13 @@ class DevNode:
 
     @property
     def command(self) -> list[str]:
-        """Starts the node. The cluster secret is in the environment, because other users can see
-        arguments."""
+        """The command that starts the node. The cluster secret is passed in the environment instead, because
+        other users can see a process's arguments."""
         return [sys.executable, "-m", "aspen.cli.main", "node", "run", "--config", str(self.config_file)]
 
     @property
     def listeners(self) -> Iterator[tuple[str, socket.SocketKind, int]]:
-        """Option, kind and port."""
+        """The service name, socket type and port of each listener."""
         yield "dns", socket.SOCK_DGRAM, self.dns_port
         yield "dns", socket.SOCK_STREAM, self.dns_port
         yield "http", socket.SOCK_STREAM, self.http_port
@@ -91,8 +90,8 @@ class DevNode:
 
 
 @contextlib.contextmanager
-def claim(data_dir: Path) -> Iterator[None]:
-    """Lock the directory. Raises `AspenError` that names the process that has locked it already."""
+def lock_data_dir(data_dir: Path) -> Iterator[None]:
+    """Lock the data directory. Raises `AspenError` if another process holds the lock."""
     is_new = not data_dir.exists()
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(data_dir / "dev.lock", os.O_RDWR | os.O_CREAT, 0o644)
@@ -107,12 +106,12 @@ def claim(data_dir: Path) -> Iterator[None]:
         yield
     finally:
         if is_new and [path.name for path in data_dir.iterdir()] == ["dev.lock"]:
-            shutil.rmtree(data_dir)  # no node was created
+            shutil.rmtree(data_dir)  # No node was created, so leave nothing behind.
         os.close(descriptor)
 
 
-def cookie(data_dir: Path) -> str:
-    """The cluster secret. It is created on first use."""
+def load_or_create_secret(data_dir: Path) -> str:
+    """Return the cluster secret, generating it on first use."""
     file = data_dir / "cookie"
     with contextlib.suppress(FileExistsError):
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -122,32 +121,32 @@ def cookie(data_dir: Path) -> str:
 
 
 def prepare(data_dir: Path, nodes: int, ports: Sequence[int], settings: Mapping[str, str]) -> list[DevNode]:
-    """Make every node's directory, identity and configuration. `ports` are node 1's: DNS, HTTP, QUIC.
+    """Create each node's directory, identity and configuration file.
 
-    Raises `ConfigError` if the directory holds a cluster of another size or two listeners were to have one
-    port, `AspenError` if a port is taken.
+    `ports` are the DNS, HTTP and QUIC ports of node 1. Raises `ConfigError` if the directory contains a
+    cluster of a different size or the port ranges overlap, and `AspenError` if a port is in use.
     """
     existing = sum(1 for path in data_dir.glob("node-*") if (path / "identity.key").exists())
     if existing not in (0, nodes):
         raise ConfigError(
-            f"{data_dir} holds a cluster of {existing} node{'s' if existing > 1 else ''}, not {nodes}: "
+            f"{data_dir} contains a cluster of {existing} node{'s' if existing > 1 else ''}, not {nodes}: "
             f"use --nodes {existing}, or another --data-dir"
         )
-    laid_out = [
-        DevNode(at + 1, (data_dir / f"node-{at + 1}").absolute(), *(port + at for port in ports))
-        for at in range(nodes)
+    dev_nodes = [
+        DevNode(index + 1, (data_dir / f"node-{index + 1}").absolute(), *(port + index for port in ports))
+        for index in range(nodes)
     ]
-    _check_overlaps(laid_out)
-    _check_ports(laid_out)
+    _check_overlaps(dev_nodes)
+    _check_ports(dev_nodes)
     peers = {}
-    for node in laid_out:
+    for node in dev_nodes:
         node.directory.mkdir(mode=0o700, exist_ok=True)
         endpoint_id = Identity.load_or_create(node.directory / "identity.key").z32
         peers[node] = f"{node.node_id}@{endpoint_id}@{HOST}:{node.quic_port}"
-    for node in laid_out:
+    for node in dev_nodes:
         others = [peer for other, peer in peers.items() if other is not node]
         node.config_file.write_text(_configuration(node, others, settings))
-    return laid_out
+    return dev_nodes
 
 
 def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str]) -> str:
@@ -163,73 +162,76 @@ def _configuration(node: DevNode, peers: list[str], settings: Mapping[str, str])
         "init": node.node_id == 1,
         **settings,
     }
-    # JSON's spelling of strings, numbers, booleans and lists of strings is TOML's too.
+    # JSON strings, numbers, booleans and lists of strings are also valid TOML.
     lines = "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
     return (
         "# Written by `aspen dev` at every start. The cluster secret comes from ASPEN_CLUSTER_SECRET.\n"
-        f"{lines}\n[iroh]\n# `peers` has all nodes already.\nenable_mdns = false\n"
+        f"{lines}\n[iroh]\n# `peers` already lists all nodes.\nenable_mdns = false\n"
     )
 
 
 def _check_overlaps(nodes: list[DevNode]) -> None:
-    """Each node uses the port after that of the previous node. Raises `ConfigError` if the ranges overlap."""
+    """Raise `ConfigError` if the port ranges of two services overlap."""
     taken: dict[tuple[socket.SocketKind, int], tuple[int, str]] = {}
     for node in nodes:
-        for use, kind, port in node.listeners:
-            other, other_use = taken.setdefault((kind, port), (node.node_id, use))
-            if (other, other_use) != (node.node_id, use):
-                one, two = f"the {other_use} port of node {other}", f"the {use} port of node {node.node_id}"
+        for service, socket_type, port in node.listeners:
+            other, other_service = taken.setdefault((socket_type, port), (node.node_id, service))
+            if (other, other_service) != (node.node_id, service):
+                first = f"the {other_service} port of node {other}"
+                second = f"the {service} port of node {node.node_id}"
                 raise ConfigError(
-                    f"port {port} would be both {one} and {two}: "
-                    f"choose --{other_use}-port and --{use}-port at least {len(nodes)} apart"
+                    f"port {port} would be both {first} and {second}: "
+                    f"choose --{other_service}-port and --{service}-port at least {len(nodes)} apart"
                 )
 
 
 def _check_ports(nodes: list[DevNode]) -> None:
-    """Raise `AspenError` if a port can't be bound. (A second UDP listener could share one without an error.)
+    """Raise `AspenError` if a port is in use, after waiting briefly for nodes of a previous run to exit.
 
-    Nodes of a previous run may need a moment to end, so this waits a little.
+    The nodes cannot be relied on to detect this, because a second UDP listener may share a port silently.
     """
     deadline = time.monotonic() + DEV_PORTS_MS / 1_000
-    while (problem := _taken_port(nodes)) is not None:
+    while (problem := _first_port_error(nodes)) is not None:
         if time.monotonic() > deadline:
             raise AspenError(problem)
         time.sleep(_PORT_POLL_MS / 1_000)
 
 
-def _taken_port(nodes: list[DevNode]) -> str | None:
-    """The error message for the first port that can't be bound."""
+def _first_port_error(nodes: list[DevNode]) -> str | None:
+    """Return an error message for the first port that cannot be bound, or None if all are free."""
     for node in nodes:
-        for use, kind, port in node.listeners:
-            if (error := bind_error(HOST, port, kind)) is not None:
-                name = "UDP" if kind == socket.SOCK_DGRAM else "TCP"
+        for service, socket_type, port in node.listeners:
+            if (error := bind_error(HOST, port, socket_type)) is not None:
+                name = "UDP" if socket_type == socket.SOCK_DGRAM else "TCP"
                 taken = f"{name} port {port} of node {node.node_id} can't be bound ({error.strerror})"
-                return f"{taken}: {_what_to_type(use, nodes)}"
+                return f"{taken}: {_suggest_free_port(service, nodes)}"
     return None
 
 
-def _what_to_type(use: str, nodes: list[DevNode]) -> str:
-    """The user's command with free ports. `MAKE_VARIABLE` tells whether that was `make`."""
-    first = _free_ports(use, nodes)
+def _suggest_free_port(service: str, nodes: list[DevNode]) -> str:
+    """Suggest how to rerun the command with free ports, using `make` if that is how it was started."""
+    first = _find_free_range(service, nodes)
     if first is None:
-        return f"choose another --{use}-port"
-    option = f"--{use}-port {first}"
+        return f"choose another --{service}-port"
+    option = f"--{service}-port {first}"
     if target := os.environ.get(MAKE_VARIABLE):
-        others = re.sub(rf"--{use}-port[ =]+\S+", "", os.environ.get("ARGS", ""))
+        others = re.sub(rf"--{service}-port[ =]+\S+", "", os.environ.get("ARGS", ""))
         arguments = " ".join([*others.split(), option])
-        return f"type make {target} ARGS={shlex.quote(arguments)}"
+        return f"run make {target} ARGS={shlex.quote(arguments)}"
     return f"add {option}"
 
 
-def _free_ports(use: str, nodes: list[DevNode]) -> int | None:
-    """The first of as many consecutive free ports as there are nodes, above the requested ones."""
+def _find_free_range(service: str, nodes: list[DevNode]) -> int | None:
+    """Find a free range with one port per node, above the requested range, and return its first port."""
     listeners = [listener for node in nodes for listener in node.listeners]
-    asked = min(port for other, _kind, port in listeners if other == use)
-    others = {port for other, _kind, port in listeners if other != use}
-    kinds = {kind for other, kind, _port in listeners if other == use}
-    for first in range(asked + _PORT_STEP, min(asked + 50 * _PORT_STEP, 65_536 - len(nodes)), _PORT_STEP):
+    requested = min(port for other, _type, port in listeners if other == service)
+    others = {port for other, _type, port in listeners if other != service}
+    socket_types = {socket_type for other, socket_type, _port in listeners if other == service}
+    for first in range(
+        requested + _PORT_STEP, min(requested + 50 * _PORT_STEP, 65_536 - len(nodes)), _PORT_STEP
+    ):
         ports = range(first, first + len(nodes))
-        taken = (bind_error(HOST, port, kind) for port in ports for kind in kinds)
+        taken = (bind_error(HOST, port, socket_type) for port in ports for socket_type in socket_types)
         if others.isdisjoint(ports) and not any(taken):
             return first
     return None
@@ -237,68 +239,76 @@ def _free_ports(use: str, nodes: list[DevNode]) -> int | None:
 
 _COLOURS: Final = ("36", "33", "35", "32", "34", "31")
 _READY_POLL_MS: Final = 100
-_LOG_TAIL_MS: Final = 1_000  # for the last lines of a node that has ended
-_STOP_GRACE_MS: Final = 2_000  # beyond a node's own limit for its shutdown
+_LOG_TAIL_MS: Final = 1_000  # How long to wait for the last log lines of a node that has exited.
+_STOP_GRACE_MS: Final = 2_000  # Added to a node's own shutdown timeout before it is killed.
 
 
 class DevCluster:
-    def __init__(self, nodes: Sequence[DevNode], data_dir: Path, cookie: str, *, prefix: bool) -> None:
+    """Runs the nodes as child processes and merges their logs into standard output."""
+
+    def __init__(
+        self, nodes: Sequence[DevNode], data_dir: Path, cluster_secret: str, *, prefix: bool
+    ) -> None:
         self._nodes = nodes
         self._data_dir = data_dir
-        self._environment = {**os.environ, "ASPEN_CLUSTER_SECRET": cookie, PARENT_VARIABLE: str(os.getpid())}
+        self._environment = {
+            **os.environ,
+            "ASPEN_CLUSTER_SECRET": cluster_secret,
+            PARENT_VARIABLE: str(os.getpid()),
+        }
         self._environment.pop("ASPEN_COOKIE", None)  # the old name would conflict with the new one
         self._prefix = prefix
         self._processes: list[Process] = []
         self._stopping = asyncio.Event()
 
     async def run(self) -> int:
-        """Run until a signal arrives or every node has ended. Returns the exit code."""
-        _say(f"The dashboard: {self._nodes[0].http_url}/ui/")
+        """Run until a signal arrives or all nodes have exited. Return the exit code."""
+        _print_line(f"Dashboard: {self._nodes[0].http_url}/ui/")
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         watchers = [asyncio.create_task(self._watch(node, await self._start(node))) for node in self._nodes]
         stop_announcing = running(self._announce(), "announce")
-        everyone = asyncio.gather(*watchers)
-        everyone.add_done_callback(lambda _: self._stopping.set())
+        all_exited = asyncio.gather(*watchers)
+        all_exited.add_done_callback(lambda _: self._stopping.set())
         await self._stopping.wait()
-        asked = not everyone.done()
+        was_interrupted = not all_exited.done()
         await stop_announcing()
-        if asked:
-            _say("stopping …")
+        if was_interrupted:
+            _print_line("stopping …")
         await self._stop()
-        await everyone
-        if not asked:
-            _say("every node has ended")
-        return Exit.OK if asked else Exit.FAILED
+        await all_exited
+        if not was_interrupted:
+            _print_line("all nodes have exited")
+        return Exit.OK if was_interrupted else Exit.FAILED
 
     async def _start(self, node: DevNode) -> Process:
         process = await asyncio.create_subprocess_exec(
             *node.command,
-            stdin=asyncio.subprocess.PIPE,  # kept open: nodes end when this process ends, for whatever reason
+            stdin=asyncio.subprocess.PIPE,  # A node stops at EOF, so it exits even if this process is killed.
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
             env=self._environment,
             limit=DEV_LINE_BYTES,
-            start_new_session=True,  # Ctrl-C reaches this process, which stops the nodes in order
+            start_new_session=True,  # Ctrl-C reaches only this process, which then stops the nodes.
         )
         self._processes.append(process)
         write_pid(node.pid_file, process.pid)
         return process
 
     async def _watch(self, node: DevNode, process: Process) -> None:
-        """Print the node's log, and report when the node ends."""
+        """Print the node's log, and report when the node exits."""
         copying = asyncio.create_task(self._copy_log(node, process))
         code = await process.wait()
-        # A worker process may run a moment longer than its node, and keeps the pipe open.
+        # A worker process may briefly outlive its node and keep the pipe open.
         await asyncio.wait({copying}, timeout=_LOG_TAIL_MS / 1_000)
         copying.cancel()
         await asyncio.gather(copying, return_exceptions=True)
         remove_pid(node.pid_file, process.pid)
         if not self._stopping.is_set():
-            how = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
-            _say(f"node {node.node_id} (process {process.pid}) {how}; to start it again:")
-            cookie_file = shlex.quote(str((self._data_dir / "cookie").resolve()))
-            _say(f'  ASPEN_CLUSTER_SECRET="$(cat {cookie_file})" {shlex.join(node.command)}')
+            outcome = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+            _print_line(f"node {node.node_id} (process {process.pid}) {outcome}; to start it again:")
+            secret_file = shlex.quote(str((self._data_dir / "cookie").resolve()))
+            _print_line(f'  ASPEN_CLUSTER_SECRET="$(cat {secret_file})" {shlex.join(node.command)}')
 
     async def _copy_log(self, node: DevNode, process: Process) -> None:
         colour = _COLOURS[(node.node_id - 1) % len(_COLOURS)]
@@ -308,7 +318,7 @@ class DevCluster:
             tag = f"\x1b[{colour}m{name} │\x1b[0m " if sys.stdout.isatty() else f"{name} | "
         assert process.stdout is not None
         while line := await _next_line(process.stdout):
-            _say(tag + line.decode("utf-8", "replace").rstrip("\n"))
+            _print_line(tag + line.decode("utf-8", "replace").rstrip("\n"))
 
     async def _announce(self) -> None:
         """Print example commands once every node is ready."""
@@ -325,40 +335,45 @@ class DevCluster:
         await asyncio.gather(*pending, return_exceptions=True)
         if pending:
             seconds = DEV_READY_MS // 1_000
-            _say(f"{len(pending)} of {len(waits)} nodes are not ready after {seconds} s; see the log above")
+            _print_line(
+                f"{len(pending)} of {len(waits)} nodes are not ready after {seconds} s; see the log above"
+            )
         else:
-            _say("\n".join(_what_to_try(self._nodes, self._data_dir)))
+            _print_line("\n".join(_ready_banner(self._nodes, self._data_dir)))
 
     async def _stop(self) -> None:
-        """Ask every node to end. Kill those that don't end in time."""
+        """Send SIGTERM to all nodes, and kill those that do not exit in time."""
         for process in self._processes:
-            with contextlib.suppress(ProcessLookupError):  # it has ended
+            with contextlib.suppress(ProcessLookupError):  # It has already exited.
                 process.terminate()
         waits = [asyncio.create_task(process.wait()) for process in self._processes]
         _done, late = await asyncio.wait(waits, timeout=(SHUTDOWN_MS + _STOP_GRACE_MS) / 1_000)
         for process in self._processes:
             if process.returncode is None:
-                _say(f"process {process.pid} does not end; killing it")
+                _print_line(f"process {process.pid} did not exit; killing it")
                 with contextlib.suppress(ProcessLookupError):
                     process.kill()
         await asyncio.gather(*late)
 
 
 async def _next_line(stream: asyncio.StreamReader) -> bytes:
-    """The next line, or `b""` at the end. A line over the limit is returned in parts."""
+    """Return the next line, or `b""` at EOF. A line longer than the stream's limit is returned in chunks."""
     try:
         return await stream.readuntil(b"\n")
-    except asyncio.IncompleteReadError as rest:
-        return rest.partial
-    except asyncio.LimitOverrunError as over:
-        return await stream.readexactly(max(over.consumed, 1))
+    except asyncio.IncompleteReadError as error:
+        return error.partial
+    except asyncio.LimitOverrunError as error:
+        return await stream.readexactly(max(error.consumed, 1))
 
 
-def _what_to_try(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
-    first, last, aspen = nodes[0], nodes[-1], _aspen_command()
+def _ready_banner(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
+    first = nodes[0]
+    last = nodes[-1]
+    aspen = _aspen_command()
     lines = ["", f"Aspen is ready: {len(nodes)} node{'s' if len(nodes) > 1 else ''}, data in {data_dir}"]
     for node in nodes:
-        dns, quic = f"DNS {HOST}:{node.dns_port} (UDP, TCP)", f"QUIC {HOST}:{node.quic_port}"
+        dns = f"DNS {HOST}:{node.dns_port} (UDP, TCP)"
+        quic = f"QUIC {HOST}:{node.quic_port}"
         lines.append(f"  node {node.node_id}:  {dns}   HTTP {node.http_url}   {quic}")
     lines += ["", "Try, in another terminal:"]
     if first.http_port != 8080:
@@ -373,24 +388,24 @@ def _what_to_try(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
         f"  {aspen} pkarr publish --key alice.key '_iroh TXT \"relay=https://relay.example./\"'",
     ]
     if len(nodes) > 1:
-        lines.append(f"  kill -9 $(cat {last.pid_file})    # then look at the status again")
-    lines += ["", f"The dashboard: {first.http_url}/ui/"]
+        lines.append(f"  kill -9 $(cat {last.pid_file})    # then check the status again")
+    lines += ["", f"Dashboard: {first.http_url}/ui/"]
     return [*lines, "Ctrl-C stops all nodes. The data is kept for the next run.", ""]
 
 
 def _aspen_command() -> str:
-    """The command `aspen` for the user's shell: its name, or its path in this environment."""
-    beside = Path(sys.executable).parent / "aspen"
-    if shutil.which("aspen") or not beside.exists():
+    """Return how the user can invoke `aspen`: by name if it is on the PATH, otherwise by its path."""
+    script = Path(sys.executable).parent / "aspen"
+    if shutil.which("aspen") or not script.exists():
         return "aspen"
     with contextlib.suppress(ValueError):
-        return str(beside.relative_to(Path.cwd()))
-    return str(beside)
+        return str(script.relative_to(Path.cwd()))
+    return str(script)
 
 
-def _say(line: str) -> None:
+def _print_line(line: str) -> None:
     try:
         print(line, flush=True)
     except BrokenPipeError:
-        # The reader of this output has ended. The cluster continues.
+        # The reader has closed the pipe. Keep the cluster running and discard further output.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -1,1 +1,1 @@
-"""`aspen doctor`: finds problems of a node."""
+"""`aspen doctor`: diagnoses problems with a node."""

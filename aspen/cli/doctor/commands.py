@@ -1,4 +1,8 @@
-"""`aspen doctor`: look for problems, from the configuration to the connections with other nodes."""
+"""`aspen doctor`: runs all checks and prints the findings.
+
+This module checks the configuration and the running node. `machine.py` checks the local machine, and
+`external.py` checks the external services that the configuration refers to.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +13,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from aspen.cli.cluster.health import transport_of
+from aspen.cli.cluster.health import peer_transport
 from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
-from aspen.cli.config import ConfigFile, checked, load
+from aspen.cli.config import ConfigFile, load_node_config, validate_config
 from aspen.cli.failures import Exit
-from aspen.cli.findings import MARKS, DoctorFinding, counted, is_open, ok, problem, skipped, warning
+from aspen.cli.findings import (
+    MARKS,
+    DoctorFinding,
+    accepts_unsigned_updates,
+    format_counts,
+    ok,
+    problem,
+    skipped,
+    warning,
+)
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.limits import CONFIG_TEXT_CHARS
 from aspen.operations.member_names import with_names
@@ -22,120 +35,139 @@ if TYPE_CHECKING:
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
 
-_NODES_OWN: Final = frozenset({"data_dir", "node_id"})
+_IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
 """Settings that identify a node."""
 
 
 def doctor(file: ConfigFile, nodes: Nodes) -> None:
-    """Find out why a node doesn't work.
+    """Diagnose problems with a node.
 
-    Checks the configuration, data directory, disk, identity, ports, multicast, clock, DNS, pkarr and relays;
-    of a running node also its health, its connections, and the peers that it refused. Without FILE the
-    configuration comes from the environment. Without --addr the node is expected at the configured http_addr.
-    Exits 1 if there is a problem.
+    Checks the configuration, data directory, disk, identity, ports, multicast, clock, DNS, pkarr relays and
+    NAT relays. If the node is running, also checks its health, its connections and any peers it has rejected.
+
+    Without FILE, the configuration comes from the environment. Without --addr, the node is contacted at the
+    configured http_addr. Exits 1 if a problem is found.
     """
     import asyncio
 
-    findings = asyncio.run(_examine(file.path, nodes.given, nodes.token))
+    findings = asyncio.run(_run_checks(file.path, nodes.explicit_addrs, nodes.token))
     problems = sum(finding.level == "problem" for finding in findings)
-    told = [
+    documents = [
         {
             "topic": finding.topic,
             "level": finding.level,
-            "message": finding.says,
-            "hint": finding.do or None,
+            "message": finding.message,
+            "hint": finding.hint or None,
             # The old names of `message` and `hint`.
-            "says": finding.says,
-            "do": finding.do or None,
+            "says": finding.message,
+            "do": finding.hint or None,
         }
         for finding in findings
     ]
-    nodes.show({"problems": problems, "findings": told}, lambda: _print(findings))
+    nodes.show({"problems": problems, "findings": documents}, lambda: _print_findings(findings))
     if problems:
         raise SystemExit(Exit.FAILED)
 
 
-def _print(findings: list[DoctorFinding]) -> None:
-    rows = [(MARKS[finding.level], finding.topic, finding.says) for finding in findings]
+def _print_findings(findings: list[DoctorFinding]) -> None:
+    rows = [(MARKS[finding.level], finding.topic, finding.message) for finding in findings]
     print_table(None, ("", "", "found"), rows)
     for finding in findings:
-        if finding.do:
-            print(f"{MARKS[finding.level]} {finding.topic}: {finding.says}\n  → {finding.do}")
+        if finding.hint:
+            print(f"{MARKS[finding.level]} {finding.topic}: {finding.message}\n  → {finding.hint}")
     counts = Counter(finding.level for finding in findings)
-    print(counted(counts["problem"], counts["warning"]))
+    print(format_counts(counts["problem"], counts["warning"]))
 
 
-async def _examine(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:
-    from aspen.cli.doctor.external import outside_findings
+async def _run_checks(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:
+    from aspen.cli.doctor.external import external_findings
     from aspen.cli.doctor.machine import machine_findings
     from aspen.config import format_address
 
-    loaded, findings = _configuration(file)
-    where = addrs or [DEFAULT_ADDR]
+    loaded, findings = _check_configuration(file)
+    urls = addrs or [DEFAULT_ADDR]
     if loaded is not None and not addrs:
         settings = loaded.config
         host, port = settings.admin_listen or settings.http_listen
         host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
-        where = [f"http://{format_address((host, port))}"]
+        urls = [f"http://{format_address((host, port))}"]
         token = token or settings.admin_token
-    told, of_node = await _node(where, token, asked_for=bool(addrs))
-    if loaded is not None:
-        running = told is not None
-        if addrs and not _names_a_node(file, loaded):
-            return [*findings, *of_node]  # a node elsewhere, maybe
-        if told is not None and not addrs and (stranger := is_stranger(told, loaded.config)):
-            if not _names_a_node(file, loaded):
-                own = f"node {told.get('node_id')} runs here with its own configuration"
-                return [skipped("this machine", f"{own}; `aspen doctor FILE` checks it"), *findings, *of_node]
-            running, of_node = False, [stranger]
-        findings += machine_findings(loaded.config, running=running)
-        findings += await outside_findings(loaded.config)
-    return findings + of_node
+    status, node_results = await _check_node(urls, token, is_explicit=bool(addrs))
+    if loaded is None:
+        return findings + node_results
+    if addrs and not _is_node_specific(file, loaded):
+        return findings + node_results  # The node may be on another machine, so skip the local checks.
+
+    running = status is not None
+    if status is not None and not addrs:
+        mismatch = check_same_node(status, loaded.config)
+        if mismatch is not None:
+            if not _is_node_specific(file, loaded):
+                reason = (
+                    f"node {status.get('node_id')} runs here with its own configuration; "
+                    "`aspen doctor FILE` checks it"
+                )
+                return [skipped("this machine", reason), *findings, *node_results]
+            running = False
+            node_results = [mismatch]
+    findings += machine_findings(loaded.config, running=running)
+    findings += await external_findings(loaded.config)
+    return findings + node_results
 
 
-def _configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
-    """The configuration, unless it can't be read, and the findings about it."""
-    topic, loaded = "configuration", None
+def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, list[DoctorFinding]]:
+    """Return the configuration, or None if it cannot be read, together with the findings about it."""
+    topic = "configuration"
+    loaded = None
     try:
-        loaded, overruled, unit = load(file)
-        _missing, warnings, _security = checked(loaded, [])
+        loaded, overridden, unit = load_node_config(file)
+        _missing, warnings, _security = validate_config(loaded, [])
     except ConfigError as error:
-        correct = "correct it; `aspen config show --origin` shows where each value comes from"
-        return loaded, [problem(topic, part, correct) for part in error.problems]
-    except AspenError as error:  # of the unit's environment files
+        hint = "fix the setting; `aspen config show --origin` shows where each value comes from"
+        return loaded, [problem(topic, message, hint) for message in error.problems]
+    except AspenError as error:  # An environment file of the systemd unit is unreadable.
         return None, [skipped(topic, str(error))]
-    said = [warning(topic, text, "see docs/reference/configuration.md") for text in (*warnings, *overruled)]
-    read = str(file or "from the environment") if unit is None else f"{file}, as {unit.name} reads it"
-    return loaded, said or [ok(topic, read)]
+    findings = [
+        warning(topic, text, "see docs/reference/configuration.md") for text in (*warnings, *overridden)
+    ]
+    source = str(file or "from the environment") if unit is None else f"{file}, as {unit.name} reads it"
+    return loaded, findings or [ok(topic, source)]
 
 
-def _names_a_node(file: Path | None, loaded: LoadedConfig) -> bool:
-    """Whether the configuration belongs to one node, and isn't only the defaults."""
+def _is_node_specific(file: Path | None, loaded: LoadedConfig) -> bool:
+    """Return True if the configuration describes a specific node, rather than just the defaults."""
     from aspen.config.sources import CONFIG_VARIABLE
 
-    return file is not None or CONFIG_VARIABLE in os.environ or bool(_NODES_OWN & loaded.sources.keys())
+    return (
+        file is not None
+        or CONFIG_VARIABLE in os.environ
+        or bool(_IDENTIFYING_SETTINGS & loaded.sources.keys())
+    )
 
 
-def is_stranger(status: dict[str, Any], config: ClusterBootstrapConfig) -> DoctorFinding | None:
-    """A problem, if another node than that of this configuration answers."""
+def check_same_node(status: dict[str, Any], config: ClusterBootstrapConfig) -> DoctorFinding | None:
+    """Return a problem if the node that responded is not the one that this configuration describes."""
     from aspen.identity import Identity
 
     try:
-        own = Identity.load(config.data_path / "identity.key").z32
+        expected_id = Identity.load(config.data_path / "identity.key").z32
     except IdentityError:
-        own = ""
-    if not status or status.get("endpoint_id") == own or config.iroh.secret_key is not None:
+        expected_id = ""
+    if not status or status.get("endpoint_id") == expected_id or config.iroh.secret_key is not None:
         return None
-    who = f"node {status.get('node_id')} (endpoint id {status.get('endpoint_id')})"
-    says = f"{who} answers at this configuration's http_addr, and has another data directory"
-    do = "use another http_addr for this node, or name the configuration file of the other one"
-    return problem("node", says, do)
+    description = f"node {status.get('node_id')} (endpoint id {status.get('endpoint_id')})"
+    message = f"{description} is listening on the configured http_addr, but uses a different data directory"
+    hint = "use a different http_addr for this node, or pass the configuration file of the running node"
+    return problem("node", message, hint)
 
 
-async def _node(
-    addrs: list[str], token: str | None, *, asked_for: bool
+async def _check_node(
+    addrs: list[str], token: str | None, *, is_explicit: bool
 ) -> tuple[dict[str, Any] | None, list[DoctorFinding]]:
-    """The status of the node that answers (empty if it is closed to us), and the findings about it."""
+    """Check the first node that responds, and return its status and the findings.
+
+    The status is None if no node responds, and empty if the node does not let us read it.
+    """
     from aspen.client import NodeClient
 
     findings: list[DoctorFinding] = []
@@ -144,52 +176,61 @@ async def _node(
             try:
                 health = await client.health()
             except ClientUnavailable as error:
-                if asked_for:
-                    findings.append(problem("node", str(error), "start it, or correct --addr"))
+                if is_explicit:
+                    findings.append(problem("node", str(error), "start the node, or correct --addr"))
                 else:
-                    findings.append(skipped("node", f"no node runs here: {error}"))
+                    findings.append(skipped("node", f"no node is running here: {error}"))
                 continue
             except ClientError as error:
                 return None, [problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")]
-            status, of_node = await _of_node(client, health)
-            return status, [*findings, *of_node]
+            status, node_results = await _check_running_node(client, health)
+            return status, [*findings, *node_results]
     return None, findings
 
 
-async def _of_node(client: Any, health: dict[str, Any]) -> tuple[dict[str, Any], list[DoctorFinding]]:
+async def _check_running_node(
+    client: Any, health: dict[str, Any]
+) -> tuple[dict[str, Any], list[DoctorFinding]]:
     try:
-        status, peers = await client.status(), await client.peers()
+        status = await client.status()
+        peers = await client.peers()
     except ClientError as error:
-        do = "set the node's admin token (--token or ASPEN_ADMIN_TOKEN), or name its admin_addr with --addr"
+        hint = "pass the node's admin token (--token or ASPEN_ADMIN_TOKEN), or its admin_addr in --addr"
         if error.code == "no_operator":
-            do = "run this with sudo"
-        said = warning("node", f"its status can't be read: {error}", do)
-        return {}, [*health_findings(health), said]
+            hint = "run this with sudo"
+        return {}, [*health_findings(health), warning("node", f"cannot read its status: {error}", hint)]
     names = {member["node_id"]: member.get("name", "") for member in status.get("members", ())}
-    findings = [replace(f, says=with_names(f.says, names)) for f in node_findings(status, peers, health)]
+    findings = [
+        replace(f, message=with_names(f.message, names)) for f in node_findings(status, peers, health)
+    ]
     if status.get("dns"):
-        findings.append(await _dns(client.base.host or "127.0.0.1", status["dns"]))
-    return status, findings + await _zones(client)
+        findings.append(await _check_dns(client.base.host or "127.0.0.1", status["dns"]))
+    return status, findings + await _check_zones(client)
 
 
-async def _zones(client: Any) -> list[DoctorFinding]:
-    """A warning if zones accept unsigned updates from everywhere."""
+async def _check_zones(client: Any) -> list[DoctorFinding]:
+    """Return a warning if any zone accepts unsigned updates from any address."""
     from aspen.client.zones import NodeZones
     from aspen.config.values import shortened
 
     try:
-        zones = [zone async for page in NodeZones(client).pages("stale") for zone in page if is_open(zone)]
+        zones = [
+            zone
+            async for page in NodeZones(client).pages("stale")
+            for zone in page
+            if accepts_unsigned_updates(zone)
+        ]
     except ClientError as error:
-        return [skipped("zones", f"their ACLs can't be read: {error}")]
+        return [skipped("zones", f"cannot read the zone ACLs: {error}")]
     if not zones:
         return []
     names = shortened(", ".join(zone["name"] for zone in zones), CONFIG_TEXT_CHARS)
-    do = "require a key: `aspen zone configure ZONE --update-acl 'NETWORK#KEY'`"
-    return [warning("zones", f"unsigned updates are accepted from everywhere in {names}", do)]
+    hint = "require a key: `aspen zone configure ZONE --update-acl 'NETWORK#KEY'`"
+    return [warning("zones", f"unsigned updates are accepted from any address in {names}", hint)]
 
 
-async def _dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
-    """Whether the node answers a DNS query for the SOA record of its first origin. `host` has its HTTP."""
+async def _check_dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
+    """Query the node for the SOA record of its first pkarr origin. `host` is the node's HTTP host."""
     from ipaddress import ip_address
 
     from aspen.cli.doctor.external import dns_error
@@ -198,47 +239,48 @@ async def _dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
 
     bound = ip_address(dns.get("host") or "::")
     host = host if bound.is_unspecified or bound.is_loopback else str(bound)
-    port, origin = int(dns["port"]), (dns.get("origins") or ["."])[0]
+    port = int(dns["port"])
+    origin = (dns.get("origins") or ["."])[0]
     if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
-        do = "make sure that firewalls let UDP and TCP to dns_port pass, and see the check `workers`"
-        return problem("DNS", f"no answer for {origin} at {host} port {port}: {error}", do)
+        hint = "allow UDP and TCP to dns_port in the firewall, and see the `workers` check"
+        return problem("DNS", f"no answer for {origin} at {host} port {port}: {error}", hint)
     return ok("DNS", f"{host} port {port} answers for {origin}")
 
 
-# A check of /health that isn't healthy → what to do.
-_HEALTH: Final = {
-    "writer": "read the end of the node's log, and check its disk",
-    "workers": "read the node's log; then use fewer dns_server.workers, or more memory",
-    "membership": "add it with `aspen cluster add-learner`, or found a cluster with `aspen cluster init`; "
-    "if it was removed, delete its data directory and add it as a new member",
-    "leader": "make sure that more than half of the voters run and reach each other (`aspen peers` on each)",
-    "members": "start it again; or remove it from the cluster and add another member",
-    "replica": "wait; if it stays behind, check the connection to the leader (`aspen peers`)",
-    "disk": "free some space: a node without space accepts no writes; `aspen node compact` shrinks its store",
+# Maps the name of a failing health check to advice for the operator.
+_HEALTH_HINTS: Final = {
+    "writer": "check the end of the node's log, and its disk",
+    "workers": "check the node's log; then reduce dns_server.workers or add memory",
+    "membership": "add the node with `aspen cluster add-learner`, or bootstrap a cluster with "
+    "`aspen cluster init`; if it was removed, delete its data directory and add it as a new member",
+    "leader": "make sure that a majority of the voters are running and connected (`aspen peers` on each)",
+    "members": "restart the member, or remove it from the cluster and add a replacement",
+    "replica": "wait; if the node keeps lagging, check its connection to the leader (`aspen peers`)",
+    "disk": "free some space, because a full disk blocks writes; `aspen node compact` shrinks the store",
     "map": "store less data, or move the data directory to a file system that allows larger files",
-    "files": "raise the limit (systemd: LimitNOFILE=), or find out which clients hold so many connections",
-    "certificate": "read in the node's log why it was not renewed; docs/how-to/encrypted-dns.md",
-    "clock": "let NTP set the clock (timedatectl set-ntp true)",
+    "files": "raise the limit (systemd: LimitNOFILE=), or find the clients that open so many connections",
+    "certificate": "check the node's log for the renewal error; see docs/how-to/encrypted-dns.md",
+    "clock": "enable NTP (timedatectl set-ntp true)",
 }
-_OF_MEMBERS: Final = frozenset({"membership", "members", "leader", "replica"})
-"""Checks that only a member can pass."""
+_MEMBER_CHECKS: Final = frozenset({"membership", "members", "leader", "replica"})
+"""Health checks that only a cluster member can pass."""
 _Advice = Mapping[str, tuple[str, str]]
-"""Reason why a node refused peers or announcements → what it means, what to do."""
-_REFUSALS: Final[_Advice] = {
+"""Maps the reason code of a rejected connection or announcement to an explanation and a hint."""
+_CONNECTION_ADVICE: Final[_Advice] = {
     "wrong_cookie": (
-        "a peer has another cluster secret than this node",
+        "a peer has a different cluster secret",
         "set the same secret on all nodes (`aspen config show --origin` shows where it comes from)",
     ),
     "wrong_key": (
-        "a node with another identity key answers at a peer's address",
+        "the node at a peer's address has an unexpected identity key",
         "correct `peers` or the address; if you changed a key, see docs/how-to/rotate-secrets.md",
     ),
     "node_id_claimed": (
-        "a node uses the node id of another node",
+        "two nodes use the same node ID",
         "give every node its own node_id, and never copy a data directory to a second node",
     ),
     "duplicate": (
-        "two processes use one identity key",
+        "two processes use the same identity key",
         "stop the clone (`duplicate_identity` in the log has its address), and join it as a new node",
     ),
     "foreign_cluster": (
@@ -246,97 +288,96 @@ _REFUSALS: Final[_Advice] = {
         "use a different secret for each cluster",
     ),
     "removed": (
-        "a node that was removed still connects",
+        "a removed node keeps connecting",
         "stop it, or delete its data directory and add it as a new member",
     ),
     "version": (
-        "a peer uses another version of the protocol",
-        "if this continues, run the same version of Aspen on all nodes",
+        "a peer uses a different protocol version",
+        "if this persists, run the same version of Aspen on all nodes",
     ),
     "not_admitted": (
-        "a node that is not a member yet wants to connect",
+        "a node that is not a member tried to connect",
         "add it with `aspen cluster add-learner`",
     ),
     "too_many": (
-        "there were more connections than this node accepts",
-        "find out in its log which nodes connect",
+        "the connection limit was exceeded",
+        "check the node's log to see which nodes are connecting",
     ),
 }
-_GRAVE: Final = ("wrong_cookie", "node_id_claimed")
-"""Not `wrong_key`: it also happens briefly when a node has changed its key."""
-_GOSSIP: Final[_Advice] = {
-    "stale": ("announcements arrived too late: a clock is behind", "let NTP set the clocks"),
-    "future": ("announcements had a time in the future: a clock is ahead", "let NTP set the clocks"),
-    "topic": ("announcements of another cluster arrived", "use a different secret for each cluster"),
-    "node_id": ("two keys announced the same node id", "give every node its own node_id"),
-    "signature": (
-        "announcements arrived that their author had not signed",
-        "find out which peer forwards them",
-    ),
+_SEVERE_CODES: Final = ("wrong_cookie", "node_id_claimed")
+"""Reason codes that are problems rather than warnings. `wrong_key` is not listed, because it also occurs
+briefly after a node has rotated its key."""
+_GOSSIP_ADVICE: Final[_Advice] = {
+    "stale": ("announcements were too old: a clock is behind", "enable NTP on all nodes"),
+    "future": ("announcements were dated in the future: a clock is ahead", "enable NTP on all nodes"),
+    "topic": ("announcements arrived from another cluster", "use a different secret for each cluster"),
+    "node_id": ("two keys announced the same node ID", "give every node its own node_id"),
+    "signature": ("announcements had invalid signatures", "find out which peer forwards them"),
 }
 
 
 def node_findings(
     status: Mapping[str, Any], peers: Mapping[str, Any], health: Mapping[str, Any]
 ) -> Iterator[DoctorFinding]:
-    """The arguments are the answers of `/v1/cluster/status`, `/v1/peers` and `/health`."""
+    """Yield findings from the responses of `/v1/cluster/status`, `/v1/peers` and `/health`."""
     yield ok("node", f"node {status['node_id']} answers, version {status.get('version')}")
     if status.get("role") == "removed":
-        # Its failing connections and checks follow from this.
+        # Skip the connection and membership checks, which fail only as a consequence of the removal.
         yield problem(
             "membership",
-            f"node {status['node_id']} was removed from its cluster: the members refuse it, and its data is "
+            f"node {status['node_id']} was removed from its cluster: the members reject it, and its data is "
             "no longer updated",
-            "to use this machine again, stop it, delete its data directory (identity.key too) and join: "
-            "`aspen cluster ticket --signed` on a member, `aspen cluster join` here",
+            "to reuse this machine, stop the node and delete its data directory, including identity.key; "
+            "then run `aspen cluster ticket --signed` on a member and `aspen cluster join` here",
         )
-        others = [check for check in health.get("checks", ()) if check["name"] not in _OF_MEMBERS]
+        others = [check for check in health.get("checks", ()) if check["name"] not in _MEMBER_CHECKS]
         yield from health_findings({"checks": others})
         return
     yield from health_findings(health)
     yield from peer_findings(status, peers)
-    yield from refusal_findings("refused", status.get("refusals", {}), _REFUSALS)
-    yield from refusal_findings("gossip", peers.get("refused", {}), _GOSSIP)
+    yield from rejection_findings("refused", status.get("refusals", {}), _CONNECTION_ADVICE)
+    yield from rejection_findings("gossip", peers.get("refused", {}), _GOSSIP_ADVICE)
 
 
 def health_findings(health: Mapping[str, Any]) -> Iterator[DoctorFinding]:
     for check in health.get("checks", ()):
-        name, state = check["name"], check["status"]
+        name = check["name"]
+        state = check["status"]
         if state == "healthy":
             yield ok(name, "is healthy")
         else:
-            judge = problem if state == "unhealthy" else warning
-            yield judge(name, check["reason"], _HEALTH.get(name, "read the node's log"))
+            make_finding = problem if state == "unhealthy" else warning
+            yield make_finding(name, check["reason"], _HEALTH_HINTS.get(name, "check the node's log"))
 
 
 def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterator[DoctorFinding]:
-    """The node must reach every other member."""
-    known = {peer["endpoint_id"]: peer for peer in peers.get("peers", ())}
+    """Check that the node can reach every other member."""
+    peers_by_id = {peer["endpoint_id"]: peer for peer in peers.get("peers", ())}
     others = [m for m in status.get("members", ()) if m["endpoint_id"] != status.get("endpoint_id")]
     for member in others:
-        peer = known.get(member["endpoint_id"])
+        peer = peers_by_id.get(member["endpoint_id"])
         name = f"node {member['node_id']}"
         if peer is not None and peer["path"] != "none":
             rtts = [connection["rtt_ms"] for connection in peer["connections"]]
-            took = f", {min(rtts):.1f} ms" if rtts else ""
-            yield ok("peers", f"{name} is reached: {peer['path']}, {transport_of(peer)}{took}")
+            rtt = f", {min(rtts):.1f} ms" if rtts else ""
+            yield ok("peers", f"{name} is reachable: {peer['path']}, {peer_transport(peer)}{rtt}")
             continue
-        addresses = [known["address"] for known in peer["addresses"]] if peer else member["addresses"]
+        addresses = [entry["address"] for entry in peer["addresses"]] if peer else member["addresses"]
         if addresses:
-            do = "make sure that it runs, and that firewalls let UDP to its quic_port pass in both directions"
-            yield problem("peers", f"{name} can't be reached at {', '.join(addresses)}", do)
+            hint = "make sure that it is running and that firewalls allow UDP to quic_port in both directions"
+            yield problem("peers", f"{name} is unreachable at {', '.join(addresses)}", hint)
         else:
             yield problem("peers", f"{name}: no address is known", "add one to `peers`, or use a ticket")
     if others and not peers.get("neighbours"):
-        do = "check iroh.enable_gossip, and `peers` above"
-        yield warning("gossip", "this node gossips with nobody", do)
+        hint = "check iroh.enable_gossip, and `peers` above"
+        yield warning("gossip", "this node has no gossip neighbours", hint)
     elif others:
         yield ok("gossip", f"{peers['neighbours']} neighbours")
 
 
-def refusal_findings(topic: str, counts: Mapping[str, int], advice: _Advice) -> Iterator[DoctorFinding]:
+def rejection_findings(topic: str, counts: Mapping[str, int], advice: _Advice) -> Iterator[DoctorFinding]:
     for code, count in sorted(counts.items()):
         if count and code in advice:
-            meaning, do = advice[code]
-            judge = problem if code in _GRAVE else warning
-            yield judge(topic, f"{meaning} ({code}, {count} times since the start)", do)
+            meaning, hint = advice[code]
+            make_finding = problem if code in _SEVERE_CODES else warning
+            yield make_finding(topic, f"{meaning} ({code}, {count} times since startup)", hint)

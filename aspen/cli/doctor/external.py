@@ -1,7 +1,7 @@
-"""`aspen doctor` for the services in a configuration: DNS discovery, pkarr relays, relays, the DHT.
+"""The `aspen doctor` checks of external services: DNS discovery, pkarr relays, NAT relays and the DHT.
 
-Each service gets one harmless request. The Date of a web service's answer also shows whether this machine's
-clock is right: packets and announcements that were signed with a wrong time are refused.
+Each service is probed with harmless requests. The Date header of an HTTP response is also used to check the
+local clock, because packets and announcements with a wrong timestamp are rejected.
 """
 
 from __future__ import annotations
@@ -22,142 +22,150 @@ from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
 from aspen.limits import DOCTOR_ASK_MS, GOSSIP_FUTURE_MS
 
-_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
-# A key without a packet: the answer 404 proves that the service works.
-_NOBODY: Final = "y" * 52
-_NO_PUT: Final = frozenset({401, 403, 404, 405, 501})
+_DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
+# A public key that has no packet. A 404 for it shows that the service works.
+_UNUSED_KEY: Final = "y" * 52
+_PUT_UNSUPPORTED_STATUSES: Final = frozenset({401, 403, 404, 405, 501})
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=DOCTOR_ASK_MS / 1000)
-_RELAY_CODES: Final = (
-    "docs/how-to/discovery.md, “NAT relays”; a relay with a list of allowed nodes may still accept this one"
+_NAT_RELAY_HINT: Final = (
+    "see “NAT relays” in docs/how-to/discovery.md; a relay with an allowlist may still accept this node"
 )
-_FIREWALL: Final = "check the URL, and this machine's DNS and firewall; or turn the feature off"
+_UNREACHABLE_HINT: Final = "check the URL and this machine's DNS and firewall, or turn the feature off"
 
 
-async def outside_findings(config: ClusterBootstrapConfig) -> list[DoctorFinding]:
-    """The requests run in parallel, so a service that doesn't answer delays no other."""
+async def external_findings(config: ClusterBootstrapConfig) -> list[DoctorFinding]:
+    """Probe all configured services concurrently, so that a slow service does not delay the others."""
     iroh = config.iroh
-    asked: list[Awaitable[DoctorFinding]] = []
-    found: list[DoctorFinding] = []
+    probes: list[Awaitable[DoctorFinding]] = []
+    skipped_checks: list[DoctorFinding] = []
     if iroh.enable_dns_discovery:
-        asked.append(dns_discovery(config))
+        probes.append(check_dns_discovery(config))
     else:
-        found.append(skipped("DNS discovery", "iroh.enable_dns_discovery is off"))
+        skipped_checks.append(skipped("DNS discovery", "iroh.enable_dns_discovery is off"))
     if iroh.enable_pkarr and iroh.enable_pkarr_relay:
-        urls = [*filter(None, iroh.pkarr_relays)] or [_PKARR_RELAY]
-        asked += [pkarr_relay(f"{url.rstrip('/')}/{_NOBODY}") for url in urls]
+        urls = [*filter(None, iroh.pkarr_relays)] or [_DEFAULT_PKARR_RELAY]
+        probes += [check_pkarr_relay(f"{url.rstrip('/')}/{_UNUSED_KEY}") for url in urls]
     else:
-        found.append(skipped("pkarr relay", "iroh.enable_pkarr or enable_pkarr_relay is off"))
+        skipped_checks.append(skipped("pkarr relay", "iroh.enable_pkarr or enable_pkarr_relay is off"))
     relays = [*filter(None, iroh.relays)]
-    asked += [relay(url, config) for url in relays]
+    probes += [check_nat_relay(url, config) for url in relays]
     if not relays:
-        found.append(skipped("relay", "no iroh.relay_url is given"))
-    asked += [host_name("iroh.bootstrap_nodes", text) for text in iroh.bootstrap_nodes]
+        skipped_checks.append(skipped("relay", "iroh.relay_url is not set"))
+    probes += [check_host_name("iroh.bootstrap_nodes", text) for text in iroh.bootstrap_nodes]
     dht_nodes = config.dns_server.dht_bootstrap_nodes
-    asked += [host_name("dns_server.dht_bootstrap_nodes", text) for text in dht_nodes]
-    return [*await asyncio.gather(*asked), *found]
+    probes += [check_host_name("dns_server.dht_bootstrap_nodes", text) for text in dht_nodes]
+    return [*await asyncio.gather(*probes), *skipped_checks]
 
 
-async def dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:
+async def check_dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:
     topic = "DNS discovery"
     server = config.iroh.dns_discovery
     assert server is not None
     client: DnsClient = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
-    where = server.doh_url or f"{server.host}:{server.port}"
-    name = f"_iroh.{_NOBODY}.{config.dns_server.all_origins[-1]}"
-    if (why := await dns_error(client, name, TXT)) is not None:
-        return problem(topic, f"{where} does not answer: {why}", f"{_FIREWALL} (iroh.enable_dns_discovery)")
-    return ok(topic, f"{where} answers")
+    endpoint = server.doh_url or f"{server.host}:{server.port}"
+    name = f"_iroh.{_UNUSED_KEY}.{config.dns_server.all_origins[-1]}"
+    if (reason := await dns_error(client, name, TXT)) is not None:
+        return problem(
+            topic, f"{endpoint} does not answer: {reason}", f"{_UNREACHABLE_HINT} (iroh.enable_dns_discovery)"
+        )
+    return ok(topic, f"{endpoint} answers")
 
 
 async def dns_error(client: DnsClient, name: str, rrtype: int) -> str | None:
-    """Why the server doesn't answer this question; None if it does. Closes the client."""
+    """Send a query and close the client. Return the reason for a failure, or None on success."""
     try:
         async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
             await client.ask(name_from_text(name), rrtype)
     except (NetworkError, TimeoutError, OSError) as error:
-        return _why(error)
+        return _describe_error(error)
     finally:
         await client.close()
     return None
 
 
-def _why(error: Exception) -> str:
-    return str(error) or "it gave no answer"  # a `TimeoutError` has no text
+def _describe_error(error: Exception) -> str:
+    return str(error) or "timed out"  # A `TimeoutError` has no message.
 
 
-async def relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:
-    """Whether the relay answers, and accepts clients that know the cluster secret."""
+async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:
+    """Check that the NAT relay responds and accepts the cluster secret."""
     from aspen.identity import ClusterSecrets
     from aspen.nat_relay.client import check_access
     from aspen.nat_relay.core import COOKIE_CONTEXT, parse_relay_url
 
     parsed = parse_relay_url("iroh.relay_url", url)
     address = "http" + parsed.websocket.removeprefix("ws")
-    there = await web("relay", address, 'iroh.relay_mode, by "disabled"')
-    if there.level != "ok":
-        return there
-    cookies = (
+    finding = await check_http("relay", address, 'iroh.relay_mode = "disabled"')
+    if finding.level != "ok":
+        return finding
+    authenticators = (
         ClusterSecrets.of(config.all_cluster_secrets).authenticators(COOKIE_CONTEXT)
         if config.cluster_secret
         else ()
     )
     try:
-        await check_access(parsed, cookies)
+        await check_access(parsed, authenticators)
     except RelayError as error:
-        return problem("relay", f"{url} refuses this node's cluster secret: {error}", _RELAY_CODES)
+        return problem("relay", f"{url} rejects this node's cluster secret: {error}", _NAT_RELAY_HINT)
     except (aiohttp.ClientError, OSError) as error:
-        return problem("relay", f"{url} is not a relay: {_why(error)}", _RELAY_CODES)
+        return problem("relay", f"{url} is not a relay: {_describe_error(error)}", _NAT_RELAY_HINT)
     return ok("relay", f"{url} answers, and accepts the cluster secret")
 
 
-async def pkarr_relay(url: str) -> DoctorFinding:
-    """Whether the relay answers and accepts packets. The test data isn't a packet, so a relay refuses it."""
-    topic, setting = "pkarr relay", "iroh.enable_pkarr_relay"
-    found = await web(topic, url, setting)
-    if found.level != "ok":
-        return found
+async def check_pkarr_relay(url: str) -> DoctorFinding:
+    """Check that the pkarr relay responds and supports PUT. The test body is invalid, so it is not stored."""
+    topic = "pkarr relay"
+    setting = "iroh.enable_pkarr_relay"
+    finding = await check_http(topic, url, setting)
+    if finding.level != "ok":
+        return finding
     try:
         async with aiohttp.request(
             "PUT", url, data=b"no packet", allow_redirects=False, timeout=_TIMEOUT
         ) as response:
             status = response.status
     except (aiohttp.ClientError, OSError, TimeoutError) as error:
-        return problem(topic, f"{url} accepts no PUT: {_why(error)}", f"{_FIREWALL} ({setting})")
-    if status in _NO_PUT or status < 400:
-        do = "make sure that the URL is that of a pkarr relay"
-        return problem(topic, f"{url} answers a PUT with status {status}", do)
+        return problem(
+            topic, f"{url} does not accept PUT: {_describe_error(error)}", f"{_UNREACHABLE_HINT} ({setting})"
+        )
+    if status in _PUT_UNSUPPORTED_STATUSES or status < 400:
+        hint = "make sure that the URL points to a pkarr relay"
+        return problem(topic, f"{url} answers a PUT with status {status}", hint)
     return ok(topic, f"{url} answers, and accepts packets")
 
 
-async def web(topic: str, url: str, setting: str) -> DoctorFinding:
-    """Whether a web service answers, with any status except a server error."""
+async def check_http(topic: str, url: str, setting: str) -> DoctorFinding:
+    """Check that the URL responds without a server error, and that its clock agrees with ours."""
     try:
         async with aiohttp.request("GET", url, allow_redirects=False, timeout=_TIMEOUT) as response:
-            status, date = response.status, response.headers.get("Date", "")
+            status = response.status
+            date = response.headers.get("Date", "")
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-        return problem(topic, f"{url} does not answer: {_why(error)}", f"{_FIREWALL} ({setting})")
+        return problem(
+            topic, f"{url} does not answer: {_describe_error(error)}", f"{_UNREACHABLE_HINT} ({setting})"
+        )
     if status >= 500:
-        return problem(topic, f"{url} answers with status {status}", "tell its operator, or use another one")
+        return problem(topic, f"{url} answers with status {status}", "contact its operator, or use another")
     try:
-        off_ms = int((time.time() - email.utils.parsedate_to_datetime(date).timestamp()) * 1000)
+        skew_ms = int((time.time() - email.utils.parsedate_to_datetime(date).timestamp()) * 1000)
     except (ValueError, TypeError, IndexError):
-        off_ms = 0  # there is no Date
-    if abs(off_ms) > GOSSIP_FUTURE_MS:
-        way = "ahead of" if off_ms > 0 else "behind"
-        says = f"this machine's clock is {abs(off_ms) // 1000} s {way} that of {url}"
-        return problem("clock", says, "let NTP set it (timedatectl set-ntp true)")
+        skew_ms = 0  # The Date header is missing or malformed.
+    if abs(skew_ms) > GOSSIP_FUTURE_MS:
+        direction = "ahead of" if skew_ms > 0 else "behind"
+        message = f"this machine's clock is {abs(skew_ms) // 1000} s {direction} the clock of {url}"
+        return problem("clock", message, "enable NTP (timedatectl set-ntp true)")
     return ok(topic, f"{url} answers")
 
 
-async def host_name(setting: str, text: str) -> DoctorFinding:
+async def check_host_name(setting: str, text: str) -> DoctorFinding:
     try:
         host = parse_address(setting, text)[0]
     except ConfigError:
         host = text.strip("[]")
     try:
         async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
-            found = await asyncio.get_running_loop().getaddrinfo(host, None)
+            addresses = await asyncio.get_running_loop().getaddrinfo(host, None)
     except (OSError, TimeoutError) as error:
-        why = getattr(error, "strerror", "") or "it gave no answer"
-        return warning("names", f"{setting}: {host} can't be looked up: {why}", "correct the name")
-    return ok("names", f"{setting}: {host} is {found[0][4][0]}")
+        reason = getattr(error, "strerror", "") or "timed out"
+        return warning("names", f"{setting}: cannot resolve {host}: {reason}", "correct the name")
+    return ok("names", f"{setting}: {host} is {addresses[0][4][0]}")

@@ -1,5 +1,6 @@
-"""`aspen doctor` on this machine: data directory, disk, identity, ports, multicast. It needs no node and
-changes nothing.
+"""The `aspen doctor` checks of the local machine: data directory, disk, identity, ports and multicast.
+
+They work without a running node and change nothing.
 """
 
 from __future__ import annotations
@@ -13,52 +14,53 @@ from pathlib import Path
 from typing import Final
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
-from aspen.cli.ports import port, wanted_ports
+from aspen.cli.ports import check_port, listen_ports
 from aspen.config.cluster import ClusterBootstrapConfig, against_readers
 from aspen.errors import IdentityError
 from aspen.identity import Identity
 from aspen.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
 
-_MULTICAST: Final = ("224.0.0.251", 5353)  # RFC 6762 §3
+_MDNS_GROUP: Final = ("224.0.0.251", 5353)  # RFC 6762 §3
 
 
 def machine_findings(config: ClusterBootstrapConfig, *, running: bool) -> Iterator[DoctorFinding]:
-    """`running`: whether the node of this configuration runs and therefore has its ports."""
+    """Run the local checks. If the node is `running`, its ports are in use and are not checked."""
     data_dir = config.data_path
-    yield data_directory(data_dir, running=running)
-    yield identity_file(config)
-    yield disk(data_dir)
+    yield check_data_directory(data_dir, running=running)
+    yield check_identity(config)
+    yield check_disk(data_dir)
     if running:
-        yield skipped("ports", "the running node has them")
+        yield skipped("ports", "in use by the running node")
     else:
-        yield from map(port, wanted_ports(config))
+        yield from map(check_port, listen_ports(config))
     if config.iroh.enable_mdns:
-        yield multicast(config.quic_host)
+        yield check_multicast(config.quic_host)
     else:
         yield skipped("multicast", "iroh.enable_mdns is off")
 
 
-def data_directory(data_dir: Path, *, running: bool) -> DoctorFinding:
+def check_data_directory(data_dir: Path, *, running: bool) -> DoctorFinding:
     topic = "data directory"
     if not data_dir.exists():
         parent = data_dir.absolute().parent
         if not os.access(parent, os.W_OK):
-            says = f"{data_dir} does not exist and {parent} can't be written"
-            return problem(topic, says, f"create {data_dir}")
+            message = f"{data_dir} does not exist and {parent} is not writable"
+            return problem(topic, message, f"create {data_dir}")
         return ok(topic, f"{data_dir} does not exist yet and will be created")
     if not data_dir.is_dir() or not os.access(data_dir, os.R_OK | os.W_OK | os.X_OK):
-        user, owner = os.geteuid(), data_dir.stat().st_uid
-        says = f"{data_dir} can't be read and written by user {user} (it belongs to user {owner})"
-        return problem(topic, says, f"run as its owner, or: chown -R {user} {data_dir}")
-    holder = _holder(data_dir / "lock")
+        user = os.geteuid()
+        owner = data_dir.stat().st_uid
+        message = f"{data_dir} is not readable and writable by user {user} (it belongs to user {owner})"
+        return problem(topic, message, f"run as its owner, or: chown -R {user} {data_dir}")
+    holder = _lock_holder(data_dir / "lock")
     if holder is not None and not running:
-        do = "give --addr and --token of that node, or wait until the process has ended"
-        return problem(topic, f"{data_dir} is in use by process {holder}, and no node answers", do)
-    return ok(topic, f"{data_dir} can be read and written")
+        hint = "pass that node's --addr and --token, or wait for the process to exit"
+        return problem(topic, f"{data_dir} is in use by process {holder}, and no node answers", hint)
+    return ok(topic, f"{data_dir} is readable and writable")
 
 
-def _holder(lock: Path) -> str | None:
-    """The process that uses the data directory, if there is one."""
+def _lock_holder(lock: Path) -> str | None:
+    """Return the ID of the process that has locked the data directory, or None if it is not locked."""
     try:
         descriptor = os.open(lock, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -72,7 +74,7 @@ def _holder(lock: Path) -> str | None:
     return None
 
 
-def identity_file(config: ClusterBootstrapConfig) -> DoctorFinding:
+def check_identity(config: ClusterBootstrapConfig) -> DoctorFinding:
     topic = "identity"
     if config.iroh.secret_key is not None:
         return ok(topic, "the key comes from iroh.secret_key")
@@ -86,37 +88,37 @@ def identity_file(config: ClusterBootstrapConfig) -> DoctorFinding:
         return problem(topic, str(error), f"restore the node's key file {file}, mode 0600")
     if command is not None:
         return problem(topic, f"other users can read {file}", command)
-    return ok(topic, f"endpoint id {identity.z32}")
+    return ok(topic, f"endpoint ID {identity.z32}")
 
 
-def disk(data_dir: Path) -> DoctorFinding:
+def check_disk(data_dir: Path) -> DoctorFinding:
     existing = next(path for path in (data_dir.absolute(), *data_dir.absolute().parents) if path.exists())
     usage = shutil.disk_usage(existing)
     percent = 100 * usage.used / (usage.used + usage.free)
-    says = f"the disk of {data_dir} is {percent:.0f} % full"
+    message = f"the disk of {data_dir} is {percent:.0f} % full"
     if percent >= DISK_UNHEALTHY_PERCENT:
-        return problem("disk", says, "free some space: a node without space accepts no writes")
+        return problem("disk", message, "free some space, because a full disk blocks writes")
     if percent >= DISK_WARN_PERCENT:
-        return warning("disk", says, "free some space before it is full")
-    return ok("disk", says)
+        return warning("disk", message, "free some space before it is full")
+    return ok("disk", message)
 
 
-def multicast(host: str) -> DoctorFinding:
-    """Whether this machine lets a socket join the group of multicast DNS."""
+def check_multicast(host: str) -> DoctorFinding:
+    """Check that a socket can join the mDNS multicast group and send to it."""
     topic = "multicast"
     interface = host if ":" not in host else "0.0.0.0"  # noqa: S104  any interface
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            group = socket.inet_aton(_MULTICAST[0]) + socket.inet_aton(interface)
+            group = socket.inet_aton(_MDNS_GROUP[0]) + socket.inet_aton(interface)
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(interface))
-            sock.sendto(b"", _MULTICAST)
+            sock.sendto(b"", _MDNS_GROUP)
     except OSError as error:
         return warning(
             topic,
-            f"no multicast at {interface}: {error.strerror or error}",
+            f"multicast does not work on {interface}: {error.strerror or error}",
             "allow UDP 5353 to 224.0.0.251 and add a route for it; or set a ticket, peers or "
             "bootstrap_nodes (and set iroh.enable_mdns = false)",
         )
-    return ok(topic, f"joined {_MULTICAST[0]} at {interface}")
+    return ok(topic, f"joined {_MDNS_GROUP[0]} on {interface}")

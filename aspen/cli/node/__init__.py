@@ -1,1 +1,1 @@
-"""`aspen node`: one node in this process, and what belongs to its start."""
+"""`aspen node`: runs a node in this process and integrates it with the service manager."""

@@ -34,16 +34,16 @@ _HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?", re.
 
 class ListenHost(NamedTuple):
     setting: str
-    """The setting or flag that configures it."""
+    """The setting or flag that configures this host."""
     host: str
     binds_all: bool = False
     """Plain HTTP binds every address of a host name. The other listeners bind the first."""
 
 
 def listen_hosts(config: ClusterBootstrapConfig, sockets: GivenSockets) -> list[ListenHost]:
-    """The hosts that a node binds, except for listeners whose sockets the service manager has passed.
+    """Return the hosts that the node will bind, skipping listeners that use socket activation.
 
-    Raft over TCP and the DHT use the host of QUIC. The node's relay uses that of HTTP.
+    Raft over TCP and the DHT share the QUIC host. The built-in NAT relay shares the HTTP host.
     """
     hosts = [ListenHost("host" if config.quic_host == config.host else "quic_host", config.quic_host)]
     if sockets.address("http") is None:
@@ -59,36 +59,36 @@ def listen_hosts(config: ClusterBootstrapConfig, sockets: GivenSockets) -> list[
     https = dns.https_config
     if https is None:
         return hosts
-    own_setting = None if https.host is None else "dns_server.https_config.host"
+    https_setting = None if https.host is None else "dns_server.https_config.host"
     if sockets.address("https") is None:
-        hosts.append(ListenHost(own_setting or "http_addr", config.https_host))
+        hosts.append(ListenHost(https_setting or "http_addr", config.https_host))
     binds_dot = https.enable_dot and sockets.address("dot") is None
     binds_doq = https.enable_doq and not sockets.count("doq")
     if dns.enable and (binds_dot or binds_doq):
-        hosts.append(ListenHost(own_setting or dns_setting, config.encrypted_dns_host))
+        hosts.append(ListenHost(https_setting or dns_setting, config.encrypted_dns_host))
     return hosts
 
 
 def missing_addresses(hosts: Sequence[ListenHost]) -> str:
-    """Describe the hosts that can't be bound yet; empty if there are none. Blocks while it resolves names."""
-    problems = [problem for each in dict.fromkeys(hosts) for problem in _problems(each)]
+    """Describe the hosts that can't be bound yet, or return "". Blocks while it resolves host names."""
+    problems = [problem for host in dict.fromkeys(hosts) for problem in _problems(host)]
     return "; ".join(dict.fromkeys(problems))
 
 
 def _problems(listen: ListenHost) -> Iterator[str]:
-    """Errors that waiting can't fix, such as a malformed address, are left for the listener to report."""
+    """Yield the problems that waiting may fix. The listener reports others, such as a malformed address."""
     setting, host, binds_all = listen
     if is_address(host):
         addresses = [host]
     elif _HOST_NAME.fullmatch(host):
         try:
-            found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
+            results = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
         except socket.gaierror as error:
             yield f"{host} ({setting}) doesn't resolve: {error.strerror}"
             return
-        first, *others = (str(address[0]) for *_, address in found)
+        first, *others = (str(address[0]) for *_, address in results)
         # `localhost` may list ::1 on a machine without IPv6.
-        addresses = [first, *(each for each in others if binds_all and not is_loopback(each))]
+        addresses = [first, *(other for other in others if binds_all and not is_loopback(other))]
     else:
         return
     for address in addresses:
@@ -105,9 +105,9 @@ async def wait_for_addresses(
     hosts: Sequence[ListenHost], stop: asyncio.Event, show_status: Callable[[str], None] | None = None
 ) -> None:
     """Return when all hosts can be bound, or when `stop` is set."""
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     logged = ""
-    log_again_s = began_s
+    log_again_s = started_s
     while missing := await asyncio.to_thread(missing_addresses, hosts):
         if missing != logged or time.monotonic() >= log_again_s:
             log.warning("waiting_for_address", reason=missing, local_addresses=_local_addresses())
@@ -120,7 +120,7 @@ async def wait_for_addresses(
         if stop.is_set():
             return
     if logged:
-        log.info("address_available", waited_s=round(time.monotonic() - began_s, 1))
+        log.info("address_available", waited_s=round(time.monotonic() - started_s, 1))
         if show_status is not None:
             show_status("starting")
 
@@ -128,5 +128,5 @@ async def wait_for_addresses(
 def _local_addresses() -> list[str]:
     import ifaddr  # Most starts don't need it, and every import delays the first DNS answer.
 
-    ips = [each.ip for adapter in ifaddr.get_adapters() for each in adapter.ips]
+    ips = [entry.ip for adapter in ifaddr.get_adapters() for entry in adapter.ips]
     return [ip if isinstance(ip, str) else ip[0] for ip in ips]

@@ -1,4 +1,7 @@
-"""What a systemd unit gives its node: environment, flags, working directory, and the rights of a user."""
+"""Reads the systemd unit of an installed node: its environment, flags, working directory and user.
+
+`aspen config` and `aspen doctor` use this to see the same configuration as the service does.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,12 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from aspen.base.files import reason
-from aspen.cli.command import command_of
+from aspen.cli.command import build_command
 from aspen.errors import AspenError
 
-_SYSTEMCTL_S: Final = 10
-_SETTINGS: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory"
-_FOLDERS: Final = (
+_SYSTEMCTL_TIMEOUT_S: Final = 10
+_PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory"
+_UNIT_DIRECTORIES: Final = (
     "/etc/systemd/system",
     "/run/systemd/system",
     "/usr/local/lib/systemd/system",
@@ -27,41 +30,47 @@ _FOLDERS: Final = (
 
 
 class Unit(NamedTuple):
-    """The settings in the unit that starts a node."""
+    """The relevant settings of a systemd unit that runs a node."""
 
     name: str
     environment: dict[str, str]
     flags: dict[str, Any]
     user: str = ""
-    folder: str = ""
+    working_dir: str = ""
 
 
-def unit_of(config_file: Path | None) -> Unit | None:
-    """The unit that starts a node with this file, if there is one. Raises `AspenError` if the unit's
-    environment files can't be read."""
+def find_unit(config_file: Path | None) -> Unit | None:
+    """Return the unit that runs a node with this configuration file, or None.
+
+    Raises `AspenError` if the unit's environment files can't be read.
+    """
     if config_file is None:
         return None
     for name in ("aspen.service", f"aspen@{config_file.resolve().stem}.service"):
-        told = _shown(name) or _written(name)
+        properties = _query_systemctl(name) or _read_unit_files(name)
         # systemctl shows `{ path=/usr/bin/aspen ; argv[]=/usr/bin/aspen node run … ; ignore_errors=no ; … }`
-        command = "".join(told.get("ExecStart", [])).rpartition("argv[]=")[2].partition(" ;")[0].split()
+        exec_start = "".join(properties.get("ExecStart", []))
+        command = exec_start.rpartition("argv[]=")[2].partition(" ;")[0].split()
         if "run" in command:
-            file, flags = _given(command[command.index("run") + 1 :])
+            file, flags = _parse_run_arguments(command[command.index("run") + 1 :])
             if file is not None and file.resolve() == config_file.resolve():
-                of_node = ("".join(told.get(setting, [])) for setting in ("User", "WorkingDirectory"))
-                return Unit(name, _environment(name, told), flags, *of_node)
+                user = "".join(properties.get("User", []))
+                working_dir = "".join(properties.get("WorkingDirectory", []))
+                return Unit(name, _environment(name, properties), flags, user, working_dir)
     return None
 
 
 @contextmanager
-def as_node_of(unit: Unit | None) -> Iterator[None]:
-    """Relative paths lead from the unit's working directory from here on. Inside, root has no more rights to
-    files than the unit's user."""
-    with suppress(OSError):  # not created yet
-        os.chdir(unit.folder if unit is not None else "")
+def as_unit_user(unit: Unit | None) -> Iterator[None]:
+    """Change to the unit's working directory and, if running as root, switch to the unit's user.
+
+    The user is restored when the block exits. The working directory is not.
+    """
+    with suppress(OSError):  # There is no unit, or its directory does not exist yet.
+        os.chdir(unit.working_dir if unit is not None else "")
     try:
         user = pwd.getpwnam(unit.user if unit is not None and os.geteuid() == 0 else "")
-    except KeyError:  # not created yet
+    except KeyError:  # There is no user to switch to, or it does not exist yet.
         yield
         return
     groups = os.getgroups()
@@ -76,43 +85,55 @@ def as_node_of(unit: Unit | None) -> Iterator[None]:
         os.setgroups(groups)
 
 
-def _shown(unit: str) -> dict[str, list[str]]:
-    """Setting → its values, from systemd; empty if it doesn't run."""
-    command = ["systemctl", "show", f"--property={_SETTINGS}", "--", unit]
+def _query_systemctl(unit: str) -> dict[str, list[str]]:
+    """Return the unit's properties according to `systemctl show`. Empty if systemd is not running."""
+    command = ["systemctl", "show", f"--property={_PROPERTIES}", "--", unit]
     try:
-        done = subprocess.run(  # noqa: S603  constant command, no shell
-            command, capture_output=True, text=True, timeout=_SYSTEMCTL_S, check=False
+        result = subprocess.run(  # noqa: S603  constant command, no shell
+            command, capture_output=True, text=True, timeout=_SYSTEMCTL_TIMEOUT_S, check=False
         )
     except (OSError, subprocess.TimeoutExpired):
         return {}
-    return _values(done.stdout)
+    return _parse_properties(result.stdout)
 
 
-def _written(unit: str) -> dict[str, list[str]]:
-    """The same from the unit's files, for an image or a container in which systemd doesn't run."""
+def _read_unit_files(unit: str) -> dict[str, list[str]]:
+    """Return the unit's properties from its files, for an image or container without a running systemd."""
     instance = unit.partition("@")[2].removesuffix(".service")
     template = re.sub("@.*[.]", "@.", unit)
-    units = [file for folder in _FOLDERS if (file := Path(folder, template)).is_file()]
-    more = {f.name: f for folder in reversed(_FOLDERS) for f in Path(folder).glob(f"{template}.d/*.conf")}
-    texts = [file.read_text("utf-8") for file in (*units[:1], *(more[name] for name in sorted(more)))]
-    return _values("\n".join(texts).replace("\\\n", " ").replace("%i", instance))
+    unit_files = [Path(directory, template) for directory in _UNIT_DIRECTORIES]
+    files = [file for file in unit_files if file.is_file()][:1]
+    # Drop-ins apply in the order of their names. For equal names, the earlier directory wins.
+    drop_ins = {}
+    for directory in reversed(_UNIT_DIRECTORIES):
+        for file in Path(directory).glob(f"{template}.d/*.conf"):
+            drop_ins[file.name] = file
+    files += [drop_ins[name] for name in sorted(drop_ins)]
+    text = "\n".join(file.read_text("utf-8") for file in files)
+    return _parse_properties(text.replace("\\\n", " ").replace("%i", instance))
 
 
-def _values(text: str) -> dict[str, list[str]]:
-    told: dict[str, list[str]] = {}
+def _parse_properties(text: str) -> dict[str, list[str]]:
+    properties: dict[str, list[str]] = {}
     for setting, value in re.findall(r"^(\w+)=(.*)", text, re.MULTILINE):
-        told[setting] = [*told.get(setting, []), value] if value else []  # an empty one undoes those before
-    return told
+        if value:
+            properties.setdefault(setting, []).append(value)
+        else:
+            properties[setting] = []  # An empty assignment resets the list.
+    return properties
 
 
-def _environment(unit: str, told: dict[str, list[str]]) -> dict[str, str]:
-    assignments = shlex.split(" ".join(told.get("Environment", [])))
-    environment = {name: value for name, _, value in (each.partition("=") for each in assignments)}
-    for value in (*told.get("EnvironmentFiles", []), *told.get("EnvironmentFile", [])):
-        # As systemctl shows `/etc/aspen/aspen.env (ignore_errors=yes)`, or a unit has `-/etc/aspen/aspen.env`
+def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
+    assignments = shlex.split(" ".join(properties.get("Environment", [])))
+    environment = {}
+    for assignment in assignments:
+        name, _, value = assignment.partition("=")
+        environment[name] = value
+    for value in (*properties.get("EnvironmentFiles", []), *properties.get("EnvironmentFile", [])):
+        # systemctl prints `/etc/aspen/aspen.env (ignore_errors=yes)`. A unit has `-/etc/aspen/aspen.env`.
         file = value.partition(" (")[0].removeprefix("-")
         try:
-            environment |= _assignments(Path(file).read_text("utf-8"))
+            environment |= _parse_environment_file(Path(file).read_text("utf-8"))
         except FileNotFoundError:
             if not value.startswith("-") and "ignore_errors=yes" not in value:
                 raise AspenError(f"{unit} can't start without its environment file {file}") from None
@@ -121,8 +142,8 @@ def _environment(unit: str, told: dict[str, list[str]]) -> dict[str, str]:
     return environment
 
 
-def _assignments(text: str) -> Iterator[tuple[str, str]]:
-    """See systemd.exec(5), `EnvironmentFile=`. Unlike in a shell, `#` and blanks may be part of a value."""
+def _parse_environment_file(text: str) -> Iterator[tuple[str, str]]:
+    """Parse an `EnvironmentFile=` (systemd.exec(5)). Unlike in a shell, values may contain `#` and spaces."""
     for line in text.replace("\\\n", "").splitlines():
         name, equals, value = (part.strip() for part in line.partition("="))
         if equals and not name.startswith(("#", ";")):
@@ -130,12 +151,13 @@ def _assignments(text: str) -> Iterator[tuple[str, str]]:
             yield name, "".join(shlex.split(value)) if quoted else re.sub(r"\\(.)", r"\1", value)
 
 
-def _given(arguments: list[str]) -> tuple[Path | None, dict[str, Any]]:
-    """The configuration file and the settings in the flags of `aspen node run`."""
+def _parse_run_arguments(arguments: list[str]) -> tuple[Path | None, dict[str, Any]]:
+    """Parse the arguments of `aspen node run`, and return the configuration file and the settings."""
     from aspen.cli.node import run
 
-    command = command_of(run.run)
+    command = build_command(run.run)
     with command.make_context("run", [], resilient_parsing=True) as context:
-        # As texts: typer refuses a --data-dir that this user can't read.
+        # Parse without converting values, because typer rejects a --data-dir that this user can't read.
         options, _others, _order = command.make_parser(context).parse_args(arguments)
-    return Path(options["config"]) if "config" in options else None, run.flags_of(options)
+    config_file = Path(options["config"]) if "config" in options else None
+    return config_file, run.settings_from_options(options)

@@ -1,4 +1,11 @@
-"""`aspen node`: `run` (also `aspen-node`) runs one node in this process, `compact` shrinks its store."""
+"""`aspen node run` (also installed as `aspen-node`) and `aspen node compact`.
+
+`run_node` loads the configuration and sets up logging. `_serve` waits for the listen addresses and starts
+answering DNS from the local replica before the rest of the node is imported. `_run_until_stopped` then
+starts the full node, supervises it and shuts it down.
+
+Most imports are local to functions, because every import delays `--help` and the first DNS answer.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +33,7 @@ from aspen.errors import (
 from aspen.limits import ADDRESS_PATIENCE_MS, SERVICE_PATIENCE_MS, STEP_ASIDE_MS
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop, Event
+    from asyncio import AbstractEventLoop, Event, Future
 
     from aspen.base.systemd import GivenSockets, Manager
     from aspen.cluster.early_start import Groundwork
@@ -34,29 +41,30 @@ if TYPE_CHECKING:
     from aspen.config.sources import LoadedConfig
     from aspen.node import Node
 
-app = Group("Run a node, or make its store smaller.")
+app = Group("Run a node, or compact its store.")
 
 PID_FILE: Final = "node.pid"
 PARENT_VARIABLE: Final = "ASPEN_DEV_PARENT"
-"""Set by `aspen dev`: the node ends when standard input does, because then the parent has ended."""
+"""Set by `aspen dev`. The node then stops at EOF on standard input, which means that its parent has
+exited."""
 
 
-# No `envvar` here: the environment ranks below the TOML file, and `load_config` reads it.
-# Types and defaults don't come from `aspen.config`: `aspen --help` would have to wait for its import.
-@app.command(epilog=f"{EXIT_CODES[:-1]}, 7 this node can't continue as a member.")
+# The options have no `envvar`, because the TOML file overrides the environment. `load_config` reads both.
+# Types and defaults are not taken from `aspen.config`, because importing it would slow down `aspen --help`.
+@app.command(epilog=f"{EXIT_CODES[:-1]}, 7 this node can no longer be a member.")
 def run(
-    config: Annotated[Path | None, option("FILE", "TOML file of settings.")] = None,
-    node_id: Annotated[int | None, option(help="Id of this node in the cluster, from 1.")] = None,
+    config: Annotated[Path | None, option("FILE", "TOML configuration file.")] = None,
+    node_id: Annotated[int | None, option(help="ID of this node in the cluster, starting at 1.")] = None,
     data_dir: Annotated[Path | None, option("DIR", "Directory for the node's data.")] = None,
     host: Annotated[
-        str | None, option(help="Address that DNS and QUIC bind. [DNS: 127.0.0.1, QUIC: all]")
+        str | None, option(help="Address to bind for DNS and QUIC. [DNS: 127.0.0.1, QUIC: all]")
     ] = None,
     cluster_secret: Annotated[
         str | None, option(help="The cluster secret. ASPEN_CLUSTER_SECRET keeps it out of the process list.")
     ] = None,
     cluster_secret_file: Annotated[
         Path | None,
-        option("FILE", "File with the cluster secret. Further lines are secrets that are accepted too."),
+        option("FILE", "File containing the cluster secret. Secrets on further lines are also accepted."),
     ] = None,
     # Old names of settings, which `load_config` merges with the current ones.
     cookie: Annotated[str | None, option(hidden=True)] = None,
@@ -66,89 +74,91 @@ def run(
         str | None, option("HOST:PORT", "Address of the HTTP listener. [127.0.0.1:8080]")
     ] = None,
     admin_addr: Annotated[
-        str | None, option("HOST:PORT", "Address of a separate listener for the admin routes.")
+        str | None, option("HOST:PORT", "Address of a separate listener for the admin API.")
     ] = None,
     admin_token: Annotated[
         str | None,
-        option(help="Bearer token of the admin routes. ASPEN_ADMIN_TOKEN keeps it out of the process list."),
+        option(help="Bearer token for the admin API. ASPEN_ADMIN_TOKEN keeps it out of the process list."),
     ] = None,
     admin_token_file: Annotated[
         Path | None,
-        option("FILE", "File with the admin token. Further lines are tokens that are accepted too."),
+        option("FILE", "File containing the admin token. Tokens on further lines are also accepted."),
     ] = None,
     quic_port: Annotated[int | None, option(help="UDP port for connections between nodes. [7300]")] = None,
     peers: Annotated[
         list[str] | None,
-        option("ID@ENDPOINT[@HOST:PORT]", "Another member. Repeatable, or separated by commas."),
+        option("ID@ENDPOINT[@HOST:PORT]", "Another member. Repeat the option or use commas for several."),
     ] = None,
     ticket: Annotated[
         str | None,
-        option(help="Join the cluster of this ticket. ASPEN_TICKET keeps it out of the process list."),
+        option(help="Join a cluster using this ticket. ASPEN_TICKET keeps it out of the process list."),
     ] = None,
-    learner: Annotated[bool, option("--learner", "Join without a vote, as a read replica.")] = False,
+    learner: Annotated[bool, option("--learner", "Join as a non-voting read replica.")] = False,
     auto_cluster: Annotated[
         int | None,
-        option("NODES", "Found a cluster of this many nodes, as soon as they have found each other."),
+        option("NODES", "Bootstrap a cluster once this many nodes have discovered each other."),
     ] = None,
     replace_after_secs: Annotated[
-        int | None, option("SECONDS", "Replace voters that are silent for so long. Needs --auto-cluster.")
+        int | None, option("SECONDS", "Replace voters that are unreachable this long. Needs --auto-cluster.")
     ] = None,
     show_joining: Annotated[bool, option("--show-joining", hidden=True)] = False,
     init: Annotated[
-        bool, option("--init", "Found a cluster of this node and its peers, unless it is a member already.")
+        bool, option("--init", "Bootstrap a cluster with --peers, unless this node is already a member.")
     ] = False,
-    profile: Annotated[str | None, option("default|lan", "Timings; lan is for a fast network.")] = None,
+    profile: Annotated[str | None, option("default|lan", "Timing profile. lan is for fast networks.")] = None,
     heartbeat_interval_ms: Annotated[
-        int | None, option(help="Time between the leader's heartbeats. [500]")
+        int | None, option(help="Interval between Raft heartbeats. [500]")
     ] = None,
     election_timeout_min_ms: Annotated[
-        int | None, option(help="Shortest time without a heartbeat before an election. [1500]")
+        int | None, option(help="Minimum Raft election timeout. [1500]")
     ] = None,
     election_timeout_max_ms: Annotated[
-        int | None, option(help="Longest time without a heartbeat before an election. [3000]")
+        int | None, option(help="Maximum Raft election timeout. [3000]")
     ] = None,
     origin: Annotated[
         list[str] | None,
-        option("NAME", "Domain under which the names of keys are answered. Repeatable. [aspen.test]"),
+        option("NAME", "pkarr origin: a domain under which public keys are served. Repeatable. [aspen.test]"),
     ] = None,
     workers: Annotated[
-        int | None, option(help="UDP worker processes; with 0 the node's own process answers. [1]")
+        int | None, option(help="Number of UDP worker processes. With 0, the main process answers. [1]")
     ] = None,
     relay_url: Annotated[
-        str | None, option("URL", "Relay to use when nodes can't reach each other directly.")
+        str | None, option("URL", "NAT relay to use when nodes can't reach each other directly.")
     ] = None,
     enable_dns_discovery: Annotated[
-        bool, option("--enable-dns-discovery", "Ask a DNS server for the addresses of other nodes.")
+        bool, option("--enable-dns-discovery", "Look up the addresses of other nodes in DNS.")
     ] = False,
     dns_discovery_url: Annotated[
         str | None,
-        option("URL", "That server: dns://host:port or https://host/dns-query. [https://dns.iroh.link]"),
+        option(
+            "URL", "DNS discovery server: dns://host:port or https://host/dns-query. [https://dns.iroh.link]"
+        ),
     ] = None,
     enable_pkarr: Annotated[
         bool,
-        option("--enable-pkarr", "Publish this node's address by pkarr, and look up those of other nodes."),
+        option("--enable-pkarr", "Use pkarr to publish this node's address and to look up other nodes."),
     ] = False,
-    pkarr_relay_url: Annotated[str | None, option("URL", "The pkarr relay for this.")] = None,
-    disable_mdns: Annotated[bool, option("--disable-mdns", "Don't use multicast DNS.")] = False,
-    disable_gossip: Annotated[bool, option("--disable-gossip", "Don't use gossip.")] = False,
-    log_format: Annotated[str | None, option("auto|console|json", "Format of the log. [auto]")] = None,
-    log_level: Annotated[str | None, option("debug|info|warning|error", "Level of the log. [info]")] = None,
+    pkarr_relay_url: Annotated[str | None, option("URL", "pkarr relay for --enable-pkarr.")] = None,
+    disable_mdns: Annotated[bool, option("--disable-mdns", "Disable discovery by multicast DNS.")] = False,
+    disable_gossip: Annotated[bool, option("--disable-gossip", "Disable discovery by gossip.")] = False,
+    log_format: Annotated[str | None, option("auto|console|json", "Log format. [auto]")] = None,
+    log_level: Annotated[str | None, option("debug|info|warning|error", "Log level. [info]")] = None,
 ) -> None:
     """Run one node until Ctrl-C.
 
-    Settings also come from ASPEN_* variables and the TOML file. Flags replace the values of the file, and the
-    file those of the variables.
+    Settings can also come from the TOML file and from ASPEN_* environment variables. Flags override the file,
+    and the file overrides the environment.
     """
-    run_node(config, flags_of(locals()), show_joining=show_joining)
+    run_node(config, settings_from_options(locals()), show_joining=show_joining)
 
 
-def flags_of(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Setting → value, from the options of `run` that were given."""
+def settings_from_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the options of `run` to a mapping of settings, omitting options that were not given."""
     from aspen.config.sources import option_settings
 
     settings = option_settings()
     flags: dict[str, Any] = {}
-    for name, value in given.items():
+    for name, value in options.items():
         if isinstance(value, list | tuple):
             value = ",".join(value) or None
         if name in settings and value is not None and value is not False:
@@ -158,16 +168,18 @@ def flags_of(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: bool = False) -> None:
-    """Load the configuration and run the node until it is asked to stop.
+    """Load the configuration and run the node until it stops.
 
-    With `show_joining`, standard output shows the progress of a node that joins, and the log has only
-    warnings.
+    `aspen cluster join` sets `show_joining`, which prints progress to standard output and changes the default
+    log level to `warning`.
     """
     from aspen.config.security import apply_security_defaults, security_report
     from aspen.config.sources import NODE_DEFAULTS, load_config
     from aspen.telemetry import logs
 
-    defaults = {**NODE_DEFAULTS, **({"log_level": "warning"} if show_joining else {})}
+    defaults: dict[str, Any] = dict(NODE_DEFAULTS)
+    if show_joining:
+        defaults["log_level"] = "warning"
 
     def load() -> LoadedConfig:
         loaded = load_config(config_file=config_file, environment=os.environ, flags=flags, defaults=defaults)
@@ -175,9 +187,9 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         return loaded
 
     loaded = load()
-    fresh = not loaded.config.data_path.exists()
+    is_new_node = not loaded.config.data_path.exists()
     warnings = [*loaded.validate(), *apply_security_defaults(loaded.config).values()]
-    if show_joining and fresh:  # a previous process of this node may still be ending
+    if show_joining and is_new_node:  # Otherwise, the node's previous process may still be exiting.
         _check_ports(loaded.config)
     logs.configure(loaded.config.log_format, loaded.config.log_level)
 
@@ -198,33 +210,33 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     raise_file_limit()
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            again = runner.run(_serve(loaded.config, lambda: load().config, show_joining))
+            should_restart = runner.run(_serve(loaded.config, lambda: load().config, show_joining))
     except Exception as error:
         if isinstance(error, InvariantViolation) or not isinstance(error, AspenError | OSError):
-            log.exception("node failed")  # unexpected: the log has the traceback
+            log.exception("node_failed")  # This is a bug, so log the traceback.
             raise SystemExit(Exit.FAILED) from None
-        if fresh and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):
-            # No member knows this node's key, so the next attempt can create another one.
+        if is_new_node and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):
+            # No member knows this node's key, so the next attempt can start from scratch.
             shutil.rmtree(loaded.config.data_path, ignore_errors=True)
         if show_joining and isinstance(error, JoinError):
             raise
-        log.error("node failed", reason=str(error))
+        log.error("node_failed", reason=str(error))
         code = exit_code(error) if isinstance(error, AspenError) else Exit.FAILED
         raise SystemExit(code) from None
-    if again:
-        log.info("starting again")
+    if should_restart:
+        log.info("node_restarting")
         sys.stdout.flush()
         sys.stderr.flush()
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606  the same command
 
 
 def _check_ports(config: ClusterBootstrapConfig) -> None:
-    """Raise `ConfigError` if a port can't be bound, before a cluster adds a node that can't start."""
-    from aspen.cli.ports import port, wanted_ports
+    """Raise `ConfigError` if a port can't be bound, so that a node that can't start never joins."""
+    from aspen.cli.ports import check_port, listen_ports
 
-    found = [finding for finding in map(port, wanted_ports(config)) if finding.level == "problem"]
-    if found:
-        raise ConfigError(*(f"{finding.says}: {finding.do}" for finding in found))
+    problems = [finding for finding in map(check_port, listen_ports(config)) if finding.level == "problem"]
+    if problems:
+        raise ConfigError(*(f"{finding.message}: {finding.hint}" for finding in problems))
 
 
 def _secrets(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -236,22 +248,27 @@ def _secrets(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 
 def _was_not_added(error: AspenError | OSError, data_dir: Path) -> bool:
-    """Whether the cluster has certainly not added this node."""
+    """Return True if the error proves that the cluster has not added this node."""
     from aspen.config.joined import JOINED_FILE
 
-    refused = isinstance(error, ConfigError) or (isinstance(error, JoinError) and error.code != "unanswered")
-    return refused and not (data_dir / JOINED_FILE).exists()
+    was_rejected = isinstance(error, ConfigError) or (
+        isinstance(error, JoinError) and error.code != "unanswered"
+    )
+    return was_rejected and not (data_dir / JOINED_FILE).exists()
 
 
 async def _serve(
     config: ClusterBootstrapConfig, load: Callable[[], ClusterBootstrapConfig], show_joining: bool
 ) -> bool:
-    """Wait for the listen addresses, start to answer DNS if possible, then import the node and run it."""
+    """Wait for the listen addresses, start answering DNS early if possible, then run the full node.
+
+    Returns True if the process should re-execute itself.
+    """
     import asyncio
 
     from aspen.base.systemd import GivenSockets, Manager
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
-    from aspen.cli.node.timeout_extension import patience
+    from aspen.cli.node.timeout_extension import extend_timeout
     from aspen.cluster.early_start import answer_first
 
     sockets = GivenSockets.from_environment(os.environ, os.getpid())
@@ -259,134 +276,183 @@ async def _serve(
     hosts = listen_hosts(config, sockets)
     stop = asyncio.Event()
     remove_handlers = stop_on_signals(stop)
-    # After this time systemd restarts the node, so a mistyped address doesn't hold up the boot for long.
-    with patience(manager, ADDRESS_PATIENCE_MS):
+    # After this limit systemd restarts the node, so a mistyped address doesn't delay the boot for long.
+    with extend_timeout(manager, ADDRESS_PATIENCE_MS):
         await wait_for_addresses(hosts, stop, manager.status)
     if stop.is_set():
         return False
-    remove_handlers()  # until the node's modules are imported, a signal ends the process at once
-    ground = None
+    remove_handlers()  # While the node's modules are imported, a signal terminates the process immediately.
+    early_start = None
     try:
-        ground = await answer_first(config, sockets)
-        return await _serve_on(ground, sockets, manager, config, load, show_joining)
+        early_start = await answer_first(config, sockets)
+        return await _run_until_stopped(early_start, sockets, manager, config, load, show_joining)
     except ConfigError as error:
         if await asyncio.to_thread(missing_addresses, hosts):
             # An address vanished during the start. systemd wouldn't restart after a configuration error.
             raise AspenError(str(error)) from None
         raise
     finally:
-        if ground is not None:
-            await ground.close()
+        if early_start is not None:
+            await early_start.close()
 
 
-async def _serve_on(
-    ground: Groundwork | None,
+async def _run_until_stopped(
+    early_start: Groundwork | None,
     sockets: GivenSockets,
     manager: Manager,
     config: ClusterBootstrapConfig,
     load: Callable[[], ClusterBootstrapConfig],
     show_joining: bool,
 ) -> bool:
-    """Start the node, wait for a signal or its end, stop it. On SIGHUP, `load` the configuration again.
+    """Start the node, run it until it is stopped, removed or fails, and shut it down.
 
-    True if the node wants to be started again. Raises `AspenError` if it could not start or ended by itself.
+    Returns True if the process should re-execute itself. Raises `AspenError` if the node fails.
     """
     import asyncio
-    import gc
 
     import structlog
 
-    from aspen.cli.node.service import out_of_cluster, report
-    from aspen.cli.node.timeout_extension import patience
+    # Import the rest of the node before `_tune_garbage_collector`, so that its objects are frozen too.
+    from aspen.cli.node.service import report_to_manager, wait_until_removed
     from aspen.cluster.rejoin import set_aside
     from aspen.node import bootstrap_node
     from aspen.node.bootstrap import joins_anew, log_report
 
     log = structlog.get_logger("aspen.cli")
-    # Objects created by the imports are never freed. To search them for garbage takes 50 ms each time, which
-    # could delay heartbeats.
-    gc.collect()
-    gc.freeze()
-    # By default Python searches after 700 new objects, which a few requests create.
-    gc.set_threshold(10_000)
-    loop = asyncio.get_running_loop()
+    _tune_garbage_collector()
     stop = asyncio.Event()
-    remove_handlers = stop_on_signals(stop)
-    if os.environ.get(PARENT_VARIABLE):
-        loop.add_reader(sys.stdin.fileno(), _stop_at_end_of_input, loop, stop)
-    running: list[Node] = []
-    loop.add_signal_handler(signal.SIGHUP, _on_hangup(running, load, stop, manager))
-    on_join = _show if show_joining else log_report
-    starting = asyncio.ensure_future(bootstrap_node(config, sockets, on_join, ground))
+    running: list[Node] = []  # Contains the node while it is able to reload its configuration.
+    remove_handlers = _install_handlers(stop, running, load, manager)
+
+    on_join = _print_progress if show_joining else log_report
+    starting = asyncio.ensure_future(bootstrap_node(config, sockets, on_join, early_start))
     stopping = asyncio.ensure_future(stop.wait())
-    with patience(manager, SERVICE_PATIENCE_MS):
-        await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
-    if not starting.done():
-        starting.cancel()  # bootstrap_node then stops the parts that it has started
-        await asyncio.gather(starting, return_exceptions=True)
-        stopping.cancel()
+    node = await _wait_for_start(starting, stopping, manager)
+    if node is None:
         return False
-    node = await starting
+
     async with node:
         pid_file = config.data_path / PID_FILE
         write_pid(pid_file, os.getpid())
         running.append(node)
-        log.info(
-            "node started",
-            pid=os.getpid(),
-            dns=_address(node.dns_address),
-            http=_address(node.http.address),
-            https=_address(node.http.https_address),
-            quic=f"{config.quic_host}:{config.quic_port}",
-            data_dir=str(config.data_path),
-        )
-        if show_joining:
-            dns, http = _address(node.dns_address), _address(node.http.address)
-            _show(f"running: DNS {dns}, HTTP http://{http}")
-            _show("Ctrl-C stops the node, and the same command starts it again.")
-        reporting = asyncio.create_task(report(manager, node), name="service manager")
-        ended = asyncio.ensure_future(node.wait_closed())
-        removed = asyncio.create_task(out_of_cluster(node), name="removal")
-        await asyncio.wait({ended, stopping, removed}, return_when=asyncio.FIRST_COMPLETED)
-        by_itself = ended.done()
-        running.clear()
-        stopping.cancel()
-        ended.cancel()
+        _announce_start(node, config, show_joining)
+        reporting = asyncio.create_task(report_to_manager(manager, node), name="service manager")
+        closed = asyncio.ensure_future(node.wait_closed())
+        removed = asyncio.create_task(wait_until_removed(node), name="removal")
+        await asyncio.wait({closed, stopping, removed}, return_when=asyncio.FIRST_COMPLETED)
+
+        stopped_itself = closed.done()
         was_removed = removed.done()
-        anew = was_removed and joins_anew(node.config, node.consensus)
-        removed.cancel()
-        remove_handlers()  # a second signal ends the process at once
-        log.info("node stopping", by_itself=by_itself)
-        reporting.cancel()
-        manager.stopping()
-        with patience(manager, SERVICE_PATIENCE_MS):
-            if not by_itself:  # else writes would wait for an election
-                await node.consensus.control.step_aside(STEP_ASIDE_MS)
-            await node.shutdown()
-    await asyncio.gather(ended, stopping, removed, return_exceptions=True)
+        will_rejoin = was_removed and joins_anew(node.config, node.consensus)
+        running.clear()
+        for task in (stopping, closed, removed, reporting):
+            task.cancel()
+        remove_handlers()  # A second signal terminates the process immediately.
+        log.info("node_stopping", by_itself=stopped_itself)
+        await _shut_down(node, manager, transfer_leadership=not stopped_itself)
+    await asyncio.gather(closed, stopping, removed, return_exceptions=True)
     remove_pid(pid_file, os.getpid())
-    log.info("node stopped")
-    if by_itself and node.rotation.wants_restart:
-        return not manager.listens  # a service manager restarts the node with its sockets
+    log.info("node_stopped")
+
+    # A service manager must do any restart itself, so that it can pass the sockets again.
+    can_restart_itself = not manager.listens
+    if stopped_itself and node.rotation.wants_restart:
+        return can_restart_itself
+    if will_rejoin:
+        log.warning("rejoining_after_removal", former_data=str(set_aside(config.data_path)))
+        return can_restart_itself
     if was_removed:
-        if not anew:
-            raise RemovedError
-        log.warning("removed while away: joining anew", former_data=str(set_aside(config.data_path)))
-        return not manager.listens
-    if by_itself:
-        failure = node.consensus.shell.failure
-        if isinstance(failure, StorageSetBack | DuplicateNodeError):
-            raise failure
-        raise AspenError("the node stopped because of an error: see its log")
+        raise RemovedError
+    if stopped_itself:
+        raise _node_failure(node)
     return False
 
 
-def _show(line: str) -> None:
+def _tune_garbage_collector() -> None:
+    import gc
+
+    # Objects created by imports are never freed. Scanning them takes 50 ms per collection, which could delay
+    # heartbeats, so exclude them.
+    gc.collect()
+    gc.freeze()
+    # The default threshold is 700 allocations, which a few requests already reach.
+    gc.set_threshold(10_000)
+
+
+def _install_handlers(
+    stop: Event, running: Sequence[Node], load: Callable[[], ClusterBootstrapConfig], manager: Manager
+) -> Callable[[], None]:
+    """Handle stop and reload requests. Return a function that removes the SIGINT and SIGTERM handlers."""
+    import asyncio
+
+    loop = asyncio.get_running_loop()
+    remove_handlers = stop_on_signals(stop)
+    if os.environ.get(PARENT_VARIABLE):
+        loop.add_reader(sys.stdin.fileno(), _stop_at_end_of_input, loop, stop)
+    loop.add_signal_handler(signal.SIGHUP, _make_sighup_handler(running, load, stop, manager))
+    return remove_handlers
+
+
+async def _wait_for_start(starting: Future[Node], stopping: Future[Any], manager: Manager) -> Node | None:
+    """Return the node once it has started. If a stop is requested first, cancel the start and return None."""
+    import asyncio
+
+    from aspen.cli.node.timeout_extension import extend_timeout
+
+    with extend_timeout(manager, SERVICE_PATIENCE_MS):
+        await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
+    if starting.done():
+        return await starting
+    starting.cancel()  # `bootstrap_node` then stops the components that it has already started.
+    await asyncio.gather(starting, return_exceptions=True)
+    stopping.cancel()
+    return None
+
+
+def _announce_start(node: Node, config: ClusterBootstrapConfig, show_joining: bool) -> None:
+    import structlog
+
+    log = structlog.get_logger("aspen.cli")
+    dns = _format_listener(node.dns_address)
+    http = _format_listener(node.http.address)
+    log.info(
+        "node_started",
+        pid=os.getpid(),
+        dns=dns,
+        http=http,
+        https=_format_listener(node.http.https_address),
+        quic=f"{config.quic_host}:{config.quic_port}",
+        data_dir=str(config.data_path),
+    )
+    if show_joining:
+        _print_progress(f"running: DNS {dns}, HTTP http://{http}")
+        _print_progress("Ctrl-C stops the node, and the same command starts it again.")
+
+
+async def _shut_down(node: Node, manager: Manager, *, transfer_leadership: bool) -> None:
+    from aspen.cli.node.timeout_extension import extend_timeout
+
+    manager.stopping()
+    with extend_timeout(manager, SERVICE_PATIENCE_MS):
+        if transfer_leadership:  # Otherwise, writes would stall until the next election.
+            await node.consensus.control.step_aside(STEP_ASIDE_MS)
+        await node.shutdown()
+
+
+def _node_failure(node: Node) -> AspenError:
+    """Return the error to report for a node that stopped by itself."""
+    failure = node.consensus.shell.failure
+    if isinstance(failure, StorageSetBack | DuplicateNodeError):
+        return failure  # These have their own exit code, which prevents a restart.
+    return AspenError("the node stopped because of an error: see its log")
+
+
+def _print_progress(line: str) -> None:
     print(line, flush=True)
 
 
-def _address(bound: tuple[str, int] | None) -> str:
-    return "off" if bound is None else f"{bound[0]}:{bound[1]}"
+def _format_listener(address: tuple[str, int] | None) -> str:
+    return "off" if address is None else f"{address[0]}:{address[1]}"
 
 
 def stop_on_signals(stop: Event) -> Callable[[], None]:
@@ -405,10 +471,10 @@ def stop_on_signals(stop: Event) -> Callable[[], None]:
     return remove
 
 
-def _on_hangup(
+def _make_sighup_handler(
     running: Sequence[Node], load: Callable[[], ClusterBootstrapConfig], stop: Event, manager: Manager
 ) -> Callable[[], None]:
-    """The handler of SIGHUP: read the configuration again; but stop if the terminal was closed."""
+    """Return a SIGHUP handler that reloads the configuration, or stops the node if its terminal closed."""
     import structlog
 
     from aspen.node.node import reload
@@ -416,7 +482,7 @@ def _on_hangup(
     log = structlog.get_logger("aspen.cli")
     has_terminal = sys.stdin is not None and sys.stdin.isatty()
 
-    def hung_up() -> None:
+    def handle_sighup() -> None:
         if has_terminal and not sys.stdin.isatty():
             stop.set()
             return
@@ -425,14 +491,14 @@ def _on_hangup(
             try:
                 taken_over, waiting, warnings = reload(node, load())
             except AspenError as error:
-                log.error("configuration not reloaded", reason=str(error))
+                log.error("configuration_reload_failed", reason=str(error))
             else:
                 for text in warnings:
                     log.warning("configuration", says=text)
-                log.info("configuration reloaded", taken_over=taken_over, waits_for_restart=waiting)
+                log.info("configuration_reloaded", taken_over=taken_over, waits_for_restart=waiting)
             manager.ready()
 
-    return hung_up
+    return handle_sighup
 
 
 def _stop_at_end_of_input(loop: AbstractEventLoop, stop: Event) -> None:
@@ -442,32 +508,33 @@ def _stop_at_end_of_input(loop: AbstractEventLoop, stop: Event) -> None:
 
 
 def write_pid(file: Path, pid: int) -> None:
-    """Write the process id, unless the disk is full."""
+    """Write the PID file. A failure, such as a full disk, is only logged."""
     try:
         file.write_text(f"{pid}\n", "ascii")
     except OSError as error:
         import structlog
 
-        structlog.get_logger("aspen.cli").warning("no pid file", reason=str(error))
+        structlog.get_logger("aspen.cli").warning("pid_file_write_failed", reason=str(error))
 
 
 def remove_pid(file: Path, pid: int) -> None:
-    """Delete the file, unless another process has written it since."""
-    with suppress(OSError):  # already gone
+    """Delete the PID file, unless another process has overwritten it."""
+    with suppress(OSError):  # The file is already gone.
         if file.read_text("ascii").strip() == str(pid):
             file.unlink()
 
 
 @app.command()
 def compact(output: Output, data_dir: DataDir) -> None:
-    """Shrink a stopped node's store to the size of its content.
+    """Compact the store of a stopped node to reclaim disk space.
 
-    A store keeps the space of deleted data for later use. This command writes a new store without that space,
-    and deletes all applied log entries. The disk must have room for both stores; if it doesn't, copy the data
-    directory to one that has. If the command is interrupted, the node keeps its old store.
+    The store normally keeps the space of deleted data for reuse. This command rewrites it without that space
+    and deletes all applied log entries. If it is interrupted, the old store stays intact.
+
+    The disk must have room for both copies. If it does not, move the data directory to a larger disk first.
     """
     from aspen.cluster.offline import compact_store
 
-    told = compact_store(data_dir)._asdict()
-    before, after = (size / 1_048_576 for size in told.values())
-    output.show(told, f"the store had {before:.1f} MiB and has {after:.1f} MiB now")
+    sizes = compact_store(data_dir)._asdict()
+    before, after = (size / 1_048_576 for size in sizes.values())
+    output.show(sizes, f"compacted the store from {before:.1f} MiB to {after:.1f} MiB")

@@ -11,18 +11,21 @@ from aspen.base.systemd import Manager
 
 
 @contextmanager
-def patience(manager: Manager, limit_ms: int) -> Iterator[None]:
-    """Keep asking for more time while the block and the event loop run, for at most `limit_ms`."""
+def extend_timeout(manager: Manager, limit_ms: int) -> Iterator[None]:
+    """Keep extending the timeout while the block runs, for at most `limit_ms`.
+
+    The extensions are sent from the event loop, so a node whose loop is blocked still times out.
+    """
     if not manager.listens:
         yield
         return
 
-    async def ask() -> None:
+    async def keep_extending() -> None:
         for _ in range(limit_ms // limits.SERVICE_EXTEND_MS):
             manager.extend(2 * limits.SERVICE_EXTEND_MS)
             await asyncio.sleep(limits.SERVICE_EXTEND_MS / 1000)
 
-    task = asyncio.create_task(ask(), name="service manager's patience")
+    task = asyncio.create_task(keep_extending(), name="timeout extension")
     try:
         yield
     finally:

@@ -1,10 +1,10 @@
-"""Tells a stalled node from an overloaded one, for the service manager's watchdog.
+"""Distinguishes a stalled node from an overloaded one, for the service manager's watchdog.
 
 A node is stalled if a vital check fails, if a UDP worker's heartbeat has stopped, or if DNS handles no
 queries. These checks run on the event loop, so a blocked loop sends no watchdog message either.
 
 Under overload the kernel drops queries, including the node's own, and a restart would only make things worse.
-So any handled query counts as progress. The node queries itself only if its counters stand still.
+So any handled query counts as progress. The node queries itself only if its query counter has not increased.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ from aspen.node import Node
 
 _ROOT: Final = b"\0"
 _LOOPBACK: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("::1", "127.0.0.1")}  # noqa: S104 -- not bound here
-"""Where to query a server on a wildcard address. One on `::` serves IPv4 even if IPv6 is disabled."""
+"""The addresses at which to probe a wildcard listener. A listener on `::` serves IPv4 even without IPv6."""
 
 
 class StallDetector:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._queries = 0
-        """The number of UDP queries that were handled at the last check."""
+        """The UDP query count at the previous check."""
 
-    async def stall(self) -> str | None:
-        """Why the node can't do its work; None if it has made progress since the last call."""
+    async def check(self) -> str | None:
+        """Return the reason why the node is stalled, or None if it has made progress since the last call."""
         node = self._node
         if not node.health.alive:
             return "; ".join(check.reason for check in node.health.vital() if check.reason)
         dns = node.dns
         if dns is None:
             return None
-        # The kernel keeps giving a stuck worker its share of the queries, however well the others work.
+        # The kernel keeps sending a share of the queries to a stuck worker, even if the others are healthy.
         if stuck := dns.pulses.silent(node.clock.monotonic_ms()):
             return f"UDP workers that don't respond: {', '.join(map(str, stuck))}"
-        before = self._queries
+        previous_queries = self._queries
         self._queries = dns.udp_queries
-        if self._queries == before and await _ignores_queries(dns.address):
+        if self._queries == previous_queries and await _ignores_queries(dns.address):
             return "DNS doesn't answer"
         return None
 
 
 async def _ignores_queries(address: Address) -> bool:
-    """Whether repeated UDP queries to this node's own address get no reply, not even a refusal.
+    """Return True if repeated UDP queries to the node's own address get no reply, not even REFUSED.
 
-    False if the machine has lost that address: that is no fault of the node, and a restart can't fix it.
+    Return False if the machine has lost that address, because restarting the node would not help.
     """
     host, port = address
     loop = asyncio.get_running_loop()
@@ -64,17 +64,17 @@ async def _ignores_queries(address: Address) -> bool:
             sock.recv(limits.DNS_UDP_EDNS_BYTES)
             replied.set()
 
-    with ExitStack() as opened:
+    with ExitStack() as stack:
         sockets = []
         for target in _LOOPBACK.get(host, (host,)):
             with suppress(OSError):
                 family = socket.AF_INET6 if ":" in target else socket.AF_INET
-                sock = opened.enter_context(socket.socket(family, socket.SOCK_DGRAM))
+                sock = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
                 sock.setblocking(False)
                 sock.bind((target, 0))  # fails unless the address is local, so no query leaves the machine
                 sock.connect((target, port))
                 loop.add_reader(sock.fileno(), receive, sock)
-                opened.callback(loop.remove_reader, sock.fileno())
+                stack.callback(loop.remove_reader, sock.fileno())
                 sockets.append(sock)
         if not sockets:
             return False

@@ -1,1 +1,1 @@
-"""`aspen zone`: zones, their history, DNSSEC and TSIG keys."""
+"""`aspen zone`: manage zones, their history, DNSSEC and TSIG keys."""

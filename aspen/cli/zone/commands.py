@@ -1,4 +1,4 @@
-"""`aspen zone`: authored zones, and the keys that guard them."""
+"""`aspen zone`: the command group, and the commands that create, show, configure, export and lint zones."""
 
 from __future__ import annotations
 
@@ -9,68 +9,82 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, Output, print_json, print_table, writing
-from aspen.cli.dry_run import Changing, record_lines
+from aspen.cli.common import Consistency, JsonList, Nodes, Output, open_output, print_json, print_table
+from aspen.cli.dry_run import DryRunNodes, record_lines
 from aspen.cli.failures import Exit
-from aspen.cli.findings import MARKS, counted, is_open, of_change, warn
-from aspen.cli.names import mailbox_argument, name_argument, new_records
+from aspen.cli.findings import (
+    MARKS,
+    accepts_unsigned_updates,
+    format_counts,
+    lint_after_change,
+    print_warnings,
+)
+from aspen.cli.names import mailbox_argument, name_argument, parse_new_records
 from aspen.cli.zone import dnssec, history, tsig
-from aspen.cli.zone.importing import import_zone, promote, secondary, standing
+from aspen.cli.zone.importing import import_zone, promote, secondary, secondary_rows
 from aspen.cli.zone.options import Name, ZoneSettings
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
 
-app = Group("Authored zones.", also={"add": ["create"], "follow": ["secondary"], "unfollow": ["promote"]})
+app = Group(
+    "Manage DNS zones, DNSSEC and TSIG keys.",
+    aliases={"add": ["create"], "follow": ["secondary"], "unfollow": ["promote"]},
+)
 
-_RECORD_HELP = "A record to begin with, as in a master file: 'www 300 A 192.0.2.1'."
+_RECORD_HELP = "Initial record in zone file syntax, such as 'www 300 A 192.0.2.1'. Repeatable."
 
 
 @app.command()
 def create(
     settings: ZoneSettings,
-    nodes: Changing,
+    nodes: DryRunNodes,
     name: Name,
     nameserver: Annotated[
         list[str],
         option(
             "--ns NAME",
-            "A nameserver (repeatable): its full name, or one label in the zone.",
+            "Nameserver: a fully qualified name, or a single label relative to the zone. Repeatable.",
             parser=name_argument,
         ),
     ],
     responsible: Annotated[
-        str, option("NAME", "Mail address of the SOA, also as a name.", parser=mailbox_argument)
+        str, option("NAME", "SOA contact, as an email address or a domain name.", parser=mailbox_argument)
     ] = "hostmaster",
     record: Annotated[list[str] | None, option("RECORD", _RECORD_HELP)] = None,
 ) -> None:
-    """Create a zone with SOA, NS and the records given."""
-    names, records = new_records(record or (), name, nodes.note)
-    servers = [names.name(host) for host in " ".join(nameserver).replace(",", " ").split()]
+    """Create a primary zone with SOA and NS records, plus any given with --record."""
+    names, records = parse_new_records(record or (), name, nodes.note)
+    servers = [names.qualify(host) for host in _split_names(nameserver)]
     if "." in responsible:
-        responsible = names.name(responsible)
-    ttl = settings.given.get("default_ttl_s", ZONE_TTL_DEFAULT_S)
+        responsible = names.qualify(responsible)
+    default_ttl = settings.values.get("default_ttl_s", ZONE_TTL_DEFAULT_S)
     rrsets = [
-        {"name": owner, "type": rrtype, "ttl": ttl if own is None else own, "data": [data]}
-        for owner, own, rrtype, data in records
+        {"name": owner, "type": rrtype, "ttl": default_ttl if ttl is None else ttl, "data": [data]}
+        for owner, ttl, rrtype, data in records
     ]
-    new = {"name": name, "nameservers": servers, "responsible": responsible, "records": rrsets}
-    zone = nodes.ask_zones(lambda zones: zones.create({**new, "settings": settings.given}))
+    request = {"name": name, "nameservers": servers, "responsible": responsible, "records": rrsets}
+    zone = nodes.call_zones(lambda zones: zones.create({**request, "settings": settings.values}))
     nodes.show(zone, lambda: _print_zone(zone, nodes, f"created {zone['name']}"))
     if not nodes.as_json:
-        printed = {each["reason"] for each in zone.get("warnings", ()) if not nodes.dry_run}
-        found = nodes.ask_zones(lambda zones: of_change(zones, name))
-        warn(each for each in found if each["reason"] not in printed)
+        printed = {warning["reason"] for warning in zone.get("warnings", ()) if not nodes.dry_run}
+        warnings = nodes.call_zones(lambda zones: lint_after_change(zones, name))
+        print_warnings(warning for warning in warnings if warning["reason"] not in printed)
+
+
+def _split_names(values: list[str]) -> list[str]:
+    """Split option values that contain several names, separated by commas or spaces."""
+    return " ".join(values).replace(",", " ").split()
 
 
 @app.command()
 def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
-    """Create a catalog zone (RFC 9432), from which secondaries learn which zones there are.
+    """Create a catalog zone (RFC 9432), which lets secondaries discover the zones automatically.
 
-    It lists all enabled zones. Its transfer and notify settings hold for all zones that have none.
+    The catalog lists all enabled zones. Its transfer and NOTIFY settings apply to every zone that has none.
     """
-    zone = nodes.ask_zones(lambda zones: zones.create_catalog(name, settings.given))
+    zone = nodes.call_zones(lambda zones: zones.create_catalog(name, settings.values))
     _print_zone(zone, nodes, f"created {zone['name']}")
 
 
@@ -78,12 +92,12 @@ def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
 def defaults(
     nodes: Nodes,
     nameserver: Annotated[
-        list[str] | None, option("--ns NAME", "A nameserver's full name (repeatable); '' for none.")
+        list[str] | None, option("--ns NAME", "Fully qualified nameserver. Repeatable. '' clears the list.")
     ] = None,
 ) -> None:
-    """Show or set the nameservers of zones that the PowerDNS API creates without any."""
-    wanted = [*map(name_argument, " ".join(nameserver).replace(",", " ").split())] if nameserver else None
-    stored = nodes.ask_zones(lambda zones: zones.default_nameservers(wanted))
+    """Show or set the default nameservers for zones created through the PowerDNS API."""
+    servers = [name_argument(host) for host in _split_names(nameserver)] if nameserver else None
+    stored = nodes.call_zones(lambda zones: zones.default_nameservers(servers))
     nodes.show(stored, "\n".join(stored["nameservers"]) or "there are no default nameservers")
 
 
@@ -95,7 +109,7 @@ def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
     last = ""
 
     async def action(zones: NodeZones) -> None:
-        nonlocal last  # where the next node goes on, if this one is lost
+        nonlocal last  # If this node fails, the next one resumes from here.
         async for page in zones.pages(consistency, after=last):
             if nodes.as_json:
                 document.add(page)
@@ -103,7 +117,7 @@ def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
                 rows.extend(map(_row, page))
             last = page[-1]["name"] if page else last
 
-    nodes.ask_zones(action)
+    nodes.call_zones(action)
     if nodes.as_json:
         document.end()
     else:
@@ -112,7 +126,7 @@ def list_zones(nodes: Nodes, consistency: Consistency = "consistent") -> None:
 
 @app.command()
 def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> None:
-    """Show a zone's settings and its first records. Exits 3 if there is none."""
+    """Show a zone's settings and its first records. Exits 3 if the zone does not exist."""
 
     async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
         zone = await zones.show(name, consistency)
@@ -121,11 +135,11 @@ def show(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> N
         pages = zones.record_pages(name, consistency=consistency, names=ZONE_SHOWN_RECORDS + 1)
         return zone, await anext(pages)
 
-    zone, records = nodes.ask_zones(action)
+    zone, records = nodes.call_zones(action)
     _print_zone(zone, nodes)
     for number, line in enumerate(record_lines(records)):
         if number == ZONE_SHOWN_RECORDS:
-            print(f"There are more: `aspen record list {zone['name']}` prints all.")
+            print(f"There are more records. To list them all, run `aspen record list {zone['name']}`.")
             break
         print(line)
 
@@ -136,19 +150,22 @@ def configure(
     nodes: Nodes,
     name: Name,
     enabled: Annotated[
-        bool | None, option("--enable/--disable", "A disabled zone is as if it were not there.")
+        bool | None, option("--enable/--disable", "A disabled zone is treated as if it did not exist.")
     ] = None,
 ) -> None:
-    """Change settings of a zone; those not named stay. A list is replaced whole ('' empties it)."""
-    changes = {"enabled": enabled, **settings.given} if enabled is not None else settings.given
-    _print_zone(nodes.ask_zones(lambda zones: zones.configure(name, changes)), nodes)
+    """Change a zone's settings.
+
+    Settings that are not given stay unchanged. A list option replaces the entire list, and '' clears it.
+    """
+    changes = {"enabled": enabled, **settings.values} if enabled is not None else settings.values
+    _print_zone(nodes.call_zones(lambda zones: zones.configure(name, changes)), nodes)
 
 
 @app.command()
-def delete(nodes: Changing, name: Name) -> None:
-    """Delete a zone and its records; zones below it stay. Exits 3 if there is none."""
-    done = nodes.ask_zones(lambda zones: zones.delete(name))
-    nodes.show(done, f"deleted {done['zone']} and its {done['changed']} records")
+def delete(nodes: DryRunNodes, name: Name) -> None:
+    """Delete a zone and its records. Child zones are kept. Exits 3 if the zone does not exist."""
+    result = nodes.call_zones(lambda zones: zones.delete(name))
+    nodes.show(result, f"deleted {result['zone']} and its {result['changed']} records")
 
 
 app.command(name="import")(import_zone)
@@ -162,52 +179,53 @@ app.command()(history.undo)
 def export(
     nodes: Nodes,
     name: Name,
-    file: Annotated[Path, argument("FILE", "Where to write it; - is standard output.")] = Path("-"),
+    file: Annotated[Path, argument("FILE", "The file to write, or - for standard output.")] = Path("-"),
     consistency: Consistency = "consistent",
 ) -> None:
-    """Write a zone as a master file. Exits 3 if there is none."""
-    with tempfile.TemporaryFile() as whole:  # half a zone is not to look like one
+    """Export a zone as a zone file. Exits 3 if the zone does not exist."""
+    # Download to a temporary file first, so that a failed export never leaves a truncated zone file.
+    with tempfile.TemporaryFile() as download:
 
         async def action(zones: NodeZones) -> None:
-            whole.seek(0)
-            whole.truncate()  # another node's answer may have broken off
-            async for part in zones.export_parts(name, consistency):
-                whole.write(part)
+            download.seek(0)
+            download.truncate()  # Discard any partial response from the previous node.
+            async for chunk in zones.export_parts(name, consistency):
+                download.write(chunk)
 
-        nodes.talk_zones(action)
-        size = whole.tell()
-        whole.seek(0)
+        nodes.call_zones_async(action)
+        size = download.tell()
+        download.seek(0)
         if file == Path("-") and nodes.as_json:
-            print_json({"zone": name, "master_file": whole.read().decode()})
+            print_json({"zone": name, "master_file": download.read().decode()})
             return
-        with writing(str(file)) as out:
-            shutil.copyfileobj(whole, out)
+        with open_output(str(file)) as out:
+            shutil.copyfileobj(download, out)
     if nodes.as_json:
         print_json({"zone": name, "file": str(file), "bytes": size})
 
 
 @app.command()
 def check(nodes: Nodes, name: Name, consistency: Consistency = "consistent") -> None:
-    """Say what is wrong with a zone.
+    """Check a zone for problems and likely mistakes.
 
-    A problem is a record that would be refused if it came in today, or for which BIND doesn't load the zone.
-    Warnings are what named-checkzone and kzonecheck find beside that, names that seem to lack their
-    final dot, and ACLs that allow more than was probably meant. Exits 1 if there is a problem.
+    A problem is a record that Aspen would reject today, or that stops BIND from loading the zone. Warnings
+    cover the other findings of named-checkzone and kzonecheck, names that seem to lack a trailing dot, and
+    overly permissive ACLs. Exits 1 if there is a problem.
     """
-    found = nodes.ask_zones(lambda zones: zones.check(name, consistency))
+    report = nodes.call_zones(lambda zones: zones.check(name, consistency))
     if nodes.as_json:
-        print_json(found)
+        print_json(report)
     else:
         rows = [
-            (MARKS[each["level"]], each["name"], each["type"], each["reason"], each["rule"])
-            for each in found["findings"]
+            (MARKS[finding["level"]], finding["name"], finding["type"], finding["reason"], finding["rule"])
+            for finding in report["findings"]
         ]
         if rows:
             print_table(None, ("", "name", "type", "found", "rule"), rows)
-        if found["more"]:
-            print(f"… and {found['more']} more")
-        print(counted(found["problems"], found["warnings"]))
-    if found["problems"]:
+        if report["more"]:
+            print(f"… and {report['more']} more")
+        print(format_counts(report["problems"], report["warnings"]))
+    if report["problems"]:
         raise SystemExit(Exit.FAILED)
 
 
@@ -218,31 +236,38 @@ app.add_group("dnssec-key", dnssec.key_app)
 
 
 def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
-    state = {"disabled": not zone["settings"]["enabled"], "signed": zone.get("signed")}
-    state["open to unsigned updates"] = is_open(zone)
-    shown = [name for name, holds in state.items() if holds]
-    if follows := zone.get("follows"):
-        shown += [f"{name} {text}" for name, text in standing(follows).items()]
-    return zone["name"], str(zone["serial"]), str(zone["records"]), ", ".join(shown)
+    notes = []
+    if not zone["settings"]["enabled"]:
+        notes.append("disabled")
+    if zone.get("signed"):
+        notes.append("signed")
+    if accepts_unsigned_updates(zone):
+        notes.append("open to unsigned updates")
+    if secondary_status := zone.get("follows"):
+        notes += [f"{name} {text}" for name, text in secondary_rows(secondary_status).items()]
+    return zone["name"], str(zone["serial"]), str(zone["records"]), ", ".join(notes)
 
 
-def _print_zone(zone: dict[str, Any], output: Output, first: str = "") -> None:
+def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None:
     if output.as_json:
         print_json(zone)
         return
-    if first:
-        print(first)
+    if heading:
+        print(heading)
     rows = [(name, str(zone.get(name, False)).lower()) for name in ("serial", "records", "signed")]
-    rows += standing(zone["follows"]).items() if zone.get("follows") else ()
+    if zone.get("follows"):
+        rows += secondary_rows(zone["follows"]).items()
     for name, value in zone["settings"].items():
-        shown = ", ".join(map(str, value)) or "–" if isinstance(value, list) else str(value).lower()
-        rows.append((name, shown))
-    print_table(None if first else zone["name"], ("setting", "value"), rows)
-    for each in zone.get("warnings", ()):
-        print(f"warning: zone {zone['name']}: {each['reason']}", file=sys.stderr)
+        if isinstance(value, list):
+            rows.append((name, ", ".join(map(str, value)) or "–"))
+        else:
+            rows.append((name, str(value).lower()))
+    print_table(None if heading else zone["name"], ("setting", "value"), rows)
+    for warning in zone.get("warnings", ()):
+        print(f"warning: zone {zone['name']}: {warning['reason']}", file=sys.stderr)
     for key in zone.get("missing_keys", ()):
         print(
-            f"warning: zone {zone['name']} names the TSIG key {key}, which is not there: nobody can sign "
-            f"with it until you `aspen zone key add {key.rstrip('.')}`",
+            f"warning: zone {zone['name']} refers to the TSIG key {key}, which does not exist: add it with "
+            f"`aspen zone key add {key.rstrip('.')}`",
             file=sys.stderr,
         )

@@ -1,4 +1,4 @@
-"""`aspen zone secure` and what goes with it: signing of zones, and their keys from and for other servers."""
+"""The DNSSEC commands of `aspen zone`: signing, key rollover, and the import and export of signing keys."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from aspen.cli.common import Nodes, print_json, print_table
 from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
 
-_NUMBERS: Final = {"ecdsap256sha256": 13, "ed25519": 15}
+_ALGORITHM_NUMBERS: Final = {"ecdsap256sha256": 13, "ed25519": 15}
 _DAY_S: Final = 86_400
 
 
@@ -21,82 +21,95 @@ def secure(
     nodes: Nodes,
     name: Name,
     algorithm: Annotated[
-        Literal["ecdsap256sha256", "ed25519"] | None, option(help="By default ecdsap256sha256.")
+        Literal["ecdsap256sha256", "ed25519"] | None, option(help="Signing algorithm. [ecdsap256sha256]")
     ] = None,
     single_type_signing: Annotated[
         bool | None,
         option(
             "--single-type-signing/--no-single-type-signing",
-            "One key for everything (CSK, the default), or a KSK and a ZSK.",
+            "Use one combined signing key (CSK, the default), or a separate KSK and ZSK.",
         ),
     ] = None,
     ksk_lifetime: Annotated[
-        int | None, option("DAYS", "Exchange the KSK or CSK after so long; 0: never.")
+        int | None, option("DAYS", "Roll over the KSK or CSK at this interval. 0 means never.")
     ] = None,
-    zsk_lifetime: Annotated[int | None, option("DAYS", "Exchange the ZSK after so long; 0: never.")] = None,
+    zsk_lifetime: Annotated[
+        int | None, option("DAYS", "Roll over the ZSK at this interval. 0 means never.")
+    ] = None,
     parent: Annotated[
-        list[str] | None, option("HOST:PORT", "Ask this server for the DS, not those that DNS names.")
+        list[str] | None,
+        option("HOST:PORT", "Check this server for the DS, instead of the parent's nameservers."),
     ] = None,
 ) -> None:
-    """Sign a zone or an origin with DNSSEC, and keep it signed.
+    """Enable DNSSEC signing for a zone or a pkarr origin.
 
-    From then on every change carries its signatures, and they are renewed by themselves. Resolvers validate
-    the zone once its parent has the DS record that `aspen zone ds` prints.
+    Every change is then signed, and signatures are renewed automatically. Resolvers validate the zone once
+    its parent publishes the DS record that `aspen zone ds` prints.
 
-    Run it again to change the options of a signed zone. It exchanges its keys if it has to.
+    Run the command again to change the signing policy. This starts a key rollover if one is needed.
     """
-    wanted = {
-        "algorithm": None if algorithm is None else _NUMBERS[algorithm],
+    options = {
+        "algorithm": None if algorithm is None else _ALGORITHM_NUMBERS[algorithm],
         "single_type_signing": single_type_signing,
         "ksk_lifetime_s": None if ksk_lifetime is None else ksk_lifetime * _DAY_S,
         "zsk_lifetime_s": None if zsk_lifetime is None else zsk_lifetime * _DAY_S,
         "parents": parent or None,
     }
-    policy = {field: value for field, value in wanted.items() if value is not None}
-    _show(nodes, nodes.ask_zones(lambda zones: zones.secure(name, policy)))
+    policy = {field: value for field, value in options.items() if value is not None}
+    _show_status(nodes, nodes.call_zones(lambda zones: zones.secure(name, policy)))
 
 
 def rollover(
     nodes: Nodes,
     name: Name,
     role: Annotated[
-        Literal["ksk", "zsk", "csk"], argument("ksk|zsk|csk", "Which keys to exchange; csk: all.")
+        Literal["ksk", "zsk", "csk"], argument("ksk|zsk|csk", "The key to roll over. csk means all keys.")
     ] = "csk",
 ) -> None:
-    """Exchange the keys of a signed zone. `aspen zone dnssec` says what happens next."""
-    _show(nodes, nodes.ask_zones(lambda zones: zones.roll_over(name, role)))
+    """Start a key rollover. Follow its progress with `aspen zone dnssec`."""
+    _show_status(nodes, nodes.call_zones(lambda zones: zones.roll_over(name, role)))
 
 
 def ds_seen(nodes: Nodes, name: Name) -> None:
-    """Tell that the parent zone has the DS record of `aspen zone ds`, and no old one."""
-    _show(nodes, nodes.ask_zones(lambda zones: zones.ds_seen(name)))
+    """Confirm that the parent zone publishes the current DS record and no old one.
+
+    `aspen zone ds` prints the current DS record.
+    """
+    _show_status(nodes, nodes.call_zones(lambda zones: zones.ds_seen(name)))
 
 
 def key_seen(nodes: Nodes, name: Name) -> None:
-    """Tell that the other providers of a zone publish its new key (`aspen zone dnssec-key list`)."""
-    _show(nodes, nodes.ask_zones(lambda zones: zones.key_seen(name)))
+    """Confirm that the zone's other DNS providers publish its new key.
+
+    `aspen zone dnssec-key list` prints the keys.
+    """
+    _show_status(nodes, nodes.call_zones(lambda zones: zones.key_seen(name)))
 
 
 def dnssec(
     nodes: Nodes,
     name: Name,
-    check_parent: Annotated[bool, option("--check-parent", "Ask the parent zone first.")] = False,
+    check_parent: Annotated[
+        bool, option("--check-parent", "Query the parent zone for its DS first.")
+    ] = False,
 ) -> None:
-    """Say how the signing of a zone stands: what happens next, when, and what it waits for."""
-    _show(
-        nodes, nodes.ask_zones(lambda zones: zones.check_parent(name) if check_parent else zones.dnssec(name))
-    )
+    """Show a zone's DNSSEC status, including the next step and what it is waiting for."""
+    if check_parent:
+        status = nodes.call_zones(lambda zones: zones.check_parent(name))
+    else:
+        status = nodes.call_zones(lambda zones: zones.dnssec(name))
+    _show_status(nodes, status)
 
 
 def ds(nodes: Nodes, name: Name) -> None:
-    """Print the DS record that the parent zone needs. Exits 1 if it should have none."""
-    status = nodes.ask_zones(lambda zones: zones.dnssec(name))
+    """Print the DS record to submit to the parent zone. Exits 1 if the parent should not have one."""
+    status = nodes.call_zones(lambda zones: zones.dnssec(name))
     if nodes.as_json:
         print_json({field: status[field] for field in ("zone", "ds", "dnskey")})
     elif status["ds"]:
         print(f"{status['zone']} IN DS {status['ds']}")
         print(f"; for a registrar that wants the key: {status['zone']} IN DNSKEY {status['dnskey']}")
-    nodes.note(status["next"])  # perhaps it is too early to hand it over
+    nodes.note(status["next"])  # This says if it is too early to submit the DS.
     if not status["ds"]:
         raise SystemExit(Exit.FAILED)
 
@@ -105,21 +118,22 @@ def unsecure(
     nodes: Nodes,
     name: Name,
     force: Annotated[
-        bool, option("--force", "Do it now: the parent zone has no DS any more, and its TTL has passed.")
+        bool, option("--force", "Stop signing now. Safe only if the DS is gone and its TTL has expired.")
     ] = False,
 ) -> None:
-    """Stop signing a zone, once its parent has removed the DS, and no resolver expects signatures.
+    """Disable DNSSEC signing for a zone.
 
-    The zone asks for that by a CDS record; many registrars want to be told in their form.
+    Signing stops once the parent has removed the DS record and resolvers no longer expect signatures. The
+    zone publishes a CDS record to request the removal, but many registrars require you to do it manually.
     """
-    _show(nodes, nodes.ask_zones(lambda zones: zones.unsecure(name, force=force)))
+    _show_status(nodes, nodes.call_zones(lambda zones: zones.unsecure(name, force=force)))
 
 
 COMMANDS: Final[tuple[Callable[..., None], ...]] = (secure, dnssec, ds, rollover, ds_seen, key_seen, unsecure)
 
 
-def _show(nodes: Nodes, status: dict[str, Any]) -> None:
-    def text() -> None:
+def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
+    def print_text() -> None:
         print(status["next"])
         if status["signed"]:
             ds = [("ds", status["ds"])] if status["ds"] else []
@@ -127,15 +141,15 @@ def _show(nodes: Nodes, status: dict[str, Any]) -> None:
         for warning in status["warnings"]:
             print(f"warning: {warning}", file=sys.stderr)
 
-    nodes.show(status, text)
+    nodes.show(status, print_text)
 
 
 def _key_row(key: dict[str, Any]) -> tuple[str, str]:
-    does = [word for word in ("published", "signs") if key[word]]
-    return key["role"], ", ".join([f"{key['tag']} of algorithm {key['algorithm']}", *does])
+    states = [state for state in ("published", "signs") if key[state]]
+    return key["role"], ", ".join([f"{key['tag']} of algorithm {key['algorithm']}", *states])
 
 
-key_app = Group("Keys that sign a zone with DNSSEC, from and for other servers.")
+key_app = Group("List, import and export DNSSEC signing keys.")
 
 
 @key_app.command("import")
@@ -143,51 +157,57 @@ def import_keys(
     nodes: Nodes,
     name: Name,
     files: Annotated[
-        list[Path], argument("FILE", "K….private, as BIND and PowerDNS write it, or PEM, as Knot keeps it.")
+        list[Path], argument("FILE", "A K….private file from BIND or PowerDNS, or a PEM file from Knot.")
     ],
     zsk: Annotated[
-        list[Path] | None, option("FILE", "The file of the ZSK, if there is no .key file beside it.")
+        list[Path] | None, option("FILE", "The ZSK, if it has no .key file that identifies its role.")
     ] = None,
 ) -> None:
-    """Import the keys of a zone: its KSK and its ZSK, or its CSK. `aspen zone secure` then signs with them.
+    """Import a zone's KSK and ZSK, or its CSK.
 
-    The DS in the parent zone stays valid.
+    `aspen zone secure` then signs with these keys, so the DS record in the parent zone stays valid.
     """
-    keys = [*(_read(file, "ksk") for file in files), *(_read(file, "zsk") for file in zsk or ())]
-    _show_keys(nodes, nodes.ask_zones(lambda zones: zones.import_signing_keys(name, keys)))
+    keys = [
+        *(_read_key_file(file, "ksk") for file in files),
+        *(_read_key_file(file, "zsk") for file in zsk or ()),
+    ]
+    _show_keys(nodes, nodes.call_zones(lambda zones: zones.import_signing_keys(name, keys)))
 
 
-def _read(file: Path, role: Literal["ksk", "zsk"]) -> dict[str, Any]:
+def _read_key_file(file: Path, role: Literal["ksk", "zsk"]) -> dict[str, Any]:
     from aspen.dns.dnssec.key_files import read_key
     from aspen.dns.dnssec.keys import Role
 
-    pair = file.with_suffix(".private"), file.with_suffix(".key")
-    is_pair = pair[0].is_file() and pair[1].is_file()
-    text = pair[1].read_text("utf-8", "replace") if is_pair else ""
-    private = pair[0] if is_pair else file
-    key = read_key(private.read_text("utf-8", "replace"), text, Role[role.upper()])
+    private_file = file.with_suffix(".private")
+    public_file = file.with_suffix(".key")
+    if private_file.is_file() and public_file.is_file():
+        public_text = public_file.read_text("utf-8", "replace")
+    else:
+        public_text = ""
+        private_file = file
+    key = read_key(private_file.read_text("utf-8", "replace"), public_text, Role[role.upper()])
     return {"private_key": key.secret, "algorithm": key.algorithm, "role": Role(key.role).name.lower()}
 
 
 @key_app.command("list")
 def list_keys(nodes: Nodes, name: Name) -> None:
-    """List the keys of a zone."""
-    _show_keys(nodes, nodes.ask_zones(lambda zones: zones.signing_keys(name)))
+    """List a zone's signing keys."""
+    _show_keys(nodes, nodes.call_zones(lambda zones: zones.signing_keys(name)))
 
 
 @key_app.command()
 def export(
     nodes: Nodes,
     name: Name,
-    to: Annotated[Path, option("FOLDER", "Where to write the files.")] = Path("."),
+    to: Annotated[Path, option("DIR", "Directory for the key files.")] = Path("."),
 ) -> None:
-    """Write the keys of a zone into files K….private and K….key, for BIND, Knot and PowerDNS."""
-    keys = nodes.ask_zones(lambda zones: zones.signing_keys(name, private=True))
-    written = [_write(to, name, key) for key in keys]
+    """Export a zone's signing keys as K….private and K….key files for BIND, Knot or PowerDNS."""
+    keys = nodes.call_zones(lambda zones: zones.signing_keys(name, private=True))
+    written = [_write_key_files(to, name, key) for key in keys]
     nodes.show({"files": written}, "\n".join(written) or "the zone has no keys")
 
 
-def _write(folder: Path, name: str, key: dict[str, Any]) -> str:
+def _write_key_files(directory: Path, name: str, key: dict[str, Any]) -> str:
     import base64
 
     from aspen.dns.dnssec.key_files import private_file
@@ -196,11 +216,12 @@ def _write(folder: Path, name: str, key: dict[str, Any]) -> str:
     secret = base64.b64decode(key["private_key"])
     stored = StoredKey(secret, key["algorithm"], Role[key["role"].upper()])
     zone = name.rstrip(".") + "."
-    stem = folder / f"K{zone.replace('/', '%2F')}+{key['algorithm']:03}+{key['tag']:05}"
-    public, private = stem.with_name(stem.name + ".key"), stem.with_name(stem.name + ".private")
+    stem = directory / f"K{zone.replace('/', '%2F')}+{key['algorithm']:03}+{key['tag']:05}"
+    public = stem.with_name(stem.name + ".key")
+    private = stem.with_name(stem.name + ".private")
     public.write_text(f"{zone} IN DNSKEY {key['dnskey']}\n", "utf-8")
     with open(os.open(private, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
-        os.fchmod(file.fileno(), 0o600)  # a file that was there keeps its mode otherwise
+        os.fchmod(file.fileno(), 0o600)  # An existing file would otherwise keep its mode.
         file.write(private_file(stored))
     return str(private)
 

@@ -7,95 +7,110 @@ from typing import Annotated, Any
 
 from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
-from aspen.cli.dry_run import Changing, record_lines
-from aspen.cli.table import shortened
+from aspen.cli.dry_run import DryRunNodes, record_lines
+from aspen.cli.table import truncate
 from aspen.cli.zone.options import Name
 from aspen.errors import AspenError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
 
-Serial = Annotated[int | None, argument("[SERIAL]", "The serial of a change.", min=0, max=2**32 - 1)]
+Serial = Annotated[int | None, argument("[SERIAL]", "SOA serial of the change.", min=0, max=2**32 - 1)]
 
 
 def log(
     nodes: Nodes,
     name: Name,
     serial: Serial = None,
-    limit: Annotated[int, option("N", "Changes at most.", min=1)] = 20,
+    limit: Annotated[int, option("N", "Maximum number of changes.", min=1)] = 20,
     consistency: Consistency = "consistent",
 ) -> None:
-    """Show who changed a zone, when, and how: the newest changes, or all records of one.
+    """Show a zone's change history: who changed what, and when.
 
-    A deleted zone has its history, too. Exits 3 if there is no such zone or change.
+    Lists the latest changes, or with SERIAL the diff of one change. This also works for a deleted zone. Exits
+    3 if the zone or change does not exist.
     """
     changes: list[dict[str, Any]] = []
     page: dict[str, Any] = {"more": True}
     while page["more"] and len(changes) < limit:
         query = {"serial": serial, "limit": min(limit - len(changes), HISTORY_PAGE)}
         query["before"] = changes[-1]["number"] if changes else None
-        page = nodes.ask_zones(lambda zones: zones.history(name, consistency, **query))  # noqa: B023  at once
+        page = nodes.call_zones(lambda zones: zones.history(name, consistency, **query))  # noqa: B023  runs now
         changes += page["changes"]
     if serial is not None:
-        nodes.show(page, _described(changes[0]))
+        nodes.show(page, _describe_change(changes[0]))
         return
-    rows = [(str(each["serial"]), _time(each), each["by"], each["way"], _summary(each)) for each in changes]
+    rows = [
+        (str(change["serial"]), _format_time(change), change["by"], change["way"], _summary(change))
+        for change in changes
+    ]
     nodes.show_table({**page, "changes": changes}, ("serial", "time (UTC)", "by", "way", "changes"), rows)
     if page["more"]:
-        nodes.note("There are earlier changes: --limit shows more.")
+        nodes.note("There are earlier changes. Raise --limit to see them.")
 
 
 def undo(
-    nodes: Changing,
+    nodes: DryRunNodes,
     name: Name,
     serial: Serial = None,
-    since: Annotated[bool, option("--since", "Undo all later changes, too.")] = False,
-    yes: Annotated[bool, option("--yes", "Undo the newest change without asking.")] = False,
+    since: Annotated[bool, option("--since", "Also undo all later changes.")] = False,
+    yes: Annotated[bool, option("--yes", "Undo the latest change without asking.")] = False,
 ) -> None:
-    """Undo a change, an import or the deletion of a zone, by a new change.
+    """Revert a change, an import or the deletion of a zone. The revert is recorded as a new change.
 
-    Without SERIAL it shows the newest change and asks. It changes nothing if a later change has touched the
-    same name and type. Exits 3 if there is no such zone or change.
+    Without SERIAL, shows the latest change and asks for confirmation. Nothing is changed if a later change
+    touched the same name and type. Exits 3 if the zone or change does not exist.
     """
-    which: dict[str, Any] = {"serial": serial, "since": since}
+    selector: dict[str, Any] = {"serial": serial, "since": since}
     if serial is None and not (yes or nodes.dry_run):
-        changes = nodes.ask_zones(lambda zones: zones.history(name, limit=1))["changes"]
+        changes = nodes.call_zones(lambda zones: zones.history(name, limit=1))["changes"]
         if not changes:
-            raise AspenError(f"the history of {name} has no change")
-        deletes = "To undo it deletes the zone.\n" * (changes[0]["kind"] in ("created", "restored"))
-        nodes.confirm(f"{_described(changes[0])}\n{deletes}This is the newest change.", "Undo it?", "--yes")
-        which["number"] = changes[0]["number"]  # and not one that came meanwhile
-    done = nodes.ask_zones(lambda zones: zones.undo(name, **which))
-    change, zone = done["undone"], done["zone"]
+            raise AspenError(f"the history of {name} is empty")
+        latest = changes[0]
+        facts = [_describe_change(latest)]
+        if latest["kind"] in ("created", "restored"):
+            facts.append("Undoing it deletes the zone.")
+        facts.append("This is the latest change.")
+        nodes.confirm("\n".join(facts), "Undo it?", "--yes")
+        selector["number"] = latest["number"]  # Undo the confirmed change, even if a newer one has arrived.
+    result = nodes.call_zones(lambda zones: zones.undo(name, **selector))
+    change = result["undone"]
+    zone = result["zone"]
     if change["kind"] == "deleted":
-        lines = [f"restored {zone} and its {done['changed']} records, serial {done['serial']}"]
+        lines = [f"restored {zone} and its {result['changed']} records, serial {result['serial']}"]
     elif change["kind"] in ("created", "restored"):
-        lines = [f"deleted {zone} and its {done['changed']} records"]
+        lines = [f"deleted {zone} and its {result['changed']} records"]
     else:
-        lines = _lines(change["added"], change["removed"]) if change["complete"] and not since else []
-        undid = f"serial {change['serial']}{' and all later changes' * since}"
-        lines.append(f"undid {undid}: {done['changed']} changed, serial {done['serial']}")
-    nodes.show(done, "\n".join(lines))
+        lines = _diff_lines(change["added"], change["removed"]) if change["complete"] and not since else []
+        undone = f"serial {change['serial']}"
+        if since:
+            undone += " and all later changes"
+        lines.append(f"undid {undone}: {result['changed']} changed, serial {result['serial']}")
+    nodes.show(result, "\n".join(lines))
 
 
-def _time(change: dict[str, Any]) -> str:
+def _format_time(change: dict[str, Any]) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(change["at_ms"] // 1_000))
 
 
-def _lines(removed: list[dict[str, Any]], added: list[dict[str, Any]]) -> list[str]:
+def _diff_lines(removed: list[dict[str, Any]], added: list[dict[str, Any]]) -> list[str]:
     return [*(f"-{line}" for line in record_lines(removed)), *(f"+{line}" for line in record_lines(added))]
 
 
-def _whole(change: dict[str, Any]) -> str:
-    """What happened to the whole zone; empty for a change of records."""
+def _zone_event(change: dict[str, Any]) -> str:
+    """Describe a change to the zone as a whole, such as its creation. Return "" for a change of records."""
     return "" if change["kind"] == "changed" else f"{change['kind']} with {change['records']} records"
 
 
 def _summary(change: dict[str, Any]) -> str:
-    lines = _lines(change["removed"], change["added"])
-    return _whole(change) or shortened(", ".join(lines), HISTORY_ROW_CHARS)
+    lines = _diff_lines(change["removed"], change["added"])
+    return _zone_event(change) or truncate(", ".join(lines), HISTORY_ROW_CHARS)
 
 
-def _described(change: dict[str, Any]) -> str:
-    head = f"serial {change['serial']}, {_time(change)} UTC, by {printable(change['by'])} ({change['way']})"
-    lines = _lines(change["removed"], change["added"])
-    more = ["… and more"] if lines and not change["complete"] else []
-    return "\n".join([": ".join(filter(None, (head, _whole(change)))), *lines, *more])
+def _describe_change(change: dict[str, Any]) -> str:
+    author = printable(change["by"])
+    head = f"serial {change['serial']}, {_format_time(change)} UTC, by {author} ({change['way']})"
+    if zone_event := _zone_event(change):
+        head += f": {zone_event}"
+    lines = _diff_lines(change["removed"], change["added"])
+    if lines and not change["complete"]:
+        lines.append("… and more")
+    return "\n".join([head, *lines])

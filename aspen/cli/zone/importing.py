@@ -1,5 +1,8 @@
-"""`aspen zone import` sends a master file, and the files that it includes, to a node, or asks the node to
-transfer the zone from another server; `secondary` and `promote` are for replicated copies of such zones."""
+"""The commands that load a zone from elsewhere.
+
+`aspen zone import` uploads a zone file with its includes, or has the node transfer the zone once.
+`aspen zone secondary` keeps a zone in sync with its primaries, and `aspen zone promote` stops that.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,10 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, json_text, progress
-from aspen.cli.dry_run import Changing
+from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
-from aspen.cli.findings import of_change, remark_line, warn
-from aspen.cli.zone.includes import MasterFiles
+from aspen.cli.findings import format_remark, lint_after_change, print_warnings
+from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name
 from aspen.errors import ClientError, InputError
 from aspen.limits import CLIENT_PROGRESS_MS, ZONE_CHECK_UNASKED
@@ -27,163 +30,187 @@ if TYPE_CHECKING:
 
 
 def import_zone(
-    nodes: Changing,
+    nodes: DryRunNodes,
     name: Name,
-    file: Annotated[Path | None, argument("FILE", "A master file; - is standard input.")] = None,
+    file: Annotated[Path | None, argument("FILE", "The zone file, or - for standard input.")] = None,
     source: Annotated[
         str | None,
         option(
             "--from ADDRESS",
-            "Transfer the zone from this server instead: ADDRESS, ADDRESS:PORT; then #KEY to sign.",
+            "Transfer the zone from this server instead: ADDRESS[:PORT][#KEY], where KEY is a TSIG key.",
         ),
     ] = None,
     replace: Annotated[
         bool | None,
         option(
             "--replace/--no-replace",
-            "Replace a zone that exists without asking, or never. By default the command asks if the "
+            "Always or never replace an existing zone. By default, the command asks for confirmation if the "
             "zone would lose more than a third of its records.",
         ),
     ] = None,
     include: Annotated[
-        list[Path] | None, option("FOLDER", "Read included files from this folder, too. Repeatable.")
+        list[Path] | None, option("DIR", "Also allow $INCLUDE files from this directory. Repeatable.")
     ] = None,
     drop_dnssec: Annotated[
         bool,
-        option("--drop-dnssec", "Leave out keys and signatures, to sign the zone here with the same key."),
+        option(
+            "--drop-dnssec", "Drop DNSSEC keys and signatures, to re-sign the zone here with the same key."
+        ),
     ] = False,
     presigned: Annotated[
         bool,
-        option("--presigned", "Serve the zone as another server has signed it. Its signatures are verified."),
+        option("--presigned", "Verify the existing signatures and serve the zone with them."),
     ] = False,
 ) -> None:
-    """Import a zone from a master file or another server. It is replaced in one step, or not at all.
+    """Import a zone from a zone file or by zone transfer. The import is atomic.
 
-    Included files are read from the folder of FILE and below, from beside it, and from those of --include.
+    $INCLUDE may read files in the directory of FILE and its subdirectories, files directly in its parent
+    directory, and files under any --include directory.
     """
-    how = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
+    options = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
-        _show(nodes, _import(nodes, name, replace, lambda zones: zones.transfer(name, source, **how)))
+        _show_import(
+            nodes, _import(nodes, name, replace, lambda zones: zones.transfer(name, source, **options))
+        )
         return
     if file is None or source is not None:
-        raise InputError("name either a FILE or a server with --from")
-    with _opened(file) as (opened, lines):
-        files = MasterFiles(file, include or ())
+        raise InputError("specify either FILE or --from")
+    with _open_seekable(file) as (stream, lines):
+        files = IncludeExpander(file, include or ())
 
-        async def pieces() -> AsyncIterator[bytes]:
-            opened.seek(0)  # another node may have been asked before
-            files.begin()
-            for piece in files.pieces(opened):
-                yield piece
+        async def read_chunks() -> AsyncIterator[bytes]:
+            stream.seek(0)  # This may be a retry on another node, or follow a dry run.
+            files.reset()
+            for chunk in files.read_chunks(stream):
+                yield chunk
 
-        done = _import(nodes, name, replace, lambda zones: zones.bring_in(name, pieces(), **how), lines)
-    for remark in (*done.get("mistakes", ()), *done.get("warnings", ())):
+        result = _import(
+            nodes, name, replace, lambda zones: zones.import_zone(name, read_chunks(), **options), lines
+        )
+    # The node numbers the lines of the combined text. Map them back to the original files.
+    for remark in (*result.get("mistakes", ()), *result.get("warnings", ())):
         if remark["line"]:
-            remark["reason"] = files.not_included.get(remark["line"], remark["reason"])
-            place, remark["line"] = files.where(remark["line"])
-            remark["file"] = str(place)
+            remark["reason"] = files.include_errors.get(remark["line"], remark["reason"])
+            path, remark["line"] = files.locate(remark["line"])
+            remark["file"] = str(path)
     if files.has_octal_star:
-        reason = r"`\052` is the digit 4 in a master file: write `*` for a wildcard of Route 53"
-        done.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": "doubt"})
-    if "mistakes" in done:
-        done["reason"] = remark_line(done["mistakes"][0])
-    _show(nodes, done)
+        reason = r"`\052` is the digit 4 in a zone file: write `*` for a Route 53 wildcard"
+        result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": "doubt"})
+    if "mistakes" in result:
+        result["reason"] = format_remark(result["mistakes"][0])
+    _show_import(nodes, result)
 
 
 def _import(
-    nodes: Changing,
+    nodes: DryRunNodes,
     name: str,
     replace: bool | None,
     send: Callable[[NodeZones], Coroutine[Any, Any, dict[str, Any]]],
     lines: int | None = None,
 ) -> dict[str, Any]:
-    """Import. If the user hasn't said whether to `replace` a zone, a dry run first finds what it loses."""
+    """Run the import. If `replace` is None, first use a dry run to see how many records would be lost."""
 
-    def run(on: Nodes) -> dict[str, Any]:
-        return on.talk_zones(lambda zones: _watched(zones, name, send(zones), lines))
+    def run(target: Nodes) -> dict[str, Any]:
+        return target.call_zones_async(lambda zones: _with_progress(zones, name, send(zones), lines))
 
     if replace is not None or nodes.dry_run:
         return run(nodes)
-    trial = Changing(True, nodes.as_json, nodes.addrs, nodes.token)
+    trial = DryRunNodes(True, nodes.as_json, nodes.addrs, nodes.token)
     try:
-        nodes.ask_zones(lambda zones: zones.show(name))
-        if "mistakes" in (refused := run(trial)):
-            return refused
+        nodes.call_zones(lambda zones: zones.show(name))
+        trial_result = run(trial)
+        if "mistakes" in trial_result:
+            return trial_result
     except ClientError as error:
         if error.code == "no_such_zone":
             return run(nodes)
         if error.code != "no_dry_run":
             raise
-        with tempfile.NamedTemporaryFile(prefix="aspen-", suffix=".zone", delete=False) as kept:
-            kept.write(nodes.talk_zones(lambda zones: zones.export(name)))
-        reason = f"{error}, so nothing asks before records are lost: {kept.name} has the zone as it was"
+        # The cluster does not support dry runs, so save a copy of the zone instead.
+        with tempfile.NamedTemporaryFile(prefix="aspen-", suffix=".zone", delete=False) as backup:
+            backup.write(nodes.call_zones_async(lambda zones: zones.export(name)))
+        reason = (
+            f"{error}, so records may be lost without confirmation: the old zone is saved in {backup.name}"
+        )
         print(f"warning: {reason}", file=sys.stderr)
         return run(nodes)
-    if 3 * (lost := trial.found["lost"]) > (records := trial.found["records"]):
-        facts = f"The import takes away {lost} of the {records} records of {name}; --dry-run shows which."
+    lost = trial.diff["lost"]
+    records = trial.diff["records"]
+    if 3 * lost > records:
+        facts = f"The import removes {lost} of the {records} records of {name}; --dry-run shows which."
         nodes.confirm(facts, "Replace the zone?", "--replace")
     return run(nodes)
 
 
-def _show(nodes: Nodes, done: dict[str, Any]) -> None:
-    _end_if_refused(done, nodes.as_json)
-    name = None if done["changed"] <= ZONE_CHECK_UNASKED else "@"
-    warnings = done.get("warnings", [])
-    records = [record for each in warnings if (record := each.get("record", "").split())]
-    told = {text for record in records for text in (record[0], f"{record[0]} {record[3]}")}
-    found = nodes.ask_zones(lambda zones: of_change(zones, done["zone"], name))
-    warnings += [each for each in found if each["record"] not in told]
+def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
+    """Print the result of an import, together with lint warnings."""
+    _exit_if_rejected(result, nodes.as_json)
+    # Linting a large zone takes long, so check only its apex.
+    name = None if result["changed"] <= ZONE_CHECK_UNASKED else "@"
+    warnings = result.get("warnings", [])
+    already_warned: set[str] = set()
+    for warning in warnings:
+        if fields := warning.get("record", "").split():
+            owner, _ttl, _class, rrtype = fields[:4]
+            already_warned.update((owner, f"{owner} {rrtype}"))
+    findings = nodes.call_zones(lambda zones: lint_after_change(zones, result["zone"], name))
+    warnings += [finding for finding in findings if finding["record"] not in already_warned]
     if warnings:
-        done["warnings"] = warnings
-    warn(warnings)
-    nodes.show(done, f"imported {done['changed']} records into {done['zone']}, serial {done['serial']}")
+        result["warnings"] = warnings
+    print_warnings(warnings)
+    nodes.show(
+        result, f"imported {result['changed']} records into {result['zone']}, serial {result['serial']}"
+    )
 
 
-def _end_if_refused(done: dict[str, Any], as_json: bool) -> None:
-    """Show the mistakes of a zone that was refused, and end the command."""
-    if "mistakes" not in done:
+def _exit_if_rejected(result: dict[str, Any], as_json: bool) -> None:
+    """If the node rejected the zone, print its errors and exit."""
+    if "mistakes" not in result:
         return
     if as_json:
-        print(json_text(done), file=sys.stderr)
+        print(json_text(result), file=sys.stderr)
         raise SystemExit(Exit.FAILED)
-    count = len(done["mistakes"])
-    print(f"aspen: nothing was imported: {count} mistake{'s' * (count > 1)}", file=sys.stderr)
-    for mistake in done["mistakes"]:
-        print("  " + remark_line(mistake), file=sys.stderr)
+    count = len(result["mistakes"])
+    noun = "errors" if count > 1 else "error"
+    print(f"aspen: nothing was imported: {count} {noun}", file=sys.stderr)
+    for mistake in result["mistakes"]:
+        print("  " + format_remark(mistake), file=sys.stderr)
     raise SystemExit(Exit.FAILED)
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[tuple[IO[bytes], int]]:
-    """The file, which can be read more than once, and the number of its lines."""
+def _open_seekable(file: Path) -> Iterator[tuple[IO[bytes], int]]:
+    """Yield a seekable file and its line count. Standard input and pipes are copied to a temporary file."""
     is_input = str(file) == "-"
     with ExitStack() as stack:
-        opened: IO[bytes] = sys.stdin.buffer if is_input else stack.enter_context(file.open("rb"))
+        stream: IO[bytes] = sys.stdin.buffer if is_input else stack.enter_context(file.open("rb"))
         if is_input or not file.is_file():
-            source, opened = opened, stack.enter_context(tempfile.TemporaryFile())
-            shutil.copyfileobj(source, opened)
-            opened.seek(0)
-        yield opened, sum(piece.count(b"\n") for piece in iter(lambda: opened.read(1 << 20), b""))
+            source = stream
+            stream = stack.enter_context(tempfile.TemporaryFile())
+            shutil.copyfileobj(source, stream)
+            stream.seek(0)
+        chunks = iter(lambda: stream.read(1 << 20), b"")
+        yield stream, sum(chunk.count(b"\n") for chunk in chunks)
 
 
-async def _watched(
+async def _with_progress(
     zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], lines: int | None = None
 ) -> dict[str, Any]:
-    """Wait for an import, and show how many records it has. `lines` is their likely number."""
+    """Wait for an import while showing its progress. `lines` is an estimate of the number of records."""
     import asyncio
 
     sending = asyncio.ensure_future(importing)
     if sys.stderr.isatty():
         with progress("records:", lines) as advance:
-            before = 0
-            while not sending.done():
+            shown_records = 0
+            while not sending.result():
                 await asyncio.wait((sending,), timeout=CLIENT_PROGRESS_MS / 1_000)
                 try:
                     records = await zones.imported_so_far(name)
                 except ClientError:
-                    continue  # the import's own answer tells
-                advance(records - before, records)
-                before = records
+                    continue  # The import itself reports any real failure.
+                advance(records - shown_records, records)
+                shown_records = records
     try:
         return await sending
     except ClientError as error:
@@ -193,42 +220,40 @@ async def _watched(
 
 
 def secondary(
-    nodes: Changing,
+    nodes: DryRunNodes,
     name: Name,
     primary: Annotated[
         list[str],
-        option(
-            "ADDRESS", "A server that has the zone (repeatable): ADDRESS, ADDRESS:PORT; then #KEY to sign."
-        ),
+        option("ADDRESS", "Primary server: ADDRESS[:PORT][#KEY], where KEY is a TSIG key. Repeatable."),
     ],
     replace: Annotated[
-        bool, option("--replace", "Replace a zone that is edited here. Its records are lost.")
+        bool, option("--replace", "Replace an existing primary zone. Its records are lost.")
     ] = False,
 ) -> None:
-    """Serve a copy of another server's zone and keep it up to date.
+    """Serve a zone as a secondary of other servers.
 
-    The cluster transfers it when a primary sends NOTIFY, and at the intervals in the SOA. If the zone follows
-    servers already, it follows these instead.
+    The cluster transfers the zone when a primary sends NOTIFY, and at the intervals set in the SOA record. If
+    the zone is already a secondary zone, the command replaces its primaries.
     """
-    done = nodes.talk_zones(
-        lambda zones: _watched(zones, name, zones.make_secondary(name, primary, replace=replace))
+    result = nodes.call_zones_async(
+        lambda zones: _with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
     )
-    _end_if_refused(done, nodes.as_json)
-    nodes.show(done, f"{done['name']} follows {', '.join(primary)}, serial {done['serial']}")
+    _exit_if_rejected(result, nodes.as_json)
+    nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
 
 
 def promote(nodes: Nodes, name: Name) -> None:
-    """Make a zone that follows other servers an ordinary one, with the records it has."""
-    done = nodes.ask_zones(lambda zones: zones.promote(name))
-    nodes.show(done, f"{done['name']} follows no other server any more, serial {done['serial']}")
+    """Turn a secondary zone into a primary zone, keeping its current records."""
+    result = nodes.call_zones(lambda zones: zones.promote(name))
+    nodes.show(result, f"{result['name']} is now a primary zone, serial {result['serial']}")
 
 
-def standing(follows: dict[str, Any]) -> dict[str, str]:
-    """What a zone follows, how old it is, and the last error, for people."""
-    age_s = max(0, int(time.time() - follows["refreshed_at_ms"] / 1_000))
-    rows = {"follows": ", ".join(follows["primaries"]), "refreshed": f"{age_s} s ago"}
-    if follows["expired"]:
+def secondary_rows(status: dict[str, Any]) -> dict[str, str]:
+    """Return table rows for a secondary zone: its primaries, its last refresh and any error."""
+    age_s = max(0, int(time.time() - status["refreshed_at_ms"] / 1_000))
+    rows = {"follows": ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
+    if status["expired"]:
         rows["refreshed"] += ": expired, not served"
-    if follows["error"]:
-        rows["last error"] = follows["error"]
+    if status["error"]:
+        rows["last error"] = status["error"]
     return rows

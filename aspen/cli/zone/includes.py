@@ -1,9 +1,13 @@
-"""A master file and the files that it includes (RFC 1035 §5.1, `$INCLUDE`), as one text for a node.
+"""Inlines the `$INCLUDE` files (RFC 1035 §5.1) of a zone file, producing one text to upload to a node.
 
-The file may come from somebody else. So only files in its folder and below are read, those in folders that
-the user names, and those beside its folder, which zones often share, unless they are hidden. `$INCLUDED` and
-`$INCLUDED end` mark included files for the node, because the previous origin and owner are valid again after
-them.
+The zone file may be untrusted, so it can include only:
+
+- files in its own directory or a subdirectory,
+- files under a directory that the user has allowed with --include,
+- non-hidden files directly in its parent directory, which zones often share.
+
+The included text is wrapped in `$INCLUDED` and `$INCLUDED end`, so that the node can restore the previous
+origin and owner name afterwards.
 """
 
 from __future__ import annotations
@@ -20,95 +24,108 @@ from aspen.errors import ConfigError, InputError
 from aspen.limits import CLIENT_IMPORT_BYTES, MASTER_INCLUDE_DEPTH
 
 _INCLUDE: Final = re.compile(r"^\$INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
-_ARGUMENTS: Final = re.compile(r'[ \t]+(?:"([^"]+)"|([^\s;"]+))(?:[ \t]+([^\s;]+))?[ \t]*(?:;.*)?')
+_ARGUMENTS: Final = re.compile(
+    r'[ \t]+(?:"(?P<quoted>[^"]+)"|(?P<bare>[^\s;"]+))(?:[ \t]+(?P<origin>[^\s;]+))?[ \t]*(?:;.*)?'
+)
 
 
-class MasterFiles:
-    """The text of a file with its includes. `where` then returns the origin of each line, and `not_included`
-    why the files of some lines are missing: the node refuses these lines."""
+class IncludeExpander:
+    """Combines a zone file with its includes, and maps lines of the combined text back to their files.
 
-    def __init__(self, first: Path, folders: Iterable[Path] = ()) -> None:
-        """`folders` may be read, too."""
+    An `$INCLUDE` that cannot be read is left in the text, so that the node rejects that line. The reason is
+    recorded in `include_errors`.
+    """
+
+    def __init__(self, first: Path, directories: Iterable[Path] = ()) -> None:
+        """`first` is the top-level zone file. `directories` may also be included from."""
         self._first = first
-        self._folder = first.parent.resolve()
-        self._allowed = (self._folder, *(folder.resolve() for folder in folders))
-        self.begin()
+        self._directory = first.parent.resolve()
+        self._allowed = (self._directory, *(directory.resolve() for directory in directories))
+        self.reset()
 
-    def begin(self) -> None:
-        """Start again from the beginning."""
+    def reset(self) -> None:
+        """Prepare to read the file from the beginning."""
         self._line = 1
-        """The next line of the whole text."""
-        self._starts: list[int] = []
-        self._places: list[tuple[Path, int]] = []
-        """File and line of each start."""
-        self.not_included: dict[int, str] = {}
-        """Reasons by the line in the whole text."""
+        """The number of the next line of the combined text."""
+        self._segment_starts: list[int] = []
+        """The first line of each segment of the combined text. A segment comes from a single file."""
+        self._sources: list[tuple[Path, int]] = []
+        """For each segment, its source file and first line in that file."""
+        self.include_errors: dict[int, str] = {}
+        """Maps a line of the combined text to the reason why its `$INCLUDE` failed."""
         self.has_octal_star = False
 
-    def pieces(self, opened: IO[bytes]) -> Iterator[bytes]:
-        """Raises `ConfigError` or `OSError` for what leaves the rest unreadable."""
-        for text in self._read(self._first, opened, 0):
+    def read_chunks(self, stream: IO[bytes]) -> Iterator[bytes]:
+        """Yield the combined text. Raises `ConfigError` or `OSError` if reading cannot continue."""
+        for text in self._read(self._first, stream, 0):
             yield text.encode("utf-8", "surrogateescape")
 
-    def where(self, line: int) -> tuple[Path, int]:
-        """The file and line that a line of the whole text came from."""
-        at = bisect_right(self._starts, line) - 1
-        file, first = self._places[at]
-        return file, first + line - self._starts[at]
+    def locate(self, line: int) -> tuple[Path, int]:
+        """Return the source file and line number for a line of the combined text."""
+        segment = bisect_right(self._segment_starts, line) - 1
+        file, first = self._sources[segment]
+        return file, first + line - self._segment_starts[segment]
 
-    def _read(self, file: Path, opened: IO[bytes], depth: int) -> Iterator[str]:
-        text = MasterText()
-        own_line, rest, ended = 1, "", False
-        self._mark(file, own_line)
-        while not ended:
-            data = opened.read(CLIENT_IMPORT_BYTES)
-            ended = not data
+    def _read(self, file: Path, stream: IO[bytes], depth: int) -> Iterator[str]:
+        decoder = MasterText()
+        file_line = 1
+        pending = ""
+        at_eof = False
+        self._start_segment(file, file_line)
+        while not at_eof:
+            data = stream.read(CLIENT_IMPORT_BYTES)
+            at_eof = not data
             try:
-                rest += text.decode(data, ended)
+                pending += decoder.decode(data, at_eof)
             except InputError as error:
                 raise ConfigError(f"{file}: {error}") from None
-            whole = len(rest) if ended else rest.rfind("\n") + 1
-            part, rest = rest[:whole], rest[whole:]
-            at = 0
-            for found in _INCLUDE.finditer(part):
-                before = part[at : found.start()]
-                own_line += before.count("\n")
-                yield self._passed(before)
-                yield from self._include(file, own_line, found[1], depth)
-                self._mark(file, own_line)
-                at = found.end()
-            own_line += part.count("\n", at)
-            yield self._passed(part[at:])
+            # Process only complete lines, so that a directive is never split between two reads.
+            end = len(pending) if at_eof else pending.rfind("\n") + 1
+            complete_lines = pending[:end]
+            pending = pending[end:]
+            position = 0
+            for match in _INCLUDE.finditer(complete_lines):
+                before = complete_lines[position : match.start()]
+                file_line += before.count("\n")
+                yield self._emit(before)
+                yield from self._include(file, file_line, match[1], depth)
+                self._start_segment(file, file_line)
+                position = match.end()
+            file_line += complete_lines.count("\n", position)
+            yield self._emit(complete_lines[position:])
 
     def _include(self, file: Path, line: int, arguments: str, depth: int) -> Iterator[str]:
         if depth == MASTER_INCLUDE_DEPTH:
-            raise ConfigError(f"{file}, line {line}: files include each other more than {depth} deep")
-        given = _ARGUMENTS.fullmatch(arguments)
+            raise ConfigError(f"{file}, line {line}: $INCLUDE is nested more than {depth} levels deep")
+        match = _ARGUMENTS.fullmatch(arguments)
         try:
-            if given is None:
-                raise InputError("$INCLUDE is followed by a file, and perhaps an origin")
-            included = (self._folder / (given[1] or given[2])).resolve()
-            is_beside = included.parent == self._folder.parent and not included.name.startswith(".")
-            if not is_beside and not any(map(included.is_relative_to, self._allowed)):
+            if match is None:
+                raise InputError("$INCLUDE takes a file name and an optional origin")
+            included = (self._directory / (match["quoted"] or match["bare"])).resolve()
+            is_in_parent = included.parent == self._directory.parent and not included.name.startswith(".")
+            if not is_in_parent and not any(map(included.is_relative_to, self._allowed)):
                 raise InputError(
-                    f"{included} is not below {self._folder}: --include {included.parent} allows it"
+                    f"{included} is outside {self._directory}: allow it with --include {included.parent}"
                 )
-            opened = included.open("rb")
+            stream = included.open("rb")
         except (InputError, OSError) as error:
             reason = f"{included}: {error.strerror}" if isinstance(error, OSError) else str(error)
-            self.not_included[self._line] = reason
-            yield self._passed("$INCLUDE")
+            self.include_errors[self._line] = reason
+            yield self._emit("$INCLUDE")
             return
-        yield self._passed("$INCLUDED\n" + (f"$ORIGIN {given[3]}\n" if given[3] else ""))
-        with opened:
-            yield from self._read(included, opened, depth + 1)
-        yield self._passed("\n$INCLUDED end")
+        origin_directive = f"$ORIGIN {match['origin']}\n" if match["origin"] else ""
+        yield self._emit("$INCLUDED\n" + origin_directive)
+        with stream:
+            yield from self._read(included, stream, depth + 1)
+        yield self._emit("\n$INCLUDED end")
 
-    def _mark(self, file: Path, line: int) -> None:
-        self._starts.append(self._line)
-        self._places.append((file, line))
+    def _start_segment(self, file: Path, line: int) -> None:
+        self._segment_starts.append(self._line)
+        self._sources.append((file, line))
 
-    def _passed(self, text: str) -> str:
+    def _emit(self, text: str) -> str:
+        """Return `text` unchanged, after counting its lines and checking it for Route 53's wildcard
+        escape."""
         self._line += text.count("\n")
         self.has_octal_star |= ROUTE_53_STAR in text
         return text

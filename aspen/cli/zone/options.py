@@ -1,4 +1,4 @@
-"""Options of zones that several commands share."""
+"""Arguments and options shared by the `aspen zone` commands."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ from typing import Annotated, Any, Literal
 from aspen.cli.command import Options, argument, option
 from aspen.cli.names import ttl_argument, zone_argument
 
-Name = Annotated[str, argument("ZONE", "The zone's name, like example.com.", parser=zone_argument)]
+Name = Annotated[str, argument("ZONE", "Name of the zone, such as example.com.", parser=zone_argument)]
 Networks = list[str] | None
 Keys = list[str] | None
 
 
 class ZoneSettings(Options):
-    """Settings of a zone."""
+    """The options that configure a zone. `values` contains the ones that the user gave."""
 
     def __init__(
         self,
         default_ttl: Annotated[
-            int | None, option("SECONDS", "TTL of records that are given none.", parser=ttl_argument)
+            int | None, option("SECONDS", "TTL of records that do not specify one.", parser=ttl_argument)
         ] = None,
         zone_consistency: Annotated[
             Literal["stale", "consistent", "leader"] | None,
-            option(help="How fresh DNS answers from this zone must be."),
+            option(help="Read consistency of DNS answers from this zone."),
         ] = None,
-        query_acl: Annotated[Networks, option("NET", "Networks that may ask; none given: everybody.")] = None,
+        query_acl: Annotated[Networks, option("NET", "Networks allowed to query the zone. [all]")] = None,
         transfer_acl: Annotated[
             Networks,
             option("NET", "Networks allowed to transfer the zone; NET#KEY also requires that TSIG key."),
@@ -41,10 +41,12 @@ class ZoneSettings(Options):
         ] = None,
         notify: Annotated[
             list[str] | None,
-            option("ADDRESS", "Secondaries to tell of changes: ADDRESS, ADDRESS:PORT; then #KEY to sign."),
+            option(
+                "ADDRESS", "Secondaries to send NOTIFY to: ADDRESS[:PORT][#KEY], where KEY is a TSIG key."
+            ),
         ] = None,
     ) -> None:
-        given = {
+        values = {
             "default_ttl_s": default_ttl,
             "consistency": zone_consistency,
             "query_acl": query_acl,
@@ -54,9 +56,9 @@ class ZoneSettings(Options):
             "update_keys": update_key,
             "notify": notify,
         }
-        self.given: dict[str, Any] = {
-            # A list of one empty text empties the list.
+        self.values: dict[str, Any] = {
+            # Dropping empty entries lets '' clear a list.
             name: [entry for entry in value if entry] if isinstance(value, list) else value
-            for name, value in given.items()
+            for name, value in values.items()
             if value is not None
         }
