@@ -198,11 +198,11 @@ def test_the_token_is_sent_and_asked_for(node, monkeypatch):
 # --- whatever is typed, a line says what is wrong ---------------------------------------------
 
 MISTYPED = {
-    "cluster backup ''": "not the name of a file",
-    "cluster backup /": "not the name of a file",
+    "cluster backup ''": "not a file name",
+    "cluster backup /": "not a file name",
     "dig x --server 127.0.0.1:99999": "127.0.0.1:99999",
     "dig x --server ''": "not a host",
-    f"dig x --server {'a' * 64}.test": "not the name of a host",
+    f"dig x --server {'a' * 64}.test": "not a valid host name",
     f"zone create {NO_TEXT} --ns ns1": "UTF-8",
     f"zone create a.test --ns {NO_TEXT}": "UTF-8",
     f"zone create a.test --ns ns1 --record '{NO_TEXT} A 192.0.2.1'": "UTF-8",
@@ -248,7 +248,7 @@ def test_what_nobody_has_foreseen_is_said_in_a_line(node, monkeypatch, capsys):
     assert "Traceback" not in said
     assert "abcdef" not in said
     full = "sys.stdout.write", OSError(errno.ENOSPC, "No space left")
-    assert "unless the server that answered is no Aspen node" in said_after(*full)
+    assert "unless the server is not an Aspen node" in said_after(*full)
     sys.argv.append("--json")
     assert said_after(*full) == "aspen: input or output: No space left\n"
     monkeypatch.setenv("ASPEN_TRACEBACK", "1")

@@ -64,7 +64,7 @@ def test_changes_reach_the_node_and_its_status_is_shown(line, body, node):
         ("db-4", 3, "'db-4' is not a member. Members: node 1 (db-1, 192.0.2.1:7300), node 2"),
         ("", 3, "'' is not a member"),
         ("y" * 52, 2, "could be node 1 (db-1, 192.0.2.1:7300), node 2"),
-        ("y" * 52, 2, "use the node id; node 3 (db-3, 192.0.2.3:7300) is silent"),
+        ("y" * 52, 2, "use the node ID; node 3 (db-3, 192.0.2.3:7300) is unreachable"),
     ],
 )
 def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, says, node):
@@ -77,7 +77,7 @@ def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, say
 def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, node, at_terminal):
     command = ["cluster", *arguments, "--addr", node.url]
     node.silent = {2}
-    told = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is silent."
+    told = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is unreachable."
     refused = aspen(*command, code=1, says=told)
     assert node.changes == []
     assert "--yes" in refused.stderr
@@ -118,7 +118,7 @@ def test_a_change_tells_what_it_waits_for(node):
     node.reset()
     node.refusals = ["the members are unchanged: node 2 is silent"] * 2
     says = "aspen: the members are unchanged: node 2 (db-2) is silent; "
-    says += "node 2 (db-2) leads instead of node 1 (db-1)\n"
+    says += "the leader changed from node 1 (db-1) to node 2 (db-2)\n"
     aspen("cluster", "remove", "3", "--addr", node.url, code=1, says=says)
 
 

@@ -558,7 +558,7 @@ def test_a_unit_s_environment_and_flags_count(unit_file, monkeypatch):
         **of_flags,
     }
     shown = aspen("config", "check", str(unit_file)).stdout
-    assert "Read as aspen@two.service does" in shown
+    assert "Using the environment and flags of aspen@two.service" in shown
     assert "still needed" not in shown
     FILE.touch()
     for file, path in ((FILE, os.environ["PATH"]), (unit_file, "/nowhere")):  # a machine without systemd

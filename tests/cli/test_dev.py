@@ -44,7 +44,7 @@ def test_the_layout_is_a_cluster_that_ends_with_its_nodes_and_a_second_start_fin
     keys = {n: Identity.load(folder / f"node-{n}" / "identity.key").endpoint_id for n in (1, 2, 3)}
     cookie = (folder / "cookie").read_text().strip()
     shown = aspen(*dev(folder, 3, **ports), "--log-format=json", code=Exit.FAILED).stdout
-    assert re.search("^last words.*exit code 7.*every node has ended", shown, re.M | re.S)
+    assert re.search("^last words.*exited with code 7.*all nodes have exited", shown, re.M | re.S)
     assert (folder / "cookie").read_text().strip() == cookie
     for n in keys:
         file = folder / f"node-{n}" / "node.toml"
@@ -80,9 +80,9 @@ def test_a_taken_port_is_answered_with_what_to_type(use, protocol, tmp_path, mon
         for each in (int(free), int(free) + 1):
             socket.create_server(("127.0.0.1", each)).close()
         monkeypatch.setenv("ASPEN_DEV_MAKE", "cluster")
-        assert re.search(rf": type make cluster ARGS='--{use}-port \d+'$", refused())
+        assert re.search(rf": run make cluster ARGS='--{use}-port \d+'$", refused())
         monkeypatch.setenv("ARGS", f"--{use}-port {port} --profile lan")
-        assert re.search(rf": type make cluster ARGS='--profile lan --{use}-port \d+'$", refused())
+        assert re.search(rf": run make cluster ARGS='--profile lan --{use}-port \d+'$", refused())
 
 
 def test_ports_that_meet_are_named(tmp_path):

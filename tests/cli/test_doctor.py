@@ -90,7 +90,7 @@ def test_a_port_that_is_taken_names_who_has_it(kind, doctor):
         if kind == socket.SOCK_STREAM:
             taken.listen()
         found = doctor(f"{OWN}dns_port = {port}")
-    assert_only(found, rf"problem ports: .*taken by process {os.getpid()} \(.* → .*dns_port")
+    assert_only(found, rf"problem ports: .*in use by process {os.getpid()} \(.* → .*dns_port")
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_a_data_directory_that_another_process_has(doctor, node):
 def test_an_identity_that_others_may_read_or_that_is_none(doctor):
     file = Path("node/identity.key")
     identity = Identity.load_or_create(file)
-    assert f"ok identity: endpoint id {identity.z32} → None" in doctor()
+    assert f"ok identity: endpoint ID {identity.z32} → None" in doctor()
     file.chmod(0o644)
     assert re.search(f"problem identity: .* → .*chmod 600 .*{file}", doctor())
     file.write_text("not a key")
@@ -180,8 +180,8 @@ def test_services_that_answer_wrongly(outside, node, monkeypatch):
         (503, "", "problem pkarr relay: .* answers with status 503"),
         (405, "", "problem pkarr relay: .* PUT with status 405"),
         (405, date_of(86_400 - most_s), "problem pkarr relay: .* PUT with status 405"),
-        (404, date_of(86_399 - most_s), f"problem clock: .* {most_s + 1} s ahead of that of.* → .*NTP"),
-        (404, date_of(90_000), "problem clock: .* 3600 s behind that of.* → .*NTP"),
+        (404, date_of(86_399 - most_s), f"problem clock: .* {most_s + 1} s ahead of the clock of.* → .*NTP"),
+        (404, date_of(90_000), "problem clock: .* 3600 s behind the clock of.* → .*NTP"),
     ):
         node.problem, node.headers = (status, ""), {"Date": date}
         assert_only(outside(enable_pkarr=True, pkarr_relay_url=node.url), says)
@@ -217,16 +217,16 @@ def test_what_is_wrong_with_a_node(doctor, node):
 
     well = of_node(disk="healthy")
     assert all(line.startswith("ok ") for line in well.splitlines())
-    assert "ok peers: node 2 is reached: direct, QUIC, 1.5 ms →" in well
+    assert "ok peers: node 2 is reachable: direct, QUIC, 1.5 ms →" in well
     refused = {"refusals": {"removed": 7}, "role": "removed"}  # it hears that, and no riddles
     removed = of_node(refused, {"peers": []}, membership="unhealthy", replica="unhealthy")
     for says, found in {
-        "problem peers: node 2 can't be reached at 192.0.2.2:7300": of_node(peers={"peers": []}),
+        "problem peers: node 2 is unreachable at 192.0.2.2:7300": of_node(peers={"peers": []}),
         "problem peers: .*no address is known": of_node(peers={"peers": [{**TWO, "path": "none"}]}),
-        "warning gossip: .*gossips with nobody": of_node(peers={"neighbours": 0}),
-        "problem refused: .*another cluster secret": of_node({"refusals": {"wrong_cookie": 2}}),
-        "problem refused: .*uses the node id of another": of_node({"refusals": {"node_id_claimed": 2}}),
-        "warning refused: .*another version": of_node({"refusals": {"version": 1}}),
+        "warning gossip: .*has no gossip neighbours": of_node(peers={"neighbours": 0}),
+        "problem refused: .*a different cluster secret": of_node({"refusals": {"wrong_cookie": 2}}),
+        "problem refused: .*use the same node ID": of_node({"refusals": {"node_id_claimed": 2}}),
+        "warning refused: .*a different protocol version": of_node({"refusals": {"version": 1}}),
         "warning refused: .*of another cluster": of_node({"refusals": {"foreign_cluster": 1}}),
         "warning gossip: .*a clock is ahead": of_node(peers={"refused": {"future": 3}}),
         "warning gossip: .*a clock is behind": of_node(peers={"refused": {"stale": 3}}),

@@ -38,8 +38,11 @@ def test_compare_and_swap_and_its_exit_code(kv):
     assert "swapped" in kv("cas", "k", "1", "2").stdout
     failed = json.loads(kv("cas", "k", "1", "3", "--json", code=Exit.COMPARE_FAILED).stderr)
     assert (failed["error"], failed["current"]["value"]) == ("compare_failed", "Mg==")
-    assert "It is '2', last changed at revision" in kv("cas", "k", "1", "3", code=Exit.COMPARE_FAILED).stderr
-    assert "There is no such key" in kv("cas", "none", "1", "3", code=Exit.COMPARE_FAILED).stderr
+    assert (
+        "The current value is '2', last changed at revision"
+        in kv("cas", "k", "1", "3", code=Exit.COMPARE_FAILED).stderr
+    )
+    assert "The key does not exist" in kv("cas", "none", "1", "3", code=Exit.COMPARE_FAILED).stderr
     assert "no lease" in kv("lease", "show", "999999", code=Exit.NOT_FOUND).stderr
     kv("cas", "k", "2", "-", stdin=b"\x00\xff")
     assert kv("get", "k", "-o", "-").stdout_bytes == b"\x00\xff"
@@ -177,11 +180,11 @@ def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv):
         ({"key": "YQ==", "value": "YQ==", "mod_revision": 3}, "unknown field 'mod_revision'"),
         ({"key": "a", "value_base64": "%"}, "value_base64 is not base64"),
         ({"key": "a", "value": "\ud800"}, "value is not text"),
-        ({"key": "a", "value": "1", "ttl": 0.5}, "ttl is 1 to"),
-        ({"key": "a", "value": "1", "ttl": True}, "ttl is 1 to"),
-        ({"key": "a", "value": "1", "ttl": "60"}, "ttl is 1 to"),
-        ({"key": "a", "key_base64": "YQ==", "value": "1", "lease": 7}, "write ttl"),
-        ([{"key": "a", "value": "1"}], "a line is one key"),
+        ({"key": "a", "value": "1", "ttl": 0.5}, "ttl must be 1 to"),
+        ({"key": "a", "value": "1", "ttl": True}, "ttl must be 1 to"),
+        ({"key": "a", "value": "1", "ttl": "60"}, "ttl must be 1 to"),
+        ({"key": "a", "key_base64": "YQ==", "value": "1", "lease": 7}, "replace lease with ttl"),
+        ([{"key": "a", "value": "1"}], "one key per line"),
     ):
         refused = kv("import", "-", stdin=b"\n" + json.dumps(line).encode(), code=Exit.USAGE).stderr
         assert (refused.startswith("aspen: line 2: "), says in refused) == (True, True), refused

@@ -23,7 +23,7 @@ def logged_as(monkeypatch, capsys, closed):
         options = f"--data-dir data --host 127.0.0.1 --http-addr {closed} --dns-port 0 --quic-port 0"
         with pytest.raises(SystemExit):
             app(["node", "run", "--disable-mdns", "--workers", "0", *options.split()])
-        assert "node failed" in capsys.readouterr().err
+        assert "node_failed" in capsys.readouterr().err
         return structlog.get_logger("aspen.node")
 
     root, configure, uncached = logging.getLogger(), structlog.configure, {"cache_logger_on_first_use": False}
@@ -43,11 +43,11 @@ def events(capsys):
 
 
 def test_json_when_not_on_a_terminal_also_of_the_standard_library(logged_as, events):
-    logged_as().info("node started", node_id=3)
+    logged_as().info("node_started", node_id=3)
     logging.getLogger("aiohttp.server").error("it %s", "broke", extra={"token": "abc"})
     logging.getLogger("aiohttp.access").info("not worth a line")
     own, other = events()
-    assert (own["event"], own["node_id"], own["level"]) == ("node started", 3, "info")
+    assert (own["event"], own["node_id"], own["level"]) == ("node_started", 3, "info")
     assert (own["logger"], own["timestamp"][-1]) == ("aspen.node", "Z")
     assert (other["event"], other["logger"], other["token"]) == ("it broke", "aiohttp.server", REDACTED)
 

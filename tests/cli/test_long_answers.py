@@ -95,7 +95,7 @@ def test_what_nobody_writes_is_refused_in_a_line(node):
         ("kv import -", b'{"value": "", "key": [' + b"1," * 100_000 + b"1]}", "key is not text: [1, 1"),
         ("kv txn -", too_long, f"the transaction is {longer}"),
         ("kv txn -", b"[" * 100_000, "nested too deeply"),
-        ("kv txn -", b'{"success": [{"key": [[1]]}]}', "holds a list or an object"),
+        ("kv txn -", b'{"success": [{"key": [[1]]}]}', "contains a list or an object"),
         ("cluster join -", b"a" * (TICKET_CHARS + 1), f"longer than {TICKET_CHARS} bytes"),
         ("cluster join -", b"\xff", "not UTF-8"),
         ("zone key add k --secret-stdin", b"a" * 1_000_000, "standard input is longer than"),

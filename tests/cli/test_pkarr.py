@@ -50,7 +50,7 @@ def test_names_are_read_as_in_other_commands_and_delete_publishes_no_records(nod
     ]
     pkarr("resolve", KEY.hex(), "--addr", node.url)  # a key in hexadecimal is one too
     pkarr("resolve", "f" * 63, "--addr", node.url, code=2)
-    assert pkarr("delete", "--addr", node.url).stdout == f"{Z32} has no records any more\n"
+    assert pkarr("delete", "--addr", node.url).stdout == f"deleted all records of {Z32}\n"
     assert (stored(node).message, stored(node).more_recent_than(before)) == (build_message(KEY, []), True)
     assert json.loads(pkarr("delete", "--addr", node.url, "--json").stdout)["deleted"] is True
 
@@ -83,7 +83,11 @@ def test_who_must_wait_for_it_is_told_how_long(node):
     node.packets[Z32] = packet(later_us=now_us + 3_600_000_000 - NOW_US).payload
     node.latest_us = now_us + 300_000_000
     said = pkarr("publish", RECORD, "--addr", node.url, code=1).stderr
-    assert 3_000 < int(re.search(r"signed (\d+) seconds ahead: try again after that time", said)[1]) <= 3_601
+    assert (
+        3_000
+        < int(re.search(r"dated (\d+) seconds in the future: try again after that time", said)[1])
+        <= 3_601
+    )
 
 
 def test_publish_and_resolve_by_relays_of_which_one_is_away_or_lies(node, closed):
@@ -91,7 +95,7 @@ def test_publish_and_resolve_by_relays_of_which_one_is_away_or_lies(node, closed
     pkarr("resolve", Z32, "--relay", url, code=3)
     assert pkarr("publish", RECORD, "--relay", url).stdout == f"{Z32}\n{url}: published\n"
     source, *records = pkarr("resolve", f"https://www.{Z32.upper()}/", "--relay", url).stdout.splitlines()
-    assert (f"by {url}" in source, records) == (True, [f'_iroh.{Z32}. 30 IN TXT "addr=192.0.2.1:7300"'])
+    assert (f"from {url}" in source, records) == (True, [f'_iroh.{Z32}. 30 IN TXT "addr=192.0.2.1:7300"'])
     away = ("--relay", f"http://{closed}/pkarr")
     places = json.loads(pkarr("publish", RECORD, "--relay", url, *away, "--json", code=1).stdout)["places"]
     assert [each["published"] for each in places] == [True, False]

@@ -15,7 +15,7 @@ from tests.support.net.peers import until
 @pytest.mark.parametrize(
     ("cookie", "arguments", "says"),
     [
-        ("", "", "say who may use this relay"),
+        ("", "", "specify which nodes may use this relay"),
         ("", "--allow nobody", "--allow: "),
         ("", "--open --tls-cert x.pem", "--tls-cert and --tls-key must be given together"),
         ("", "--open --tls-cert absent.pem --tls-key absent.key", "absent.pem"),

@@ -168,7 +168,7 @@ def test_a_socket_for_what_is_switched_off_is_a_wrong_configuration(service, bou
     assert "https, which this node's settings don't enable" in "".join(capfd.readouterr())
 
 
-WITHHELD = "no sign of life to the service manager"
+WITHHELD = "watchdog_keepalive_withheld"
 
 
 def drop_short_datagrams(sock: socket.socket, below_bytes: int) -> None:

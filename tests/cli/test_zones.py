@@ -83,7 +83,7 @@ def test_a_zone_is_created_configured_and_deleted(sh):
     settings = sh.json("zone show example.com")["settings"]
     assert (settings["enabled"], settings["transfer_acl"], settings["notify"]) == (False, [], ["192.0.2.9"])
     assert "disabled" in sh("zone list").stdout
-    missing = "warning: zone example.com. names the TSIG key nobody., which is not there"
+    missing = "warning: zone example.com. refers to the TSIG key nobody., which does not exist"
     sh("zone configure example.com --update-key nobody", says=missing)
     sh("zone show example.com", says="nobody.")
     sh("zone create com --ns ns1.example.net.")
@@ -113,7 +113,7 @@ def test_a_followed_zone_says_how_it_stands(one, sh, closed):
     assert all(each in shown for each in (closed, " s ago", "no answer")), shown
     refused = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
     assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == refused.stderr
-    assert "follows no other server any more" in sh("zone unfollow example.com").stdout
+    assert "is now a primary zone" in sh("zone unfollow example.com").stdout
     sh("record set example.com TXT x")
 
 
@@ -182,7 +182,7 @@ def test_names_of_zones_are_read_as_meant_or_refused(sh):
         assert r" jane\.doe.a.example. " in sh(f"record get {zone} SOA").stdout
     wrong = {"192.0.2.0/26": "(RFC 2317)", "192.0.2.1/24": "has host bits set", "192.0.2.1": "'192.0.2.1'"}
     wrong |= {"a.example,b.example": "','", "me@a.example": "'@'", "my zone.example": "' '"}
-    for typed, why in {**wrong, "a.example/": "'/'", "☃.test": "can't be a name in DNS"}.items():
+    for typed, why in {**wrong, "a.example/": "'/'", "☃.test": "is not a valid domain name"}.items():
         sh(f"zone create '{typed}' {options}", 2, why)
     sh("zone create e.example --ns ns1;ns2", 2)
     for responsible in ("a.b,c", "<a@b.example>", "hostmaster@"):
@@ -354,12 +354,12 @@ def test_an_include_that_cannot_be_read_is_one_mistake_among_others_unless_it_ha
     for name in (".secret", "other/secret.zone", "zones/first"):
         (first := Path(name)).parent.mkdir(exist_ok=True)
         first.write_text("x A 192.0.2.1\n")
-    outside = dict.fromkeys(("../.secret", "../other/secret.zone"), "is not below")
-    for name, says in {**outside, "none.zone": "No such file", "": "is followed by a file"}.items():
+    outside = dict.fromkeys(("../.secret", "../other/secret.zone"), "is outside")
+    for name, says in {**outside, "none.zone": "No such file", "": "takes a file name"}.items():
         first.write_text(f"{HEAD}$INCLUDE {name}\na A 192.0.2.300\nb A 192.0.2.3\n")
         _, include, other = sh(f"zone import example {first}", 1).stderr.splitlines()
         assert ("first:5: " in include, says in include, "first:6: " in other) == (True, True, True)
-    sh.bring(f"{HEAD}$INCLUDE a.zone\n", 2, "line 5: files include each other more than 16 deep")
+    sh.bring(f"{HEAD}$INCLUDE a.zone\n", 2, "line 5: $INCLUDE is nested more than 16 levels deep")
 
 
 def test_aliases_are_exported_and_imported(sh):
@@ -392,7 +392,7 @@ def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
     text = HEAD + "a A 192.0.2\n$INCLUDE none.zone\nc CNAME ns1\nc A 192.0.2.1\n$INCLUDE more.zone\nd TXT x\n"
     done = sh.bring(text, 1, "none.zone: No such file or directory")
     first, *lines = done.stderr.splitlines()
-    assert (done.stdout, first) == ("", "aspen: nothing was imported: 4 mistakes")
+    assert (done.stdout, first) == ("", "aspen: nothing was imported: 4 errors")
     places = [Path(line.split(": ")[0].strip()).name for line in lines]
     assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
     assert "a.zone:5: '192.0.2' is not valid A data" in lines[0]
@@ -404,7 +404,7 @@ def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
 def test_what_cannot_be_imported_says_why(sh, closed):
     other_soa = "$ORIGIN .\n@ 300 SOA ns1 host 1 2 3 4 5\n"
     for text, says in {
-        HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 mistakes\n",
+        HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 errors\n",
         f"$ORIGIN example.org.\n{HEAD}": "none of the file's 3 records is in the zone example.",
         HEAD + "+www.example:192.0.2.1:300\n": "this is tinydns data",
         HEAD + "'example:v=spf1 mx -all\n": "this is tinydns data",
@@ -420,7 +420,7 @@ def test_what_cannot_be_imported_says_why(sh, closed):
     for source, code, says in (
         ("b.zone", 2, "b.zone: the file looks like UTF-16 without a byte-order mark"),
         ("none.zone", 2, ""),
-        *((source, 2, "either a FILE or a server") for source in ("", f"a.zone --from {closed}")),
+        *((source, 2, "either FILE or --from") for source in ("", f"a.zone --from {closed}")),
         ("--from ns1.example", 1, "'ns1.example' is not a primary"),
         (f"--from '{closed}#k.example' --json", 1, "there is no TSIG key k.example"),
         ("a.zone --presigned --drop-dnssec", 1, "drop_dnssec and presigned exclude each other"),
@@ -435,7 +435,7 @@ def test_includes_are_read_beside_the_file_s_folder_and_in_those_that_are_named(
     file.write_text(HEAD + "$INCLUDE ../common.inc\n")
     assert sh(f"zone import example {file}").stdout == "imported 4 records into example., serial 1\n"
     file.write_text(HEAD + "$INCLUDE ../shared/common.inc\n")
-    sh(f"zone import example {file}", 1, f"--include {tmp_path}/shared allows it")
+    sh(f"zone import example {file}", 1, f"allow it with --include {tmp_path}/shared")
     assert "imported 4 records" in sh(f"zone import example {file} --include {tmp_path}/shared").stdout
 
 
@@ -469,7 +469,7 @@ def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
         "www\u00a0IN A 192.0.2.1": "no-break space (U+00A0)",
         "www\\032 A 192.0.2.1": "a label of the name ends with a space",
         "@ NS ns2.example.net": "ns2.example.net.example.: the name is in this zone and has no A or AAAA",
-        r"\052.w A 192.0.2.1": "write `*` for a wildcard of Route 53",
+        r"\052.w A 192.0.2.1": "write `*` for a Route 53 wildcard",
         "www CNAME shop.example.org": "there is no such name in this zone: is a trailing dot missing?",
     }.items():
         assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
@@ -566,7 +566,7 @@ def test_an_import_asks_before_it_takes_away_more_than_a_third(sh):
     sh.bring(HEAD + HOSTS.replace("192.0.2", "10.0.0"))
     two, three = ("".join(HOSTS.splitlines(keepends=True)[:count]) for count in (2, 3))
     refused = sh.bring(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
-    assert "takes away 4 of the 9 records" in refused.stderr
+    assert "removes 4 of the 9 records" in refused.stderr
     found = sh.json("zone import example a.zone --dry-run")["dry_run"]
     assert [found[key] for key in ("records", "lost", "removed", "added")] == [9, 4, 6, 8]
     assert len(sh.records("example", "A")) == 7
@@ -631,7 +631,7 @@ def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
         f"k. hmac-sha512. {SECRET}\n",
         f"Private-key-format: v1.3\nAlgorithm: 165 (HMAC_SHA512)\nKey: {SECRET}\nBits: AAA=\n",
     ):
-        sh(f"{ADD} --secret-stdin", 2, "there are 2 keys", stdin=2 * f"{file}\n")
+        sh(f"{ADD} --secret-stdin", 2, "contains 2 keys", stdin=2 * f"{file}\n")
         assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
         assert one.run(one.knows("k.", SECRET, "hmac-sha512"))
         sh("zone key remove k")

@@ -145,7 +145,7 @@ def test_one_survivor_of_three_becomes_a_cluster_again(old, tmp_path):
 
     shown = aspen("cluster", *recover, code=Exit.FAILED).stdout
     assert "Nothing was changed" in shown
-    assert "a recovery removes: 1, 2" in shown
+    assert "recovery removes: 1, 2" in shown
     recovered = told(*recover, "--accept-loss")
     assert recovered["recovered"]
     assert recovered["new_cluster_id"] != recovered["cluster_id"]

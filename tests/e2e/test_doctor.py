@@ -43,6 +43,6 @@ def test_faults_show(cluster, tmp_path, request):
     stranger.start()
     request.addfinalizer(stranger.end_whatever_is_left)
     missed = wait_until(lambda: doctor(asked, "problem").get("peers"), "the dead member is missed", 60, 1)
-    assert missed.startswith(f"node 3 ({socket.gethostname()}) can't be reached at ")
+    assert missed.startswith(f"node 3 ({socket.gethostname()}) is unreachable at ")
     assert "firewall" in missed.partition("→")[2]
     wait_until(lambda: "refused" in doctor(asked, "problem"), "the stranger shows", 60, 0.5)

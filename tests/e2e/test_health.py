@@ -66,6 +66,6 @@ def test_one_stuck_worker_stops_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "900000"}
     impatient = with_limits(DNS_WORKER_SILENT_MS=2_000)
     with running(tmp_path, 1, settings=settings, workers=2, enter=impatient) as (node,):
-        wait_until(lambda: "knows that this node is ready" in node.log(), "it is ready")
+        wait_until(lambda: "service_ready" in node.log(), "it is ready")
         with node.paused(min(node.workers_alive())):
             wait_until(lambda: "UDP workers that don't respond" in node.log(), "it withholds the message")

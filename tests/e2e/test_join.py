@@ -122,7 +122,7 @@ def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(home, tm
     newcomer = Newcomer(tmp_path / "new", ticket_of(home), "--node-id", "8", "--learner")
     newcomer.data_dir = tmp_path / "not there yet"
     with socket.create_server((newcomer.host, newcomer.dns_port)):
-        newcomer.gives_up(f"TCP {newcomer.host}:{newcomer.dns_port}: taken by")
+        newcomer.gives_up(f"TCP {newcomer.host}:{newcomer.dns_port}: in use by")
         assert 8 not in home.node(1).roles()  # it has not even asked
         newcomer.joins = False  # `node run` doesn't look first: what listens may be a moment from its end
         newcomer.arguments += ("--ticket", newcomer.ticket)

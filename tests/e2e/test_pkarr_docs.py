@@ -24,7 +24,7 @@ def test_the_commands_do_what_the_page_says(request, node, tmp_path):
     printed = [run(block, tmp_path, node.ports) for block in blocks_for(request)["how-to/pkarr.md"]]
     assert "signature verified" in printed[0]
     assert "answer 1 of 1: " in printed[1]
-    assert "has no records any more" in printed[2]
+    assert "deleted all records of" in printed[2]
     key = printed[0].splitlines()[0]
     assert node.request("GET", f"/pkarr/{key}").status == 404
 

@@ -42,7 +42,7 @@ def write(secret: Path, *lines: str) -> None:
     secret.write_text("\n".join(lines) + "\n")
 
 
-def reload(node: NodeProcess, says: str = "configuration reloaded") -> None:
+def reload(node: NodeProcess, says: str = "configuration_reloaded") -> None:
     before = node.log().count(says)
     os.kill(node.pid, signal.SIGHUP)
     wait_until(lambda: node.log().count(says) > before, f"{node} says: {says}")
@@ -113,7 +113,7 @@ def test_the_admin_token_is_changed_and_what_can_not_be_used_changes_nothing(tmp
         toml.write_text(toml.read_text() + "log_keep_mib = 7\n")  # other settings are named
         reload(node, '"waits_for_restart": ["log_keep_mib"]')
         write(file, "")
-        reload(node, "configuration not reloaded")
+        reload(node, "configuration_reload_failed")
         toml.write_text("")  # without any token the admin routes would be open: no change for a running node
         reload(node, "cannot be added or removed while running")
         assert taken() == [short]

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 
 COOKIE = "of these machines alone, which nobody guesses"
 QUICKLY = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
-STARTED = "node started"
+STARTED = "node_started"
 PERCENT = r"\%"
 
 

@@ -54,7 +54,7 @@ def node(alone):
     alone.write(
         "/etc/aspen/aspen.toml", f'{settings}\n{toml_of("how-to/encrypted-dns.md")}host = "192.0.2.1"\n'
     )
-    alone.start("aspen node run --config /etc/aspen/aspen.toml", "node started", ASPEN_COOKIE=COOKIE)
+    alone.start("aspen node run --config /etc/aspen/aspen.toml", "node_started", ASPEN_COOKIE=COOKIE)
     return alone
 
 
@@ -132,7 +132,7 @@ def test_a_server_for_iroh_moves(request, tmp_path):
     with on_one_lan(tmp_path, 2) as (one, client):
         one.write("/etc/aspen/aspen.toml", settings.replace("lets_encrypt", "self_signed"))
         run = "aspen node run --config /etc/aspen/aspen.toml --data-dir /var/lib/aspen"
-        one.start(run, "node started", ASPEN_COOKIE=COOKIE)
+        one.start(run, "node_started", ASPEN_COOKIE=COOKIE)
         one.run(zone)
         one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
         key = one.run("aspen pkarr show a.key").strip()

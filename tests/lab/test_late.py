@@ -45,7 +45,7 @@ def start_waiting(node) -> None:
 
 
 def wait_started(node) -> None:
-    wait_until(lambda: "node started" in node.log(), "the node starts")
+    wait_until(lambda: "node_started" in node.log(), "the node starts")
 
 
 @pytest.mark.parametrize(

@@ -89,7 +89,7 @@ def wait_restarted(node: Machine, before: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("which", "says"), [("worker", "no sign of life to the service manager"), ("node", "Watchdog timeout")]
+    ("which", "says"), [("worker", "watchdog_keepalive_withheld"), ("node", "Watchdog timeout")]
 )
 def test_a_process_that_stands_still_gets_the_node_started_again(node, which, says):
     before = int(node.show(SERVICE, "NRestarts"))
@@ -104,7 +104,7 @@ def test_stopped_it_stays_stopped_and_keeps_its_data(node):
     node.block("aspen kv put kept yes")
     stop(node, SETTINGS.replace("node_id = 1\n", ""))  # today's form, on data of an earlier installation
     assert (node.show(SERVICE, "Result"), node.show(SERVICE, "ActiveState")) == ("success", "inactive")
-    assert "node stopped" in node.journal()
+    assert "node_stopped" in node.journal()
     node.systemctl(f"start aspen-dns.socket {SERVICE}")
     assert node.block("aspen kv get kept") == "yes"
 

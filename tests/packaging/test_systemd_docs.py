@@ -59,7 +59,7 @@ def test_installing_as_the_page_says(request, bare):
     assert "aspen.env (Permission denied" in machine.block(f"! {somebody} {check} 2>&1")
     shown = machine.block(enable)
     assert "ready" in shown
-    assert "node started" in shown  # in the journal
+    assert "node_started" in shown  # in the journal
     assert machine.answers_dns("-p", "5300")
     machine.write(SETTINGS, f'{settings}\n[dns_server.https_config]\ndomains = ["localhost"]\n')
     machine.block(sockets)
@@ -75,7 +75,7 @@ def test_a_store_is_made_smaller_as_the_page_says(request, bare):
     in_place, elsewhere = blocks_for(request)["reference/data-directory.md"]
     machine.do("/usr/local/bin/aspen", "kv", "put", "kept", "as it was")
     for block in (in_place, elsewhere):
-        assert "MiB now" in machine.block(block)
+        assert "compacted the store" in machine.block(block)
         assert machine.do("/usr/local/bin/aspen", "kv", "get", "kept").strip() == "as it was"
 
 

@@ -68,5 +68,5 @@ def test_the_command_line_publishes_there_and_finds_it_again(nodes, tmp_path):
     assert pkarr("publish", "--key", str(tmp_path / "key"), record) == f"{owner.z32}\ndht: published\n"
     assert nodes[1].get(owner.endpoint_id)[2] == packet(record, by=owner).message
     found = pkarr("resolve", owner.z32)
-    assert "by dht, signed" in found
+    assert "from dht, signed" in found
     assert f"{owner.z32}. 60 IN A 192.0.2.4" in found

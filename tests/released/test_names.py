@@ -92,7 +92,7 @@ def of_command(path: str, command: Any) -> Found:
     yield path, parts
     for name in command.list_commands(None) if hasattr(command, "list_commands") else ():
         yield from of_command(f"{path} {name}", command.get_command(None, name))
-    for alias, (name, *arguments) in getattr(command, "also", {}).items():
+    for alias, (name, *arguments) in getattr(command, "aliases", {}).items():
         if not arguments:
             yield from of_command(f"{path} {alias}", command.get_command(None, name))
 

@@ -105,6 +105,7 @@ class Members:
                 except ClientError as error:
                     if first_attempt_ms == timeout_ms or error.code not in ("failed", "timeout"):
                         raise
+                    # Drop the prefix "the membership is unchanged: " or "nothing was changed: ".
                     reason = with_names(str(error).rpartition("changed: ")[2], self.names)
                     self._nodes.note(f"waiting up to {(timeout_ms - first_attempt_ms) / 1000:g} s: {reason}")
                 return await client.control(action, request, timeout_ms=timeout_ms - first_attempt_ms)
