@@ -232,8 +232,8 @@ class JsonList:
 
     def end(self, **extra_fields: Any) -> None:
         """Close the list and the object. `extra_fields` become additional fields."""
-        rest = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in extra_fields.items())
-        print(f"{self._prefix.removeprefix(', ')}]{rest}}}")
+        extra = "".join(f", {json.dumps(name)}: {json.dumps(value)}" for name, value in extra_fields.items())
+        print(f"{self._prefix.removeprefix(', ')}]{extra}}}")
 
 
 Advance = Callable[[int, int], None]
