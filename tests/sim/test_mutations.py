@@ -21,7 +21,7 @@ def test_each_mutation_has_a_record_and_each_record_a_mutation():
 
 @pytest.mark.parametrize(
     ("tests", "code", "said"),
-    [("test_wire.py", 0, "0 not found"), ("test_docs.py", 1, "NOT FOUND: messages.py:")],
+    [("test_wire.py", 0, "0 not found"), ("test_progress.py", 1, "NOT FOUND: messages.py:")],
 )
 def test_a_mutation_that_nothing_finds_fails_the_run(tests, code, said):
     options = ["_is_node", "--anew", "--seeds", "0", "--tests", str(mutants.TESTS / "raft" / tests)]
