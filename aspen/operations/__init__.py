@@ -1,11 +1,13 @@
-"""The declarations of HTTP operations. From one of them the server routes and parses a request, the guard
-reads its right, `/openapi.json` is made, and `aspen.client` sends it.
+"""Declarations of the HTTP API's operations.
 
-This module says what a declaration is; the others have those that clients and server share. An operation that
-`aspen.client` never sends, such as DNS over HTTPS, may be declared beside its handler.
+Each operation is declared once, as an `Operation`. The server uses the declaration to route and parse
+requests, to check permissions and to generate `/openapi.json`. `aspen.client` uses it to build requests.
 
-Clients must start quickly and import nothing of the server. So a type or function of the server is given by
-its name, as `module:name`. The server looks it up when it adds the route.
+This module defines the declaration types, and the other modules of the package declare the operations. An
+operation that `aspen.client` never uses, such as DNS over HTTPS, may instead be declared next to its handler.
+
+Clients must start quickly, so they can't import the server. A declaration therefore refers to a server-side
+type or function with a string of the form `module:name`, which the server resolves when it adds the route.
 """
 
 from __future__ import annotations
@@ -28,110 +30,121 @@ NUMBER_MAX: Final = 10**19 - 1
 
 
 class Right(Enum):
-    """What a request needs. From `ANY_TOKEN` on, a limited token can have it (`http/permissions.py`):
-    to read for GET, to write for other methods."""
+    """The permission that a request needs.
+
+    `ANY_TOKEN` and all later members can be granted to a limited token (see `http/permissions.py`). GET
+    requests need read access, and other methods need write access.
+    """
 
     PUBLIC = auto()
-    """Nothing: it is open to anyone, web pages included (CORS `*`)."""
+    """No permission. Anyone may send the request, including web pages of any origin (CORS `*`)."""
     PAGE = auto()
-    """A page of the dashboard: an admin route that needs no token, because the page asks for it."""
+    """A dashboard page. It is an admin route, but needs no token because the page itself prompts for one."""
     ADMIN = auto()
-    """The node's own admin token, or without one an administrator of this machine."""
+    """The node's admin token or, if none is configured, a local administrator account."""
     ANY_TOKEN = auto()
-    """Any token that is valid."""
+    """Any valid token."""
     KEY = auto()
-    """The key in the path."""
+    """Access to the key in the path."""
     KEY_RANGE = auto()
-    """The keys that the query names."""
+    """Access to the key range in the query string."""
     ANY_KEYS = auto()
-    """Some keys. The handler checks those that it finds."""
+    """Access to at least one key. The handler checks the keys that the request touches."""
     SERVICE = auto()
-    """The keys of the service in the path, or of all services."""
+    """Access to the keys of the service in the path, or to those of all services if the path names none."""
     ZONE = auto()
-    """The zone in the path."""
+    """Access to the zone in the path."""
     RECORDS = auto()
-    """Some records of the zone in the path. The handler checks those that it changes (`need_records`)."""
+    """Access to some records of the zone in the path. The handler checks each change with `need_records`."""
     ANY_ZONE = auto()
-    """Some zone. The handler checks the one that it finds."""
+    """Access to at least one zone. The handler checks the zone that the request resolves to."""
     ALL_ZONES = auto()
+    """Access to all zones."""
     POWERDNS = auto()
-    """Some zone to read, and the handler checks the rest. The token may be in `X-API-Key`."""
+    """Read access to at least one zone; the handler checks the rest. The token may be sent in `X-API-Key`."""
     PACKETS = auto()
+    """Access to the pkarr relay's packets and key lists."""
     CLUSTER = auto()
+    """Access to the cluster's status and metrics."""
 
 
 class Parameter(msgspec.Struct, frozen=True):
-    """A parameter of the query, or a header. Handlers read headers themselves."""
+    """A query parameter or request header. The server parses the former; handlers read headers themselves."""
 
     name: str
     description: str
     kind: type | tuple[str, ...] = str
-    """`str`, `bytes`, `int`, `bool`, or the texts that it can be."""
-    least: int = 0
-    most: int = NUMBER_MAX
-    """Of a number, or of the length of `bytes`."""
+    """`str`, `bytes`, `int`, `bool`, or a tuple of the allowed strings."""
+    minimum: int = 0
+    maximum: int = NUMBER_MAX
+    """The maximum value of an `int`, or the maximum length of `bytes`."""
     default: object = None
-    """With None, the handler's query lacks a parameter that wasn't sent."""
+    """The value of an omitted parameter. If None, the parameter is absent from the parsed query."""
     where: str = "query"
+    """OpenAPI's `in` field: `query`, `header` or `path`."""
     required: bool = False
     right: Right | None = None
-    """What a request with this parameter needs instead of the operation's right."""
+    """If set, a request with this parameter needs this permission instead of the operation's."""
     schema: Mapping[str, object] | None = None
-    """JSON Schema, if the handler asks for more than `kind` says."""
+    """A JSON Schema for `/openapi.json`, if the handler validates the value more strictly than `kind`."""
 
 
 class PathParameter(msgspec.Struct, frozen=True):
-    """What stands for `{name}` in a path."""
+    """A `{name}` placeholder in a path."""
 
     name: str
     description: str
     schema: Mapping[str, object] | None = None
     reader: str = ""
-    """The function that makes the handler's argument. Without one, it is the text as it was sent."""
+    """The function that parses the value, as `module:name`. By default, the handler gets the raw text."""
     slashes: bool = True
-    """Whether it takes the whole rest of the path."""
+    """True if the value may contain slashes, and so extends to the end of the path."""
 
 
 class Body(msgspec.Struct, frozen=True):
+    """The request body of an operation."""
+
     kind: object
-    """The msgspec type of JSON. For bytes as they are: media type → JSON Schema."""
-    most: int = HTTP_BODY_BYTES
-    """Bytes. With 0, the handler reads the body itself."""
+    """The msgspec type of a JSON body or, for a raw body, a mapping from media types to JSON Schemas."""
+    max_bytes: int = HTTP_BODY_BYTES
+    """The size limit in bytes. If it is 0, the handler reads the body itself."""
     required: bool | None = None
-    """By default, JSON may be left out if no field of it is required."""
+    """Whether the request must have a body. By default, a JSON body is optional if all its fields are."""
     empty: bytes = b"{}"
-    """The JSON that an empty body stands for."""
+    """The JSON to use in place of an empty body."""
     too_large: str = "too_large"
-    """The code of that error."""
+    """The error code for a body that exceeds the size limit."""
     invalid: str = ""
-    """The reason for refusing JSON, if the decoder's might show a secret."""
+    """A fixed error message for invalid JSON, for bodies where the decoder's message could leak a secret."""
 
 
 class Operation(msgspec.Struct, frozen=True, eq=False):
+    """One method and path of the HTTP API, with its parameters, responses and required permission."""
+
     route: str
-    """The method and the path, as in `GET /v1/kv/{key}`."""
+    """The method and the path, such as `GET /v1/kv/{key}`."""
     summary: str
-    says: str
-    """What the answer means."""
+    response_description: str
+    """The description of a successful response."""
     answer: object = None
-    """Its msgspec type, or media type → such a type or a JSON Schema. None if it has no body."""
+    """The response body: a msgspec type, a mapping from media types to types or JSON Schemas, or None."""
     errors: Mapping[int, str] = {}
-    """Other statuses → their reasons. Those that all operations have needn't be listed."""
+    """Maps other status codes to their descriptions. Errors common to all operations can be omitted."""
     parameters: tuple[Parameter, ...] = ()
     body: Body | None = None
     in_path: tuple[PathParameter, ...] = ()
     right: Right = Right.ADMIN
     status: int = 200
     headers: Mapping[str, str] = {}
-    """Of the answer: name → description."""
+    """Maps the names of response headers to their descriptions."""
     description: str = ""
     tag: str = ""
     ignores_unknown: bool = False
-    """Whether a query may have other parameters."""
+    """True if undeclared query parameters are ignored instead of rejected."""
     repeatable: bool = False
-    """Whether a write may be carried out twice, so that a client without an answer may ask another node."""
+    """True if the write is idempotent, so a client that gets no response may retry it on another node."""
     monitored: bool = False
-    """Whether this machine's user `prometheus` needs no token."""
+    """True if the local user `prometheus` may call the operation without a token."""
 
     @property
     def method(self) -> str:
@@ -144,11 +157,12 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
 
 CONSISTENCY: Final = Parameter(
     "consistency",
-    "`consistent`, `leader`: linearizable, the latter only on the leader; `stale`: the replica as it is.",
+    "`consistent` is a linearizable read on any node. `leader` is the same, but only the leader serves it. "
+    "`stale` reads the node's local replica, which may lag.",
     ("stale", "consistent", "leader"),
 )
 FRESHNESS: Final = {
-    "Aspen-Applied-Index": "The log index that the answering replica has applied.",
-    "Aspen-Last-Contact-Ms": "Milliseconds since it heard from a leader.",
-    "Aspen-Known-Leader": "The leader's node id; 0 if none is known.",
+    "Aspen-Applied-Index": "The last log index that the responding node has applied.",
+    "Aspen-Last-Contact-Ms": "Milliseconds since the node's last contact with a leader.",
+    "Aspen-Known-Leader": "The leader's node ID, or 0 if the node knows of no leader.",
 }

@@ -1,4 +1,4 @@
-"""The operations for operators: the cluster, health and metrics (`http/admin`), tokens, and the search."""
+"""Declares the administrative operations: cluster management, health checks, metrics, tokens and search."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ from aspen import limits
 from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Right
 
 _TYPES: Final = "aspen.http.admin.cluster:"
-_REFUSED: Final = {409: "The cluster refuses: `reason` says why."}
-_NO_MEMBER: Final = {404: "A node that is named is no member."}
+_REFUSED: Final = {409: "The cluster rejected the request; `reason` explains why."}
+_NO_MEMBER: Final = {404: "A node named in the request is not a member."}
+_NO_CLUSTER: Final = {409: "This node is not yet a member of a cluster."}
 _cluster: Final = partial(Operation, tag="cluster")
 CLUSTER_PATH: Final = "/v1/cluster"
 
@@ -18,59 +19,77 @@ CLUSTER_PATH: Final = "/v1/cluster"
 def _action(
     name: str, summary: str, body: str, answer: str = "ClusterStatus", *, names_members: bool = False
 ) -> Operation:
+    """Declare `POST /v1/cluster/<name>`. `body` and `answer` name types in `aspen.http.admin.cluster`."""
     errors = _REFUSED | _NO_MEMBER if names_members else _REFUSED
-    taken = Body(_TYPES + body, limits.HTTP_CONTROL_BYTES)
-    return _cluster(f"POST {CLUSTER_PATH}/{name}", summary, "Done.", _TYPES + answer, errors, body=taken)
+    return _cluster(
+        f"POST {CLUSTER_PATH}/{name}",
+        summary,
+        "The operation has completed.",
+        _TYPES + answer,
+        errors,
+        body=Body(_TYPES + body, limits.HTTP_CONTROL_BYTES),
+    )
 
 
-INIT: Final = _action("init", "Found a cluster of this node and the members named", "_Init")
-ADD_LEARNER: Final = _action("add-learner", "Add a member that doesn't vote", "_AddLearner")
-PROMOTE: Final = _action("promote", "Make a learner a voter", "_OneNode", names_members=True)
+INIT: Final = _action("init", "Bootstrap a cluster from this node and the listed members", "_Init")
+ADD_LEARNER: Final = _action("add-learner", "Add a non-voting member", "_AddLearner")
+PROMOTE: Final = _action("promote", "Promote a learner to a voter", "_OneNode", names_members=True)
 REMOVE: Final = _action("remove", "Remove a member", "_OneNode", names_members=True)
-CHANGE_MEMBERSHIP: Final = _action("change-membership", "Say who votes", "_Voters", names_members=True)
-TRANSFER_LEADER: Final = _action(
-    "transfer-leader", "Hand the lead to a voter", "_OneNode", names_members=True
+CHANGE_MEMBERSHIP: Final = _action(
+    "change-membership", "Replace the set of voters", "_Voters", names_members=True
 )
-SNAPSHOT: Final = _action("snapshot", "Cut this node's log short", "_Nothing", "_Cut")
-CHECK: Final = _action("check", "Compare the state of all members", "_Check", "CheckReport")
+TRANSFER_LEADER: Final = _action(
+    "transfer-leader", "Transfer leadership to another voter", "_OneNode", names_members=True
+)
+SNAPSHOT: Final = _action("snapshot", "Compact this node's Raft log", "_Nothing", "_Cut")
+CHECK: Final = _action("check", "Compare the state hashes of all members", "_Check", "CheckReport")
 ROTATE: Final = _cluster(
     "POST /v1/cluster/rotate-identity",
-    "Change this node's key: it announces the next one and starts again under it",
-    "The key is announced, and the node is about to start again.",
+    "Rotate this node's identity key",
+    "The node has announced its new key and is about to restart with it.",
     _TYPES + "Rotated",
     _REFUSED,
     body=Body(_TYPES + "_Rotate", limits.HTTP_CONTROL_BYTES),
 )
 STATUS: Final = _cluster(
     "GET /v1/cluster/status",
-    "The cluster as this node sees it",
-    "The status.",
+    "Get the cluster's status",
+    "The status, as seen by this node.",
     _TYPES + "ClusterStatus",
     right=Right.CLUSTER,
 )
 TARGETS: Final = _cluster(
     "GET /v1/prometheus/members",
-    "The members as targets for Prometheus",
-    "The node asked, and those whose `/metrics` other machines can reach. Labels: `__meta_aspen_node_id`, "
-    "`…_name` and `…_role`.",
+    "List the members as Prometheus targets",
+    "This node, and every member whose `/metrics` is reachable from other machines. Each target has the "
+    "labels `__meta_aspen_node_id`, `__meta_aspen_name` and `__meta_aspen_role`.",
     _TYPES + "Targets",
     right=Right.CLUSTER,
     monitored=True,
 )
 PEERS: Final = _cluster(
-    "GET /v1/peers", "The nodes this one knows of", "The peers.", _TYPES + "PeersStatus", right=Right.CLUSTER
+    "GET /v1/peers",
+    "List the peers that this node has discovered",
+    "The peers.",
+    _TYPES + "PeersStatus",
+    right=Right.CLUSTER,
 )
 TICKET: Final = _cluster(
     "GET /cluster-ticket",
-    "A ticket that tells a new node where the cluster is; a signed one lets its holder in",
+    "Create a ticket for joining the cluster",
     "The ticket.",
     _TYPES + "TicketAnswer",
-    {409: "This node belongs to no cluster yet."},
+    _NO_CLUSTER,
     (
-        Parameter("signed", "A ticket that lets anyone who has it join, without the cluster secret.", bool),
+        Parameter(
+            "signed",
+            "Create a signed ticket, which lets its holder join without the cluster secret. An unsigned "
+            "ticket only tells a new node where to find the cluster.",
+            bool,
+        ),
         Parameter(
             "ttl",
-            "Seconds that a signed ticket lives; a day if not given.",
+            "The lifetime of a signed ticket, in seconds. The default is one day.",
             int,
             limits.TICKET_LIFE_MIN_S,
             limits.TICKET_LIFE_MAX_S,
@@ -79,51 +98,51 @@ TICKET: Final = _cluster(
 )
 PROFILE: Final = _cluster(
     "POST /v1/cluster/profile",
-    "Sample the stacks of a node's threads",
-    "Samples by part, function and stack.",
+    "Profile a node by sampling its threads' stacks",
+    "The samples, grouped by subsystem, by function and by stack.",
     _TYPES + "Profile",
     _NO_MEMBER,
     body=Body(_TYPES + "Wanted", limits.HTTP_CONTROL_BYTES),
-    description="503 `overloaded` while another profile of that node is being made; `unavailable` if another "
-    "member doesn't answer the node asked.",
+    description="The request fails with 503 `overloaded` if that node is already being profiled, and with "
+    "503 `unavailable` if it is another member and doesn't respond.",
 )
 BACKUP: Final = _cluster(
     "GET /v1/cluster/backup",
-    "A backup of this node's state, of one moment",
-    "The file, as `aspen cluster backup` writes it. It holds secrets.",
+    "Download a point-in-time backup of this node's state",
+    "The backup, in the same format as `aspen cluster backup` writes. It contains secrets.",
     {OCTETS: BINARY},
-    {409: "This node belongs to no cluster yet."},
-    description="503 `overloaded` while another is being made of this node.",
+    _NO_CLUSTER,
+    description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
 )
 
 _HEALTH_TYPES: Final = "aspen.http.admin.health:"
 _health: Final = partial(Operation, tag="health", right=Right.PUBLIC, ignores_unknown=True)
 HEALTHZ: Final = _health(
     "GET /healthz",
-    "Is this process alive?",
-    "It does its work, however well; `reasons` say what is wrong.",
+    "Check whether the process is alive (liveness probe)",
+    "The process is working, though possibly degraded. `reasons` lists any problems.",
     _HEALTH_TYPES + "Well",
-    {503: "It doesn't: end it."},
+    {503: "The process has stopped working and should be restarted."},
 )
 READYZ: Final = _health(
     "GET /readyz",
-    "Should this node get requests now?",
-    "It knows a leader and has caught up; `for=dns`: it answers DNS.",
+    "Check whether the node should receive requests (readiness probe)",
+    "The node has a leader and has caught up. With `for=dns`, the node is answering DNS queries.",
     _HEALTH_TYPES + "Well",
-    {503: "Not ready: it can't write, or lags."},
-    (Parameter("for", "`dns` asks about DNS alone.", ("all", "dns")),),
+    {503: "The node is not ready: it can't write, or it is lagging."},
+    (Parameter("for", "`dns` checks only whether the node can serve DNS.", ("all", "dns")),),
 )
 HEALTH: Final = _health(
     "GET /health",
-    "Must an operator look at this node?",
-    "Healthy; or degraded, but serving.",
+    "Check whether the node needs an operator's attention",
+    "The node is healthy, or degraded but still serving.",
     _HEALTH_TYPES + "Checked",
-    {503: "Unhealthy: now."},
+    {503: "The node is unhealthy and needs attention now."},
 )
 METRICS: Final = Operation(
     "GET /metrics",
-    "Counters, gauges and histograms for Prometheus",
-    "Prometheus' text format, version 0.0.4.",
+    "Get the node's Prometheus metrics",
+    "The metrics, in version 0.0.4 of the Prometheus text format.",
     {"text/plain": TEXT},
     right=Right.CLUSTER,
     tag="health",
@@ -132,39 +151,50 @@ METRICS: Final = Operation(
 
 _ACCESS_TYPES: Final = "aspen.http.tokens:"
 _token: Final = partial(
-    Operation, tag="tokens", in_path=(PathParameter("name", "The token's name: a-z, 0-9, - and _."),)
+    Operation,
+    tag="tokens",
+    in_path=(PathParameter("name", "The token's name. It may contain a-z, 0-9, `-` and `_`."),),
 )
-TOKENS: Final = Operation("GET /v1/tokens", "List tokens", "All.", _ACCESS_TYPES + "TokenList", tag="tokens")
+TOKENS: Final = Operation(
+    "GET /v1/tokens", "List tokens", "All limited tokens.", _ACCESS_TYPES + "TokenList", tag="tokens"
+)
+# A separate route for `/v1/tokens/self` would shadow PUT and DELETE for a token that is named `self`.
 OWN_TOKEN: Final = _token(
-    "GET /v1/tokens/{name}",  # a path of its own would hide a token named `self` from PUT and DELETE
-    "`/v1/tokens/self`: who asks, and with which rights",
-    "The rights.",
+    "GET /v1/tokens/{name}",
+    "Get the caller's identity and permissions. The name must be `self`",
+    "The caller's permissions.",
     _ACCESS_TYPES + "TokenShown",
-    {404: "The name isn't `self`."},
+    {404: "The name is not `self`."},
     right=Right.ANY_TOKEN,
 )
 CREATE_TOKEN: Final = _token(
     "PUT /v1/tokens/{name}",
-    "Create a token with limited rights",
-    "Created. `token` is shown only now.",
+    "Create a token with limited permissions",
+    "The token was created. Its secret, `token`, can't be retrieved later.",
     _ACCESS_TYPES + "TokenShown",
-    {409: "There is a token of this name, or there are too many."},
+    {409: "A token with this name already exists, or the limit on tokens has been reached."},
     body=Body(_ACCESS_TYPES + "NewToken", limits.HTTP_CONTROL_BYTES, required=True),
     status=201,
 )
 REVOKE_TOKEN: Final = _token(
     "DELETE /v1/tokens/{name}",
     "Revoke a token",
-    "Revoked.",
+    "The token was revoked.",
     _ACCESS_TYPES + "TokenRevoked",
-    {404: "There is none of this name."},
+    {404: "No token has this name."},
 )
 SEARCH: Final = Operation(
     "GET /v1/search",
-    "Find a text in all zones, services, keys and packets that the token may read",
-    "What this node's replica has; `stopped` says where the search ended early.",
+    "Search all zones, services, keys and packets that the caller may read",
+    "The matches in this node's replica. `stopped` shows where the search ended early.",
     "aspen.node.search:SearchAnswer",
-    parameters=(Parameter("q", "In any case. An address also finds its PTR record.", required=True),),
+    parameters=(
+        Parameter(
+            "q",
+            "The text to find, ignoring case. An IP address also matches its PTR record.",
+            required=True,
+        ),
+    ),
     right=Right.ANY_TOKEN,
     tag="search",
 )

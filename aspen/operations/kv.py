@@ -1,4 +1,4 @@
-"""The operations of the key-value store: keys, transactions, watches and leases (`kv/routes.py`)."""
+"""Declares the key-value operations: keys, transactions, watches and leases. `kv/routes.py` serves them."""
 
 from __future__ import annotations
 
@@ -24,83 +24,92 @@ from aspen.operations import (
     kv_types,
 )
 
-_ANSWERS: Final = "aspen.kv.responses:"
-_REVISION: Final = {"Aspen-Revision": "The store's revision."}
-_DONE: Final = _REVISION | {
-    "Aspen-Replayed": "`true` if this repeats the answer to the first request with this idempotency key."
+_RESPONSES: Final = "aspen.kv.responses:"
+_REVISION: Final = {"Aspen-Revision": "The revision of the key-value store."}
+_WRITE_HEADERS: Final = _REVISION | {
+    "Aspen-Replayed": "`true` if this is the stored response to an earlier request with this idempotency key."
 }
 
 _KEY: Final = PathParameter(
     "key",
-    f"The key: any bytes, percent-escaped, 1 to {limits.KV_KEY_BYTES}.",
+    f"The key: 1 to {limits.KV_KEY_BYTES} arbitrary bytes, percent-encoded.",
     {"type": "string", "minLength": 1, "maxLength": limits.KV_KEY_BYTES},
     "aspen.kv.requests:key_of",
 )
 _LEASE: Final = PathParameter(
     "lease",
-    "The lease.",
+    "The lease ID.",
     {"type": "integer", "minimum": 1, "maximum": 10**18},
     "aspen.kv.requests:lease_of",
 )
 ONCE: Final = Parameter(
     "Idempotency-Key",
-    "A request that is sent again with the same key within ten minutes is carried out once.",
+    "Makes the request safe to retry. Requests with the same key within ten minutes are applied only once.",
     where="header",
     schema={"type": "string", "minLength": 1, "maxLength": 128, "pattern": "^[!-~]+$"},
 )
-_FRESH: Final = CONSISTENCY, Parameter("min_revision", "Wait until the replica has this revision.", int)
-_AT: Final = Parameter("revision", "Read the state of this revision.", int)
-_KEYS_ONLY: Final = Parameter("keys_only", "Leave values out.", bool)
-_bound: Final = partial(Parameter, kind=bytes, most=limits.KV_KEY_BYTES)
+_READ_PARAMETERS: Final = (
+    CONSISTENCY,
+    Parameter("min_revision", "Wait until the node's replica has reached this revision.", int),
+)
+_AT_REVISION: Final = Parameter("revision", "Read the data as of this revision.", int)
+_KEYS_ONLY: Final = Parameter("keys_only", "Omit the values.", bool)
+_key_parameter: Final = partial(Parameter, kind=bytes, maximum=limits.KV_KEY_BYTES)
 RANGE: Final = (
-    _bound("prefix", "Keys that begin with this."),
-    _bound("start", "Keys from this one on; not with a prefix."),
-    _bound("end", "Keys before this one; not with a prefix."),
+    _key_parameter("prefix", "Select the keys that start with this prefix."),
+    _key_parameter("start", "The start of the range (inclusive). Can't be combined with `prefix`."),
+    _key_parameter("end", "The end of the range (exclusive). Can't be combined with `prefix`."),
 )
 _CONDITIONS: Final = (
-    Parameter("if_value", "Only if the value is this.", bytes),
-    Parameter("if_mod_revision", "Only if last modified at this revision; 0: if there is no such key.", int),
+    Parameter("if_value", "Write only if the key currently has this value.", bytes),
+    Parameter(
+        "if_mod_revision",
+        "Write only if the key was last modified at this revision. 0 requires that the key doesn't exist.",
+        int,
+    ),
 )
 
-_RESERVED: Final = {403: "A key under `_system:`, or a page of another origin."}
-_REUSED: Final = {409: "`request_reused`: the idempotency key stood for another request."}
+_REQUEST_REUSED: Final = "`request_reused`: the idempotency key was already used for a different request."
+_RESERVED: Final = {403: "The key is under the reserved prefix `_system:`, or the request is cross-origin."}
+_REUSED: Final = {409: _REQUEST_REUSED}
 _CONFLICTS: Final = _RESERVED | {
-    409: "`compare_failed` (with `current`), or `request_reused`: the idempotency key stood for another.",
-    404: "`lease_not_found`: there is no such lease.",
+    409: f"`compare_failed`: a precondition failed; see `current`. {_REQUEST_REUSED}",
+    404: "`lease_not_found`: the lease doesn't exist.",
 }
 _COMPACTED: Final = {
-    410: "`compacted`: that revision is no longer kept; `revision` is the oldest that is.",
-    409: "`future_revision`: that revision does not exist yet.",
+    410: "`compacted`: the requested revision has been compacted; `revision` is the oldest one available.",
+    409: "`future_revision`: the requested revision doesn't exist yet.",
 }
-_NO_LEASE: Final = {404: "`lease_not_found`: never granted, expired or revoked."}
+_NOT_REACHED: Final = {409: "`future_revision`: this node has not reached `min_revision`."}
+_NO_LEASE: Final = {404: "`lease_not_found`: the lease has expired, was revoked, or never existed."}
 
 _read: Final = partial(Operation, tag="kv", right=Right.ANY_KEYS)
-_write: Final = partial(_read, headers=_DONE, parameters=(ONCE,))
+_write: Final = partial(_read, headers=_WRITE_HEADERS, parameters=(ONCE,))
 _write_key: Final = partial(_write, in_path=(_KEY,), right=Right.KEY)
 
 GET: Final = _read(
     "GET /v1/kv/{key}",
     "Read a key",
-    "The entry, or its bare value.",
-    {JSON: _ANSWERS + "ENTRY", OCTETS: BINARY},
-    {**_RESERVED, **_COMPACTED, 404: "There is no such key."},
-    (*_FRESH, _AT),
+    "The entry as JSON, or the raw value.",
+    {JSON: _RESPONSES + "ENTRY", OCTETS: BINARY},
+    {**_RESERVED, **_COMPACTED, 404: "The key doesn't exist."},
+    (*_READ_PARAMETERS, _AT_REVISION),
     in_path=(_KEY,),
     right=Right.KEY,
     headers=_REVISION | FRESHNESS,
 )
 PUT: Final = _write_key(
     "PUT /v1/kv/{key}",
-    "Set a key to the body",
-    "Set.",
-    _ANSWERS + "WRITTEN",
+    "Set a key's value to the request body",
+    "The key was set.",
+    _RESPONSES + "WRITTEN",
     _CONFLICTS,
     parameters=(
         *_CONDITIONS,
-        Parameter("lease", "End the key with this lease.", int),
+        Parameter("lease", "Attach the key to this lease. The key is deleted when the lease ends.", int),
         Parameter(
             "ttl_ms",
-            "End the key after so long, unless it is set again; 0: never.",
+            "Delete the key after this many milliseconds, unless it is set again. 0 means no expiry.",
             int,
             0,
             limits.LEASE_TTL_MAX_MS,
@@ -111,24 +120,24 @@ PUT: Final = _write_key(
 )
 INCREMENT: Final = _write_key(
     "POST /v1/kv/{key}",
-    "Add to the number that a key holds",
-    "The sum.",
-    _ANSWERS + "INCREMENTED",
-    {**_RESERVED, 409: "`not_a_number`, or `request_reused`."},
+    "Atomically add to a key's integer value",
+    "The new value.",
+    _RESPONSES + "INCREMENTED",
+    {**_RESERVED, 409: f"`not_a_number`: the current value is not an integer. {_REQUEST_REUSED}"},
     body=Body(kv_types.IncrementBody),
 )
 DELETE: Final = _write_key(
     "DELETE /v1/kv/{key}",
     "Delete a key",
-    "Deleted, if it was there.",
-    _ANSWERS + "WRITTEN",
+    "The key was deleted, or didn't exist.",
+    _RESPONSES + "WRITTEN",
     _CONFLICTS,
     parameters=(*_CONDITIONS, ONCE),
 )
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Where a scan continues. It has every parameter of `SCAN` that holds for all pages."""
+    """The position at which a scan resumes, with the `SCAN` parameters that apply to all of its pages."""
 
     revision: int
     start: bytes
@@ -140,68 +149,68 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 SCAN: Final = _read(
     "GET /v1/kv",
-    "Scan a range, page by page",
-    "A page.",
-    _ANSWERS + "PAGE",
+    "List a range of keys",
+    "One page of entries.",
+    _RESPONSES + "PAGE",
     _COMPACTED,
     (
-        *_FRESH,
-        _AT,
+        *_READ_PARAMETERS,
+        _AT_REVISION,
         *RANGE,
-        _bound("after", "Only keys that come after this one in the order asked for."),
-        Parameter("order", "Ascending or descending.", ("asc", "desc")),
+        _key_parameter("after", "Return only the keys that follow this key in the requested order."),
+        Parameter("order", "The sort order: ascending or descending by key.", ("asc", "desc")),
         Parameter(
             "limit",
-            f"Entries at most ({limits.KV_SCAN_DEFAULT} by default; {limits.KV_SCAN_MAX} at most, "
-            f"{limits.KV_COUNT_MAX} if they are only counted).",
+            f"The maximum number of entries. The default is {limits.KV_SCAN_DEFAULT}. It can be up to "
+            f"{limits.KV_SCAN_MAX}, or up to {limits.KV_COUNT_MAX} with `count_only`.",
             bytes,
             schema={"type": "integer", "minimum": 1, "maximum": limits.KV_SCAN_MAX},
         ),
         _KEYS_ONLY,
-        Parameter("count_only", "Only count.", bool),
-        Parameter("cursor", "The cursor of the previous page, instead of the range.", bytes),
+        Parameter("count_only", "Return only the number of keys.", bool),
+        Parameter("cursor", "Continue a scan. Send the previous page's cursor instead of a range.", bytes),
     ),
     right=Right.KEY_RANGE,
     headers=_REVISION | FRESHNESS,
 )
 BATCH: Final = _write(
     "POST /v1/kv",
-    "Set and delete keys, all or none",
-    "Done.",
-    _ANSWERS + "WRITTEN",
+    "Set and delete several keys atomically",
+    "All changes were applied.",
+    _RESPONSES + "WRITTEN",
     _CONFLICTS,
     body=Body(kv_types.BatchBody),
 )
 DELETE_RANGE: Final = _write(
     "DELETE /v1/kv",
-    "Delete the first keys of a range",
-    "Deleted; `more` if the range has more keys than one command deletes.",
-    _ANSWERS + "RANGE_DELETED",
+    "Delete a range of keys",
+    "The keys were deleted. `more` is true if the range was too large for one request, and keys remain.",
+    _RESPONSES + "RANGE_DELETED",
     _REUSED,
     parameters=(*RANGE, ONCE),
     right=Right.KEY_RANGE,
 )
 TXN: Final = _write(
     "POST /v1/txn",
-    "Compare, then run one of two lists of operations",
-    "Whether the comparisons held, and the results of the operations.",
-    _ANSWERS + "TXN_ANSWER",
+    "Run a transaction: the `success` operations if all comparisons hold, otherwise the `failure` operations",
+    "The outcome of the comparisons, and the result of each operation.",
+    _RESPONSES + "TXN_ANSWER",
     _CONFLICTS,
     body=Body(kv_types.TxnBody),
 )
 WATCH: Final = _read(
     "GET /v1/watch",
-    "Watch keys",
-    "Events `changes`, `progress`, `end`.",
+    "Watch keys for changes",
+    "A stream of server-sent events: `changes`, `progress` and `end`.",
     {EVENT_STREAM: TEXT},
     _RESERVED | _COMPACTED,
     (
-        *_FRESH,
-        Parameter("key", "One key; not with a range.", bytes),
+        *_READ_PARAMETERS,
+        Parameter("key", "Watch a single key. Can't be combined with a range.", bytes),
         *RANGE,
-        Parameter("from", "The first revision to report; by default the next one.", int),
+        Parameter("from", "The first revision to report. The default is the next revision.", int),
         _KEYS_ONLY,
-        Parameter("Last-Event-ID", "Continue after this revision.", int, where="header"),
+        Parameter("Last-Event-ID", "Resume the stream after this revision.", int, where="header"),
     ),
     right=Right.KEY_RANGE,
 )
@@ -209,37 +218,39 @@ WATCH: Final = _read(
 LEASES: Final = _read(
     "GET /v1/leases",
     "List leases",
-    "In the order of their grants.",
-    _ANSWERS + "LEASE_PAGE",
-    {409: "`future_revision`: `min_revision` is not known here."},
+    "One page of leases, in the order in which they were granted.",
+    _RESPONSES + "LEASE_PAGE",
+    _NOT_REACHED,
     (
-        *_FRESH,
-        Parameter("after", "Only leases granted after this one.", int, default=0),
-        Parameter("limit", "Leases at most.", int, 1, limits.KV_SCAN_MAX, limits.KV_SCAN_DEFAULT),
+        *_READ_PARAMETERS,
+        Parameter("after", "Return only the leases that were granted after this lease.", int, default=0),
+        Parameter(
+            "limit", "The maximum number of leases.", int, 1, limits.KV_SCAN_MAX, limits.KV_SCAN_DEFAULT
+        ),
     ),
 )
 GRANT: Final = _write(
     "POST /v1/leases",
     "Grant a lease",
-    "The lease.",
-    _ANSWERS + "GRANTED",
+    "The new lease.",
+    _RESPONSES + "GRANTED",
     _REUSED,
     body=Body(kv_types.LeaseBody, limits.HTTP_CONTROL_BYTES),
 )
 LEASE: Final = _read(
     "GET /v1/leases/{lease}",
     "Read a lease",
-    "The lease and its first keys.",
-    _ANSWERS + "LEASE_SHOWN",
-    _NO_LEASE | {409: "`future_revision`, or `request_reused`."},
-    _FRESH,
+    "The lease, with the first of its attached keys.",
+    _RESPONSES + "LEASE_SHOWN",
+    _NO_LEASE | _NOT_REACHED,
+    _READ_PARAMETERS,
     in_path=(_LEASE,),
 )
 KEEP_ALIVE: Final = _write(
     "POST /v1/leases/{lease}",
-    "Keep a lease alive",
-    "Its time to live starts anew.",
-    _ANSWERS + "GRANTED",
+    "Renew a lease",
+    "The lease was renewed for its full TTL.",
+    _RESPONSES + "GRANTED",
     _NO_LEASE | _REUSED,
     in_path=(_LEASE,),
     repeatable=True,
@@ -247,16 +258,16 @@ KEEP_ALIVE: Final = _write(
 REVOKE: Final = _write(
     "DELETE /v1/leases/{lease}",
     "Revoke a lease",
-    "The lease has ended; `changed` of its keys were deleted at once.",
-    _ANSWERS + "REVOKED",
+    "The lease was revoked. `changed` is the number of its keys that were deleted immediately.",
+    _RESPONSES + "REVOKED",
     _NO_LEASE | _REUSED,
     in_path=(_LEASE,),
 )
 KEEP_SEVERAL_ALIVE: Final = _write(
     "POST /v1/leases/keepalive",
-    "Keep several leases alive",
-    "Those that exist.",
-    _ANSWERS + "Renewed",
+    "Renew several leases",
+    "The leases that were renewed. Leases that don't exist are omitted.",
+    _RESPONSES + "Renewed",
     _NO_LEASE | _REUSED,
     body=Body(kv_types.LeasesBody, limits.HTTP_CONTROL_BYTES),
 )

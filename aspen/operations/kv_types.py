@@ -1,7 +1,7 @@
-"""Keys, changes and leases as JSON: the bodies and answers of `/v1/kv`, `/v1/txn`, `/v1/watch`, `/v1/leases`.
+"""The JSON request and response bodies of `/v1/kv`, `/v1/txn`, `/v1/watch` and `/v1/leases`.
 
-Declared once: nodes read and write these types, `/openapi.json` describes them, `aspen.client` returns them.
-Bytes are base64 (RFC 4648 §4). A field that an answer lacks has its default.
+The server, `/openapi.json` and `aspen.client` all use these types. Bytes are encoded as base64 (RFC 4648 §4).
+A field that is missing from a response takes its default value.
 """
 
 from __future__ import annotations
@@ -10,26 +10,28 @@ from typing import Any, Literal
 
 import msgspec
 
-# --- answers ------------------------------------------------------------------------------------
+# --- response bodies ----------------------------------------------------------------------------
 
 
 class KvEntry(msgspec.Struct, frozen=True, eq=False):
-    """A key and its value. Entries of `aspen.api` were tuples in 0.1.0: they still equal them, and can be
-    unpacked."""
+    """A key with its value and metadata.
+
+    For compatibility with 0.1.0, where entries were tuples, an entry can be unpacked and compared to a tuple.
+    """
 
     key: bytes
     value: bytes = b""
     create_revision: int = 0
     """The revision that created the key."""
     mod_revision: int = 0
-    """The revision that changed it last."""
+    """The revision that last modified the key."""
     version: int = 0
-    """Number of changes since the key was created, from 1."""
+    """The number of times the key has been set since it was created, starting at 1."""
     lease: int = 0
-    """The lease that the key ends with; 0 for none."""
+    """The lease that the key is attached to, or 0 for none."""
 
-    def __getitem__(self, at: int) -> Any:
-        return msgspec.structs.astuple(self)[at]
+    def __getitem__(self, index: int) -> Any:
+        return msgspec.structs.astuple(self)[index]
 
     def __eq__(self, other: object) -> bool:
         values = msgspec.structs.astuple(other) if isinstance(other, KvEntry) else other
@@ -40,33 +42,38 @@ class KvEntry(msgspec.Struct, frozen=True, eq=False):
 
 
 class KvScan(msgspec.Struct, frozen=True):
-    """One page of a scan. If there is `more`, `cursor` continues at the same revision."""
+    """One page of a scan. If `more` is true, pass `cursor` to read the next page at the same revision."""
 
     entries: tuple[KvEntry, ...] = ()
     more: bool = False
     revision: int = 0
     cursor: str | None = None
     count: int = 0
-    """Of a scan that only counts."""
+    """The number of keys, if the scan was requested with `count_only`."""
 
 
 class KvWritten(msgspec.Struct, frozen=True):
-    """The store's revision after a write, and how many keys it set or deleted. `more`: the range has more
-    keys than one command deletes. `lease`: created by `ttl_ms`."""
+    """The result of a write."""
 
     revision: int = 0
+    """The revision of the store after the write."""
     changed: int = 0
+    """The number of keys that were set or deleted."""
     more: bool = False
+    """True if a range was too large to delete in one request, and keys remain."""
     lease: int = 0
+    """The lease that was created for `ttl_ms`, if any."""
 
 
 class KvIncremented(msgspec.Struct, frozen=True):
+    """The result of an increment: the store's revision and the key's new value."""
+
     revision: int
     value: int
 
 
 class TxnOutcome(msgspec.Struct, frozen=True):
-    """The result of one operation of a transaction: `entry` of a get, `changed` of the others."""
+    """The result of one operation in a transaction. A get sets `entry`; a put or delete sets `changed`."""
 
     op: Literal["get", "put", "delete"]
     changed: int = 0
@@ -74,14 +81,16 @@ class TxnOutcome(msgspec.Struct, frozen=True):
 
 
 class TxnResult(msgspec.Struct, frozen=True):
+    """The result of a transaction."""
+
     revision: int
     succeeded: bool
-    """Whether all comparisons held."""
+    """True if all comparisons held."""
     results: tuple[TxnOutcome, ...] = ()
 
 
 class Change(msgspec.Struct, frozen=True):
-    """One change of one key."""
+    """A change to one key, as reported by a watch."""
 
     type: str
     """`put` or `delete`."""
@@ -94,24 +103,29 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Changes(msgspec.Struct, frozen=True):
-    """All that one command changed. Without `changes` it only says that the watch has reached `revision`."""
+    """The changes made by one write. If `changes` is empty, the watch has merely advanced to `revision`."""
 
     revision: int
     changes: tuple[Change, ...] = ()
 
 
 class LeaseInfo(msgspec.Struct, frozen=True):
-    """`remaining_ms` is an estimate by the answering node's clock. `attached` has the first of the `keys`."""
+    """The state of a lease."""
 
     lease: int
     ttl_ms: int = 0
     remaining_ms: int = 0
+    """The time until the lease expires, estimated with the responding node's clock."""
     keys: int = 0
+    """The number of keys that are attached to the lease."""
     attached: tuple[bytes, ...] = ()
+    """The attached keys. The list is truncated if there are many."""
     revision: int = 0
 
 
 class LeaseList(msgspec.Struct, frozen=True):
+    """One page of leases."""
+
     leases: tuple[LeaseInfo, ...] = ()
     more: bool = False
 
@@ -125,7 +139,7 @@ class PairBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Of `POST /v1/kv`: pairs to set and keys to delete, all or none."""
+    """The body of `POST /v1/kv`: pairs to set and keys to delete, in one atomic write."""
 
     pairs: list[PairBody] = []
     deletes: list[bytes] = []
@@ -134,25 +148,25 @@ class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class IncrementBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Of `POST /v1/kv/{key}`."""
+    """The body of `POST /v1/kv/{key}`."""
 
     delta: int = 1
 
 
 class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Of `POST /v1/leases`."""
+    """The body of `POST /v1/leases`."""
 
     ttl_ms: int
 
 
 class LeasesBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Of `POST /v1/leases/keepalive`."""
+    """The body of `POST /v1/leases/keepalive`."""
 
     leases: list[int]
 
 
 class CompareBody(msgspec.Struct, forbid_unknown_fields=True):
-    """One condition: `is` one of = != < >, and what the value or a number of the key is compared with."""
+    """A transaction's condition. It compares the key's value or a metadata field, using the operator `is`."""
 
     key: bytes
     is_: Literal["=", "!=", "<", ">"] = msgspec.field(default="=", name="is")
@@ -174,7 +188,7 @@ class OpBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class TxnBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Of `POST /v1/txn`."""
+    """The body of `POST /v1/txn`."""
 
     compare: list[CompareBody] = []
     success: list[OpBody] = []
@@ -182,6 +196,8 @@ class TxnBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """The first key after all that begin with `prefix`, if there can be one."""
-    head = prefix.rstrip(b"\xff")
-    return head[:-1] + bytes([head[-1] + 1]) if head else None
+    """Return the exclusive end of the range of keys that start with `prefix`, or None if it is unbounded."""
+    stem = prefix.rstrip(b"\xff")
+    if not stem:
+        return None
+    return stem[:-1] + bytes([stem[-1] + 1])

@@ -1,4 +1,4 @@
-"""Texts about members, for people: after a node id stands the member's name, as in `node 3 (db-3)`."""
+"""Adds member names to the node IDs in a message, so that `node 3` becomes `node 3 (db-3)`."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+# Matches "node 3" and "nodes 1, 2", unless a name in parentheses already follows.
 _NODE_IDS: Final = re.compile(r"\b[Nn]odes? \d+(, \d+)*\b(?! \()")
 
 
 def with_names(text: str, names: Mapping[int, str]) -> str:
-    """The text with the names of all members in it. `names` are keyed by node id."""
+    """Return `text` with each node ID followed by the member's name. `names` maps node IDs to names."""
 
-    def named(node_id: re.Match[str]) -> str:
-        name = names.get(int(node_id[0]))
-        return f"{node_id[0]} ({name})" if name else node_id[0]
+    def add_name(match: re.Match[str]) -> str:
+        node_id = match[0]
+        name = names.get(int(node_id))
+        return f"{node_id} ({name})" if name else node_id
 
-    return _NODE_IDS.sub(lambda ids: re.sub(r"\d+", named, ids[0]), text)
+    return _NODE_IDS.sub(lambda id_list: re.sub(r"\d+", add_name, id_list[0]), text)

@@ -1,4 +1,4 @@
-"""The operations of the pkarr relay, and those for its operators (`pkarr/relay`)."""
+"""Declares the pkarr relay's public and administrative operations. `pkarr/relay` serves them."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ INVALID_ITEM_SEQUENCE: Final = "Pkarr-Invalid-Signed-Packet-Seq"
 
 _KEY: Final = PathParameter(
     "key",
-    "An Ed25519 public key in z-base-32, lower case.",
-    # 52 characters are 260 bits: the last one holds one bit of the key and four of zero padding.
+    "An Ed25519 public key in lower-case z-base-32.",
+    # 52 characters encode 260 bits, so the last character has one bit of the key and four bits of padding.
     {"type": "string", "pattern": "^[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]$"},
 )
 _PAYLOAD: Final = {
     "type": "string",
     "format": "binary",
-    "description": f"Signature (64 bytes), timestamp (8 bytes, big-endian microseconds), DNS message "
-    f"(up to {limits.PKARR_PACKET_BYTES} bytes).",
+    "description": "A 64-byte signature, an 8-byte big-endian timestamp in microseconds, and a DNS message "
+    f"of up to {limits.PKARR_PACKET_BYTES} bytes.",
 }
-_CACHING: Final = {
-    "ETag": "Strong, exact to the microsecond.",
-    "Last-Modified": "The signer's timestamp.",
-    "Cache-Control": "The lowest TTL of the packet's records; at `/{key}` at least 300 seconds.",
-    "Aspen-Source": "`replica`, or `network` for what was found in the DHT and isn't replicated.",
+_CACHE_HEADERS: Final = {
+    "ETag": "A strong validator that identifies the packet's timestamp to the microsecond.",
+    "Last-Modified": "The timestamp with which the packet was signed.",
+    "Cache-Control": "The lowest TTL among the packet's records. For `/{key}`, it is at least 300 seconds.",
+    "Aspen-Source": "`replica`, or `network` if the packet came from the DHT and is not replicated.",
     **FRESHNESS,
 }
 
@@ -50,77 +50,83 @@ _public: Final = partial(Operation, right=Right.PUBLIC, tag="pkarr")
 PUT: Final = _public(
     "PUT /pkarr/{key}",
     "Publish a packet",
-    "The packet is replicated, or was already.",
+    "The packet was stored and replicated, or had been already.",
     None,
     {
-        400: "The key, size, signature, timestamp or DNS message is invalid; `error` names which.",
-        403: "The relay's lists don't allow this key.",
-        409: "A more recent packet is stored under this key or was deleted, or, at `/{key}`, is in the DHT.",
-        412: "A condition doesn't hold for what is stored.",
-        429: "Too many packets from this address, under this key, or in all.",
-        507: "The relay is full, and admits no new key from this client now.",
+        400: "The key, size, signature, timestamp or DNS message is invalid; `error` identifies which.",
+        403: "The pkarr relay's allow list or deny list excludes this key.",
+        409: "A newer packet for this key is stored or was deleted. For `/{key}`, it may also be in the DHT.",
+        412: "A precondition failed.",
+        429: "The per-address, per-key or total rate limit was exceeded.",
+        507: "The pkarr relay is full, and currently accepts no new keys from this client.",
     },
     parameters=(
         Parameter(
             "If-Match",
-            "Compare and swap: only if the packet with this ETag, or with this timestamp in microseconds, is "
-            "stored; `*`: any.",
+            "Compare-and-swap: publish only if the stored packet has this ETag, or this timestamp in "
+            "microseconds. `*` matches any packet.",
             where="header",
         ),
-        Parameter("If-None-Match", "Only if that packet isn't stored; `*`: none.", where="header"),
+        Parameter(
+            "If-None-Match",
+            "Publish only if the stored packet doesn't match. `*` requires that no packet is stored.",
+            where="header",
+        ),
         Parameter(
             "If-Unmodified-Since",
-            "Only if no later packet is stored (a date means its whole second).",
+            "Publish only if no later packet is stored. An HTTP date includes the whole of its second.",
             where="header",
         ),
     ),
     body=Body({RELAY_PAYLOAD: _PAYLOAD, SIGNED_PACKET: _PAYLOAD, "*/*": BINARY}, 0),
     in_path=(_KEY,),
     status=204,
-    headers={STORED_NODES: "At `/{key}`: how many DHT nodes have acknowledged this packet; may be 0."},
+    headers={STORED_NODES: "For `/{key}`: the number of DHT nodes that acknowledged the packet, possibly 0."},
     ignores_unknown=True,
-    description="The packet is durable on a majority of the cluster when this is answered. A packet without "
-    "answers unpublishes the key.",
+    description="The response is sent once a quorum has the packet on disk. A packet without records "
+    "unpublishes the key.",
 )
 GET: Final = _public(
     "GET /pkarr/{key}",
     "Resolve a key",
-    "The packet. The type is that of the path, or of `Accept`.",
+    "The packet. Its media type depends on the path and on the `Accept` header.",
     {SIGNED_PACKET: _PAYLOAD, RELAY_PAYLOAD: _PAYLOAD},
     {
-        304: "The client has it already (`If-None-Match`, `If-Modified-Since`).",
-        404: "There is no packet under this key. If the DHT's most recent item isn't a valid packet, "
-        f"`{INVALID_ITEM_SEQUENCE}` has its sequence number.",
-        429: "Too many lookups from this address.",
+        304: "The client's copy is current, according to `If-None-Match` or `If-Modified-Since`.",
+        404: "No packet exists for this key. If the newest item in the DHT is not a valid packet, the "
+        f"`{INVALID_ITEM_SEQUENCE}` header contains its sequence number.",
+        429: "The rate limit on lookups from this address was exceeded.",
     },
     (
         Parameter(
             "policy",
-            "Where to look: only in the replica, first in the replica, or in the whole cluster and the DHT, "
-            "without caches.",
+            "`CacheOnly` reads only the node's replica. `CacheFirst` tries the replica first. `NetworkOnly` "
+            "bypasses caches, and consults the whole cluster and the DHT.",
             ("CacheOnly", "CacheFirst", "NetworkOnly"),
             default="CacheFirst",
         ),
     ),
     in_path=(_KEY,),
-    headers=_CACHING,
+    headers=_CACHE_HEADERS,
     ignores_unknown=True,
 )
 BARE_PUT: Final = replace(PUT, route="PUT /{key}")
 BARE_GET: Final = replace(GET, route="GET /{key}")
 
 _EVENTS: Final = (
-    "Server-sent events `stored`, `unpublished`, `deleted`, `expired`, `evicted`: JSON with `index`, `keys` "
-    "and, for the first three, `timestamp_us`, the highest of `timestamps_us` if these are several. "
-    "`progress` has the index up to which all changes were sent. `end` is the last event; its data is "
-    "that of an error."
+    "A stream of server-sent events. The events `stored`, `unpublished`, `deleted`, `expired` and `evicted` "
+    "contain JSON with `index` and `keys`. The first three also have `timestamp_us`, which is the highest of "
+    "`timestamps_us` if the event covers several packets. `progress` reports the index up to which all "
+    "changes have been sent. `end` is the last event, and contains an error object."
 )
-_GONE: Final = {410: "Changes since `from` may have been deleted: read the packets, then watch from now."}
-_FROM: Final = (
-    Parameter("from", "The first log index to report; by default the next one.", int),
+_GONE: Final = {
+    410: "Changes since `from` may no longer be available. Read the current packets, then start a new watch."
+}
+_RESUME_PARAMETERS: Final = (
+    Parameter("from", "The first log index to report. The default is the next index.", int),
     Parameter(
         "Last-Event-ID",
-        "The last event that was received. The stream continues after it; `from` is ignored.",
+        "Resume the stream after this event. Overrides `from`.",
         schema={"type": "string", "pattern": "^[0-9]{1,18}$"},
         where="header",
     ),
@@ -130,51 +136,56 @@ WATCH_KEY: Final = _public(
     "Watch a key",
     _EVENTS,
     {EVENT_STREAM: TEXT},
-    {**_GONE, 429: "Too many streams to this address."},
-    (Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_FROM),
+    {**_GONE, 429: "This address has too many open streams."},
+    (Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_RESUME_PARAMETERS),
 )
 
 _TYPES: Final = "aspen.pkarr.relay.admin:"
 _packets: Final = partial(Operation, right=Right.PACKETS, tag="packets")
 _packet: Final = partial(_packets, in_path=(replace(_KEY, reader="aspen.pkarr.core.packet:parse_key"),))
 WATCH_ALL: Final = _packets(
-    "GET /v1/packets/watch/all", "Watch all keys", _EVENTS, {EVENT_STREAM: TEXT}, _GONE, _FROM
+    "GET /v1/packets/watch/all", "Watch all keys", _EVENTS, {EVENT_STREAM: TEXT}, _GONE, _RESUME_PARAMETERS
 )
 SHOW: Final = _packet(
     "GET /v1/packets/{key}",
-    "What is stored under a key",
-    "Tombstones included.",
+    "Inspect the packet or tombstone that is stored for a key",
+    "The details of the packet or tombstone.",
     _TYPES + "PacketInfo",
-    {404: "Nothing is stored."},
-    (Parameter("fields", "Verify the signature once more and decode every field.", bool),),
+    {404: "Nothing is stored for this key."},
+    (Parameter("fields", "Verify the signature again, and decode every field.", bool),),
 )
 DELETE: Final = _packet(
     "DELETE /v1/packets/{key}",
     "Delete a packet",
-    "It is deleted on all members. Neither it nor an older one can be published again.",
-    errors={404: "There is no packet under this key."},
+    "The packet was deleted from the cluster. It can't be published again, and neither can older packets.",
+    errors={404: "No packet exists for this key."},
     status=204,
 )
 
 
 def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
-    """The operations that show a list of keys, add a key, and remove one."""
-    path, gone = f"/v1/packets/{name}", {404: "It was not on the list."}
-    text = {"type": "string", "description": "A reason, in UTF-8; may be empty."}
+    """Declare the operations that show a key list, add a key to it and remove a key from it."""
+    path = f"/v1/packets/{name}"
+    text = {"type": "string", "description": "An optional reason, in UTF-8."}
     reason = Body({"text/plain": text, "*/*": BINARY}, limits.PKARR_REASON_BYTES, required=False)
     return (
-        _packets(f"GET {path}", f"List the {name} keys", effect, _TYPES + "ListedKeys"),
-        _packet(f"PUT {path}/{{key}}", f"Add a key to the {name} ones", effect, body=reason, status=204),
+        _packets(f"GET {path}", f"List the {name} keys", f"The keys. {effect}", _TYPES + "ListedKeys"),
+        _packet(
+            f"PUT {path}/{{key}}",
+            f"Add a key to the list of {name} keys",
+            f"The key was added. {effect}",
+            body=reason,
+            status=204,
+        ),
         _packet(
             f"DELETE {path}/{{key}}",
-            f"Remove a key from the {name} ones",
-            "It is removed.",
-            None,
-            gone,
+            f"Remove a key from the list of {name} keys",
+            "The key was removed.",
+            errors={404: "The key is not on the list."},
             status=204,
         ),
     )
 
 
-DENIED: Final = _key_list("denied", "Nothing can be published under these keys.")
-ALLOWED: Final = _key_list("allowed", "If there are any, nothing can be published under other keys.")
+DENIED: Final = _key_list("denied", "Keys on this list can't publish packets.")
+ALLOWED: Final = _key_list("allowed", "Unless this list is empty, only the keys on it can publish packets.")

@@ -1,11 +1,15 @@
-"""Registered services: their instances as keys of the key-value store.
+"""The service registry's data model: how service instances are stored in the key-value store.
 
-The key `aspen/services/<service>/<id>` has one instance as JSON, under a lease. So an instance whose machine
-is gone ends with its lease, and watches, backups and rights for a prefix of keys hold for services, too.
+Each instance is stored as JSON under the key `aspen/services/<service>/<id>`, attached to a lease. If the
+instance's machine fails, the lease expires and the instance disappears. Because instances are ordinary keys,
+watches, backups and prefix permissions work for services too.
 
-An instance may name its owner, the process that renews it. Other owners wait until that has missed a renewal.
-While there is a key `aspen/services/<service>/<id>/drained`, the instance isn't in DNS, whoever registers it.
-Its value may be anything; a node writes who asked for it, and when, as `{"by": …, "at_ms": …}`.
+An instance can record its owner, which is the process that renews it. Another owner can take the instance
+over only after the current owner has missed a renewal.
+
+An instance is drained while the key `aspen/services/<service>/<id>/drained` exists. A drained instance is
+left out of DNS, even if it is registered again. The key's value is not interpreted. A node stores who drained
+the instance and when, as `{"by": …, "at_ms": …}`.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ PREFIX: Final = b"aspen/services/"
 DRAINED: Final = b"/drained"
 OWNER: Final = "Aspen-Owner"
 INSTANCES_LABEL: Final = "id"
-"""`<id>.id.<service>` is the name of one instance, so no tag may have this name."""
+"""Reserved as a tag name, because `<id>.id.<service>` is the DNS name of a single instance."""
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?", re.ASCII)
 
 
@@ -37,27 +41,30 @@ class ServiceInstance(msgspec.Struct, frozen=True, omit_defaults=True):
 
     addresses: tuple[str, ...]
     port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
-    """0 for a service without SRV records."""
+    """The port in the instance's SRV record, or 0 for no SRV record."""
     tags: tuple[str, ...] = ()
     weight: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 1
-    """Of its SRV record (RFC 2782)."""
+    """The weight in the instance's SRV record (RFC 2782)."""
     passing: bool = True
-    """Whether its check passes. Others aren't in DNS."""
+    """True if the health check passes. Failing instances are left out of DNS."""
     output: str = ""
-    """What the check said."""
+    """The output of the health check."""
     ttl_s: Annotated[int, msgspec.Meta(ge=0, le=86_400)] = 5
-    """Of its DNS records."""
+    """The TTL of the instance's DNS records."""
 
 
 class OwnedInstance(ServiceInstance, frozen=True, omit_defaults=True):
-    """An instance as it is stored. Versions that know no owners ignore the field."""
+    """The stored form of an instance. Older versions ignore the `owner` field."""
 
     owner: str = ""
-    """The header `Aspen-Owner` of the request that registered it."""
+    """The `Aspen-Owner` header of the request that registered the instance."""
 
 
 def service_key(service: str, instance: str = "") -> bytes:
-    """The key of an instance, or the prefix of all instances. Raises `InputError`."""
+    """Return the key of an instance or, without `instance`, the key prefix of the whole service.
+
+    Raises `InputError` if either name is not a valid label.
+    """
     check_label("service", service)
     if instance:
         check_label("id", instance)
@@ -65,21 +72,24 @@ def service_key(service: str, instance: str = "") -> bytes:
 
 
 def check_label(kind: str, text: str) -> None:
-    """Raises `InputError` if the text can't be a label of a host name, in small letters."""
+    """Raise `InputError` unless `text` is a lower-case host name label. `kind` names it in the message."""
     if len(text) > DNS_LABEL_BYTES or not _LABEL.fullmatch(text):
         raise InputError(f"{kind} {text[:DNS_LABEL_BYTES]!r}: use a-z, 0-9 and - (1 to 63 characters)")
 
 
 def checked(instance: T) -> T:
-    """The instance with its addresses in their usual form. Raises `InputError`."""
+    """Validate an instance and return it in canonical form. Raise `InputError` if it is invalid.
+
+    Addresses are normalized and deduplicated, and the health check's output is truncated.
+    """
     if not 1 <= len(instance.addresses) <= SERVICE_ADDRESSES:
-        raise InputError(f"an instance has 1 to {SERVICE_ADDRESSES} addresses")
+        raise InputError(f"an instance must have 1 to {SERVICE_ADDRESSES} addresses")
     if len(instance.tags) > SERVICE_TAGS:
-        raise InputError(f"an instance has at most {SERVICE_TAGS} tags")
+        raise InputError(f"an instance can have at most {SERVICE_TAGS} tags")
     for tag in instance.tags:
         check_label("tag", tag)
         if tag == INSTANCES_LABEL:
-            raise InputError(f"no tag can be {INSTANCES_LABEL!r}: the names of single instances contain it")
+            raise InputError(f"the tag {INSTANCES_LABEL!r} is reserved for the DNS names of single instances")
     addresses = []
     for text in instance.addresses:
         try:
@@ -87,7 +97,7 @@ def checked(instance: T) -> T:
         except ValueError:
             raise InputError(f"not an IP address: {text[:100]!r}") from None
         if address.is_unspecified or address.is_multicast or "%" in text:
-            raise InputError(f"clients can't connect to {text[:100]}: name an address of this machine")
+            raise InputError(f"clients can't connect to {text[:100]}: use an address of this machine")
         addresses.append(str(address))
     output = instance.output[:SERVICE_OUTPUT_CHARS]
     return msgspec.structs.replace(instance, addresses=tuple(dict.fromkeys(addresses)), output=output)
@@ -97,27 +107,27 @@ _decoder: Final = msgspec.json.Decoder(OwnedInstance)
 
 
 def read_instances(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, OwnedInstance]]:
-    """Ids and instances from keys and values. Keys and values of another form are left out."""
-    found = []
+    """Decode key-value pairs into (ID, instance) pairs. Skip any pair that is not a valid instance."""
+    instances = []
     for key, value in pairs:
         try:
-            service, _, name = key[len(PREFIX) :].decode("ascii").partition("/")
+            service, _, instance_id = key[len(PREFIX) :].decode("ascii").partition("/")
             check_label("service", service)
-            check_label("id", name)
-            found.append((name, checked(_decoder.decode(value))))
+            check_label("id", instance_id)
+            instances.append((instance_id, checked(_decoder.decode(value))))
         except (InputError, *UNDECODABLE):
             continue
-    return found
+    return instances
 
 
 class TargetGroup(msgspec.Struct, frozen=True):
-    """What Prometheus scrapes, as its `http_sd_config` takes it."""
+    """A group of scrape targets, in the format of Prometheus' `http_sd_config`."""
 
     targets: tuple[str, ...]
     labels: dict[str, str]
 
 
-# --- JSON of `/v1/services` ----------------------------------------------------------------------
+# --- JSON bodies of `/v1/services` ---------------------------------------------------------------
 
 
 class ServiceBody(ServiceInstance, frozen=True, forbid_unknown_fields=True):
@@ -128,7 +138,7 @@ class ServiceRegistered(msgspec.Struct, frozen=True):
     service: str
     id: str
     lease: int
-    """It ends the instance, unless it is registered again within `ttl_ms`."""
+    """The instance's lease. It expires unless the instance is registered again within `ttl_ms`."""
     ttl_ms: int
     revision: int
     drained: bool = False
@@ -136,7 +146,7 @@ class ServiceRegistered(msgspec.Struct, frozen=True):
 
 class DrainBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     drained: bool
-    """True takes the instance out of DNS, false puts it back."""
+    """True takes the instance out of DNS, and false restores it."""
 
 
 class ServiceDrained(msgspec.Struct, frozen=True):
@@ -153,29 +163,34 @@ class ServiceRemoved(msgspec.Struct, frozen=True):
 
 
 class ListedInstance(OwnedInstance, frozen=True, kw_only=True, omit_defaults=False):
-    """`passing` is false for an instance that is drained; `output` is still that of its check."""
+    """An instance in a listing. If it is drained, `passing` is false but `output` is left unchanged."""
 
     id: str
     lease: int = 0
     drained: bool = False
 
 
-def add_listed(found: dict[str, dict[str, ListedInstance]], entries: Iterable[KvEntry]) -> None:
-    """Add instances by service and id. The key that drains one follows its own in the order of keys."""
+def add_listed(services: dict[str, dict[str, ListedInstance]], entries: Iterable[KvEntry]) -> None:
+    """Add the instances in `entries` to `services`, which is indexed by service name and then by ID.
+
+    The entries must be in key order, so that each drain marker comes after the instance that it applies to.
+    """
     for entry in entries:
         service, _, rest = entry.key[len(PREFIX) :].decode("latin-1").partition("/")
-        name, _, part = rest.partition("/")
-        if part == DRAINED[1:].decode() and (one := found.get(service, {}).get(name)) is not None:
-            found[service][name] = msgspec.structs.replace(one, passing=False, drained=True)
+        instance_id, _, suffix = rest.partition("/")
+        if suffix == DRAINED[1:].decode():
+            target = services.get(service, {}).get(instance_id)
+            if target is not None:
+                services[service][instance_id] = msgspec.structs.replace(target, passing=False, drained=True)
         for _, instance in read_instances([(entry.key, entry.value)]):
-            listed = ListedInstance(**msgspec.structs.asdict(instance), id=name, lease=entry.lease)
-            found.setdefault(service, {})[name] = listed
+            listed = ListedInstance(**msgspec.structs.asdict(instance), id=instance_id, lease=entry.lease)
+            services.setdefault(service, {})[instance_id] = listed
 
 
 class ServiceInstances(msgspec.Struct, frozen=True):
     service: str
     revision: int
-    """Ask for changes after it with `after`."""
+    """Pass this revision as `after` to wait for the next change."""
     instances: tuple[ListedInstance, ...]
 
 

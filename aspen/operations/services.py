@@ -1,4 +1,4 @@
-"""The operations of registered services (`kv/services.py`)."""
+"""Declares the operations of the service registry. `kv/services.py` serves them."""
 
 from __future__ import annotations
 
@@ -19,20 +19,24 @@ from aspen.operations.registry import (
     TargetGroup,
 )
 
-_SERVICE: Final = PathParameter("service", "The service: a DNS label.")
+_SERVICE: Final = PathParameter("service", "The service's name, which must be a DNS label.")
 _INSTANCE: Final = PathParameter(
-    "instance", "`<service>/<id>`, both DNS labels.", reader="aspen.kv.services:instance_of"
+    "instance", "`<service>/<id>`, where both parts are DNS labels.", reader="aspen.kv.services:instance_of"
 )
 _service: Final = partial(Operation, tag="services", right=Right.SERVICE)
 
 LIST: Final = _service(
-    "GET /v1/services", "List services", "All services, by name.", ServiceList, parameters=(CONSISTENCY,)
+    "GET /v1/services",
+    "List services",
+    "All services, sorted by name.",
+    ServiceList,
+    parameters=(CONSISTENCY,),
 )
 TARGETS: Final = _service(
     "GET /v1/prometheus/services",
-    "All instances as targets for Prometheus",
-    "Labels: `__meta_aspen_service`, `…_id`, `…_tags` (with commas around each) and `…_health` (`passing`, "
-    "`failing` or `drained`).",
+    "List all service instances as Prometheus targets",
+    "The targets. Each has the labels `__meta_aspen_service`, `__meta_aspen_id`, `__meta_aspen_tags` (such "
+    "as `,blue,metrics,`) and `__meta_aspen_health` (`passing`, `failing` or `drained`).",
     list[TargetGroup],
     parameters=(CONSISTENCY,),
     monitored=True,
@@ -40,28 +44,30 @@ TARGETS: Final = _service(
 SHOW: Final = _service(
     "GET /v1/services/{service}",
     "List the instances of a service",
-    "The instances, by id. There may be none.",
+    "The instances, sorted by ID. The list may be empty.",
     ServiceInstances,
     parameters=(
         CONSISTENCY,
-        Parameter("passing", "Only those whose checks pass.", bool),
-        Parameter("tag", "Only those with this tag."),
-        Parameter("after", "Wait for a change after this revision.", int),
-        Parameter("wait_ms", "Maximum wait.", int, 0, limits.SERVICE_WAIT_MS),
+        Parameter("passing", "Return only the instances whose health check passes.", bool),
+        Parameter("tag", "Return only the instances with this tag."),
+        Parameter("after", "Long poll: wait for a change after this revision.", int),
+        Parameter("wait_ms", "The maximum time to wait for a change.", int, 0, limits.SERVICE_WAIT_MS),
     ),
     in_path=(_SERVICE,),
 )
 REGISTER: Final = _service(
     "PUT /v1/services/{instance}",
-    "Register an instance, or renew it",
-    "Registered.",
+    "Register or renew an instance",
+    "The instance is registered.",
     ServiceRegistered,
-    {404: "The path has no id.", 409: "`taken`: another owner has it, and renews it."},
+    {
+        404: "The path contains no instance ID.",
+        409: "`taken`: the instance belongs to another owner, which is still renewing it.",
+    },
     (
         Parameter(
             "ttl_ms",
-            "The instance ends after this time, unless it is registered again; by default "
-            f"{limits.SERVICE_TTL_MS}.",
+            "The instance expires after this many milliseconds, unless it is registered again.",
             int,
             1,
             limits.LEASE_TTL_MAX_MS,
@@ -69,8 +75,9 @@ REGISTER: Final = _service(
         ),
         Parameter(
             OWNER,
-            "Who renews the instance: a DNS label. Others are refused until three fifths of its `ttl_ms` "
-            "have passed without a renewal. Without an owner, the last request counts.",
+            "A DNS label that identifies the process that renews the instance. Other owners are rejected "
+            "until three fifths of `ttl_ms` have passed without a renewal. Without an owner, the last "
+            "request wins.",
             where="header",
         ),
     ),
@@ -80,20 +87,20 @@ REGISTER: Final = _service(
 )
 DRAIN: Final = _service(
     "PATCH /v1/services/{instance}",
-    "Drain an instance, or put it back",
-    "Done. A drained instance stays out of DNS, whoever renews it or registers it again.",
+    "Drain or restore an instance",
+    "The change was applied. A drained instance stays out of DNS even if it is renewed or registered again.",
     ServiceDrained,
-    {404: "There is no such instance to drain, or the one to put back isn't drained."},
+    {404: "The instance to drain doesn't exist, or the instance to restore is not drained."},
     body=Body(DrainBody, limits.HTTP_CONTROL_BYTES),
     in_path=(_INSTANCE,),
 )
 REMOVE: Final = _service(
     "DELETE /v1/services/{instance}",
     "Remove an instance",
-    "Removed.",
+    "The instance was removed.",
     ServiceRemoved,
-    {404: "There is no such instance."},
-    (Parameter(OWNER, "Remove it only if this owner has registered it.", where="header"),),
+    {404: "The instance doesn't exist."},
+    (Parameter(OWNER, "Remove the instance only if this owner registered it.", where="header"),),
     in_path=(_INSTANCE,),
     repeatable=True,
 )

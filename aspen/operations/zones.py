@@ -1,4 +1,4 @@
-"""The operations of authored zones and their TSIG keys (`zones/routes`)."""
+"""Declares the operations on zones, records, DNSSEC and TSIG keys. `zones/routes` serves them."""
 
 from __future__ import annotations
 
@@ -11,300 +11,325 @@ from aspen import limits
 from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, PathParameter, Right
 
 MASTER_FILE: Final = "text/dns"
-"""RFC 4027."""
+"""The media type of zone files (RFC 4027)."""
 _TYPES: Final = "aspen.zones.routes.types:"
 _ROUTES: Final = "aspen.zones.routes.routes:"
 _HISTORY: Final = "aspen.zones.routes.history:"
 _KEY_TYPES: Final = "aspen.zones.routes.tsig_keys:"
 _ZONE: Final = PathParameter(
-    "zone", "Its name; a slash as %2F, the root also as `...`.", reader=_TYPES + "apex_of", slashes=False
+    "zone",
+    "The zone's name. Encode a slash as `%2F`. The root zone can also be written as `...`.",
+    reader=_TYPES + "apex_of",
+    slashes=False,
 )
-_NAME: Final = PathParameter("name", "The key's name, a domain name.", reader=_KEY_TYPES + "name_of")
-_NO_ZONE: Final = {404: "There is no such zone."}
+_NAME: Final = PathParameter("name", "The key's name, which is a domain name.", reader=_KEY_TYPES + "name_of")
+_NO_ZONE: Final = {404: "The zone doesn't exist."}
+_NO_CHANGE: Final = {404: "The zone or the change doesn't exist."}
 _RULES: Final = {
-    422: "A record breaks a rule: `rule`, `record` and `line` say which.",
-    413: "More records than fit into one request.",
+    422: "A record violates a zone rule; see `rule`, `record` and `line`.",
+    413: "The request contains too many records.",
 }
+_ONLY_NAME: Final = Parameter("name", "Select one owner name. It is relative unless it ends in a dot.")
 
 _zones: Final = partial(Operation, tag="zones", right=Right.ALL_ZONES)
 _zone: Final = partial(_zones, in_path=(_ZONE,), right=Right.ZONE)
-_beyond_zone: Final = partial(_zones, in_path=(_ZONE,))
-"""With primaries, as with an import `from` a server, the node connects to any address, and signs with any key
-of the cluster. A catalog names all zones and says who may transfer them."""
+_cluster_wide_zone: Final = partial(_zones, in_path=(_ZONE,))
+"""Declares an operation on one zone that needs permission for all zones, because its effects reach further.
+
+Setting a zone's primaries, like importing `from` a server, makes the node connect to any address and sign
+with any of the cluster's TSIG keys. A catalog zone lists all zones, and controls who may transfer them.
+"""
 
 LIST: Final = _zones(
     "GET /v1/zones",
-    "Zones, by name",
-    "A page of zones.",
+    "List zones",
+    "One page of zones, sorted by name.",
     _TYPES + "ZoneList",
     parameters=(
-        Parameter("after", "Only zones after this name."),
-        Parameter("for", "Only the zone that this name is in.", right=Right.ANY_ZONE),
-        Parameter("limit", "Zones at most.", int, 1, limits.ZONE_PAGE, limits.ZONE_PAGE),
+        Parameter("after", "Return only the zones that sort after this name."),
+        Parameter("for", "Return only the zone that contains this domain name.", right=Right.ANY_ZONE),
+        Parameter("limit", "The maximum number of zones.", int, 1, limits.ZONE_PAGE, limits.ZONE_PAGE),
         CONSISTENCY,
     ),
 )
 CREATE: Final = _zones(
     "POST /v1/zones",
     "Create a zone",
-    "The zone, durable on a quorum.",
+    "The new zone.",
     _TYPES + "ZoneView",
-    {409: "There is a zone of this name.", **_RULES},
+    {409: "The zone already exists.", **_RULES},
     body=Body(_ROUTES + "NewZone"),
     status=201,
 )
 SHOW: Final = _zone(
-    "GET /v1/zones/{zone}", "One zone", "The zone.", _TYPES + "ZoneView", _NO_ZONE, (CONSISTENCY,)
+    "GET /v1/zones/{zone}", "Get a zone", "The zone.", _TYPES + "ZoneView", _NO_ZONE, (CONSISTENCY,)
 )
 CONFIGURE: Final = _zone(
     "PATCH /v1/zones/{zone}",
-    "Change settings of a zone",
-    "The zone as it is now.",
+    "Change a zone's settings",
+    "The updated zone.",
     _TYPES + "ZoneView",
-    {**_NO_ZONE, 422: "A setting can't be used."},
+    {**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
 )
 DELETE: Final = _zone(
     "DELETE /v1/zones/{zone}",
     "Delete a zone and its records",
-    "It is gone.",
+    "The zone was deleted.",
     _TYPES + "ZoneChanged",
     _NO_ZONE,
 )
 RECORDS: Final = _zone(
     "GET /v1/zones/{zone}/records",
-    "Records of a zone, in canonical order",
-    "A page of records.",
+    "List a zone's records",
+    "One page of records, in canonical order.",
     _TYPES + "RecordList",
-    {**_NO_ZONE, 422: "The name or type can't be read."},
+    {**_NO_ZONE, 422: "The name or type is invalid."},
     (
-        Parameter("name", "Only this name; relative unless it ends in a dot."),
-        Parameter("type", "Only this type."),
-        Parameter("after", "Only names after this one."),
-        Parameter("limit", "Names at most.", int, 1, limits.ZONE_PAGE, limits.ZONE_PAGE),
+        _ONLY_NAME,
+        Parameter("type", "Select one record type."),
+        Parameter("after", "Return only the owner names that sort after this name."),
+        Parameter("limit", "The maximum number of owner names.", int, 1, limits.ZONE_PAGE, limits.ZONE_PAGE),
         CONSISTENCY,
     ),
 )
 CHANGE: Final = _zone(
     "POST /v1/zones/{zone}/records",
-    "Set, add and delete records, all or none",
-    "Durable on a quorum.",
+    "Set, add and delete records atomically",
+    "The changes were committed.",
     _TYPES + "ZoneChanged",
     {
         **_NO_ZONE,
-        409: "An RRset differs from its `was`. `conflicts` has each: `name`, `type`, `now`, `by`, `at_ms`.",
+        409: "An RRset differs from its `expected` value. `conflicts` lists each such RRset, with the fields "
+        "`name`, `type`, `now`, `by` and `at_ms`.",
         **_RULES,
     },
     body=Body(_TYPES + "RecordChanges"),
     right=Right.RECORDS,
-    description="Data is written as in a master file, but texts of TXT, SPF and CAA need no quotes. "
-    "Without a `ttl`, `add` keeps that of the records there; what is new or set takes the zone's default.",
+    description="Record data uses zone file syntax, except that TXT, SPF and CAA text needs no quotes. If "
+    "`ttl` is omitted, `add` keeps the TTL of an existing RRset. Otherwise the zone's default TTL applies.",
 )
 IMPORTS: Final = _zone(
     "GET /v1/zones/{zone}/import",
-    "Imports of a zone under way",
-    "How far each has come.",
+    "List a zone's running imports",
+    "The progress of each import.",
     _TYPES + "ImportList",
 )
 IMPORT: Final = _zone(
     "POST /v1/zones/{zone}/import",
-    "Make a master file, or the zone of another server, the content of a zone",
-    "The zone has this content, whole.",
+    "Import a zone from a zone file or from another server",
+    "The import is complete, and the zone has the new contents.",
     _TYPES + "ZoneImported",
     {
-        409: "There is such a zone and it must not be replaced, or the import was lost.",
-        422: "The file can't be read, or records break a rule: `mistakes` has the first 50.",
-        424: "The other server doesn't transfer the zone: `reason` says why.",
+        409: "The zone exists and `replace` is false, or the import was interrupted.",
+        422: "The file can't be parsed, or records violate zone rules. `mistakes` lists the first 50 errors.",
+        424: "The zone transfer failed; `reason` explains why.",
     },
     (
-        Parameter("replace", "`false`: only if there is no such zone.", bool, default=True),
-        Parameter("drop_dnssec", "`true`: leave out keys and signatures.", bool, default=False),
-        Parameter("presigned", "`true`: verify the zone's signatures, and serve them.", bool, default=False),
+        Parameter("replace", "Replace the zone if it already exists.", bool, default=True),
+        Parameter("drop_dnssec", "Omit DNSSEC keys and signatures.", bool, default=False),
+        Parameter("presigned", "Verify the zone's existing signatures and serve them.", bool, default=False),
         Parameter(
             "from",
-            "Transfer the zone from this server, without a body: `ADDRESS:PORT`, then `#KEY` to sign.",
+            "Transfer the zone from this server instead of reading the body. The format is `ADDRESS:PORT`, "
+            "optionally followed by `#KEY` to sign the request with a TSIG key.",
             right=Right.ALL_ZONES,
         ),
     ),
     Body({MASTER_FILE: TEXT}, 0, required=False),
-    description="The body is taken in as it comes. Nobody sees any of it before all of it is there.",
+    description="The body is streamed. The import is atomic: no record is visible until all are stored.",
 )
-FOLLOW: Final = _beyond_zone(
+FOLLOW: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
-    "Follow other servers",
-    "The zone, which was transferred unless it followed others before.",
+    "Create a secondary zone, or change its primaries",
+    "The zone. It has been transferred, unless it was already a secondary zone.",
     _TYPES + "ZoneView",
     {
-        409: "There is a zone that is edited here, and it must not be replaced.",
-        422: "Records break a rule: `mistakes` has the first 50.",
-        424: "No primary transfers the zone: `reason` says why.",
+        409: "A primary zone with this name exists, and `replace` is false.",
+        422: "Records violate zone rules. `mistakes` lists the first 50 errors.",
+        424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "Primaries"),
 )
-UNFOLLOW: Final = _beyond_zone(
+UNFOLLOW: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/primaries",
-    "Stop following: the zone can be edited here",
-    "The zone as it is now.",
+    "Promote a secondary zone to a primary zone, so that it can be edited",
+    "The updated zone.",
     _TYPES + "ZoneView",
-    {**_NO_ZONE, 422: "It follows no other server."},
+    {**_NO_ZONE, 422: "The zone is not a secondary zone."},
 )
-CATALOG: Final = _beyond_zone(
+CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/catalog",
-    "Create the catalog zone, which lists all others for secondaries (RFC 9432)",
-    "The zone. It has all others within a second.",
+    "Create a catalog zone (RFC 9432), which lists all other zones for secondary servers",
+    "The catalog zone. It is populated within a second.",
     _TYPES + "ZoneView",
-    {409: "There is a catalog, or a zone of this name.", 422: "A setting can't be used."},
+    {409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
     status=201,
 )
 EXPORT: Final = _zone(
     "GET /v1/zones/{zone}/export",
-    "A zone as a master file",
-    "All records, as of one moment.",
+    "Export a zone as a zone file",
+    "A consistent snapshot of all records.",
     {MASTER_FILE: TEXT},
     _NO_ZONE,
     (CONSISTENCY,),
 )
 CHECK: Final = _zone(
     "GET /v1/zones/{zone}/check",
-    "What is wrong with a zone",
-    "What wouldn't be taken today, and what checkers of zones find.",
+    "Check a zone for problems",
+    "Violations of the current zone rules, and lint warnings.",
     _TYPES + "ZoneChecked",
     _NO_ZONE,
     (
-        Parameter("name", "Only this name; relative unless it ends in a dot."),
-        Parameter("signatures", "`false`: don't verify them, which takes the longest.", bool, default=True),
+        _ONLY_NAME,
+        Parameter("signatures", "Verify DNSSEC signatures. This is the slowest check.", bool, default=True),
         CONSISTENCY,
     ),
 )
 HISTORY: Final = _zone(
     "GET /v1/zones/{zone}/history",
-    "Who changed a zone, when, and how",
-    "A page of changes, the newest first.",
+    "List a zone's change history",
+    "One page of changes, newest first.",
     _HISTORY + "ChangeList",
-    {404: "There is no such zone or change."},
+    _NO_CHANGE,
     (
-        Parameter("serial", "Only the change with this serial, and more of its records.", int),
-        Parameter("before", "Only changes before the one with this `number`.", int),
-        Parameter("limit", "Changes at most.", int, 1, limits.HISTORY_PAGE, limits.HISTORY_PAGE),
+        Parameter("serial", "Return only the change with this serial, and include more of its records.", int),
+        Parameter("before", "Return only the changes that precede the change with this `number`.", int),
+        Parameter(
+            "limit", "The maximum number of changes.", int, 1, limits.HISTORY_PAGE, limits.HISTORY_PAGE
+        ),
         CONSISTENCY,
     ),
 )
 UNDO: Final = _zone(
     "POST /v1/zones/{zone}/undo",
-    "Undo a change by a new one",
-    "Durable on a quorum.",
+    "Undo a change by applying its inverse as a new change",
+    "The undo was committed.",
     _HISTORY + "Undone",
     {
-        404: "There is no such zone or change.",
-        409: "A later change has touched the same RRset, the records aren't kept, or the name is taken.",
-        422: "The zone can't be edited here, or the earlier records would break a rule.",
+        **_NO_CHANGE,
+        409: "A later change modified the same RRset, the history no longer has the records, or the zone's "
+        "name is in use again.",
+        422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
     body=Body(_HISTORY + "Undo"),
 )
 DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",
-    "How the signing of a zone stands",
-    "Whether it is signed, its key, and what happens next.",
+    "Get a zone's DNSSEC status",
+    "The signing state, the keys and the next step.",
     _ROUTES + "SigningStatus",
     _NO_ZONE,
     (CONSISTENCY,),
 )
 SECURE: Final = _zone(
     "POST /v1/zones/{zone}/dnssec",
-    "Sign a zone, or exchange its key",
-    "The step is done.",
+    "Sign a zone, or perform a step of a key rollover",
+    "The step has completed.",
     _ROUTES + "SigningStatus",
-    {**_NO_ZONE, 422: "It can't be done yet: `reason` says what to do first."},
+    {**_NO_ZONE, 422: "The step is not possible yet; `reason` explains what to do first."},
     body=Body(_TYPES + "SigningStep"),
-    description="`secure` returns when the whole zone is signed; meanwhile it is served and can be changed. "
-    "`rollover` publishes a new key. `look` asks the parent zone now; if that doesn't know the domain yet, "
-    "the DS is ready at once. `ds-seen` says that the parent zone has the DS, "
-    "`key-seen` that the zone's other providers publish the key.",
+    description="`secure` signs the zone and returns when it is fully signed. The zone is served and can be "
+    "edited in the meantime. `rollover` publishes a new key. `check-parent` queries the parent zone "
+    "immediately; if the parent doesn't have the domain yet, the DS record is ready without further delay. "
+    "`ds-seen` confirms that the parent zone publishes the DS record. `key-seen` confirms that the zone's "
+    "other providers publish the new key.",
 )
 UNSECURE: Final = _zone(
     "DELETE /v1/zones/{zone}/dnssec",
     "Stop signing a zone",
-    "It is unsigned, or will be once its parent has no DS.",
+    "The zone is unsigned, or will be once its parent has removed the DS record.",
     _ROUTES + "SigningStatus",
     _NO_ZONE,
-    (Parameter("force", "`true`: the DS is gone, and its TTL has passed.", bool, default=False),),
+    (
+        Parameter(
+            "force",
+            "Stop immediately. Use this only if the DS record has been removed and its TTL has expired.",
+            bool,
+            default=False,
+        ),
+    ),
 )
 SIGNING_KEYS: Final = _zone(
     "GET /v1/zones/{zone}/dnssec/keys",
-    "Keys that sign a zone",
-    "Its keys; none if it was never signed here.",
+    "List a zone's DNSSEC keys",
+    "The keys. The list is empty if this cluster has never signed the zone.",
     _TYPES + "KeyList",
     _NO_ZONE,
-    (CONSISTENCY, Parameter("private", "`true`: with the private keys.", bool, default=False)),
+    (CONSISTENCY, Parameter("private", "Include the private keys.", bool, default=False)),
 )
 IMPORT_KEYS: Final = _zone(
     "POST /v1/zones/{zone}/dnssec/keys",
-    "Have keys of another server sign a zone",
-    "The keys are stored; signing the zone uses them.",
+    "Import DNSSEC keys from another server",
+    "The keys were stored, and will be used when the zone is signed.",
     _TYPES + "KeyList",
-    {**_NO_ZONE, 422: "They aren't keys for a zone, or the zone is signed already."},
+    {**_NO_ZONE, 422: "The keys are not valid zone keys, or the zone is already signed."},
     body=Body(_TYPES + "KeyImport"),
 )
 _DEFAULTS: Final = "aspen.zones.routes.defaults:Defaults"
 DEFAULTS: Final = _zones(
     "GET /v1/zone-defaults",
-    "Name servers of zones that the PowerDNS API creates without any",
-    "Their names.",
+    "Get the default name servers for zones that are created through the PowerDNS API",
+    "The default name servers.",
     _DEFAULTS,
     {},
     (CONSISTENCY,),
 )
 SET_DEFAULTS: Final = _zones(
     "PUT /v1/zone-defaults",
-    "Set these name servers",
-    "They are stored.",
+    "Set the default name servers for zones that are created through the PowerDNS API",
+    "The defaults were stored.",
     _DEFAULTS,
     body=Body(_DEFAULTS),
     repeatable=True,
 )
 
 DRY_RUNS: Final = {
-    real: replace(
-        real,
-        route=real.route.replace("/v1/", "/v1/dry-run/"),
-        summary=f"What `{real.route}` would do",
-        says="The difference. Nothing was changed.",
+    operation: replace(
+        operation,
+        route=operation.route.replace("/v1/", "/v1/dry-run/"),
+        summary=f"Preview the effect of `{operation.route}`",
+        response_description="The diff that the request would apply. Nothing was changed.",
         answer=_TYPES + "DryRun",
         status=200,
         description="",
     )
-    for real in (CREATE, DELETE, CHANGE, IMPORT, FOLLOW, UNDO)
+    for operation in (CREATE, DELETE, CHANGE, IMPORT, FOLLOW, UNDO)
 }
-"""Paths of their own: released versions ignore unknown parameters of some, and would make the change."""
+"""Maps an operation to its dry run.
+
+Dry runs have separate paths instead of a query parameter. Older versions ignore unknown parameters on some
+routes, and would apply the change.
+"""
 
 _tsig: Final = partial(Operation, tag="zones")
 TSIG_KEYS: Final = _tsig(
     "GET /v1/tsig-keys",
-    "List the TSIG keys, without their secrets.",
-    "The keys, by name.",
+    "List the TSIG keys, without their secrets",
+    "The keys, sorted by name.",
     _KEY_TYPES + "KeysShown",
 )
 ADD_TSIG_KEY: Final = _tsig(
     "PUT /v1/tsig-keys/{name}",
-    "Add a TSIG key.",
-    "It is stored on a quorum.",
+    "Add a TSIG key",
+    "The key was stored.",
     _KEY_TYPES + "KeyAdded",
-    {409: "There is a key of this name."},
-    (Parameter("replace", "Exchange a key that is there.", bool, default=False),),
+    {409: "A key with this name already exists."},
+    (Parameter("replace", "Replace the key if it already exists.", bool, default=False),),
     Body(
         _KEY_TYPES + "_Put",
         limits.HTTP_CONTROL_BYTES,
-        invalid="not a key: `algorithm`, `secret` in base64, and `only`, a list of texts",
+        invalid="invalid TSIG key: expected `algorithm`, `secret` in base64, and `only` as a list of strings",
     ),
     (_NAME,),
     status=201,
 )
 REMOVE_TSIG_KEY: Final = _tsig(
     "DELETE /v1/tsig-keys/{name}",
-    "Remove a TSIG key.",
-    "It is gone.",
+    "Remove a TSIG key",
+    "The key was removed.",
     _KEY_TYPES + "KeyRemoved",
-    {404: "There is none of this name."},
+    {404: "No key has this name."},
     in_path=(_NAME,),
 )

@@ -55,7 +55,7 @@ _SECTIONS: Final = ("Answer", "Authority", "Additional")
 
 _doh: Final = partial(
     Operation,
-    says="The DNS response, including DNS errors.",
+    response_description="The DNS response, including DNS errors.",
     answer={DNS_MESSAGE: BINARY, DNS_JSON: {"type": "object"}, JSON: {"type": "object"}},
     headers={"Cache-Control": "`max-age` is the lowest TTL in the response."},
     right=Right.PUBLIC,

@@ -49,6 +49,8 @@ _AUTH_ERRORS: Final = {
     401: "The bearer token is missing or wrong.",
     403: "The caller lacks permission, or the request is cross-origin.",
 }
+GENERIC_ERRORS: Final = _COMMON_ERRORS | _BODY_ERRORS | _AUTH_ERRORS
+"""The errors that are not specific to an operation. The manual lists them only once."""
 
 
 def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]:
@@ -98,7 +100,9 @@ def _operation(operation: Operation) -> dict[str, Any]:
         errors |= _BODY_ERRORS
     if operation.right is not Right.PUBLIC:
         errors |= _AUTH_ERRORS
-    responses = {str(operation.status): _response(operation.says, operation.answer, operation.headers)}
+    responses = {
+        str(operation.status): _response(operation.response_description, operation.answer, operation.headers)
+    }
     errors |= operation.errors
     if 304 in errors:  # This isn't an error: it has the normal response headers and no body.
         responses["304"] = _response(errors.pop(304), None, operation.headers)
@@ -175,11 +179,11 @@ def _parameter(parameter: Parameter) -> dict[str, Any]:
     if parameter.kind is bool:
         schema = {**_FLAG}
     elif parameter.kind is int:
-        schema = {"type": "integer", "minimum": parameter.least, "maximum": parameter.most}
+        schema = {"type": "integer", "minimum": parameter.minimum, "maximum": parameter.maximum}
     elif isinstance(parameter.kind, tuple):
         schema["enum"] = parameter.kind
-    elif parameter.most != NUMBER_MAX:
-        schema["maxLength"] = parameter.most
+    elif parameter.maximum != NUMBER_MAX:
+        schema["maxLength"] = parameter.maximum
     if parameter.default is not None:
         schema["default"] = parameter.default
     return {

@@ -94,9 +94,9 @@ def reader_of(parameter: Parameter) -> Callable[[bytes], object]:
     name = parameter.name
     kind = parameter.kind
     if kind is int:
-        return partial(read_number, name, parameter.least, parameter.most)
+        return partial(read_number, name, parameter.minimum, parameter.maximum)
     if kind is bytes:
-        return partial(_read_bytes, name, parameter.most)
+        return partial(_read_bytes, name, parameter.maximum)
     if isinstance(kind, tuple):
         return partial(_read_choice, name, {choice.encode(): choice for choice in kind})
     if kind is bool:

@@ -117,7 +117,7 @@ class Route:
         self._readers = {param.name: reader_of(param) for param in in_query}
         self._defaults = {param.name: param.default for param in in_query if param.default is not None}
         self._path_readers = [resolved(param.reader or str) for param in operation.in_path]
-        body = self._body = operation.body if operation.body and operation.body.most else None
+        body = self._body = operation.body if operation.body and operation.body.max_bytes else None
         is_json = body is not None and not isinstance(body.kind, Mapping)
         self._decoder = msgspec.json.Decoder(resolved(body.kind)) if body and is_json else None
 
@@ -136,7 +136,7 @@ class Route:
         arguments = self.path_values(in_path)
         if (body := self._body) is not None:
             arguments.append(
-                self._decode_body(body, await read_body(request, body.most, code=body.too_large))
+                self._decode_body(body, await read_body(request, body.max_bytes, code=body.too_large))
             )
         answer = await self._handler(call, *arguments)
         # `isinstance` is slow here, so try the exact type first.
