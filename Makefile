@@ -1,29 +1,30 @@
-# Every target makes what it needs first; a second run is quick (stamp files in .venv).
+# Each target installs its own prerequisites. Stamp files in .venv make later runs fast.
 #
-#   make run       one node on this machine
-#   make cluster   three of them
-#   make test      the tests for every change: all but those marked `long`
-#   make test-quick  those of them that take least
-#   make test-installed  the long tests and others, with what users install: the wheel, with the newest dependencies
-#   make lint      formatting, lint, types, layers
-#   make lowest    three nodes with the lowest versions that pyproject.toml allows; needs python3.11
-#   make bench     figures of the same wheel, beside iroh-dns-server, Knot and etcd; SOURCE=1 measures the source
-#   make sim       SEEDS=200 START=1: run the Raft simulator
-#   make mutants   take each condition of the Raft core away in turn, and have the simulator or a test find it
-#   make faults    SECONDS=180: inject faults into real nodes and check what clients saw; WHEEL=1 runs the installed wheel
-#   make soak      SECONDS=3600: load a cluster that is upset all the while; what is lost, what grows
-#   make scripts   DIR=…: run Raft scripts in etcd-raft's data-driven form
-#   make docs      the documentation as a site, in build/docs; warnings are errors
-#   make pages     write the pages that are made from the code
-#   make fmt       format and fix what can be fixed
-#   make install   PREFIX=/usr/local DESTDIR=: for systemd, on this machine or into a package; make uninstall
-#   make clean     remove the environment and caches (the data of run and cluster stays)
+#   make run             start a single node on this machine
+#   make cluster         start a three-node cluster on this machine
+#   make test            run all tests except those marked `long`
+#   make test-quick      run only the fastest tests
+#   make test-installed  run the `long` and `installed` tests against the wheel, with the newest dependencies
+#   make lint            check formatting, lint rules, types and import layers
+#   make lowest          test a cluster with the lowest dependency versions that pyproject.toml allows (needs python3.11)
+#   make bench           benchmark the wheel against iroh-dns-server, Knot and etcd; SOURCE=1 uses the source instead
+#   make sim             run the Raft simulator (SEEDS=200 START=1)
+#   make mutants         mutation testing: check that the simulator or a test catches each broken condition in the Raft core
+#   make faults          inject faults into real nodes and check the clients' history (SECONDS=180); WHEEL=1 uses the wheel
+#   make soak            soak test under fault injection; checks for data loss and memory growth (SECONDS=3600)
+#   make scripts         run Raft test scripts in etcd-raft's data-driven format (DIR=…)
+#   make docs            build the documentation site in build/docs; warnings are errors
+#   make pages           regenerate the reference pages, type stubs and Grafana dashboard
+#   make fmt             format the code and apply automatic lint fixes
+#   make install         install Aspen as a systemd service, or stage it for a package (PREFIX=/usr/local DESTDIR=)
+#   make uninstall       remove what `make install` installed
+#   make clean           remove the virtual environment and caches, but keep the data of `run` and `cluster`
 
 SHELL := /bin/bash
 VENV := .venv
 BIN := $(VENV)/bin
-# The first Python that is new enough and can make environments: the distribution's before others, which are often built
-# without optimisations and then answer a fifth more slowly.
+# Use the first Python that is recent enough and supports venv. The distribution's Python comes first, because other
+# builds often lack optimizations and are about 20% slower.
 PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python3.11; do \
 	$$p -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$p; break; }; done)
 
@@ -32,7 +33,7 @@ ARGS ?=
 .PHONY: run cluster test test-quick test-installed wheel lint lowest docs pages sim mutants faults soak bench scripts fmt clean venv install uninstall
 .DEFAULT_GOAL := run
 
-# By ASPEN_DEV_MAKE, `aspen dev` knows what was typed, and says what to type instead.
+# ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
 run: export ASPEN_DEV_MAKE := run
 run: $(VENV)/.installed
 	$(BIN)/aspen dev --data-dir .aspen-run $(ARGS)
@@ -41,7 +42,7 @@ cluster: export ASPEN_DEV_MAKE := cluster
 cluster: $(VENV)/.installed
 	$(BIN)/aspen dev --nodes 3 $(ARGS)
 
-# The wheel that users install, as they install it.
+# A separate virtual environment with the wheel, installed the way users install it.
 INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))
 
 $(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
@@ -50,10 +51,10 @@ $(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constra
 
 wheel: $(INSTALLED)/.installed
 
-# Files side by side, each file's tests in their order, the longest first (tests/conftest.py).
+# Run test files in parallel, longest first (see tests/conftest.py). Tests within a file keep their order.
 PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
-# Hundreds of nodes and commands are started: without compiled modules each would compile all of them again.
+# Tests start hundreds of processes. Enable bytecode caching so that each one doesn't recompile every module.
 test test-quick test-installed mutants lowest: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
 	$(BIN)/$(PYTEST) -m "not long" $(ARGS)
@@ -80,7 +81,7 @@ fmt: $(VENV)/.installed-test
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# `.installed-docs` has mkdocs beside the rest; what it makes fetches nothing from other hosts.
+# The generated site loads no resources from other hosts.
 docs: $(VENV)/.installed-docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
@@ -122,7 +123,7 @@ clean:
 
 venv: $(VENV)/.installed
 
-# On this machine, for systemd: docs/how-to/install.md, and the settings at the head of the script.
+# See docs/how-to/install.md. These variables are documented at the top of deploy/install.sh.
 export DESTDIR PREFIX UNITDIR SYSUSERSDIR TMPFILESDIR
 install:
 	PYTHON="$(PYTHON)" deploy/install.sh install
@@ -132,7 +133,7 @@ uninstall:
 
 $(VENV)/bin/pip:
 	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.11 or newer with venv (on Debian: apt-get install python3-venv), or set PYTHON=…"; exit 1; }
-	@echo "Making a Python environment in $(VENV)."
+	@echo "Creating a virtual environment in $(VENV)."
 	@$(PYTHON) -m venv $(VENV) || { echo "On Debian: apt-get install python3-venv"; rm -rf $(VENV); exit 1; }
 
 $(LOWEST)/.installed: constraints-lowest.txt
@@ -149,7 +150,7 @@ $(VENV)/.installed: $(NEEDED) | $(VENV)/bin/pip
 	@touch $@
 
 $(VENV)/.installed-docs: $(NEEDED) | $(VENV)/bin/pip
-	@echo "Installing what makes the documentation."
+	@echo "Installing the documentation tools."
 	@$(INSTALL) --editable '.[docs]'
 	@touch $@ $(VENV)/.installed
 

@@ -1,7 +1,8 @@
-"""Compiles the modules that pyproject.toml lists, with mypyc: hatchling runs this for every wheel.
+"""A hatchling build hook that compiles the modules listed in pyproject.toml with mypyc.
 
-The wheel has their source, too; Python takes the compiled one of two modules. An editable install compiles
-nothing. Where there is no C compiler, the wheel has the source alone, and `aspen version` says so.
+The wheel contains both the source and the compiled extension of each module, and Python imports the
+extension. Editable installs are not compiled. Without a C compiler, the wheel contains only the source, which
+`aspen version` reports.
 """
 
 from __future__ import annotations
@@ -16,27 +17,29 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-TOOLS = ["mypy>=2.4,<3", "setuptools>=65.5"]
-TYPES = ("msgspec", "pynacl", "structlog")
-"""Dependencies that compiled modules import: mypyc must know the classes that they derive from."""
+BUILD_TOOLS = ["mypy>=2.4,<3", "setuptools>=65.5"]
+TYPED_DEPENDENCIES = ("msgspec", "pynacl", "structlog")
+"""Runtime dependencies that mypyc needs at build time, because compiled classes inherit from them."""
 
 
 def has_compiler() -> bool:
-    """Whether extensions for this Python can be compiled here."""
+    """Return True if this machine has a C compiler and the headers of this Python."""
     command = os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
     has_headers = Path(sysconfig.get_path("include"), "Python.h").exists()
     return has_headers and shutil.which(shlex.split(command)[0]) is not None
 
 
 def compile_groups(groups: dict[str, list[str]], folder: Path) -> dict[str, str]:
-    """Compile files, by the name of the library that each group of them becomes. Returns the modules, and
-    where each belongs in the wheel. What an earlier run left in the folder is used again."""
-    from setuptools import Distribution  # before mypyc, which needs its distutils
+    """Compile each group of source files into one library, reusing any earlier results in `folder`.
+
+    `groups` maps library names to source files. The result maps each built file to its path in the wheel.
+    """
+    from setuptools import Distribution  # must come first, because mypyc needs setuptools' distutils
 
     from mypyc.build import mypycify  # isort: skip
 
     files = [file for group in groups.values() for file in group]
-    # `make lint` checks the types; here they are only read, and what the source imports may be missing.
+    # `make lint` does the type checking. Here, imports may be missing from the build environment.
     options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent"]
     extensions = mypycify(
         [*options, f"--cache-dir={folder / 'mypy'}", *files],
@@ -47,7 +50,8 @@ def compile_groups(groups: dict[str, list[str]], folder: Path) -> dict[str, str]
     )
     build = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
     modules = folder / "modules"
-    build.build_lib, build.build_temp = str(modules), str(folder / "objects")
+    build.build_lib = str(modules)
+    build.build_temp = str(folder / "objects")
     build.parallel = os.cpu_count()
     build.ensure_finalized()
     build.run()
@@ -58,26 +62,29 @@ class CompiledModules(BuildHookInterface):
     def dependencies(self) -> list[str]:
         if not has_compiler():
             return []
-        return [*TOOLS, *(each for each in self.metadata.core.dependencies if each.startswith(TYPES))]
+        dependencies = self.metadata.core.dependencies
+        return [*BUILD_TOOLS, *(name for name in dependencies if name.startswith(TYPED_DEPENDENCIES))]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":
             return
         if not has_compiler():
-            self.app.display_warning("There is no C compiler for this Python: nothing is compiled.")
+            self.app.display_warning("No C compiler found for this Python; building a pure-Python wheel.")
             return
-        # pip builds a wheel twice, first for its metadata. Then it removes the folder that it names.
-        kept = os.environ.get("ASPEN_COMPILED_FOLDER") or os.environ.get("PIP_BUILD_TRACKER")
-        folder = Path(kept or tempfile.mkdtemp(prefix="aspen-compiled-"))
-        self._temporary = None if kept else folder
+        # pip builds the wheel twice, the first time only for its metadata. Its build tracker directory lasts
+        # for both builds and is then removed by pip, so it can serve as a cache.
+        cache_dir = os.environ.get("ASPEN_COMPILED_FOLDER") or os.environ.get("PIP_BUILD_TRACKER")
+        folder = Path(cache_dir or tempfile.mkdtemp(prefix="aspen-compiled-"))
+        self._temporary = None if cache_dir else folder
         try:
             build_data["force_include"] |= compile_groups(self.config["groups"], folder.resolve())
         except (Exception, SystemExit) as error:
             self._clean()
             self.app.abort(
-                f"The modules can't be compiled: {error!r}. HATCH_BUILD_NO_HOOKS=true builds without."
+                f"Compilation failed: {error!r}. Set HATCH_BUILD_NO_HOOKS=true to build a pure-Python wheel."
             )
-        build_data["pure_python"], build_data["infer_tag"] = False, True
+        build_data["pure_python"] = False
+        build_data["infer_tag"] = True
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         self._clean()

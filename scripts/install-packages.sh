@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
-# Installs into a virtual environment, in the versions of constraints.txt: `install-packages.sh VENV ARGUMENT…`, with
-# arguments that pip and uv both have. uv needs a fifth of pip's time; pip does it where uv can't.
+# Installs packages into a virtual environment, pinned to the versions in constraints.txt.
+# It uses uv, which is about five times faster than pip, and falls back to pip if uv can't be used.
+#
+#   install-packages.sh VENV ARGUMENT…    the arguments must be valid for both `pip install` and `uv pip install`
 set -euo pipefail
 
 venv=$1
 shift
 constraints=${CONSTRAINTS:-"$(cd "$(dirname "$0")/.." && pwd)/constraints.txt"}
 export PIP_CONSTRAINT=$constraints PIP_BUILD_CONSTRAINT=$constraints PIP_DISABLE_PIP_VERSION_CHECK=1
-# An editable install compiles nothing (pyproject.toml): it needs no compiler's packages.
+# Editable installs are not compiled, so skip the build hook and its dependencies.
 export HATCH_BUILD_NO_HOOKS=true
 
-# uv reads none of pip's settings. Some have a counterpart; with the others, pip does the work.
+# uv ignores pip's configuration. Translate the settings that have an equivalent, and use pip if any others are set.
 settings="$("$venv/bin/pip" config list)"
 with_uv() {
   ! grep -qE "^[^=]*(index|proxy|trusted-host|client-cert|keyring)[^=]*=|^[^:=]+find-links=" <<<"$settings" || return 1

@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
-# Installs Aspen as users do, to test and measure that: `install-wheel.sh PYTHON FOLDER` builds the wheel in a clean
-# environment, and installs it in FOLDER with the newest versions that pyproject.toml allows. Only the tools of the tests
-# are those of constraints.txt.
+# Installs Aspen the way users do, for tests and benchmarks. It builds the wheel in a clean environment and installs it
+# with the newest dependencies that pyproject.toml allows. Only the test tools are pinned by constraints.txt.
+#
+#   install-wheel.sh PYTHON FOLDER    creates a virtual environment in FOLDER
 set -euo pipefail
 
-python=$1 folder=$2
+python=$1
+folder=$2
 cd "$(dirname "$0")/.."
 unset PIP_CONSTRAINT PIP_BUILD_CONSTRAINT HATCH_BUILD_NO_HOOKS
 export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=$PWD/build/compiled
 
 rm -rf "$folder" build/wheel
 "$python" -m venv "$folder"
-echo "Building the wheel that users install; the first time this takes two minutes."
+echo "Building the wheel. The first build takes about two minutes."
 "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir build/wheel .
 wheel=$(echo "$PWD"/build/wheel/*.whl)
 "$folder/bin/pip" install --quiet "$wheel[acme]"
@@ -20,11 +22,11 @@ names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' build/wheel/newest.txt | paste -sd '|')
 grep -viE "^($names)==" constraints.txt >build/wheel/tools.txt
 "$folder/bin/pip" install --quiet --no-compile --constraint build/wheel/newest.txt --constraint build/wheel/tools.txt "$wheel[test]"
 
-# Tests and benchmarks import each other from the checkout. Aspen itself is found before it.
+# Put the checkout on the path so that tests and benchmarks can import each other. The installed Aspen takes precedence.
 echo "$PWD" >"$(echo "$folder"/lib/python3*/site-packages)/checkout.pth"
-said=$(cd / && "$folder/bin/python" -c 'import aspen.build; print(aspen.build.__file__, aspen.build.describe())')
-echo "$said"
-if [[ $said != "$folder"/* || $said == *Without* ]]; then
-  echo "That isn't the wheel with its compiled modules."
+build_info=$(cd / && "$folder/bin/python" -c 'import aspen.build; print(aspen.build.__file__, aspen.build.describe())')
+echo "$build_info"
+if [[ $build_info != "$folder"/* || $build_info == *Without* ]]; then
+  echo "Error: the imported package is not the compiled wheel."
   exit 1
 fi

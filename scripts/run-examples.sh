@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run the examples one after the other; names as arguments run those alone.
+# Runs the named examples in order. Without arguments, it runs the three basic ones.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 python=python3

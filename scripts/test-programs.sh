@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the programs that tests use, as root on Debian. Elsewhere it names those that are missing; the tests that need
-# them skip. Never fails.
+# Installs the external programs that the tests use, if run as root on Debian. Otherwise it only lists the missing
+# packages, and the tests that need them are skipped. The script never fails.
 set -euo pipefail
 
 packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecutils knot knot-dnsutils nsd bind9 unbound
@@ -10,7 +10,7 @@ packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecut
 command -v npm >/dev/null || packages+=(nodejs npm)
 
 if ! command -v dpkg-query >/dev/null; then
-  echo "Tests that need a program which isn't here are skipped (Debian's packages: ${packages[*]})."
+  echo "Tests are skipped if a program that they need is missing. The Debian packages are: ${packages[*]}"
   exit
 fi
 installed="$(dpkg-query --show --showformat='${db:Status-Status} ${Package}\n' "${packages[@]}" 2>/dev/null || true)"
@@ -21,12 +21,12 @@ done
 ((${#missing[@]})) || exit 0
 
 if [[ $EUID -ne 0 ]] || ! command -v apt-get >/dev/null; then
-  echo "Tests that need one of these packages are skipped; as root, make test installs them: ${missing[*]}"
+  echo "Some tests will be skipped. Run make test as root to install these packages: ${missing[*]}"
   exit
 fi
 echo "Installing programs that tests use: ${missing[*]}"
 export DEBIAN_FRONTEND=noninteractive
-# Their services would take ports that the machine needs: they neither start now nor at the next boot.
+# Keep the packages' services from starting, now or at the next boot, because they would occupy ports.
 policy=/usr/sbin/policy-rc.d
 if [[ ! -e $policy ]]; then
   trap 'rm -f "$policy"' EXIT
@@ -34,7 +34,7 @@ if [[ ! -e $policy ]]; then
 fi
 apt-get update -qq >/dev/null || true
 apt-get install -y -qq --no-install-recommends "${missing[@]}" </dev/null >/dev/null ||
-  echo "Not all could be installed; tests that need them are skipped."
+  echo "Some packages could not be installed; tests that need them are skipped."
 for package in "${missing[@]}"; do
   case "$package" in
     nginx | caddy | haproxy | ddclient | inadyn | kea-dhcp-ddns-server) systemctl --quiet disable "$package" 2>/dev/null || true ;;

@@ -64,4 +64,4 @@ def test_root_installs_missing_programs_and_others_are_told_of_them(run, tmp_pat
     assert said == ["Installing programs that tests use: nsd jq"]
     assert asked.read_text() == "apt-get update -qq\napt-get install -y -qq --no-install-recommends nsd jq\n"
     last_line = run("test-programs.sh", FAILS="100")[-1]
-    assert last_line == "Not all could be installed; tests that need them are skipped."
+    assert last_line == "Some packages could not be installed; tests that need them are skipped."
