@@ -68,7 +68,7 @@ def only_block(request: pytest.FixtureRequest) -> str:
 
 def test_a_file_is_checked(request, alone):
     """The one that the page shows further down."""
-    alone.write("/etc/aspen/cookie", COOKIE)
+    alone.write("/etc/aspen/cluster-secret", COOKIE)
     (alone.home / "aspen.toml").write_text(toml_of("reference/configuration.md"))
     shown = alone.run(only_block(request))
     assert "The configuration is valid." in shown

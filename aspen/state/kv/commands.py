@@ -57,6 +57,8 @@ class CompareTarget(IntEnum):
 
 
 class Comparison(IntEnum):
+    """The operator of a `Compare` condition."""
+
     EQUAL = 0
     NOT_EQUAL = 1
     LESS = 2
@@ -78,16 +80,22 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 class TxnGet(msgspec.Struct, frozen=True, tag=1, array_like=True, forbid_unknown_fields=True):
+    """A transaction operation that reads a key."""
+
     key: bytes
 
 
 class TxnPut(msgspec.Struct, frozen=True, tag=2, array_like=True, forbid_unknown_fields=True):
+    """A transaction operation that sets a key."""
+
     key: bytes
     value: bytes
     lease: int = 0
 
 
 class TxnDelete(msgspec.Struct, frozen=True, tag=3, array_like=True, forbid_unknown_fields=True):
+    """A transaction operation that deletes a key."""
+
     key: bytes
 
 

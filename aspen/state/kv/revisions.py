@@ -49,6 +49,8 @@ _STATE_KEY: Final = b"kv"
 
 
 class KvChange(IntEnum):
+    """The type of a change to a key."""
+
     PUT = 1
     DELETE = 2
 
