@@ -1,7 +1,9 @@
-"""Benchmarks beside peers. `python -m bench` runs them in turn, and `python -m bench.relay` runs one.
-`bench.endpoints` takes ten minutes, so it runs only if it is named.
+"""Benchmarks that compare Aspen with other servers, called peers.
 
-Every figure is one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`. Our rounds and the
-peer's are interleaved, so that noise affects both alike, and the figures are medians. `bench.size` and
-`bench.storm` print `failed` in place of a figure that they couldn't measure, and continue.
+`python -m bench` runs them one after another, and `python -m bench.relay` runs a single one.
+`bench.endpoints` takes ten minutes, so it runs only on request.
+
+Each result is printed as one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`. Rounds alternate
+between Aspen and the peer, so that noise affects both equally, and the results are medians. If `bench.size`
+or `bench.storm` can't measure a value, it prints `failed` instead and continues.
 """

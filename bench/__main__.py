@@ -1,9 +1,9 @@
-"""Run every benchmark, each in a process of its own; the exit code says whether all of them ran.
+"""Runs the benchmarks, each in a separate process. The exit code is 1 if any of them fails.
 
     python -m bench [--json FILE] [NAME ...] [--OPTION=VALUE ...]
 
-Options that aren't known here go to the benchmarks named: `python -m bench net --seconds=1`.
-With `--json`, the figures go into a file as well, for `python scripts/plots.py FILE` to draw.
+Unrecognized options are passed to the named benchmarks, as in `python -m bench net --seconds=1`.
+`--json` also saves the results to a file, which `python scripts/plots.py FILE` turns into tables and a chart.
 """
 
 from __future__ import annotations
@@ -45,66 +45,69 @@ FIGURE: Final = re.compile(
 def main() -> int:
     here = Path(__file__).parent
     parser = argparse.ArgumentParser(prog="python -m bench")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="the figures, for machines")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also save the results as JSON")
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "endpoints"]))
-    options, further = parser.parse_known_args()
-    if further and not options.names:
-        parser.error(f"{further[0]}: for which benchmark?")
-    wanted = options.names or [name for name in NAMES if (here / f"{name}.py").exists()]
-    print(f"# {modules()}; Python {platform.python_version()}, {build()}")
+    options, extra_options = parser.parse_known_args()
+    if extra_options and not options.names:
+        parser.error(f"{extra_options[0]}: name the benchmark that this option applies to")
+    selected = options.names or [name for name in NAMES if (here / f"{name}.py").exists()]
+    print(f"# {describe_modules()}; Python {platform.python_version()}, {describe_python_build()}")
     failed: list[str] = []
     figures: list[dict[str, Any]] = []
-    for name in wanted:
+    for name in selected:
         print(f"# {name}", flush=True)
-        if run(name, here.parent, figures, further):
+        if run(name, here.parent, figures, extra_options):
             failed.append(name)
     if failed:
         print(f"# failed: {', '.join(failed)}")
     if options.json is not None:
-        python = f"Python {platform.python_version()}, {modules()}"
+        python = f"Python {platform.python_version()}, {describe_modules()}"
         machine = f"{os.cpu_count()} cores, {python}, {time.strftime('%Y-%m-%d')}"
-        said = {"machine": machine, "figures": figures}
-        options.json.write_text(json.dumps(said, indent=2) + "\n", "utf-8")
+        results = {"machine": machine, "figures": figures}
+        options.json.write_text(json.dumps(results, indent=2) + "\n", "utf-8")
     return 1 if failed else 0
 
 
-def modules() -> str:
-    """Whether Aspen's compiled modules run (docs/contributing.md), or their source."""
-    found = importlib.util.find_spec("aspen.base.z32")
-    return "plain Python" if found is None or str(found.origin).endswith(".py") else "compiled modules"
+def describe_modules() -> str:
+    """Report whether Aspen's compiled modules or their source are in use (see docs/contributing.md)."""
+    spec = importlib.util.find_spec("aspen.base.z32")
+    return "plain Python" if spec is None or str(spec.origin).endswith(".py") else "compiled modules"
 
 
-def build() -> str:
-    """How this Python was built: one without optimisations is about a fifth slower."""
+def describe_python_build() -> str:
+    """Report how this Python was built. Without optimizations, it is about a fifth slower."""
     if sys.base_prefix == "/usr":
-        return "the distribution's"  # which optimises without saying so (Debian does)
-    optimised = "--enable-optimizations" in str(sysconfig.get_config_var("CONFIG_ARGS"))
-    return "optimised" if optimised else "built without --enable-optimizations, which costs about a fifth"
+        return "distribution build"  # Debian's build is optimized, although its CONFIG_ARGS don't show that.
+    if "--enable-optimizations" in str(sysconfig.get_config_var("CONFIG_ARGS")):
+        return "optimized build"
+    return "built without --enable-optimizations, so about a fifth slower"
 
 
 def run(name: str, folder: Path, figures: list[dict[str, Any]], options: list[str]) -> int:
-    """Run one, show what it says, and keep its figures; its exit code."""
+    """Run one benchmark, echo its output and append its results to `figures`. Return its exit code."""
     command = [sys.executable, "-m", f"bench.{name}", *options]
     environment = os.environ | {"PYTHONUNBUFFERED": "1"}
     with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         for line in process.stdout:
             print(line, end="", flush=True)
-            if found := figure(line):
-                figures.append({"bench": name, **found})
+            if parsed := figure(line):
+                figures.append({"bench": name, **parsed})
     return process.returncode
 
 
 def figure(line: str) -> dict[str, Any] | None:
-    """What a line of a benchmark tells: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`; None
-    in the place of a figure that is `failed`."""
-    found = FIGURE.match(line)
-    if found is None:
+    """Parse a line of benchmark output, or return None if it isn't a result.
+
+    A value of `failed` is parsed as None.
+    """
+    match = FIGURE.match(line)
+    if match is None:
         return None
-    told: dict[str, Any] = {"name": found["name"], "aspen": _number(found["aspen"])}
-    if found["peer"] is not None:
-        told |= {"peer": _number(found["peer"]), "peer_name": found["peer_name"]}
-    return told
+    fields: dict[str, Any] = {"name": match["name"], "aspen": _number(match["aspen"])}
+    if match["peer"] is not None:
+        fields |= {"peer": _number(match["peer"]), "peer_name": match["peer_name"]}
+    return fields
 
 
 def _number(text: str) -> float | None:

@@ -1,16 +1,17 @@
-"""Backups: how long a node takes for one of a million packets, how large it is, and what others notice.
+"""Measures the duration and size of a backup of a million packets, and its effect on other clients.
 
     python -m bench.backup [--packets 1000000] [--damage 20]
 
-One real node with one UDP worker; packets go straight into its store while it is stopped. Then `aspen
-cluster backup`, `verify` and `restore` run by the command line while DNS is asked and keys are written all
-the time, each every ten milliseconds; first the same for a while without a backup.
+The benchmark uses one node with one UDP worker, and writes the packets directly into the store while the node
+is stopped. It then runs `aspen cluster backup`, `verify` and `restore`. Before and during the backup, it
+sends a DNS query and writes a key every ten milliseconds.
 
-- `backup_<n>_s`, `_mb`: the command's time, and the file's size; the time of `verify` and `restore`.
-- `backup_<n>_node_mib`: the most that the node's anonymous memory grew meanwhile.
-- `backup_<n>_dns_ms`, `_put_ms`: median and slowest answer meanwhile; `idle` before it.
-- `backup_<n>_flips_refused`, `_cuts_refused`: how many damaged copies were refused at the right place
-  (`bench.backup_damage`), with `--damage`.
+- `backup_<n>_s`, `_verify_s`, `_restore_s`: the duration of each command.
+- `backup_<n>_mb`: the size of the backup file.
+- `backup_<n>_node_mib`: the peak growth of the node's anonymous memory during the backup.
+- `backup_<n>_dns_ms`, `_put_ms`: the median and maximum latency during the backup, and before it (`idle`).
+- `backup_<n>_flips_refused`, `_cuts_refused`: with `--damage`, the number of corrupted copies that were
+  rejected with the correct offset (see `bench.backup_damage`).
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ IDLE_S = 5.0
 
 
 class Writes:
-    """Keys put one after the other, and how long each took."""
+    """Writes a key repeatedly in a background thread, and records the latency of each write."""
 
     def __init__(self, node: NodeProcess) -> None:
-        self.took_s: list[tuple[float, float]] = []
+        self.latencies_s: list[tuple[float, float]] = []
         self._node = node
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -44,7 +45,7 @@ class Writes:
         while not self._stopping.wait(SAMPLE_S):
             started = time.perf_counter()
             assert self._node.request("PUT", "/v1/kv/bench", b"x").status == 200
-            self.took_s.append((time.time(), time.perf_counter() - started))
+            self.latencies_s.append((time.time(), time.perf_counter() - started))
 
     def __enter__(self) -> Writes:
         self._thread.start()
@@ -55,13 +56,13 @@ class Writes:
         self._thread.join()
 
 
-def told(samples: list[tuple[float, float]], begin: float, end: float) -> str:
-    took = [took * 1000 for at, took in samples if begin <= at <= end]
-    return f"{statistics.median(took):.1f} / {max(took):.1f}"
+def format_latency(samples: list[tuple[float, float]], begin: float, end: float) -> str:
+    latencies_ms = [latency_s * 1000 for at, latency_s in samples if begin <= at <= end]
+    return f"{statistics.median(latencies_ms):.1f} / {max(latencies_ms):.1f}"
 
 
 def aspen(*arguments: str) -> float:
-    """Run a command; its seconds."""
+    """Run an `aspen cluster` command, and return its duration in seconds."""
     started = time.perf_counter()
     subprocess.run(
         [sys.executable, "-m", "aspen.cli.main", "cluster", *arguments], check=True, capture_output=True
@@ -72,16 +73,16 @@ def aspen(*arguments: str) -> float:
 def bench(folder: Path, count: int, damage: int = 0) -> None:
     with running(folder / "nodes", 1, profile="default", own_sessions=False) as cluster:
         node = cluster.nodes[0]
-        known = sign("relay=https://relay.example./")
-        wait_until(lambda: node.put(known).status == 204, "a packet is taken")
+        packet = sign("relay=https://relay.example./")
+        wait_until(lambda: node.put(packet).status == 204, "a packet is accepted")
         node.stop()
         fill(node.data_dir, count)
         node.start()
-        wait_until(lambda: answers(node, known), "the node answers")
+        wait_until(lambda: answers(node, packet), "the node answers")
         node.wait_ready(60)
         name = f"backup_{count // 1_000_000}m" if count % 1_000_000 == 0 else f"backup_{count}"
         file = folder / "aspen.backup"
-        with Watch([node], node, known.name()) as watch, Writes(node) as writes:
+        with Watch([node], node, packet.name()) as watch, Writes(node) as writes:
             first = time.time()
             time.sleep(IDLE_S)
             begin = time.time()
@@ -90,9 +91,10 @@ def bench(folder: Path, count: int, damage: int = 0) -> None:
         print(f"bench: {name}_s aspen={seconds:.1f}")
         print(f"bench: {name}_mb aspen={file.stat().st_size / 1e6:.0f}")
         print(f"bench: {name}_node_mib aspen={watch.growth_mib(node, begin, end):.1f}")
-        for what, samples in (("dns", watch.dns_s), ("put", writes.took_s)):
-            idle, busy = told(samples, first, begin), told(samples, begin, end)
-            print(f"bench: {name}_{what}_ms aspen={busy} idle={idle} (median / slowest)")
+        for kind, samples in (("dns", watch.dns_s), ("put", writes.latencies_s)):
+            idle = format_latency(samples, first, begin)
+            busy = format_latency(samples, begin, end)
+            print(f"bench: {name}_{kind}_ms aspen={busy} idle={idle} (median / slowest)")
         print(f"bench: {name}_verify_s aspen={aspen('verify', str(file)):.1f}")
         restored = aspen("restore", str(file), "--data-dir", str(folder / "restored"), "--node-id", "1")
         print(f"bench: {name}_restore_s aspen={restored:.1f}", flush=True)
@@ -108,7 +110,7 @@ def main() -> int:
     )
     parser.add_argument("--packets", type=int, default=1_000_000)
     parser.add_argument(
-        "--damage", type=int, default=0, metavar="PLACES", help="Cut it short and flip bits at so many."
+        "--damage", type=int, default=0, metavar="PLACES", help="also corrupt the backup at this many offsets"
     )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:

@@ -1,11 +1,11 @@
-"""Damaged backups: a large one cut short at many places, and with single bits flipped all over it.
+"""Checks that corruption is detected anywhere in a large backup.
 
     python -m bench.backup_damage FILE [--places 20]
 
-`FILE` is a backup that may be spoiled: bits are flipped in it and back again, and in the end it is cut
-shorter and shorter. Each time `aspen cluster verify` and `restore` must refuse it, name the place (the frame
-that holds the bit, or the byte where the file ends), and leave nothing where it was to be restored.
-`python -m bench.backup` ends with this.
+This destroys `FILE`. It first flips and restores single bits, and then truncates the file repeatedly. Each
+time, `aspen cluster verify` and `restore` must reject the backup and report the location of the damage: the
+frame that contains the flipped bit, or the offset at which the file ends. `restore` must leave no files
+behind. `python -m bench.backup --damage N` runs these checks as its last step.
 """
 
 from __future__ import annotations
@@ -26,30 +26,31 @@ from aspen.limits import BACKUP_READ_BYTES
 from aspen.state.store.backup_format import Decoder
 
 PLACES = 20
-_OPENING_BYTES = 10
-_BIT_NAMES = 0x5EED
+_PREAMBLE_BYTES = 10
+_RANDOM_SEED = 0x5EED
 
 
 @dataclass(frozen=True, slots=True)
 class Frames:
-    """Where the frames of a whole backup begin, the header's first, the trailer's last."""
+    """The offsets of the frames in an intact backup, from the header to the trailer."""
 
     starts: list[int]
     size: int
 
     @classmethod
-    def of(cls, file: Path) -> Frames:
-        decoder, starts = Decoder(), []
+    def from_file(cls, file: Path) -> Frames:
+        decoder = Decoder()
+        starts = []
         with file.open("rb") as source:
             while data := source.read(BACKUP_READ_BYTES):
                 for read in decoder.feed(data):
                     starts.append(read.offset)
                     trailer = decoder.offset
         decoder.finish()
-        return cls([_OPENING_BYTES, *starts, trailer], decoder.offset)
+        return cls([_PREAMBLE_BYTES, *starts, trailer], decoder.offset)
 
-    def place(self, byte: int) -> tuple[int, str]:
-        """Where the frame with this byte begins, and its name."""
+    def locate(self, byte: int) -> tuple[int, str]:
+        """Return the offset and the name of the frame that contains this byte."""
         number = max((n for n, start in enumerate(self.starts) if start <= byte), default=-1)
         if number <= 0:
             return (self.starts[0], "header") if number == 0 else (0, "")
@@ -57,41 +58,42 @@ class Frames:
         return self.starts[number], name
 
 
-def refused(file: Path, folder: Path) -> list[str]:
-    """What `verify` and `restore` say of a damaged file; nothing must be left of the restoring."""
-    target, said = folder / "restored", []
+def rejection_messages(file: Path, folder: Path) -> list[str]:
+    """Return the error messages of `verify` and `restore`, and check that `restore` left no files behind."""
+    target = folder / "restored"
+    messages = []
     restore = ["restore", str(file), "--data-dir", str(target), "--node-id", "1"]
     for arguments in (["verify", str(file)], restore):
         command = [sys.executable, "-m", "aspen.cli.main", "cluster", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.returncode == 1, f"exit {done.returncode}: {done.stdout}{done.stderr}"
-        said.append(done.stderr.strip())
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert result.returncode == 1, f"exit {result.returncode}: {result.stdout}{result.stderr}"
+        messages.append(result.stderr.strip())
     assert not target.exists(), sorted(target.iterdir())
-    return said
+    return messages
 
 
 def check_flips(file: Path, frames: Frames, folder: Path, places: int) -> Iterator[str]:
-    """Bits spread over the whole file, one at a time; which one within its part is drawn."""
-    rng = random.Random(_BIT_NAMES)
-    for part in range(places):
-        byte = rng.randrange(frames.size * part // places, frames.size * (part + 1) // places)
-        start, name = frames.place(byte)
+    """Divide the file into equal sections, and flip one random bit in each section in turn."""
+    rng = random.Random(_RANDOM_SEED)
+    for section in range(places):
+        byte = rng.randrange(frames.size * section // places, frames.size * (section + 1) // places)
+        start, name = frames.locate(byte)
         with _flipped(file, byte, 1 << rng.randrange(8)):
-            for text in refused(file, folder):
+            for text in rejection_messages(file, folder):
                 assert name in text, (byte, name, text)
                 assert f"at byte {start}:" in text, (byte, start, text)
         yield f"byte {byte} of {name} flipped: {text}"
 
 
 def check_cuts(file: Path, frames: Frames, folder: Path, places: int) -> Iterator[str]:
-    """Cut within frames, and every fourth time right behind one."""
-    for part in range(places, 0, -1):
-        byte = frames.size * part // places - 1
-        if part % 4 == 0:
-            byte = frames.place(byte)[0]
+    """Truncate the file repeatedly. Every fourth cut is at a frame boundary."""
+    for section in range(places, 0, -1):
+        byte = frames.size * section // places - 1
+        if section % 4 == 0:
+            byte = frames.locate(byte)[0]
         os.truncate(file, byte)
-        start, name = frames.place(byte)
-        for text in refused(file, folder):
+        start, name = frames.locate(byte)
+        for text in rejection_messages(file, folder):
             assert f"at byte {byte}: the file is truncated" in text, (byte, text)
             assert name in text, (byte, name, text)
             assert f"which begins at {start}" in text, (byte, start, text)
@@ -112,17 +114,18 @@ def _flipped(file: Path, byte: int, bit: int) -> Iterator[None]:
     flip()
 
 
-def bench(file: Path, name: str, places: int = PLACES, say: bool = False) -> None:
-    """Spoils the file."""
-    frames = Frames.of(file)
+def bench(file: Path, name: str, places: int = PLACES, verbose: bool = False) -> None:
+    """Run all checks. This destroys the file."""
+    frames = Frames.from_file(file)
     for kind, check in (("flips", check_flips), ("cuts", check_cuts)):
-        began, count = time.perf_counter(), 0
+        start_s = time.perf_counter()
+        count = 0
         with tempfile.TemporaryDirectory(prefix="aspen-damage-", dir=file.parent) as folder:
             for line in check(file, frames, Path(folder), places):
                 count += 1
-                if say:
+                if verbose:
                     print(line, flush=True)
-        seconds = time.perf_counter() - began
+        seconds = time.perf_counter() - start_s
         print(
             f"bench: {name}_{kind}_refused aspen={count} of {places} "
             f"({len(frames.starts)} frames, {frames.size} bytes; verify and restore, {seconds:.0f} s)",
@@ -139,7 +142,7 @@ def main() -> int:
     parser.add_argument("file", type=Path)
     parser.add_argument("--places", type=int, default=PLACES)
     options = parser.parse_args()
-    bench(options.file, "backup", options.places, say=True)
+    bench(options.file, "backup", options.places, verbose=True)
     return 0
 
 

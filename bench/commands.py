@@ -1,8 +1,10 @@
-"""The processor time of short commands beside that of `import typer`, from start to exit, in turn.
+"""Compares the CPU time of short commands, from start to exit, with the cost of `import typer`.
+
+To measure a wheel that is installed in another environment, pass its `bin` directory:
 
     python -m bench commands --programs=/tmp/wheel/bin
 
-measures a wheel in another environment, which needs typer too. An editable install starts a little slower.
+That environment must also have typer. An editable install starts slightly more slowly than a wheel.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ COMMANDS = {
 
 
 def cpu_ms(command: list[str]) -> float:
-    """User and system time of a process. It must succeed."""
+    """Run a command, which must succeed, and return its user and system CPU time."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -38,18 +40,26 @@ def cpu_ms(command: list[str]) -> float:
 def bench(folder: Path, programs: Path, runs: int) -> None:
     with running(folder, 1, own_sessions=False) as cluster:
         node = cluster.leader()
-        usual = ["--addr", node.addr, "--token", "t"]
+        common_options = ["--addr", node.addr, "--token", "t"]
         aspen = str(programs / "aspen")
         for words in ("kv put k v", "zone create x.test --ns ns1.x.test."):
-            cpu_ms([aspen, *words.split(), *usual])
-        commands = {name: [aspen, *words.split(), *usual] for name, words in COMMANDS.items()}
+            cpu_ms([aspen, *words.split(), *common_options])
+        commands = {name: [aspen, *words.split(), *common_options] for name, words in COMMANDS.items()}
         commands["typer"] = [str(programs / "python"), "-c", "import typer"]
-        took: dict[str, list[float]] = {name: [] for name in commands}
+        samples_ms: dict[str, list[float]] = {name: [] for name in commands}
         for _ in range(runs):
             for name, command in commands.items():
-                took[name].append(cpu_ms(command))
+                samples_ms[name].append(cpu_ms(command))
     for name in COMMANDS:
-        print(line(f"command_{name}_cpu_ms", median(took[name]), median(took["typer"]), "import typer", 1))
+        print(
+            line(
+                f"command_{name}_cpu_ms",
+                median(samples_ms[name]),
+                median(samples_ms["typer"]),
+                "import typer",
+                1,
+            )
+        )
 
 
 def main() -> int:

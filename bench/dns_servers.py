@@ -1,7 +1,7 @@
-"""The DNS servers of the benchmark: our worker over a store of its own, Knot, NSD; started and ended by pid.
+"""Starts and stops the DNS servers under test: Aspen's UDP workers, Knot and NSD.
 
-Every server holds the same data: a packet for each key (for the peers, the same names in a zone), or
-an authored zone.
+All servers get equivalent data. Aspen stores a pkarr packet for each key, and the peers load the same names
+from a zone file. Some scenarios add a primary zone.
 """
 
 from __future__ import annotations
@@ -58,22 +58,22 @@ class Server:
     name: str
     port: int
     pids: tuple[int, ...]
-    """Processes whose descendants, too, are the server."""
+    """The server's top-level processes. Their descendants also count as part of the server."""
     start_ms: float = 0.0
-    """From the start of the process to the first answer."""
+    """The time from process start to the first answer."""
 
 
 @dataclass(frozen=True)
 class Data:
-    """What a server is to hold."""
+    """The data that a server serves."""
 
     keys: Sequence[bytes] = ()
     zone_names: int = 0
-    """Of `ZONE`: names `h<i>.zone.test` with an A record each."""
+    """The number of names in `ZONE`. Each is named `h<i>.zone.test` and has one A record."""
     signed: bool = False
-    """Whether answers from `ORIGIN` are signed while answering."""
+    """Whether `ORIGIN` uses online signing."""
     zone_file: Path | None = None
-    """Where to write `ZONE` when Aspen has signed it; other servers read it there."""
+    """If set, Aspen signs `ZONE` and exports it to this file for the other servers."""
 
 
 def make_keys(count: int) -> list[bytes]:
@@ -82,7 +82,7 @@ def make_keys(count: int) -> list[bytes]:
 
 
 def make_message(z32: str) -> bytes:
-    """The DNS message an iroh endpoint signs."""
+    """Build the DNS message that an iroh endpoint would sign."""
     owner = b"\x05_iroh\x34" + z32.encode() + b"\x00"
     records = b""
     for text in TEXTS:
@@ -92,11 +92,11 @@ def make_message(z32: str) -> bytes:
 
 
 def fill(store: Store, data: Data) -> None:
-    """What PUTs and an import would leave for DNS in the store, written at once."""
+    """Write the data directly into the store, as DNS would see it after PUTs and a zone import."""
     secret = msgspec.msgpack.encode(CookieSecrets(COOKIE_SECRET, bytes(16)))
     apply(store, [SettingPut(SETTING, secret)])
     message = make_message(TEMPLATE_Z32)
-    # Owners and targets are kept relative to the key: the block is the same for every key.
+    # Names are stored relative to the key, so all keys can share the same precomputed answers.
     answers = build_ready_answers(message, TEMPLATE_Z32.encode())
     record = PacketRecord(bytes(32), 1, time.time_ns() // 1_000_000, False, answers, b"")
     keys = sorted(data.keys)
@@ -132,7 +132,7 @@ def _fill_zone(store: Store, names: int) -> None:
 
 
 def apply(store: Store, commands: Sequence[object]) -> set[bytes] | None:
-    """Commands as the writer applies them; what they changed."""
+    """Apply commands in one transaction, as the node's writer does, and return the changes for DNS."""
     machine = Machine(store)
     with store.write() as txn:
         machine.begin(txn)
@@ -141,7 +141,7 @@ def apply(store: Store, commands: Sequence[object]) -> set[bytes] | None:
             if isinstance(result, Rejected) or (
                 isinstance(result, ZoneResult) and result.status is not ZoneStatus.DONE
             ):
-                raise RuntimeError(f"not taken: {result}")
+                raise RuntimeError(f"a command was rejected: {result}")
         machine.end(txn)
     return machine.take_dns_changes()
 
@@ -152,7 +152,7 @@ def wire_name(text: str) -> bytes:
 
 @contextmanager
 def aspen(folder: Path, data: Data, workers: int = 1) -> Iterator[Server]:
-    """Workers over a store that holds the data."""
+    """Create a store with the data, and run UDP workers on it."""
     store = Store.open(folder)
     fill(store, data)
     if data.signed:
@@ -165,7 +165,7 @@ def aspen(folder: Path, data: Data, workers: int = 1) -> Iterator[Server]:
 def aspen_over(
     store: Store, folder: Path, workers: int = 1, *, signed: bool = False, preload: bool = True
 ) -> Iterator[Server]:
-    """Workers over an open store. This process stands in for the node, so it runs the preloader."""
+    """Run UDP workers on an open store. This process acts as the node, so it also runs the preloader."""
     page = StatusPage.create(folder / "status.page", workers=workers)
     sockets = bind_udp(HOST, 0, workers)
     port = sockets[0].getsockname()[1]
@@ -183,7 +183,7 @@ def aspen_over(
             stack.callback(Preloader(store).close)
         runner.run(udp.start())
         stack.callback(lambda: runner.run(udp.close()))
-        yield started(Server("aspen", port, tuple(udp.pids)), started_at)
+        yield wait_for_answer(Server("aspen", port, tuple(udp.pids)), started_at)
 
 
 def evict(folder: Path) -> None:
@@ -202,7 +202,7 @@ def write_zone(path: Path, origin: str, lines: Iterator[str]) -> None:
 
 
 def write_zones(folder: Path, data: Data) -> list[tuple[str, Path]]:
-    """The same data as zone files; each with its origin."""
+    """Write the data as zone files, and return the origin and path of each."""
     zones = [(ORIGIN, folder / "keys.zone")]
     pairs = ((encode_key(key), text.decode()) for key in data.keys for text in TEXTS)
     write_zone(folder / "keys.zone", ORIGIN, (f'_iroh.{z32} {TTL} IN TXT "{text}"\n' for z32, text in pairs))
@@ -231,9 +231,9 @@ template:
   - id: default
     global-module: mod-cookies/shared
 """
-    more = "    module: mod-onlinesign\n" if data.signed else ""
+    module = "    module: mod-onlinesign\n" if data.signed else ""
     zones = "".join(
-        f"  - domain: {origin}\n    file: {path}\n    journal-content: none\n    zonefile-sync: -1\n{more}"
+        f"  - domain: {origin}\n    file: {path}\n    journal-content: none\n    zonefile-sync: -1\n{module}"
         for origin, path in write_zones(folder, data)
     )
     (folder / "knot.conf").write_text(
@@ -295,7 +295,7 @@ def run(name: str, command: list[str], port: int) -> Iterator[Server]:
     started_at = time.monotonic()
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=sys.stderr)
     try:
-        yield started(Server(name, port, (process.pid,)), started_at)
+        yield wait_for_answer(Server(name, port, (process.pid,)), started_at)
     finally:
         process.terminate()
         try:
@@ -306,7 +306,7 @@ def run(name: str, command: list[str], port: int) -> Iterator[Server]:
 
 
 def free_port() -> int:
-    """A port that is free for UDP and TCP."""
+    """Return a port that is free for both UDP and TCP."""
     udp, tcp = bind_udp_and_tcp(HOST, 0, 1)
     port = int(tcp.getsockname()[1])
     for sock in (*udp, tcp):
@@ -314,8 +314,11 @@ def free_port() -> int:
     return port
 
 
-def started(server: Server, started_at: float) -> Server:
-    """The server, once it answers. Raises `RuntimeError` if it doesn't in `START_S`."""
+def wait_for_answer(server: Server, started_at: float) -> Server:
+    """Wait for the server's first answer, and return the server with its `start_ms` set.
+
+    Raises `RuntimeError` if there is no answer within `START_S` seconds.
+    """
     query = b"\x12\x34\x00\x00\x00\x01" + bytes(6) + wire_name(ORIGIN) + b"\x00\x06\x00\x01"
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.settimeout(0.02)
@@ -331,40 +334,40 @@ def started(server: Server, started_at: float) -> Server:
     raise RuntimeError(f"{server.name} doesn't answer")
 
 
-def family(pid: int) -> list[int]:
-    """A process and its descendants (NSD answers in a child)."""
+def process_tree(pid: int) -> list[int]:
+    """Return a process and all its descendants. NSD answers queries in a child process."""
     children = [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-    return [pid] + [descendant for child in children for descendant in family(child)]
+    return [pid] + [descendant for child in children for descendant in process_tree(child)]
 
 
 def pin(pid: int, core: int) -> None:
-    for process in family(pid):
+    for process in process_tree(pid):
         for task in Path(f"/proc/{process}/task").iterdir():
             os.sched_setaffinity(int(task.name), {core})
 
 
 def cpu_s(pids: Sequence[int]) -> float:
-    """CPU time, user and system, of processes and their descendants so far."""
+    """Return the user and system CPU time that the processes and their descendants have used."""
     ticks = 0
-    for process in (member for pid in pids for member in family(pid)):
+    for process in (member for pid in pids for member in process_tree(pid)):
         fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
+        ticks += int(fields[11]) + int(fields[12])  # utime and stime in proc(5)
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def major_faults(pids: Sequence[int]) -> int:
-    """How often processes and their descendants have waited for a page from the disk so far."""
+    """Return the number of major page faults of the processes and their descendants."""
     faults = 0
-    for process in (member for pid in pids for member in family(pid)):
+    for process in (member for pid in pids for member in process_tree(pid)):
         fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-        faults += int(fields[9])
+        faults += int(fields[9])  # majflt in proc(5)
     return faults
 
 
 def own_memory_mib(pids: Sequence[int]) -> float:
-    """Memory that processes have for themselves: not what they map of files."""
+    """Return the anonymous memory of the processes and their descendants, which excludes mapped files."""
     kib = 0
-    for process in (member for pid in pids for member in family(pid)):
+    for process in (member for pid in pids for member in process_tree(pid)):
         for line in Path(f"/proc/{process}/status").read_text().splitlines():
             if line.startswith("RssAnon:"):
                 kib += int(line.split()[1])

@@ -1,4 +1,4 @@
-"""The zone of the benchmark, signed by Aspen, and the same as a zone file for other servers."""
+"""Signs the benchmark's zone with Aspen, and exports it as a zone file for the other servers."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ from aspen.zones.edit.changes import ZoneChanges
 
 
 class _Applier:
-    """A `Proposer` that applies commands at once."""
+    """A `Proposer` that applies commands immediately, without Raft."""
 
     def __init__(self, store: Store) -> None:
-        self._store, self._machine, self._index = store, Machine(store), 1
+        self._store = store
+        self._machine = Machine(store)
+        self._index = 1
 
     async def propose(self, command: Command) -> Result:
         self._index += 1
@@ -48,8 +50,8 @@ def sign(store: Store, apex: bytes, file: Path) -> None:
     async def secure() -> None:
         proposer = _Applier(store)
         await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
-        seal = Box(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
-        await ZoneChanges(proposer, LmdbZones(store), seal, time.time).sign(apex, UNCHANGED)
+        encryptor = Box(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
+        await ZoneChanges(proposer, LmdbZones(store), encryptor, time.time).sign(apex, UNCHANGED)
 
     asyncio.run(secure())
     zone = LmdbZones(store).get(apex)
@@ -58,6 +60,6 @@ def sign(store: Store, apex: bytes, file: Path) -> None:
     with open(file, "w") as out:
         for owner, node in zone.walk_served():
             for rrtype, rrset in node.items():
-                for rdata in rrset.rdatas:  # the form of RFC 3597 §5
+                for rdata in rrset.rdatas:  # Use the generic syntax of RFC 3597 §5.
                     data = f"\\# {len(rdata)} {rdata.hex()}"
                     out.write(f"{name_to_text(owner)} {rrset.ttl} IN TYPE{rrtype} {data}\n")

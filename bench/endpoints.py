@@ -1,9 +1,9 @@
 """Simulated iroh endpoints publish to three nodes over TLS, while the leader is killed and restarted.
 
-Each endpoint behaves as iroh's publisher does. It signs its packet anew every five minutes, sends it over a
-new connection to any node that accepts one, and holds that connection idle for 90 seconds. After the n-th
-failure in a row it retries n seconds later. At the end, each endpoint's last acknowledged packet is read
-back from every node. The exit code is 1 if any is missing.
+Each endpoint behaves like iroh's publisher. Every five minutes, it signs its packet again and sends it over a
+new connection to any available node. It then leaves that connection idle for 90 seconds. After n consecutive
+failures, it waits n seconds before retrying. At the end, each endpoint's last acknowledged packet is read
+back from every node. The exit code is 1 if any packet is missing.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from bench.traffic import (
 )
 
 IDLE_SHARE: Final = 90 / 300
-"""The part of its period for which an endpoint holds its connection."""
+"""The fraction of the publication period for which an endpoint keeps its connection open."""
 OUTAGE_SHARE: Final = 0.1
-"""The killed leader stays down for this part of a period."""
+"""The fraction of the publication period for which the killed leader stays down."""
 SAMPLES: Final = 600
 SAMPLES_PER_LINE: Final = 30
 

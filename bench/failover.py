@@ -1,11 +1,11 @@
-"""Failover: from kill -9 of the leader to the next acknowledged PUT through a survivor, beside etcd's.
+"""Compares Aspen's failover time with etcd's, from killing the leader to the next acknowledged PUT.
 
-Three members each, with heartbeats of 50 ms: our `lan` profile (election timeouts of 150 to 300 ms), and
-etcd told the nearest that it can be (300 to 600 ms). A client with one keep-alive connection to each
-survivor tries again until one of them acknowledges; then the victim is started and joins again.
+Both clusters have three members and a heartbeat interval of 50 ms. Aspen uses the `lan` profile, with
+election timeouts of 150 to 300 ms. etcd uses the closest values that it allows, 300 to 600 ms. The client
+keeps a connection to each survivor, and retries until one of them acknowledges a write. The killed member is
+then restarted.
 
-`--loaded` looks at the other side of short timeouts: three nodes under as much load as they take must not
-hold an election.
+`--loaded` checks the opposite risk of short timeouts: a fully loaded cluster must not hold an election.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import argparse
 import asyncio
 import base64
 import json
+import math
 import random
 import subprocess
 import tempfile
@@ -31,16 +32,18 @@ import aiohttp
 from bench import load, peers
 from bench.nodes import HOST, Cluster, NodeProcess, free_port, running
 
-TRY_S = 0.15  # one attempt; a survivor that still believes in the dead leader waits for it longer
-PAUSE_S = 0.002  # before the next attempt, when one was refused
+ATTEMPT_TIMEOUT_S = (
+    0.15  # The timeout of one attempt. A survivor would wait longer than this for the dead leader.
+)
+RETRY_DELAY_S = 0.002  # The delay before retrying a failed attempt.
 GIVE_UP_S = 10
-SETTLE_S = 0.3  # everyone has heard of everyone again
+SETTLE_S = 0.3  # The time for all members to reconnect before the next round.
 ETCD_FLAGS = ("--heartbeat-interval=50", "--election-timeout=300")
 
 
 @dataclass(frozen=True)
 class Request:
-    """A write that may be repeated."""
+    """A write that is safe to retry."""
 
     method: str
     url: str
@@ -48,12 +51,12 @@ class Request:
 
 
 class Side(Protocol):
-    """Three members, one of which can be killed."""
+    """A three-member cluster whose leader can be killed."""
 
     name: str
 
     def kill_leader(self) -> tuple[object, list[Request]]:
-        """Kill it; return it, and a write through each survivor."""
+        """Kill the leader. Return it, along with a write request for each survivor."""
         ...
 
     def revive(self, victim: object) -> None: ...
@@ -115,9 +118,9 @@ class Etcd:
         self._processes[victim.name].wait()
         self._start(victim)
         deadline = time.monotonic() + GIVE_UP_S
-        while not victim.serves():
+        while not victim.has_leader():
             if time.monotonic() > deadline:
-                raise RuntimeError("an etcd member did not come back")
+                raise RuntimeError("an etcd member did not rejoin the cluster")
             time.sleep(0.05)
 
     def end(self) -> None:
@@ -149,50 +152,52 @@ async def _until_acknowledged(session: aiohttp.ClientSession, request: Request) 
                     return
         except (aiohttp.ClientError, TimeoutError, OSError):
             pass
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(RETRY_DELAY_S)
 
 
 async def _one_round(side: Side) -> tuple[object, float]:
-    """Kill the leader; return it, and the seconds until a survivor acknowledged a write."""
-    timeout = aiohttp.ClientTimeout(total=TRY_S)
+    """Kill the leader. Return it, along with the seconds until a survivor acknowledged a write."""
+    timeout = aiohttp.ClientTimeout(total=ATTEMPT_TIMEOUT_S)
     async with aiohttp.ClientSession(timeout=timeout) as session:
         victim, requests = side.kill_leader()
         killed = time.perf_counter()
         tries = [asyncio.ensure_future(_until_acknowledged(session, request)) for request in requests]
         done, pending = await asyncio.wait(tries, timeout=GIVE_UP_S, return_when=asyncio.FIRST_COMPLETED)
-        took = time.perf_counter() - killed
+        elapsed_s = time.perf_counter() - killed
         for task in pending:
             task.cancel()
         await asyncio.gather(*pending, return_exceptions=True)
         if not done:
             raise RuntimeError(f"{side.name}: no write succeeded for {GIVE_UP_S} s after the leader died")
-        return victim, took
+        return victim, elapsed_s
 
 
-def measure(sides: Sequence[Side], rounds: int, *, shown: bool) -> dict[str, list[float]]:
-    """Milliseconds of each round, the sides taking turns."""
+def measure(sides: Sequence[Side], rounds: int, *, verbose: bool) -> dict[str, list[float]]:
+    """Alternate between the clusters, and return the failover time of each round in milliseconds."""
     rng = random.Random(1)
-    took: dict[str, list[float]] = {side.name: [] for side in sides}
+    times_ms: dict[str, list[float]] = {side.name: [] for side in sides}
     for _ in range(rounds):
         for side in sides:
-            time.sleep(SETTLE_S + rng.random() * 0.1)  # kills fall anywhere between two heartbeats
+            # Add jitter, so that the kill can occur at any point between two heartbeats.
+            time.sleep(SETTLE_S + rng.random() * 0.1)
             victim, seconds = asyncio.run(_one_round(side))
-            took[side.name].append(seconds * 1_000)
-            if shown:
+            times_ms[side.name].append(seconds * 1_000)
+            if verbose:
                 print(f"# {side.name} {seconds * 1_000:.0f} ms", flush=True)
             side.revive(victim)
-    return took
+    return times_ms
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value that at least `share` of them don't exceed."""
+    """Return the smallest value that is greater than or equal to the fraction `share` of the values."""
     ordered = sorted(values)
-    return ordered[min(len(ordered) - 1, max(0, -(-int(share * 100) * len(ordered) // 100) - 1))]
+    rank = math.ceil(int(share * 100) * len(ordered) / 100)
+    return ordered[min(len(ordered), max(1, rank)) - 1]
 
 
-def report(took: dict[str, list[float]]) -> None:
-    ours = took["aspen"]
-    theirs = took.get("etcd")
+def report(times_ms: dict[str, list[float]]) -> None:
+    ours = times_ms["aspen"]
+    theirs = times_ms.get("etcd")
     for label, figure in (("median", median), ("p99", lambda values: percentile(values, 0.99))):
         if theirs:
             load.report(f"failover_{label}_ms", figure(ours), figure(theirs), "etcd")
@@ -204,13 +209,13 @@ def report(took: dict[str, list[float]]) -> None:
 
 
 def loaded(seconds: int, folder: Path) -> bool:
-    """Load all three nodes to their limit; whether the term stayed the same."""
+    """Saturate all three nodes with writes, and return True if no election occurred."""
     with running(folder / "loaded", 3) as cluster:
         before = [(node.status() or {}).get("term") for node in cluster]
         ends_at = time.monotonic() + seconds
         total = 0.0
 
-        def press(node: NodeProcess) -> float:
+        def saturate(node: NodeProcess) -> float:
             requests = [
                 load.http_request(
                     "PUT",
@@ -225,19 +230,19 @@ def loaded(seconds: int, folder: Path) -> bool:
             path.mkdir(exist_ok=True)
             try:
                 return load.run(node.addr, requests, path, connections=64, seconds=5).rps
-            except RuntimeError as error:  # what an election did to the requests that it met
+            except RuntimeError as error:  # Requests fail during an election.
                 print(f"# {error}", flush=True)
                 return 0.0
 
-        turns = 0
+        rounds = 0
         while time.monotonic() < ends_at:
             with ThreadPoolExecutor() as threads:
-                total += sum(threads.map(press, cluster))
-            turns += 1
+                total += sum(threads.map(saturate, cluster))
+            rounds += 1
         after = [(node.status() or {}).get("term") for node in cluster]
         same = len({*before, *after}) == 1
         print(
-            f"# {seconds} s at {total / max(turns, 1):.0f} PUT/s: term {before} before, {after} after: "
+            f"# {seconds} s at {total / max(rounds, 1):.0f} PUT/s: term {before} before, {after} after: "
             f"{'no election' if same else 'AN ELECTION'}",
             flush=True,
         )
@@ -248,7 +253,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.failover", description=__doc__)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--no-etcd", action="store_true")
-    parser.add_argument("--loaded", type=int, default=0, metavar="SECONDS", help="only the check under load")
+    parser.add_argument(
+        "--loaded", type=int, default=0, metavar="SECONDS", help="only check for elections under load"
+    )
     parser.add_argument("--verbose", action="store_true", help="print each round")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as name:
@@ -258,10 +265,10 @@ def main() -> int:
         with running(folder / "aspen", 3) as cluster:
             ours = Aspen(cluster)
             if options.no_etcd or not peers.etcd_available():
-                report(measure([ours], options.rounds, shown=options.verbose))
+                report(measure([ours], options.rounds, verbose=options.verbose))
             else:
                 with etcd(folder / "etcd") as theirs:
-                    report(measure([ours, theirs], options.rounds, shown=options.verbose))
+                    report(measure([ours, theirs], options.rounds, verbose=options.verbose))
     return 0
 
 

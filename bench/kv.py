@@ -1,8 +1,8 @@
-"""Reads of the key-value store on one node: a stale GET, a linearizable GET, and a scan of 100 keys.
+"""Compares key-value reads on one node with etcd: a stale GET, a linearizable GET and a scan of 100 keys.
 
-Both sides answer JSON over HTTP/1.1 to the same wrk, in turn, and have the same keys. A stale read is etcd's
-`serializable` one. etcd's JSON gateway calls its gRPC interface, which costs less by itself. `cpu_us` is the
-processor time of the server for each request.
+Both servers have the same keys, and wrk requests JSON from them over HTTP/1.1 in alternating rounds. etcd's
+equivalent of a stale read is a `serializable` read. Its JSON gateway is a proxy for its gRPC interface, which
+would be cheaper to call directly. `cpu_us` is the server's CPU time per request.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from bench.nodes import HOST, NodeProcess, running
 CONNECTIONS = 16
 KEYS = 2_000
 PAGE = 100
-BATCH = 100  # keys that one request writes
+BATCH = 100  # The number of keys written per request.
 VALUE = bytes(range(100))
 
 
-def key_of(number: int) -> bytes:
+def make_key(number: int) -> bytes:
     return b"bench/%06d" % number
 
 
@@ -36,15 +36,15 @@ def b64(octets: bytes) -> str:
 
 
 def fill(node: NodeProcess, member: peers.EtcdMember) -> None:
-    """Write the same keys on both sides."""
+    """Write the same keys to Aspen and etcd."""
     for first in range(0, KEYS, BATCH):
-        pairs = [{"key": b64(key_of(n)), "value": b64(VALUE)} for n in range(first, first + BATCH)]
+        pairs = [{"key": b64(make_key(n)), "value": b64(VALUE)} for n in range(first, first + BATCH)]
         node.request("POST", "/v1/kv", json.dumps({"pairs": pairs}).encode())
-        member.ask("/v3/kv/txn", {"success": [{"requestPut": pair} for pair in pairs]})
+        member.request("/v3/kv/txn", {"success": [{"requestPut": pair} for pair in pairs]})
 
 
-def in_turn(requests: Sequence[bytes]) -> load.Maker:
-    """Reads may be repeated: each is prepared once."""
+def repeating(requests: Sequence[bytes]) -> load.Maker:
+    """Return a request generator that cycles through `requests`. Reads are safe to repeat."""
 
     def make(count: int) -> Iterator[bytes]:
         return itertools.islice(itertools.cycle(requests), count)
@@ -65,16 +65,18 @@ def bench(folder: Path, *, seconds: int, rounds: int) -> None:
             gets = [load.http_request("GET", path, f"{HOST}:{node.http_port}", b"", "") for path in paths]
             host = f"{HOST}:{etcd.client_port}"
             posts = [
-                load.http_request("POST", "/v3/kv/range", host, json.dumps(each).encode(), "application/json")
-                for each in ranges
+                load.http_request("POST", "/v3/kv/range", host, json.dumps(body).encode(), "application/json")
+                for body in ranges
             ]
             sides = (
-                load.Side("aspen", node.addr, in_turn(gets), [node.pid]),
-                load.Side("etcd", etcd.client_url, in_turn(posts), [etcd.pid]),
+                load.Side("aspen", node.addr, repeating(gets), [node.pid]),
+                load.Side("etcd", etcd.client_url, repeating(posts), [etcd.pid]),
             )
-            a, b = load.compare(sides, folder, connections=CONNECTIONS, seconds=seconds, rounds=rounds)
-            load.report(f"kv_{name}_rps", a.rps, b.rps, "etcd")
-            load.report(f"kv_{name}_cpu_us", a.cpu_us, b.cpu_us, "etcd")
+            aspen_result, etcd_result = load.compare(
+                sides, folder, connections=CONNECTIONS, seconds=seconds, rounds=rounds
+            )
+            load.report(f"kv_{name}_rps", aspen_result.rps, etcd_result.rps, "etcd")
+            load.report(f"kv_{name}_cpu_us", aspen_result.cpu_us, etcd_result.cpu_us, "etcd")
 
         for name, consistency, serializable in (
             ("get_stale", "stale", True),
@@ -82,20 +84,23 @@ def bench(folder: Path, *, seconds: int, rounds: int) -> None:
         ):
             compare(
                 name,
-                [f"/v1/kv/{key_of(n).decode()}?consistency={consistency}" for n in numbers],
-                [{"key": b64(key_of(n)), "serializable": serializable} for n in numbers],
+                [f"/v1/kv/{make_key(n).decode()}?consistency={consistency}" for n in numbers],
+                [{"key": b64(make_key(n)), "serializable": serializable} for n in numbers],
             )
-        end = b64(key_of(KEYS))
+        end = b64(make_key(KEYS))
         compare(
             "scan_100_stale",
-            [f"/v1/kv?consistency=stale&limit={PAGE}&start={key_of(n).decode()}" for n in numbers],
-            [{"key": b64(key_of(n)), "range_end": end, "limit": PAGE, "serializable": True} for n in numbers],
+            [f"/v1/kv?consistency=stale&limit={PAGE}&start={make_key(n).decode()}" for n in numbers],
+            [
+                {"key": b64(make_key(n)), "range_end": end, "limit": PAGE, "serializable": True}
+                for n in numbers
+            ],
         )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.kv", description=__doc__)
-    parser.add_argument("--seconds", type=int, default=2, help="of each run")
+    parser.add_argument("--seconds", type=int, default=2, help="length of each run")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     if not load.available() or not peers.etcd_available():

@@ -1,4 +1,4 @@
-"""The load generator: wrk, fed with ready-made requests from a file, the same for us and for every peer."""
+"""Generates HTTP load with wrk, which replays prepared requests from a file."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from bench.dns_servers import cpu_s
 
 SCRIPT = Path(__file__).with_name("wrk.lua")
 WARM_UP_S = 1
-SPARE = 1.6  # requests prepared for each one expected, so that a quick round doesn't run out of them
+SPARE = 1.6  # Prepare this many times the expected number of requests, so that a fast round doesn't run out.
 
 
 @dataclass(frozen=True)
 class Result:
-    """One run: requests per second, and percentiles of their latency."""
+    """The request rate and latency percentiles of one run."""
 
     rps: float
     p50_ms: float
     p99_ms: float
     cpu_us: float = float("nan")
-    """Processor time of the server for each request, if its processes are known."""
+    """The server's CPU time per request, or NaN if its processes are unknown."""
 
 
 Maker = Callable[[int], Iterable[bytes]]
-"""Makes that many whole HTTP requests, none of which was made before."""
+"""A function that generates the given number of complete HTTP requests."""
 
 
 def http_request(method: str, path: str, host: str, body: bytes, content_type: str) -> bytes:
@@ -51,25 +51,25 @@ def run(url: str, requests: Iterable[bytes], folder: Path, *, connections: int, 
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s", "-s", str(SCRIPT), url]
     done = subprocess.run([*command, "--", str(file)], capture_output=True, text=True, check=True)
     line = next(line for line in done.stdout.splitlines() if line.startswith("result: "))
-    said = json.loads(line.removeprefix("result: "))
-    if said["exhausted"]:
-        raise OutOfRequests(f"{url} took all that was prepared")
-    if said["refused"] or said["broken"] or not said["requests"]:
-        raise RuntimeError(f"not a clean run against {url}: {said}")
+    stats = json.loads(line.removeprefix("result: "))
+    if stats["exhausted"]:
+        raise OutOfRequests(f"the run against {url} used up all prepared requests")
+    if stats["refused"] or stats["broken"] or not stats["requests"]:
+        raise RuntimeError(f"requests to {url} failed: {stats}")
     return Result(
-        rps=said["requests"] / said["duration_us"] * 1e6,
-        p50_ms=said["p50_us"] / 1e3,
-        p99_ms=said["p99_us"] / 1e3,
+        rps=stats["requests"] / stats["duration_us"] * 1e6,
+        p50_ms=stats["p50_us"] / 1e3,
+        p99_ms=stats["p99_us"] / 1e3,
     )
 
 
 class OutOfRequests(Exception):
-    """A run came to the end of its prepared requests: its figures would be too low."""
+    """A run used up its prepared requests, so the measured rate would be too low."""
 
 
 @dataclass(frozen=True)
 class Side:
-    """One of the two that are compared: where to send, and what."""
+    """One of the two servers in a comparison, with the generator of its requests."""
 
     name: str
     url: str
@@ -81,7 +81,7 @@ class Side:
 def compare(
     sides: tuple[Side, Side], folder: Path, *, connections: int, seconds: int, rounds: int
 ) -> tuple[Result, Result]:
-    """Interleaved rounds after a short warm-up of each; the medians."""
+    """Warm up both servers and run interleaved rounds. Return the medians of each server."""
     expected = {}
     for side in sides:
         warm = run(side.url, side.make(30_000), folder, connections=connections, seconds=WARM_UP_S)
@@ -95,7 +95,7 @@ def compare(
                 try:
                     result = run(side.url, requests, folder, connections=connections, seconds=seconds)
                     break
-                except OutOfRequests:  # the warm-up was slower by far: this machine is busy
+                except OutOfRequests:  # On a busy machine, the warm-up can be much slower than a round.
                     expected[side.name] *= 2
             cpu_us = (cpu_s(side.pids) - before_s) / (result.rps * seconds) * 1e6
             results[side.name].append(replace(result, cpu_us=cpu_us))
@@ -113,7 +113,7 @@ def _medians(results: list[Result]) -> Result:
 
 
 def report(name: str, ours: float, theirs: float | None = None, peer: str = "") -> None:
-    """Prints the line of one figure."""
+    """Print one result in the format that `python -m bench` parses."""
     print("bench:", figure_text(name, ours, theirs, peer), flush=True)
 
 

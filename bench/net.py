@@ -1,12 +1,13 @@
-"""How fast frames cross the QUIC endpoint between two processes on loopback, beside plain TCP.
+"""Measures the connection between two members on loopback, and compares it with plain TCP.
 
     python bench/net.py [--seconds 3] [--datagram-bytes 0]
 
-- `net_round_trips`: one frame of 100 bytes there and one back at a time, a second.
-- `net_pipelined_round_trips`: the same with 64 of them under way, as Raft has under load.
-- `net_throughput_mb`: megabytes a second of 1 KB frames, 64 handed over at a time.
-Each is measured by QUIC alone, and with the TCP connection that members open beside it. The plain TCP has
-neither encryption nor authentication; it says what the loop and the kernel cost alone.
+- `net_round_trips`: round trips per second for 100-byte frames, one at a time.
+- `net_pipelined_round_trips`: the same with 64 frames in flight, which resembles Raft under load.
+- `net_throughput_mb`: megabytes per second for 1 KB frames, sent in batches of 64.
+
+Each is measured twice: over QUIC only, and over the TCP connection that members open in addition to QUIC.
+Plain TCP has no encryption or authentication, so it shows the cost of the event loop and the kernel alone.
 """
 
 from __future__ import annotations
@@ -31,15 +32,17 @@ from aspen.net.endpoint import ALPN_RAFT, Endpoint
 from aspen.net.handshake import Hello
 from aspen.net.streams import FrameReader, encode_frames
 
-ALICE, BOB = Identity.from_seed(b"a" * 32), Identity.from_seed(b"b" * 32)
-SMALL, LARGE = bytes(100), b"\x01" + bytes(1023)
+ALICE = Identity.from_seed(b"a" * 32)
+BOB = Identity.from_seed(b"b" * 32)
+SMALL = bytes(100)
+LARGE = b"\x01" + bytes(1023)  # The first byte distinguishes the two kinds of frame.
 Send = Callable[[list[bytes]], object]
 
 
 class Node:
-    """A node of the real thing."""
+    """One end of a connection that uses Aspen's real network stack."""
 
-    def __init__(self, mine: Identity, other: Identity, datagram_bytes: int | None, *, tcp: bool) -> None:
+    def __init__(self, identity: Identity, other: Identity, datagram_bytes: int | None, *, tcp: bool) -> None:
         self.other = other.endpoint_id
         self.on_frame: Callable[[bytes], None] = lambda frame: None
         self.book = AddressBook()
@@ -47,7 +50,7 @@ class Node:
         if datagram_bytes is not None:
             limits.NET_LOOPBACK_DATAGRAM_BYTES = datagram_bytes
         self.endpoint = Endpoint(
-            identity=mine,
+            identity=identity,
             cookies=ClusterSecrets(ClusterSecret("a cookie for the bench")),
             address_book=self.book,
             tcp_silence_ms=1_000 if tcp else 0,
@@ -68,7 +71,7 @@ class Node:
         return address
 
     async def connect(self, address: tuple[str, int], *, tcp: bool) -> None:
-        """Until frames go the way that is to be measured."""
+        """Connect, and wait until frames use the transport that is being measured."""
         self.book.add(self.other, address, "manual")
         self.endpoint.channel(ALPN_RAFT).dial(self.other)
         while not any(each.dialled and each.uses_tcp == tcp for each in self.endpoint.connections()):  # noqa: ASYNC110
@@ -79,7 +82,7 @@ class Node:
 
 
 class Tcp(asyncio.Protocol):
-    """The same frames over a plain TCP connection."""
+    """One end of a plain TCP connection that carries the same frames."""
 
     def __init__(self) -> None:
         self.on_frame: Callable[[bytes], None] = lambda frame: None
@@ -97,8 +100,8 @@ class Tcp(asyncio.Protocol):
         return True
 
 
-def answer(send: Send) -> Callable[[bytes], None]:
-    """Small frames go back; of the large ones every 64th is acknowledged."""
+def make_responder(send: Send) -> Callable[[bytes], None]:
+    """Return a handler that echoes small frames and acknowledges every 64th large frame."""
     large = 0
 
     def on_frame(frame: bytes) -> None:
@@ -113,17 +116,17 @@ def answer(send: Send) -> Callable[[bytes], None]:
     return on_frame
 
 
-def far_side(pipe: Connection, datagram_bytes: int | None) -> None:
+def run_server(pipe: Connection, datagram_bytes: int | None) -> None:
     async def main() -> None:
         addresses = []
         nodes = [Node(BOB, ALICE, datagram_bytes, tcp=tcp) for tcp in (False, True)]
         for node in nodes:
-            node.on_frame = answer(node.send)
+            node.on_frame = make_responder(node.send)
             addresses.append(await node.start())
 
         def make() -> Tcp:
             tcp = Tcp()
-            tcp.on_frame = answer(tcp.send)
+            tcp.on_frame = make_responder(tcp.send)
             return tcp
 
         server = await asyncio.get_running_loop().create_server(make, "127.0.0.1", 0)
@@ -133,13 +136,14 @@ def far_side(pipe: Connection, datagram_bytes: int | None) -> None:
             pass
         pipe.send(time.process_time() - before)
 
-    silence()
+    disable_logging()
     uvloop.run(main())
 
 
-async def round_trips(side: Node | Tcp, seconds: float, under_way: int) -> float:
+async def round_trips(side: Node | Tcp, seconds: float, in_flight: int) -> float:
     done = asyncio.get_running_loop().create_future()
-    count, ends_at = 0, time.perf_counter() + seconds
+    count = 0
+    ends_at = time.perf_counter() + seconds
 
     def on_frame(frame: bytes) -> None:
         nonlocal count
@@ -150,7 +154,7 @@ async def round_trips(side: Node | Tcp, seconds: float, under_way: int) -> float
             done.set_result(None)
 
     side.on_frame = on_frame
-    for _ in range(under_way):
+    for _ in range(in_flight):
         side.send([SMALL])
     started = time.perf_counter()
     await done
@@ -158,9 +162,10 @@ async def round_trips(side: Node | Tcp, seconds: float, under_way: int) -> float
 
 
 async def throughput(side: Node | Tcp, seconds: float) -> float:
-    """Batches of 64 frames, at most eight batches beyond the last acknowledged one."""
+    """Return megabytes per second, with up to eight unacknowledged batches of 64 frames in flight."""
     done = asyncio.get_running_loop().create_future()
-    batches, ends_at = 0, time.perf_counter() + seconds
+    batches = 0
+    ends_at = time.perf_counter() + seconds
 
     def on_frame(frame: bytes) -> None:
         nonlocal batches
@@ -178,13 +183,13 @@ async def throughput(side: Node | Tcp, seconds: float) -> float:
     return batches * 64 * len(LARGE) / (time.perf_counter() - started) / 1e6
 
 
-async def near_side(pipe: Connection, seconds: float, datagram_bytes: int | None) -> None:
+async def run_client(pipe: Connection, seconds: float, datagram_bytes: int | None) -> None:
     addresses, tcp_address = pipe.recv()
     quic, members = (Node(ALICE, BOB, datagram_bytes, tcp=tcp) for tcp in (False, True))
     for node, address in zip((quic, members), addresses, strict=True):
         await node.start()
         await node.connect(address, tcp=node is members)
-        await round_trips(node, 0.3, 1)  # have the peer connect, too
+        await round_trips(node, 0.3, 1)  # This makes the other end connect too.
     _, tcp = await asyncio.get_running_loop().create_connection(Tcp, *tcp_address)
     for name, measure in (
         ("net_round_trips", lambda side: round_trips(side, seconds, 1)),
@@ -200,22 +205,22 @@ async def near_side(pipe: Connection, seconds: float, datagram_bytes: int | None
     await members.endpoint.close()
 
 
-def silence() -> None:
+def disable_logging() -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--datagram-bytes", type=int, default=0, help="0: as production chooses")
+    parser.add_argument("--datagram-bytes", type=int, default=0, help="datagram size, or 0 for the default")
     options = parser.parse_args()
-    silence()
+    disable_logging()
     spawn = multiprocessing.get_context("spawn")
     here, there = spawn.Pipe()
     datagram_bytes = options.datagram_bytes or None
-    process = spawn.Process(target=far_side, args=(there, datagram_bytes), daemon=True)
+    process = spawn.Process(target=run_server, args=(there, datagram_bytes), daemon=True)
     process.start()
-    uvloop.run(near_side(here, options.seconds, datagram_bytes))
+    uvloop.run(run_client(here, options.seconds, datagram_bytes))
     here.send("done")
     here.recv()
     process.join(5)

@@ -1,4 +1,4 @@
-"""Our side: the process harness of tests/e2e, which starts real nodes."""
+"""Re-exports the end-to-end test helpers that the benchmarks use to run Aspen nodes."""
 
 from __future__ import annotations
 

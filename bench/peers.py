@@ -1,4 +1,4 @@
-"""The peers, started by hand on loopback with their data in a temporary folder, and ended by pid."""
+"""Runs etcd and iroh-dns-server on loopback, with their data in a temporary directory."""
 
 from __future__ import annotations
 
@@ -39,27 +39,27 @@ class EtcdMember:
     def peer_url(self) -> str:
         return f"http://{HOST}:{self.peer_port}"
 
-    def ask(self, path: str, document: dict[str, Any]) -> dict[str, Any]:
-        """One question to the JSON gateway."""
+    def request(self, path: str, document: dict[str, Any]) -> dict[str, Any]:
+        """Send a request to etcd's JSON gateway, and return the response."""
         connection = http.client.HTTPConnection(HOST, self.client_port, timeout=5)
         try:
             connection.request("POST", path, body=json.dumps(document))
-            answer: dict[str, Any] = json.loads(connection.getresponse().read())
-            return answer
+            response: dict[str, Any] = json.loads(connection.getresponse().read())
+            return response
         finally:
             connection.close()
 
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         try:
-            status = self.ask("/v3/maintenance/status", {})
+            status = self.request("/v3/maintenance/status", {})
         except (OSError, ValueError, http.client.HTTPException):
             return False
         return "leader" in status and status["leader"] == status["header"]["member_id"]
 
-    def serves(self) -> bool:
-        """Whether it knows a leader, as a member that has joined again does."""
+    def has_leader(self) -> bool:
+        """Return True if the member knows the leader, which shows that it has rejoined the cluster."""
         try:
-            return self.ask("/v3/maintenance/status", {}).get("leader", "0") != "0"
+            return self.request("/v3/maintenance/status", {}).get("leader", "0") != "0"
         except (OSError, ValueError, http.client.HTTPException):
             return False
 
@@ -84,9 +84,9 @@ def iroh_available() -> bool:
 def iroh_dns_server(
     folder: Path, origin: str, certificate: Certificate | None = None
 ) -> Iterator[IrohDnsServer]:
-    """One iroh-dns-server with its defaults, but without rate limits, metrics and the BitTorrent DHT.
+    """Run iroh-dns-server with its defaults, but without rate limits, metrics or the BitTorrent DHT.
 
-    With a certificate, it serves HTTPS too.
+    If a certificate is given, the server also listens for HTTPS.
     """
     http_port = free_port()
     dns_port = free_port()
@@ -151,7 +151,7 @@ def await_listener(port: int, process: subprocess.Popen[bytes]) -> None:
             if probe.connect_ex((HOST, port)) == 0:
                 return
         time.sleep(0.05)
-    raise RuntimeError(f"{process.args} doesn't listen")
+    raise RuntimeError(f"{process.args} did not start listening")
 
 
 def etcd_available() -> bool:
@@ -160,14 +160,13 @@ def etcd_available() -> bool:
 
 @contextmanager
 def etcd(folder: Path, size: int) -> Iterator[EtcdMember]:
-    """A cluster of etcd members with their own defaults; yields the leader."""
+    """Run an etcd cluster with default settings, and yield its leader."""
     members = [EtcdMember(f"m{i}", free_port(), free_port()) for i in range(size)]
     initial = ",".join(f"{member.name}={member.peer_url}" for member in members)
     processes = []
     try:
         for member in members:
-            log_file = open(folder / f"etcd-{size}-{member.name}.log", "wb")  # noqa: SIM115 (the child's)
-            with log_file:
+            with open(folder / f"etcd-{size}-{member.name}.log", "wb") as log_file:
                 processes.append(
                     subprocess.Popen(
                         etcd_command(folder, size, member, initial),
@@ -207,7 +206,7 @@ def await_leader(members: list[EtcdMember]) -> EtcdMember:
     deadline = time.monotonic() + START_S
     while time.monotonic() < deadline:
         for member in members:
-            if member.leads():
+            if member.is_leader():
                 return member
         time.sleep(0.05)
     raise RuntimeError("etcd has no leader")

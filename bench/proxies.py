@@ -1,4 +1,4 @@
-"""nginx and HAProxy in front of a node, with the configurations in deploy/ that the manual shows.
+"""Runs nginx or HAProxy in front of a node, using the configurations in deploy/.
 
 Only addresses, paths and the user are changed, so that they run on loopback from a temporary folder.
 """

@@ -1,9 +1,9 @@
-"""Writes: PUT/s and latency of signed packets on one and three nodes, beside etcd's PUT of as many bytes.
+"""Compares the write throughput and latency of Aspen and etcd, with one node and with three.
 
-Both sides take distinct keys over HTTP/1.1 from the same wrk on the same two cores, keep their data on
-the same disk and sync it before they answer. A packet is what an iroh endpoint publishes (about 200 bytes,
-an Ed25519 signature that we verify); etcd gets the same number of bytes under a key of 32. Load goes to
-the leader of either; `follower` sends it to a member of either that must forward.
+wrk sends PUTs with distinct keys over HTTP/1.1. Both systems run on the same cores and disk, and sync each
+write before responding. Aspen receives packets like those of an iroh endpoint: about 200 bytes, including an
+Ed25519 signature that it verifies. etcd receives values of the same size with 32-byte keys. Requests go to
+the leader, except in the `follower` results, where a follower has to forward them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ TEMPLATE = sign("relay=https://relay.example./")
 
 
 def packets(node: NodeProcess | peers.IrohDnsServer) -> load.Maker:
-    """PUTs of packets, each under a fresh key."""
+    """Return a generator of packet PUTs, each with a new key."""
     host = f"{HOST}:{node.http_port}"
     template_label = TEMPLATE.z32.encode()
     template = TEMPLATE.payload[72:]
@@ -47,7 +47,7 @@ def packets(node: NodeProcess | peers.IrohDnsServer) -> load.Maker:
 
 
 def etcd_puts(member: peers.EtcdMember) -> load.Maker:
-    """PUTs of as many random bytes, each under a fresh key, as the JSON gateway wants them."""
+    """Return a generator of etcd puts, each with a new key and a random value the size of a packet."""
     host = f"{HOST}:{member.client_port}"
     size = len(TEMPLATE.payload)
 
@@ -65,9 +65,9 @@ def etcd_puts(member: peers.EtcdMember) -> load.Maker:
 
 
 def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
-    """All figures of a cluster of `size`."""
+    """Run all measurements for a cluster of `size` nodes."""
     name = f"put_{size}node"
-    # All in one session: the kernel would schedule nodes in sessions of their own as groups of their own.
+    # Keep all nodes in one session, because the kernel would schedule each session as a separate group.
     with (
         running(folder / "aspen", size, profile="default", own_sessions=False) as ours,
         peers.etcd(folder, size) as theirs,
@@ -86,16 +86,16 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
                 (prefix, CONNECTIONS, ("rps", "cpu_us", "p50_ms", "p99_ms")),
                 (f"{prefix}_lone", 1, ("p50_ms", "p99_ms")),
             ):
-                us, etcd = load.compare(
+                aspen, etcd = load.compare(
                     sides, folder, connections=connections, seconds=seconds, rounds=rounds
                 )
                 for figure in figures:
-                    load.report(f"{label}_{figure}", getattr(us, figure), getattr(etcd, figure), "etcd")
+                    load.report(f"{label}_{figure}", getattr(aspen, figure), getattr(etcd, figure), "etcd")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.put", description=__doc__)
-    parser.add_argument("--seconds", type=int, default=4, help="of each run")
+    parser.add_argument("--seconds", type=int, default=4, help="length of each run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--sizes", default="1,3", help="cluster sizes, separated by commas")
     options = parser.parse_args()

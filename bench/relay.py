@@ -1,9 +1,9 @@
-"""One node as a pkarr relay, beside iroh-dns-server: PUTs as iroh endpoints send them, then DNS answers.
+"""Compares one Aspen node with iroh-dns-server as a pkarr relay, for both PUTs and DNS queries.
 
-Both servers take the same requests from the generator of `bench.traffic`, with the same certificate.
-iroh-dns-server answers a PUT before the packet is on disk; Aspen after the sync. Both run with their
-defaults, but without rate limits and without the BitTorrent DHT. For the DNS figures, all of a server's
-threads are pinned to one core.
+Both servers use the same certificate, and receive the same requests from the generator in `bench.traffic`.
+iroh-dns-server acknowledges a PUT before the packet is on disk, while Aspen waits for the fsync. Both run
+with their defaults, but without rate limits or the BitTorrent DHT. For the DNS measurements, all of a
+server's threads are pinned to one core.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ RENEWAL_CLIENTS: Final = 1_024
 WARM_UP_PUTS: Final = 500
 MIN_PUTS_PER_CLIENT: Final = 3
 SETTLE_S: Final = 0.2
-"""A server closes connections and writes packets after its last answer. That CPU time counts too."""
+"""Time for a server to close connections and write packets after its last response, which also costs CPU."""
 IDLE_CONNECTIONS: Final = 5_000
 DNS_NAMES: Final = 2_000
 
 
 @dataclass(frozen=True)
 class Workload:
-    """A way to send PUTs. Its figures are named `<prefix>_<figure>`."""
+    """A pattern of PUT requests. Its results are named `<prefix>_<figure>`."""
 
     prefix: str
     tls: bool
@@ -90,7 +90,7 @@ class Relay:
     https_port: int
     dns_port: int
     proxy_pid: int | None = None
-    """The proxy that listens on `https_port`, if the server doesn't."""
+    """The process ID of the proxy that listens on `https_port`, if there is one."""
 
     def cpu_s(self) -> tuple[float, float]:
         """Returns the CPU time that the server and its proxy have used so far."""
@@ -113,7 +113,7 @@ class Bench:
 
     @contextmanager
     def relays(self, settings: Mapping[str, str] | None = None) -> Iterator[list[Relay]]:
-        """Runs each Aspen and, if it is installed, iroh-dns-server, all with empty stores."""
+        """Runs each Aspen installation, and iroh-dns-server if it is installed, with empty stores."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
         relays = []
         with ExitStack() as stack:
@@ -206,8 +206,8 @@ class Bench:
             yield replace(relay, proxy_pid=pid, https_port=port)
 
     def idle_connection_kib(self, relay: Relay) -> float:
-        """Returns the memory that a TLS connection holds after its PUT, without the kernel's share."""
-        # The same number of PUTs first, so that the caches and buffers of the write path have grown.
+        """Returns the memory used by an idle TLS connection after its PUT, excluding kernel memory."""
+        # Send as many PUTs beforehand, so that growth of the write path's caches and buffers isn't counted.
         self.run(relay, WORKLOADS["kept"], IDLE_CONNECTIONS)
         with self.generator.prepared([relay.https_port], IDLE_CONNECTIONS, connection="hold") as run:
             before_mib = own_memory_mib([relay.pid])
@@ -221,7 +221,7 @@ class Bench:
         return grown_mib * 1_024 / held
 
     def idle(self) -> None:
-        """Uses new processes, because used ones would put the connections into memory that they had freed."""
+        """Measures memory per idle connection in new processes. Older ones would reuse freed memory."""
         with self.relays() as relays:
             report("relay_idle_kib", {relay.name: self.idle_connection_kib(relay) for relay in relays})
 
@@ -234,9 +234,11 @@ class Bench:
             with ThreadPoolExecutor(CLIENTS) as pool:
                 list(pool.map(partial(_put, relay), packets))
             pin(relay.pid, dns_load.SERVER_CORE)
-        asked = dns_load.hot_queries(self.folder / "queries", [each.identity.endpoint_id for each in packets])
+        queries = dns_load.hot_queries(
+            self.folder / "queries", [each.identity.endpoint_id for each in packets]
+        )
         servers = [Server(relay.name, relay.dns_port, (relay.pid,)) for relay in relays]
-        figures = dns_load.rounds_of(servers, asked, max(1, round(self.seconds)), self.rounds)
+        figures = dns_load.rounds_of(servers, queries, max(1, round(self.seconds)), self.rounds)
         report("relay_dns_qps", {name: each.qps for name, each in figures.items()})
         report("relay_dns_cpu_us", {name: each.cpu_us for name, each in figures.items()})
 
@@ -252,7 +254,7 @@ def _put(relay: Relay, packet: Published) -> None:
 
 
 def report(name: str, values: Mapping[str, float]) -> None:
-    """Prints Aspen's figure and, as a comment that `--json` doesn't collect, the baseline's."""
+    """Prints Aspen's result. The baseline's result is printed as a comment, which `--json` ignores."""
     for side, label in ((ASPEN, "bench:"), (BASELINE, "# baseline:")):
         if side in values:
             print(label, load.figure_text(name, values[side], values.get(IROH), IROH), flush=True)
@@ -269,7 +271,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.relay", description=__doc__)
     parser.add_argument("--seconds", type=float, default=1.5, help="approximate length of each run")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", type=_parts, default=PARTS, help=f"some of {','.join(PARTS)}")
+    parser.add_argument("--only", type=_parts, default=PARTS, help=f"a subset of {','.join(PARTS)}")
     add_aspen_option(parser)
     parser.add_argument(
         "--baseline",

@@ -1,17 +1,17 @@
-"""Disk bytes per renewal: a PUT with the stored records, a new timestamp and a new signature.
+"""Measures the bytes written to disk per renewal, a PUT in which only the timestamp and signature change.
 
-Random keys of a full store are renewed at a steady rate. Each server has an ext4 file system of its own on a
-loop device, whose counter gives the bytes, including the file system's journal and what an idle server
-writes. (`write_bytes` in `/proc` overstates them on kernels with large folios.) Mounting needs root.
+The benchmark renews random keys of a full store at a steady rate. Each server has a separate ext4 file system
+on a loop device, so mounting requires root. The device's counter includes the file system's journal and any
+background writes. (`write_bytes` in `/proc` is too high on kernels with large folios.)
 
-Aspen defers a part of the work: it merges its renewal journal once in as many renewals as there are packets,
-which takes eleven minutes with the defaults. So the figure is the sum of two parts:
+Aspen defers some of the work. It merges its renewal journal when there have been as many renewals as there
+are packets, which takes eleven minutes with the default options. The result is therefore a sum:
 
-- `live`: what running nodes write per renewal during `--seconds`, in which no merge is due;
-- `merge`: what one whole merge writes, divided by the renewals that it covers. A store without a node is
-  driven through it at full speed, in transactions of the size that a node has at this rate.
+- `live`: The bytes that running nodes write per renewal during `--seconds`, when no merge is due.
+- `merge`: The bytes that a complete merge writes, divided by the number of renewals that it covers. This is
+  measured on an offline store at full speed, with transactions of the size that a node uses at this rate.
 
-`--whole-cycle` checks that sum. It runs the nodes from the start of one merge to the start of the next.
+`--whole-cycle` verifies that sum by running the nodes from the start of one merge to the start of the next.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ from bench.traffic import InstalledNode, add_aspen_option
 RECORD: Final = '_iroh TXT "relay=https://euc1-1.relay.n0.iroh.link./"'
 SECTOR_BYTES: Final = 512
 SECTORS_WRITTEN: Final = 6
-"""The field of /sys/dev/block/*/stat."""
+"""The index of the "sectors written" field in /sys/dev/block/*/stat."""
 FILL_BATCH: Final = 10_000
-"""The packets of one transaction while a store is prepared."""
+"""The number of packets per transaction while filling a store."""
 LOADING_CLIENTS: Final = 32
 WARM_UP_S: Final = 2
 SETTLE_S: Final = 1.5
-"""Both servers have written what they acknowledged after this time."""
+"""Within this time, both servers have written all acknowledged packets to disk."""
 PACE_S: Final = 0.005
 SAMPLE_TRANSACTIONS: Final = 50
 
@@ -74,13 +74,13 @@ class Disk:
         self._counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
 
     def written_bytes(self) -> int:
-        """The bytes written so far, after a flush of the page cache."""
+        """Flush the page cache, and return the total number of bytes written."""
         subprocess.run(["sync", "--file-system", self.path], check=True)
         return SECTOR_BYTES * int(self._counters.read_text().split()[SECTORS_WRITTEN])
 
 
 @contextmanager
-def own_disk() -> Iterator[Disk]:
+def temporary_disk() -> Iterator[Disk]:
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
         image = Path(folder, "image")
         path = Path(folder, "disk")
@@ -98,20 +98,19 @@ def own_disk() -> Iterator[Disk]:
 
 
 class Endpoints:
-    """Keys by number, and their packets."""
+    """Generates keys and packets for numbered endpoints."""
 
     def __init__(self, count: int) -> None:
         self.count = count
         self._keys = [identity(number).endpoint_id for number in range(count)]
 
     def unsigned(self, number: int, timestamp_us: int) -> tuple[bytes, bytes]:
-        """The key and a payload for the state machine, which checks no signature."""
-        return self._keys[number], bytes(64) + timestamp_us.to_bytes(8, "big") + message(
-            encode_key(self._keys[number])
-        )
+        """Return a key and an unsigned payload. The state machine doesn't verify signatures."""
+        key = self._keys[number]
+        return key, bytes(64) + timestamp_us.to_bytes(8, "big") + message(encode_key(key))
 
     def signed(self, number: int) -> tuple[str, bytes]:
-        """The path and the body of a PUT."""
+        """Return the path and body of a PUT request."""
         owner = identity(number)
         timestamp_us = now_us()
         records = message(owner.z32)
@@ -150,7 +149,7 @@ class OfflineStore:
             return read_extent(txn, self._store.tables)
 
     def fill(self) -> None:
-        """Store all packets, and as many events as a node keeps."""
+        """Store all packets, and fill the event table to the size that a node retains."""
         for start in range(0, self._endpoints.count, FILL_BATCH):
             self._put(range(start, min(start + FILL_BATCH, self._endpoints.count)))
         row = event_row(PacketEventKind.STORED, 0, bytes(32))
@@ -178,9 +177,9 @@ class OfflineStore:
         def commands() -> Iterator[Command]:
             for start in range(0, len(numbers), limits.PKARR_PUT_BATCH):
                 self._time_ms += 1
-                some = numbers[start : start + limits.PKARR_PUT_BATCH]
+                batch = numbers[start : start + limits.PKARR_PUT_BATCH]
                 yield PacketsPut(
-                    tuple(self._endpoints.unsigned(each, self._time_ms * 1_000) for each in some)
+                    tuple(self._endpoints.unsigned(number, self._time_ms * 1_000) for number in batch)
                 )
 
         self.apply(commands())
@@ -191,10 +190,10 @@ def an_hour_ago_ms() -> int:
 
 
 def merge_bytes(endpoints: Endpoints, rate: float) -> float:
-    """The bytes that a merge writes for each renewal that it covers."""
+    """Return the number of bytes that a merge writes per renewal."""
     batch = max(1, round(rate * limits.PKARR_TOGETHER_MS / 1_000))
     threshold = merge_threshold(endpoints.count)
-    with own_disk() as disk, closing(Store.open(disk.path)) as store:
+    with temporary_disk() as disk, closing(Store.open(disk.path)) as store:
         offline = OfflineStore(store, endpoints, an_hour_ago_ms())
         offline.apply([SettingPut(CLUSTER_SETTING, b"%d" % LEVEL)])
         offline.fill()
@@ -215,10 +214,10 @@ def merge_bytes(endpoints: Endpoints, rate: float) -> float:
 
 
 async def put(session: aiohttp.ClientSession, addr: str, path: str, body: bytes) -> None:
-    async with session.put(addr + path, data=body) as answer:
-        # Two renewals of one key may overtake each other.
-        if answer.status not in (204, 409):
-            raise RuntimeError(f"a PUT to {addr} failed: {answer.status} {await answer.text()}")
+    async with session.put(addr + path, data=body) as response:
+        # Two renewals of the same key may arrive out of order, which results in 409.
+        if response.status not in (204, 409):
+            raise RuntimeError(f"a PUT to {addr} failed: {response.status} {await response.text()}")
 
 
 async def publish_all(addr: str, endpoints: Endpoints) -> None:
@@ -233,7 +232,7 @@ async def publish_all(addr: str, endpoints: Endpoints) -> None:
 
 
 async def renew_steadily(addrs: Sequence[str], endpoints: Endpoints, rate: float, count: int) -> None:
-    """Renew `count` random keys, through all servers in turn."""
+    """Renew `count` random keys, sending the requests to the servers round-robin."""
     servers = itertools.cycle(addrs)
     began_s = time.monotonic()
     connector = aiohttp.TCPConnector(limit=0)
@@ -249,7 +248,7 @@ async def renew_steadily(addrs: Sequence[str], endpoints: Endpoints, rate: float
 def live_bytes(
     addrs: Sequence[str], disks: Sequence[Disk], endpoints: Endpoints, rate: float, count: int
 ) -> list[float]:
-    """The bytes that each disk takes per renewal."""
+    """Return the number of bytes written to each disk per renewal."""
     asyncio.run(renew_steadily(addrs, endpoints, rate, round(rate * WARM_UP_S)))
     time.sleep(SETTLE_S)
     before = [disk.written_bytes() for disk in disks]
@@ -258,12 +257,12 @@ def live_bytes(
     return [(disk.written_bytes() - start) / count for disk, start in zip(disks, before, strict=True)]
 
 
-def level_of(node: NodeProcess) -> int:
+def read_feature_level(node: NodeProcess) -> int:
     with closing(Store.open(node.data_dir, read_only=True)) as store:
         return cluster_level(LmdbSettings(store))
 
 
-def has_deferred(node: NodeProcess) -> bool:
+def has_journal_rows(node: NodeProcess) -> bool:
     with closing(Store.open(node.data_dir, read_only=True)) as store, store.read() as txn:
         return read_extent(txn, store.tables).end > 0
 
@@ -272,10 +271,10 @@ def has_deferred(node: NodeProcess) -> bool:
 def full_cluster(
     size: int, program: Path, endpoints: Endpoints, journal_rows: int
 ) -> Iterator[tuple[Cluster, list[Disk]]]:
-    """Nodes that have all packets, each on a disk of its own. Their logs are elsewhere."""
+    """Run nodes that contain all packets. Each has a separate disk, which doesn't hold its log output."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="aspen-bench-")))
-        disks = [stack.enter_context(own_disk()) for _ in range(size)]
+        disks = [stack.enter_context(temporary_disk()) for _ in range(size)]
         for node_id, disk in enumerate(disks, 1):
             (disk.path / "data").mkdir()
             (folder / f"node-{node_id}").symlink_to(disk.path / "data")
@@ -285,7 +284,9 @@ def full_cluster(
             assert isinstance(node, InstalledNode)
             node.program = program
         with started(cluster):
-            wait_until(lambda: all(level_of(node) > 1 for node in cluster), "the cluster's level rises")
+            wait_until(
+                lambda: all(read_feature_level(node) > 1 for node in cluster), "the cluster's level rises"
+            )
         start_ms = an_hour_ago_ms()
         for node in cluster:
             with closing(Store.open(node.data_dir)) as store:
@@ -297,7 +298,7 @@ def full_cluster(
 
 
 def iroh_bytes(endpoints: Endpoints, rates: Sequence[float], seconds: float) -> dict[float, float]:
-    with own_disk() as disk, peers.iroh_dns_server(disk.path, ORIGIN) as iroh:
+    with temporary_disk() as disk, peers.iroh_dns_server(disk.path, ORIGIN) as iroh:
         asyncio.run(publish_all(iroh.addr, endpoints))
         return {
             rate: live_bytes([iroh.addr], [disk], endpoints, rate, round(rate * seconds))[0] for rate in rates
@@ -309,10 +310,10 @@ def main() -> int:
     add_aspen_option(parser)
     parser.add_argument("--packets", type=int, default=200_000)
     parser.add_argument("--rates", type=float, nargs="+", default=[300], help="renewals per second")
-    parser.add_argument("--nodes", type=int, default=1, help="the figure is that of the busiest disk")
+    parser.add_argument("--nodes", type=int, default=1, help="cluster size; the busiest disk is reported")
     parser.add_argument("--seconds", type=float, default=20)
-    parser.add_argument("--whole-cycle", action="store_true", help="run through a merge, however long")
-    parser.add_argument("--no-peer", action="store_true", help="leave iroh-dns-server out")
+    parser.add_argument("--whole-cycle", action="store_true", help="run for a complete merge cycle")
+    parser.add_argument("--no-peer", action="store_true", help="don't measure iroh-dns-server")
     options = parser.parse_args()
     threshold = merge_threshold(options.packets)
     if not options.whole_cycle and sum(options.rates) * (options.seconds + WARM_UP_S) >= threshold:
@@ -331,12 +332,12 @@ def main() -> int:
         for rate in options.rates:
             count = threshold if options.whole_cycle else round(rate * options.seconds)
             live[rate] = max(live_bytes(addrs, disks, endpoints, rate, count))
-        owes_merge = has_deferred(cluster.nodes[0]) and not options.whole_cycle
+        merge_pending = has_journal_rows(cluster.nodes[0]) and not options.whole_cycle
     for rate in options.rates:
         name = f"renewal_{rate:g}_per_s"
-        merge = merge_bytes(endpoints, rate) if owes_merge else 0.0
+        merge = merge_bytes(endpoints, rate) if merge_pending else 0.0
         load.report(f"{name}_disk_bytes", live[rate] + merge, peer.get(rate), "iroh-dns-server")
-        if owes_merge:
+        if merge_pending:
             load.report(f"{name}_live_bytes", round(live[rate]))
             load.report(f"{name}_merge_bytes", round(merge))
     return 0

@@ -1,5 +1,6 @@
-"""A node that says what its time went into: `aspen node run`, with a thread that looks at the others' stacks
-(`aspen.telemetry.profiler`). At the end the counts are written to the file that `ASPEN_BENCH_SAMPLES` names.
+"""Runs the `aspen` command under the sampling profiler in `aspen.telemetry.profiler`.
+
+On exit, the sample counts are written to the file named by `ASPEN_BENCH_SAMPLES`.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ INTERVAL_S = 0.002
 
 
 def sample(counts: Counter[str], stop: threading.Event) -> None:
-    """Look until told to stop."""
-    looks = Looks(INTERVAL_S)
+    """Sample the stacks of the other threads until `stop` is set."""
+    sampler = Looks(INTERVAL_S)
     while not stop.wait(INTERVAL_S):
-        counts.update(part_of(frame) for frame in looks.at_work())
+        counts.update(part_of(frame) for frame in sampler.at_work())
 
 
 def main() -> None:

@@ -1,5 +1,7 @@
-"""What a PUT's time goes into: shares of verifying, HTTP, Raft, LMDB and the rest on the node that takes the
-PUTs, the leader, for one node and for three, with 64 connections and distinct keys."""
+"""Breaks down the leader's time per PUT into signature verification, HTTP, Raft, LMDB and other work.
+
+The benchmark uses 64 connections and distinct keys, with one node and with three.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ from bench.put import CONNECTIONS, packets
 
 
 class SampledNode(NodeProcess):
-    """A node that counts what it does."""
+    """A node that runs under the sampling profiler."""
 
     @property
     def samples(self) -> Path:
@@ -53,7 +55,7 @@ def bench(size: int, folder: Path, seconds: int) -> None:
         )
         assert leader.process is not None
         leader.process.send_signal(signal.SIGTERM)
-        wait_until(leader.samples.exists, "the leader has written what it did", 15)
+        wait_until(leader.samples.exists, "the leader has written its samples", 15)
         counts = json.loads(leader.samples.read_text())
     total = sum(counts.values()) or 1
     shares = ", ".join(f"{part} {100 * counts.get(part, 0) / total:.0f} %" for part in [*dict(PARTS), OTHER])

@@ -1,11 +1,11 @@
-"""A client that reads one key and writes another all the while, over kept-alive connections.
+"""A client that continuously reads one key and writes another, over persistent connections.
 
     python -m bench.size_probe ADDR NAME=PID ...
 
-A process of its own: what others ask of a node must not make this client slower. It prints a line for each
-request that succeeded (`get` or `put`, when it was first sent, seconds until it succeeded), and for each look
-at the memory of the processes named (`NAME`, when, KiB). A request that failed is sent again: who needs the
-answer waits for all of that. Times are those of the monotonic clock, which all processes share.
+The probe runs as a separate process so that the benchmark's own work doesn't slow it down. It prints a line
+for each successful request, with `get` or `put`, the start time and the latency in seconds. Failed requests
+are retried, and the latency includes all attempts. It also prints a line for each memory sample of the given
+processes, with the name, the time and the size in KiB. Times come from the system-wide monotonic clock.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ KEY = b"size-probe"
 
 
 def anonymous_kib(pid: int) -> int:
-    """Memory that a process has for itself; 0 if there is none."""
+    """Return the anonymous memory of a process, or 0 if the process doesn't exist."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     except OSError:
@@ -32,11 +32,11 @@ def anonymous_kib(pid: int) -> int:
     return next((int(line.split()[1]) for line in lines if line.startswith("RssAnon:")), 0)
 
 
-def say(kind: str, at: float, value: float) -> None:
+def print_sample(kind: str, at: float, value: float) -> None:
     print(f"{kind} {at:.6f} {value:.6f}", flush=True)
 
 
-async def ask(kind: str, request: Callable[[], Awaitable[object]]) -> None:
+async def probe_latency(kind: str, request: Callable[[], Awaitable[object]]) -> None:
     while True:
         began = time.monotonic()
         while True:
@@ -45,24 +45,24 @@ async def ask(kind: str, request: Callable[[], Awaitable[object]]) -> None:
                 break
             except ClientError:
                 await asyncio.sleep(PAUSE_S)
-        say(kind, began, time.monotonic() - began)
+        print_sample(kind, began, time.monotonic() - began)
         await asyncio.sleep(PAUSE_S)
 
 
-async def weigh(pids: dict[str, int]) -> None:
+async def sample_memory(pids: dict[str, int]) -> None:
     while True:
         for name, pid in pids.items():
-            say(name, time.monotonic(), anonymous_kib(pid))
+            print_sample(name, time.monotonic(), anonymous_kib(pid))
         await asyncio.sleep(PAUSE_S)
 
 
 async def main(addr: str, pids: dict[str, int]) -> None:
-    # Each has a connection of its own.
+    # Use two clients, so that reads and writes have separate connections.
     async with NodeClient(addr) as reader, NodeClient(addr) as writer, asyncio.TaskGroup() as tasks:
         await writer.kv_put(KEY, b"x")
-        tasks.create_task(ask("get", lambda: reader.kv_get(KEY)))
-        tasks.create_task(ask("put", lambda: writer.kv_put(KEY + b"-written", b"x")))
-        tasks.create_task(weigh(pids))
+        tasks.create_task(probe_latency("get", lambda: reader.kv_get(KEY)))
+        tasks.create_task(probe_latency("put", lambda: writer.kv_put(KEY + b"-written", b"x")))
+        tasks.create_task(sample_memory(pids))
 
 
 if __name__ == "__main__":

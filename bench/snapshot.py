@@ -1,15 +1,16 @@
-"""Snapshots: how long a member takes to receive and install a state of a million packets, and in what memory.
+"""Measures the time and memory needed to transfer and install a snapshot of a million packets.
 
     python -m bench.snapshot [--packets 1000000]
 
-Two real nodes on loopback. Both write until the leader has cut the head off its log; then, with both
-stopped, packets go straight into the leader's store, and the other node loses its data but for its key. It
-comes back with nothing and has to be sent all of it.
+The benchmark runs two nodes on loopback, and writes until the leader has compacted its log. It then stops
+both nodes, writes the packets directly into the sender's store, and deletes all of the receiver's data except
+its identity key. After a restart, the receiver needs a full snapshot.
 
-- `snapshot_<n>_s`: from the beginning of the transfer until the state is installed and durable, as the
-  receiver logs it; `…_mb_s` counts keys and values.
-- `snapshot_<n>_sender_mib`, `…_receiver_mib`: the most that the anonymous memory of each node grew meanwhile.
-- `snapshot_<n>_dns_ms`: the slowest answer of the sender's DNS meanwhile, asked every ten milliseconds.
+- `snapshot_<n>_s`: the time from the start of the transfer until the snapshot is installed and durable,
+  according to the receiver's log.
+- `snapshot_<n>_mb_s`: the transfer rate, counting the bytes of keys and values.
+- `snapshot_<n>_sender_mib`, `_receiver_mib`: the peak growth of each node's anonymous memory.
+- `snapshot_<n>_dns_ms`: the sender's maximum DNS latency, sampled every ten milliseconds.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ from bench.dns_servers import apply, make_keys, make_message
 from bench.nodes import NodeProcess, Published, running, sign, wait_until
 
 KEEP_ENTRIES = 20
-ENTRIES = 1_100  # enough for the log to be cut
-BEGIN, END = "snapshot_fetch_started", "snapshot_installed"
+ENTRIES = 1_100  # Enough entries to trigger log compaction.
+BEGIN = "snapshot_fetch_started"
+END = "snapshot_installed"
 SAMPLE_S = 0.01
 COMMIT_PACKETS = 20_000
 
@@ -47,24 +49,26 @@ def anonymous_kib(pid: int) -> int:
 
 
 class Watch:
-    """Samples the nodes' memory and the time DNS takes, with wall-clock times."""
+    """Samples the nodes' memory and one node's DNS latency, with wall-clock timestamps."""
 
-    def __init__(self, nodes: list[NodeProcess], asked: NodeProcess, name: str) -> None:
+    def __init__(self, nodes: list[NodeProcess], dns_node: NodeProcess, name: str) -> None:
         self.memory: dict[int, list[tuple[float, int]]] = {node.node_id: [] for node in nodes}
         self.dns_s: list[tuple[float, float]] = []
-        self._nodes, self._asked, self._name = nodes, asked, name
+        self._nodes = nodes
+        self._dns_node = dns_node
+        self._name = name
         self._stopping = threading.Event()
-        self._threads = [threading.Thread(target=run) for run in (self._weigh, self._ask)]
+        self._threads = [threading.Thread(target=run) for run in (self._sample_memory, self._sample_dns)]
 
-    def _weigh(self) -> None:
+    def _sample_memory(self) -> None:
         while not self._stopping.wait(SAMPLE_S):
             for node in self._nodes:
                 self.memory[node.node_id].append((time.time(), anonymous_kib(node.pid)))
 
-    def _ask(self) -> None:
+    def _sample_dns(self) -> None:
         while not self._stopping.wait(SAMPLE_S):
             started = time.perf_counter()
-            self._asked.dig(self._name)
+            self._dns_node.dig(self._name)
             self.dns_s.append((time.time(), time.perf_counter() - started))
 
     def __enter__(self) -> Watch:
@@ -87,9 +91,10 @@ class Watch:
 
 
 def fill(data_dir: Path, count: int) -> int:
-    """Put packets straight into a store; the bytes of keys and values it then holds."""
+    """Write packets directly into a store, and return the total size of its keys and values."""
     store = Store.open(data_dir)
-    keys, rng = make_keys(count), random.Random(8)
+    keys = make_keys(count)
+    rng = random.Random(8)
     for start in range(0, count, COMMIT_PACKETS):
         apply(store, [_put(key, rng.randbytes(64)) for key in keys[start : start + COMMIT_PACKETS]])
     with store.read() as txn:
@@ -105,14 +110,14 @@ def _put(key: bytes, signature: bytes) -> PacketPut:
 
 
 def logged_at(node: NodeProcess, event: str, start: int) -> float | None:
-    """When the node last logged the event, after byte `start` of its log."""
-    found = None
+    """Return the time at which the node last logged the event, searching from byte `start` of its log."""
+    timestamp = None
     with open(node.log_path, "rb") as file:
         file.seek(start)
         for line in file:
             if event.encode() in line and line.endswith(b"\n"):
-                found = json.loads(line)["timestamp"]
-    return None if found is None else datetime.fromisoformat(found).timestamp()
+                timestamp = json.loads(line)["timestamp"]
+    return None if timestamp is None else datetime.fromisoformat(timestamp).timestamp()
 
 
 def answers(node: NodeProcess, packet: Published) -> bool:
@@ -122,8 +127,8 @@ def answers(node: NodeProcess, packet: Published) -> bool:
         return False
 
 
-def forget_all(node: NodeProcess) -> None:
-    """The node keeps its key and nothing else."""
+def delete_state(node: NodeProcess) -> None:
+    """Delete the node's store, but keep its identity key."""
     for path in node.data_dir.glob("state-*/*"):
         path.unlink()
     for path in node.data_dir.glob("state-*"):
@@ -135,26 +140,29 @@ def bench(folder: Path, count: int) -> None:
     settings = {"ASPEN_LOG_KEEP_ENTRIES": str(KEEP_ENTRIES)}
     with running(folder, 2, profile="default", own_sessions=False, settings=settings) as cluster:
         sender, receiver = cluster.nodes
-        known = sign("relay=https://relay.example./")
-        wait_until(lambda: sender.put(known).status == 204, "a leader takes a packet")
+        packet = sign("relay=https://relay.example./")
+        wait_until(lambda: sender.put(packet).status == 204, "a packet is accepted")
         for number in range(ENTRIES):
             assert sender.request("PUT", "/v1/kv/filler", b"%d" % number).status in (200, 201, 204)
         cluster.wait_caught_up()
         for node in cluster:
             node.stop()
-        forget_all(receiver)
+        delete_state(receiver)
         size_bytes = fill(sender.data_dir, count)
-        mark = receiver.log_path.stat().st_size
+        log_offset = receiver.log_path.stat().st_size
         sender.start()
-        wait_until(lambda: answers(sender, known), "the sender's worker")
+        wait_until(lambda: answers(sender, packet), "the sender answers DNS queries")
         receiver.start()
-        with Watch([sender, receiver], sender, known.name()) as watch:
-            wait_until(lambda: logged_at(receiver, END, mark), "the snapshot is installed", 600, poll_s=0.1)
-        begin, end = logged_at(receiver, BEGIN, mark), logged_at(receiver, END, mark)
+        with Watch([sender, receiver], sender, packet.name()) as watch:
+            wait_until(
+                lambda: logged_at(receiver, END, log_offset), "the snapshot is installed", 600, poll_s=0.1
+            )
+        begin = logged_at(receiver, BEGIN, log_offset)
+        end = logged_at(receiver, END, log_offset)
         assert begin is not None
         assert end is not None
         cluster.wait_ready(60)
-        assert receiver.stored(known)
+        assert receiver.stored(packet)
         name = f"snapshot_{count // 1_000_000}m" if count % 1_000_000 == 0 else f"snapshot_{count}"
         print(f"bench: {name}_s aspen={end - begin:.2f}")
         print(f"bench: {name}_mb_s aspen={size_bytes / 1e6 / (end - begin):.1f} ({size_bytes / 1e6:.0f} MB)")

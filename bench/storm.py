@@ -1,9 +1,9 @@
 """A reconnect storm: new TLS connections arrive at three nodes faster than they can be served.
 
-The benchmark first measures how many PUTs a second the nodes take over new TLS connections. Then endpoints
-arrive at three times that rate, in an open loop: they don't wait for each other. Each publishes once and
-keeps its connection. One storm hits the leader, and another is spread over all nodes. Meanwhile the nodes
-under load are probed as a load balancer and a resolver would, each time over a new connection.
+The benchmark first measures how many PUTs per second the nodes accept over new TLS connections. Endpoints
+then arrive at three times that rate, in an open loop. Each publishes once and keeps its connection open. One
+storm targets the leader, and another is spread over all nodes. During each storm, the benchmark probes the
+targeted nodes like a load balancer and a resolver would, using a new connection for each probe.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ SPARE_FILES: Final = 100
 ORDINARY_CLIENT: Final = "127.0.0.2"
 """A node serves handshakes from 127.0.0.1 and trusted proxies first. This address has no priority."""
 ORDINARY_CHECKER: Final = "127.0.0.3"
-"""This one has priority only because it has checked the node's health before."""
+"""This address has priority only because it has recently sent a health check."""
 PROBE_INTERVAL_S: Final = 0.2
 PROBE_TIMEOUT_S: Final = 2.0
 PROBE_THREADS: Final = 256
@@ -59,7 +59,7 @@ RECOVERY_LIMIT_S: Final = 60.0
 
 
 class Prober:
-    """Makes single requests to a node. Each method returns whether the answer was the right one."""
+    """Sends single requests to a node. Each probe returns True if the response is correct."""
 
     def __init__(self, certificate: Certificate, published: Published) -> None:
         self._tls = ssl.create_default_context(cafile=certificate.cert_file)
@@ -87,12 +87,12 @@ class Prober:
             return client.getresponse().status
 
     def _healthy(self, node: NodeProcess) -> bool:
-        answer = http_request(node.http_port, "GET", "/healthz", timeout_s=PROBE_TIMEOUT_S)
-        return bool(answer.status == 200)
+        response = http_request(node.http_port, "GET", "/healthz", timeout_s=PROBE_TIMEOUT_S)
+        return bool(response.status == 200)
 
     def _resolves(self, node: NodeProcess, *, tcp: bool) -> bool:
-        answer = dns_query(node.dns_port, self._published.name(), "TXT", tcp=tcp, timeout_s=PROBE_TIMEOUT_S)
-        return bool(texts(answer) == list(self._published.texts))
+        response = dns_query(node.dns_port, self._published.name(), "TXT", tcp=tcp, timeout_s=PROBE_TIMEOUT_S)
+        return bool(texts(response) == list(self._published.texts))
 
     def _publishes(self, node: NodeProcess) -> bool:
         packet = sign("probe")
@@ -223,7 +223,7 @@ def storm(folder: Path, target: str, generator: Generator, options: argparse.Nam
         final = [run.summary() for run in runs]
         report_puts(prefix, share * processes, during, final)
         report_probes(prefix, rounds, options.seconds)
-        stack.close()  # frees the listeners, which may be too full to tell the term
+        stack.close()  # Close the storm's connections, which could otherwise block the status request.
         report(f"{prefix}_elections", current_term(cluster) - term)
 
 

@@ -1,4 +1,4 @@
-"""Traffic as iroh endpoints send it: the load generator in bench/publisher, and nodes that serve HTTPS.
+"""Simulates iroh endpoints with the load generator in bench/publisher, and runs nodes that serve HTTPS.
 
 An iroh 1.x endpoint publishes every five minutes with reqwest and rustls. It offers no ALPN protocol, so it
 speaks HTTP/1.1. Its key share is X25519, and it offers the session ticket of its previous connection. It
@@ -34,7 +34,7 @@ HTTPS: Final = "ASPEN_DNS_SERVER_HTTPS_CONFIG_"
 
 @dataclass(frozen=True)
 class Summary:
-    """The generator's account of a run so far. Latencies include connecting, and exclude failed PUTs."""
+    """The generator's statistics so far. Latencies include connection setup and exclude failed PUTs."""
 
     seconds: float
     acknowledged: int

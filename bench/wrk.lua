@@ -1,4 +1,5 @@
--- Sends ready-made requests from a file, each once, in order. The file: u32 BE length, then that many bytes of HTTP.
+-- Sends the prepared requests in a file, in order and once each.
+-- Each request in the file is preceded by its length, as a 32-bit big-endian integer.
 local threads = {}
 local requests = {}
 local position = 0

@@ -58,10 +58,10 @@ def test_memory_is_compared_with_what_it_was_before():
 
 def test_every_operation_is_done_at_ten_times_its_size_and_has_a_row():
     operations = [operation for stage in stages(500_000) for operation in stage.operations]
-    assert sorted(operation.name for operation in operations) == sorted(plots.SIZE_MEANS)
+    assert sorted(operation.name for operation in operations) == sorted(plots.SIZE_LABELS)
     assert all(operation.counts[1] == 10 * operation.counts[0] for operation in operations)
     *_, row = plots.size_table(told("update_add", "s", LARGE))
-    assert row.startswith("| one DNS UPDATE adds N A records at one name | 390 |")
+    assert row.startswith("| Add N A records to a name in one DNS UPDATE | 390 |")
     assert row.endswith("| 390 | 60 ms | 400 ms | 2 → 12 (3) | 1.0 → 4.0 | 2.0 → 25 | 410 ms |")
     *_, row = plots.size_table(told("update_add", "s", LARGE._replace(took=None)))
     assert "| 60 ms | failed | 2 → 12 (3) |" in row
@@ -80,20 +80,20 @@ def test_figures_of_some_benchmarks_leave_those_of_others():
 
 def test_every_relay_workload_has_rows():
     names = {f"{each.prefix}_{figure}" for each in relay.WORKLOADS.values() for figure in each.figures}
-    assert names <= plots.MEANS.keys()
+    assert names <= plots.LABELS.keys()
 
 
 def test_zero_has_no_ratio():
     line = "bench: relay_renewal_resumed_percent aspen=100 peer=0 (iroh-dns-server) ratio=-"
     said = {"machine": "two", "figures": [{"bench": "relay", **figure(line)}]}
-    assert "| … sessions resumed, % | 100 | 0 (iroh-dns-server) | |" in plots.table(said)
+    assert "resumed sessions (%) | 100 | 0 (iroh-dns-server) | |" in plots.table(said)
     assert plots.compared(said) == []
 
 
 def test_storm_table_has_a_column_per_target():
     lines = ["bench: storm_leader_recovery_s aspen=failed", "bench: storm_all_recovery_s aspen=0.40"]
     rows = plots.storm_table([figure(line) for line in lines])
-    assert "| time to recover after the storm, s | failed | 0.40 |" in rows
+    assert "| Recovery time after the storm (s) | failed | 0.40 |" in rows
 
 
 def test_recovery_needs_a_streak_of_fast_probes():
@@ -123,21 +123,23 @@ def test_the_plot_shows_who_is_better():
         {"bench": "put", "name": "put_3node_rps", "aspen": 3000.0, "peer": 1500.0, "peer_name": "etcd"},
         {"bench": "dns", "name": "dns_million_start_ms", "aspen": 50.0, "peer": 100.0, "peer_name": "knot"},
         {"bench": "dns", "name": "dns_zone_qps", "aspen": 1.0, "peer": 4.0, "peer_name": "knot"},
-        {"bench": "dns", "name": "dns_writes_p99_ms", "aspen": 1.0, "peer": 2.0, "peer_name": "the bound"},
+        {"bench": "dns", "name": "dns_writes_p99_ms", "aspen": 1.0, "peer": 2.0, "peer_name": "target"},
         {"bench": "snapshot", "name": "snapshot_1m_s", "aspen": 9.5},
     ]
     said = {"machine": "2 shared cores", "figures": figures}
     assert [plots.factor(each) for each in plots.compared(said)] == [2.0, 0.25, 2.0]
     bars = [float(bar.get("x")) for bar in ElementTree.fromstring(plots.svg(said)).findall(".//{*}rect[@x]")]
     assert bars[0] == bars[2] > bars[1]  # the second begins left of the middle
-    page = plots.written(plots.PAGE.read_text("utf-8"), said)
-    assert "| until it is installed and durable, s | 9.50 | | |" in page
-    assert plots.written(page, said) == page
+    page = plots.update_page(plots.PAGE.read_text("utf-8"), said)
+    assert "| Time until the snapshot is installed and durable (s) | 9.50 |" in page
+    assert plots.update_page(page, said) == page
 
 
 def test_the_performance_page_and_the_readme_show_the_figures_there_are():
     said, page = json.loads(plots.FIGURES.read_text("utf-8")), plots.PAGE.read_text("utf-8")
-    assert plots.written(page, said) == page, "run python scripts/plots.py docs/explanation/performance.json"
+    assert plots.update_page(page, said) == page, (
+        "run python scripts/plots.py docs/explanation/performance.json"
+    )
     assert plots.PLOT.read_text("utf-8") == plots.svg(said)
     named = {each["name"]: [each["aspen"], each.get("peer")] for each in said["figures"]}
     readme = (ROOT / "README.md").read_text("utf-8")
