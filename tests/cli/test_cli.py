@@ -276,7 +276,8 @@ def test_every_command_has_help():
 
 def test_aspen_node_has_every_flag_of_the_documents():
     flags = (
-        "--config --node-id --data-dir --host --cluster-secret --dns-port --http-addr --admin-addr --admin-token "
+        "--config --node-id --data-dir --host --cluster-secret --dns-port --http-addr --admin-addr "
+        "--admin-token "
         "--quic-port --peers --ticket --init --heartbeat-interval-ms --election-timeout-min-ms "
         "--election-timeout-max-ms --relay-url --enable-dns-discovery --dns-discovery-url --enable-pkarr "
         "--pkarr-relay-url --disable-mdns --disable-gossip --log-format"

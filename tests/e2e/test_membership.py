@@ -83,7 +83,7 @@ def test_one_three_five_three_under_load(tmp_path, stranger):
             node.wait_removed()
             for path in ("/readyz", "/readyz?for=dns", "/health"):
                 assert node.request("GET", path).status == 503
-            assert "removed from the cluster" in node.log()
+            assert "node_removed" in node.log()
             assert node.request("PUT", "/v1/kv/k", b"v").status == 503
 
 
