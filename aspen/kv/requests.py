@@ -24,14 +24,14 @@ _NUMERIC_TARGETS: Final = {
 _LEASE_ID_DIGITS: Final = 19
 
 
-def key_of(raw_untrusted: str) -> bytes:
+def parse_key_path(raw_untrusted: str) -> bytes:
     """Decode and validate a percent-encoded key. Raises `HttpError` or `KeyValueStoreError`."""
     key = unquote(raw_untrusted)
     commands.validate_key(key)
     return key
 
 
-def lease_of(text: str) -> int:
+def parse_lease_id(text: str) -> int:
     """Parse the lease ID in a path. Raises `HttpError` 400 if it is invalid."""
     if not (text.isascii() and text.isdigit() and len(text) <= _LEASE_ID_DIGITS and int(text)):
         raise HttpError(400, "invalid_request", "the lease ID must be a positive integer")

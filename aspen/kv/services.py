@@ -256,7 +256,7 @@ class ServiceRoutes:
                 changed.result()
 
 
-def instance_of(path: str) -> tuple[str, str, bytes]:
+def parse_instance_path(path: str) -> tuple[str, str, bytes]:
     """Parse `<service>/<id>` into the service name, instance ID and key. Raises `HttpError`, `InputError`."""
     service, _, instance_id = path.partition("/")
     if not instance_id:

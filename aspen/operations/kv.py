@@ -34,13 +34,13 @@ _KEY: Final = PathParameter(
     "key",
     f"The key: 1 to {limits.KV_KEY_BYTES} arbitrary bytes, percent-encoded.",
     {"type": "string", "minLength": 1, "maxLength": limits.KV_KEY_BYTES},
-    "aspen.kv.requests:key_of",
+    "aspen.kv.requests:parse_key_path",
 )
 _LEASE: Final = PathParameter(
     "lease",
     "The lease ID.",
     {"type": "integer", "minimum": 1, "maximum": 10**18},
-    "aspen.kv.requests:lease_of",
+    "aspen.kv.requests:parse_lease_id",
 )
 ONCE: Final = Parameter(
     "Idempotency-Key",

@@ -21,7 +21,9 @@ from aspen.operations.registry import (
 
 _SERVICE: Final = PathParameter("service", "The service's name, which must be a DNS label.")
 _INSTANCE: Final = PathParameter(
-    "instance", "`<service>/<id>`, where both parts are DNS labels.", reader="aspen.kv.services:instance_of"
+    "instance",
+    "`<service>/<id>`, where both parts are DNS labels.",
+    reader="aspen.kv.services:parse_instance_path",
 )
 _service: Final = partial(Operation, tag="services", right=Right.SERVICE)
 
