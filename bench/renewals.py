@@ -191,7 +191,7 @@ def an_hour_ago_ms() -> int:
 
 def merge_bytes(endpoints: Endpoints, rate: float) -> float:
     """Return the number of bytes that a merge writes per renewal."""
-    batch = max(1, round(rate * limits.PKARR_TOGETHER_MS / 1_000))
+    batch = max(1, round(rate * limits.PKARR_RENEWAL_BATCH_MS / 1_000))
     threshold = merge_threshold(endpoints.count)
     with temporary_disk() as disk, closing(Store.open(disk.path)) as store:
         offline = OfflineStore(store, endpoints, an_hour_ago_ms())

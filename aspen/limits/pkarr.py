@@ -19,7 +19,7 @@ PKARR_EXPIRE_MAX_MS: Final = 60_000
 # --- Batching and verification of PUTs --------------------------------------------------------
 
 # Re-signed packets whose records are unchanged are collected and written at this interval.
-PKARR_TOGETHER_MS: Final = 500
+PKARR_RENEWAL_BATCH_MS: Final = 500
 # New packets wait at most this long for the previous log entry to be applied.
 PKARR_ENTRY_WAIT_MS: Final = 20
 # Packets are verified in batches of this size. Larger batches would leave the log writer waiting.

@@ -14,7 +14,9 @@ from tests.support.e2e.renewing import SMALL_JOURNAL, Renewer, journal_rows, ren
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("renewals"), 1, enter=with_limits(PKARR_TOGETHER_MS=5)) as (node,):
+    with running(tmp_path_factory.mktemp("renewals"), 1, enter=with_limits(PKARR_RENEWAL_BATCH_MS=5)) as (
+        node,
+    ):
         wait_deferring(node)
         yield node
 
@@ -65,7 +67,7 @@ def test_backup_has_the_renewal(node, tmp_path):
 def test_worker_answers_beyond_the_first_retention(tmp_path):
     retention_s = 3
     settings = {"ASPEN_PKARR_RETENTION_SECS": str(retention_s)}
-    with running(tmp_path, 1, settings=settings, enter=with_limits(PKARR_TOGETHER_MS=100)) as (node,):
+    with running(tmp_path, 1, settings=settings, enter=with_limits(PKARR_RENEWAL_BATCH_MS=100)) as (node,):
         wait_deferring(node)
         packet = sign("state=renewed")
         assert node.put(packet).status == 204

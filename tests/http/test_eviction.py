@@ -80,7 +80,7 @@ class Relay:
 def start_relay(start, monkeypatch):
     set_limit(monkeypatch, "PKARR_EVICTION_IDLE_FACTOR", 0)
     set_limit(monkeypatch, "PKARR_EVICTION_PAGE", 16)
-    set_limit(monkeypatch, "PKARR_TOGETHER_MS", 1)
+    set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 1)
 
     async def start_relay(**settings) -> Relay:
         settings = {"max_packets": BOUND, "puts_per_address": 0, **settings}

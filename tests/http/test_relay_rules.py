@@ -145,7 +145,7 @@ async def test_repeated_records_but_the_first_wait_until_one_moment(turn_clock, 
 
 
 async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkeypatch):
-    set_limit(monkeypatch, "PKARR_TOGETHER_MS", 20_000)
+    set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()
     client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
     assert await statuses(client, later(1), later(2)) == [204, 204]
@@ -161,7 +161,7 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
 
 
 async def test_repeated_records_are_dropped_if_their_client_leaves_meanwhile(turn_clock, start, monkeypatch):
-    set_limit(monkeypatch, "PKARR_TOGETHER_MS", 20_000)
+    set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()
     client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
     assert await statuses(client, later(1), later(2)) == [204, 204]

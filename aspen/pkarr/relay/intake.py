@@ -438,11 +438,11 @@ class RepeatDelay:
         """Return the delay for a packet that has just arrived.
 
         There is no delay unless another packet arrived shortly before. Otherwise, the packet waits until the
-        next multiple of `PKARR_TOGETHER_MS`, which is the same moment on all nodes.
+        next multiple of `PKARR_RENEWAL_BATCH_MS`, which is the same moment on all nodes.
         """
-        is_isolated = now_ms - self._last_ms >= limits.PKARR_TOGETHER_MS
+        is_isolated = now_ms - self._last_ms >= limits.PKARR_RENEWAL_BATCH_MS
         self._last_ms = now_ms
-        return 0 if is_isolated else -now_ms % limits.PKARR_TOGETHER_MS
+        return 0 if is_isolated else -now_ms % limits.PKARR_RENEWAL_BATCH_MS
 
 
 def _is_batchable(put: Put, packet: SignedPacket) -> bool:

@@ -10,7 +10,7 @@ from tests.support.e2e.load import meanwhile
 from tests.support.e2e.processes import wait_until
 
 SMALL_JOURNAL = {
-    "PKARR_TOGETHER_MS": 5,
+    "PKARR_RENEWAL_BATCH_MS": 5,
     "RENEWAL_MERGE_MIN_ROWS": 24,
     "RENEWAL_MERGE_STEPS": 4,
     "RENEWAL_MERGE_MIN_STEPS": 2,
