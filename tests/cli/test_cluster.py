@@ -199,7 +199,7 @@ def test_a_node_that_is_not_let_in_ends_with_a_code(closed, monkeypatch):
     [
         ((200, "no backup at all"), 1, "not an Aspen backup"),
         ((200, ""), 1, "too short"),
-        ((0, ""), 4, "no answer"),
+        ((0, ""), 4, "no response"),
         ((503, {"error": "overloaded", "reason": "one is being made"}), 4, "one is being made"),
         ((409, {"error": "not_initialized", "reason": "no cluster"}), 1, "no cluster"),
     ],
