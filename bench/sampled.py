@@ -6,22 +6,19 @@ On exit, the sample counts are written to the file named by `ASPEN_BENCH_SAMPLES
 from __future__ import annotations
 
 import json
+import math
 import os
 import threading
 from collections import Counter
 from pathlib import Path
 
 from aspen.cli.main import main as aspen
-from aspen.telemetry.profiler import Looks, part_of
-
-INTERVAL_S = 0.002
+from aspen.telemetry.profiler import profile
 
 
 def sample(counts: Counter[str], stop: threading.Event) -> None:
-    """Sample the stacks of the other threads until `stop` is set."""
-    sampler = Looks(INTERVAL_S)
-    while not stop.wait(INTERVAL_S):
-        counts.update(part_of(frame) for frame in sampler.at_work())
+    """Count the samples of each component until `stop` is set."""
+    counts.update(profile(math.inf, stop, {}).parts)
 
 
 def main() -> None:
