@@ -20,7 +20,7 @@ import (
 
 const responseBufferBytes = 1024
 
-// connecting bounds concurrent connection attempts, unless it is nil.
+// connecting limits the number of concurrent connection attempts. If it is nil, there is no limit.
 var connecting chan struct{}
 
 // A relay is a server on 127.0.0.1, with the number of connections that this process has to it.
@@ -48,7 +48,7 @@ type link struct {
 	resumed bool
 }
 
-// An endpoint has a key, a loopback address and a TLS session cache of its own, and at most one connection.
+// An endpoint has its own key, loopback address and TLS session cache, and at most one connection.
 type endpoint struct {
 	key      ed25519.PrivateKey
 	name     string
@@ -75,7 +75,7 @@ func (e *endpoint) sign() {
 	e.latest = signPacket(e.key, e.name)
 }
 
-// connect tries the relays from a random one on, as a client tries the addresses of a round-robin name.
+// connect tries each relay in turn, starting with a random one, as a client does with round-robin DNS.
 func (e *endpoint) connect(candidates []*relay, deadline time.Time) (err error) {
 	if connecting != nil {
 		connecting <- struct{}{}
@@ -180,7 +180,7 @@ func (e *endpoint) publish(results *tally, began time.Time) bool {
 	return true
 }
 
-// cause names a failure without the addresses that would make each one unique.
+// cause describes a failure without its addresses, so that failures of the same kind can be counted together.
 func (r reply) cause() string {
 	var errno syscall.Errno
 	switch {

@@ -78,7 +78,7 @@ func spawn(group *sync.WaitGroup, work func()) {
 	}()
 }
 
-// openLoop lets the endpoints arrive evenly over -duration, however slowly the relays answer. Each publishes
+// openLoop starts the endpoints evenly over -duration, regardless of how fast the relays respond. Each publishes
 // once and holds its connection. Latency counts from the scheduled arrival, to avoid coordinated omission.
 // There is one report after the last arrival, and another when every request has ended.
 func openLoop(endpoints []*endpoint) {

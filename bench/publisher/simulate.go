@@ -34,7 +34,7 @@ func simulate(endpoints []*endpoint) {
 }
 
 // run follows iroh's PkarrPublisher: it publishes again one period after a success, and n seconds after the
-// n-th failure in a row. It signs the packet anew for each attempt.
+// n-th failure in a row. It signs the packet again for each attempt.
 func (e *endpoint) run(next, end time.Time, results *tally) {
 	failures := 0
 	for next.Before(end) {
@@ -104,7 +104,7 @@ func countLost(published []*endpoint, from *relay) int64 {
 	return lost.Load()
 }
 
-// isCurrent accepts the last acknowledged packet, and a later one: a PUT may be stored although it failed.
+// isCurrent accepts the last acknowledged packet or a later one, because a failed PUT may still have been stored.
 func (e *endpoint) isCurrent(stored packet) bool {
 	return bytes.Equal(stored, e.acknowledged) || stored.timestamp() > e.acknowledged.timestamp()
 }

@@ -15,7 +15,7 @@ type tally struct {
 	failures  map[string]int
 }
 
-// A summary is read by `Summary` in bench/traffic.py. Its latencies are those of acknowledged PUTs.
+// A summary is read by `Summary` in bench/traffic.py. Its latencies cover only acknowledged PUTs.
 type summary struct {
 	Seconds         float64        `json:"seconds"`
 	Acknowledged    int            `json:"acknowledged"`
