@@ -5,7 +5,7 @@ from tests.support.driver.in_process import cluster
 
 @pytest.fixture
 async def members(tmp_path):
-    """Three by their ids, of which 1 leads. Ask for it after the fixtures that change limits."""
+    """Three members by ID, led by node 1. Request this fixture after any that change limits."""
     async with cluster(tmp_path) as members:
         yield members
 

@@ -1,4 +1,4 @@
-"""All members look at their state at one index, while writes go on: equal, unless one of them is not."""
+"""State hash checks: all members hash their state at the same index while writes continue."""
 
 import asyncio
 import threading
@@ -23,7 +23,7 @@ def states(report) -> list[str]:
     return [member.state for member in report.members]
 
 
-async def test_members_agree_in_the_midst_of_writes(tmp_path):
+async def test_hashes_match_under_write_load(tmp_path):
     async with cluster(tmp_path) as members:
         load = asyncio.gather(*(put(members[1 + i % 3], b"k%d" % (i % 7), b"%d" % i) for i in range(120)))
         reports = [await member.compare_states(PATIENT_MS) for member in members.values()]
@@ -34,8 +34,8 @@ async def test_members_agree_in_the_midst_of_writes(tmp_path):
     assert len({report.index for report in reports}) == 3
 
 
-async def test_the_hash_is_that_of_the_very_index(tmp_path):
-    """Not of a little later, whatever else was in the same batch."""
+async def test_hash_covers_exactly_the_requested_index(tmp_path):
+    """Later entries in the same batch must not affect the hash."""
     async with cluster(tmp_path, 1) as members:
         one = members[1]
         batch = put(one, b"k", b"1"), one.proposer.propose(Checkpoint()), put(one, b"k", b"2")
@@ -53,8 +53,8 @@ async def test_the_hash_is_that_of_the_very_index(tmp_path):
         assert digest_of(replay).hex() == report.members[0].hash
 
 
-async def test_most_are_right_and_of_equals_the_leader(turn_clock, members):
-    """A member that is away is named, too, and nobody waits long for it."""
+async def test_majority_decides_and_leader_breaks_ties(turn_clock, members):
+    """An unreachable member is reported too, after only a short wait."""
     one, two, _ = members.values()
     fill(one.store, {b"k": bytes(24) + b"w"})
     report = await one.compare_states(PATIENT_MS)
@@ -74,7 +74,7 @@ async def test_most_are_right_and_of_equals_the_leader(turn_clock, members):
     assert (report.index, [member.reached for member in report.members]) == (index, [True, True, False])
 
 
-async def test_without_a_cluster_or_a_report_nothing_is_alike(tmp_path):
+async def test_no_match_without_a_cluster_or_a_report(tmp_path):
     member = Member(1, tmp_path / "alone", Network())
     with pytest.raises(ControlPlaneError.NotInitialized):
         await member.compare_states(0)
@@ -84,7 +84,7 @@ async def test_without_a_cluster_or_a_report_nothing_is_alike(tmp_path):
     assert (report.alike, report.members[0].hash) == (False, None)
 
 
-# --- the parts ----------------------------------------------------------------------------------
+# --- components ---------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -104,7 +104,7 @@ def digest_of(store) -> bytes | None:
         return hash_state(txn, store.tables)
 
 
-def test_every_byte_and_its_place_counts(tmp_path):
+def test_hash_depends_on_every_byte_and_position(tmp_path):
     digests = set()
     for i, pairs in enumerate(({}, {b"a": b"bc"}, {b"ab": b"c"}, {b"a": b"b", b"c": b""}, {b"a": b"bd"})):
         with opened(tmp_path / str(i)) as store:
@@ -114,7 +114,7 @@ def test_every_byte_and_its_place_counts(tmp_path):
     assert len(digests) == 5
 
 
-def test_a_hash_in_the_making_is_given_up_when_the_store_is_left(tmp_path, monkeypatch):
+def test_hashing_is_aborted_when_the_store_is_released(tmp_path, monkeypatch):
     monkeypatch.setattr(state_hash, "CHECKPOINT_BATCH_PAIRS", 1)
     monkeypatch.setattr(state_hash, "CHECKPOINT_PAUSE_MS", 20)
     hashes = {}
@@ -128,7 +128,7 @@ def test_a_hash_in_the_making_is_given_up_when_the_store_is_left(tmp_path, monke
     assert hashes == {}
 
 
-def test_a_node_may_stop_as_a_hash_begins(store, monkeypatch):
+def test_node_can_stop_while_hashing_starts(store, monkeypatch):
     checkpoints = Checkpoints(store, lambda index, digest: None)
     start = threading.Thread.start
 
@@ -141,7 +141,7 @@ def test_a_node_may_stop_as_a_hash_begins(store, monkeypatch):
         checkpoints.take(1)
 
 
-def test_what_is_remembered_of_reports_is_bounded(store):
+def test_stored_reports_are_bounded(store):
     checkpoints = Checkpoints(store, lambda index, digest: None)
     for index in range(3 * CHECKPOINTS_KEPT):
         for node_id in range(1, 4 * RAFT_MEMBERS):
@@ -150,7 +150,7 @@ def test_what_is_remembered_of_reports_is_bounded(store):
     assert len(checkpoints.reports(3 * CHECKPOINTS_KEPT - 1)) == 2 * RAFT_MEMBERS
 
 
-def test_a_report_must_hold_a_hash():
+def test_report_must_contain_a_hash():
     commands.validate_command(CheckpointReport(1, 1, b"d" * 32))
     with pytest.raises(CommandError):
         commands.validate_command(CheckpointReport(1, 1, b"short"))

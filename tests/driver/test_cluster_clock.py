@@ -1,4 +1,4 @@
-"""Which time a node acts on, and what counts as age, when clocks jump or disagree."""
+"""The time that a node uses, and the age of its data, when clocks jump or disagree."""
 
 import pytest
 
@@ -37,7 +37,7 @@ class Machine:
 
 @pytest.mark.parametrize("error_ms", [10_000, -10_000, MONTH_MS, -MONTH_MS])
 @pytest.mark.parametrize("peers", [1, 2, 4])
-def test_a_jump_that_peers_lack_is_never_followed(error_ms, peers):
+def test_local_clock_jump_is_ignored(error_ms, peers):
     node = Machine()
     node.hears(*[0] * peers)
     node.error_ms = error_ms
@@ -47,7 +47,7 @@ def test_a_jump_that_peers_lack_is_never_followed(error_ms, peers):
 
 
 @pytest.mark.parametrize("error_ms", [MONTH_MS, -MONTH_MS])
-def test_a_node_that_starts_wrong_adopts_the_majority(error_ms):
+def test_node_with_wrong_clock_adopts_majority_time(error_ms):
     node = Machine(error_ms, last_seen_ms=START_MS)
     node.hears(0, 0)
     assert node.clock.wall_ms() == node.true_ms
@@ -70,14 +70,14 @@ def test_one_wrong_peer_of_two_changes_nothing():
     assert node.clock.expiry_cutoff_ms(WEEK_MS) == node.true_ms - WEEK_MS
 
 
-def test_a_disputed_time_expires_by_the_earliest_clock():
+def test_disputed_time_uses_earliest_clock_for_expiry():
     node = Machine(MONTH_MS)
     node.hears(0)
     assert node.clock.expiry_cutoff_ms(WEEK_MS) == node.true_ms - WEEK_MS
     assert not node.clock.has_settled(HOUR_MS)
 
 
-def test_a_slow_reply_is_no_reading():
+def test_slow_reply_is_discarded():
     node = Machine()
     node.elapsed_ms = 60_000
     for node_id in (2, 3):
@@ -105,7 +105,7 @@ def test_a_partitioned_node_keeps_the_majoritys_time():
 
 
 @pytest.mark.parametrize("errors_ms", [[MONTH_MS], [HOUR_MS, MONTH_MS], [MONTH_MS, 0]])
-def test_data_outlives_jumps_by_exactly_its_lifetime(errors_ms):
+def test_clock_jumps_do_not_change_data_lifetime(errors_ms):
     node = Machine()
     for error_ms in errors_ms:
         node.jump_to(error_ms)
@@ -116,7 +116,7 @@ def test_data_outlives_jumps_by_exactly_its_lifetime(errors_ms):
     assert node.clock.cutoff_ms(WEEK_MS) > START_MS
 
 
-def test_a_gap_before_the_start_is_age_only_if_a_majority_confirms_it():
+def test_downtime_counts_as_age_only_if_majority_confirms():
     written_ms = START_MS - MONTH_MS
     node = Machine(last_seen_ms=written_ms)
     assert node.clock.cutoff_ms(WEEK_MS) < written_ms

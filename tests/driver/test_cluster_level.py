@@ -1,4 +1,4 @@
-"""Members of different versions: what all of them can apply, and what none may propose before."""
+"""Feature levels in a mixed-version cluster: a command is proposed only if every member can apply it."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ from aspen.state.level import LEVEL, LEVELS, cluster_level, member_level
 from tests.support.driver.in_process import put
 
 
-async def test_the_cluster_s_level_is_the_least_of_its_members(members):
+async def test_cluster_level_is_the_minimum_of_its_members(members):
     leader, old, new = members.values()
     for member in (new, leader, new, leader):
         await member.announce(2)
@@ -25,14 +25,14 @@ async def test_the_cluster_s_level_is_the_least_of_its_members(members):
     assert cluster_level(leader.settings) == 2
 
 
-async def test_members_of_the_first_level_need_say_nothing(members, leader):
+async def test_level_1_members_need_no_announcement(members, leader):
     before = leader.driver.raw.commit_index
     for member in members.values():
         await member.announce(1)
     assert leader.driver.raw.commit_index == before
 
 
-async def test_nobody_proposes_what_not_all_can_apply(monkeypatch, lone):
+async def test_unsupported_command_is_not_proposed(monkeypatch, lone):
     monkeypatch.setitem(LEVELS, KvSet, 2)
     with pytest.raises(ProposalError, match="needs feature level 2, but the cluster is at level 1"):
         await put(lone, b"k", b"v")
@@ -40,8 +40,8 @@ async def test_nobody_proposes_what_not_all_can_apply(monkeypatch, lone):
     await put(lone, b"k", b"v")
 
 
-async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_further(lone):
-    """Were it to go on, its state would be another than that of those who can apply it."""
+async def test_member_halts_on_newer_command(lone):
+    """If the member skipped the command, its state would diverge from that of newer members."""
     await put(lone, b"before", b"yes")
     doomed = asyncio.ensure_future(lone.consensus.propose(msgspec.msgpack.encode([79, b"x"])))
     await lone.until(lambda: bool(lone.failures))
@@ -53,7 +53,7 @@ async def test_a_member_that_meets_a_newer_command_halts_and_the_log_goes_no_fur
         await doomed
 
 
-async def test_members_tell_each_other_about_themselves_until_they_are_removed(members, leader):
+async def test_members_announce_themselves_until_removed(members, leader):
     other = members[2]
     await other.announce(LEVEL, b"0.0.0.0:8080", name="db-1", version="0.2.0")
     index = other.driver.raw.commit_index

@@ -1,4 +1,4 @@
-"""Followers hear of the commit index by the next append, or a little later by a message of its own."""
+"""Followers learn the commit index from the next append, or from a separate, slightly delayed notice."""
 
 from unittest.mock import Mock
 
@@ -10,7 +10,7 @@ from aspen.raft.node.commit_notices import CommitNotices
 
 
 class Leader:
-    """Its notices, with a clock that the test moves."""
+    """A leader's commit notices, with a clock that the test controls."""
 
     def __init__(self):
         self.now_s = 100.0
@@ -33,7 +33,7 @@ class Leader:
                 timer.act()
 
     def took(self):
-        """What was sent since the last call."""
+        """Return the messages sent since the last call."""
         sent, self.sent[:] = list(self.sent), []
         return sent
 
@@ -51,7 +51,7 @@ def append(to, commit):
     return Message(MessageType.APP, to=to, sender=1, term=1, commit=commit, entries=(Entry(1, commit + 1),))
 
 
-def test_a_notice_leaves_after_a_few_milliseconds(leader):
+def test_notice_is_sent_after_a_short_delay(leader):
     leader.notices.pass_on([notice(2, 5), notice(3, 5)])
     leader.passes(RAFT_COMMIT_NOTICE_MS - 1)
     assert leader.took() == []
@@ -61,7 +61,7 @@ def test_a_notice_leaves_after_a_few_milliseconds(leader):
     assert leader.took() == []
 
 
-def test_the_next_append_takes_its_place(leader):
+def test_next_append_replaces_the_notice(leader):
     leader.notices.pass_on([notice(2, 5), notice(3, 5)])
     leader.notices.pass_on([append(2, 5)])
     assert leader.took() == [append(2, 5)]
@@ -69,7 +69,7 @@ def test_the_next_append_takes_its_place(leader):
     assert leader.took() == [notice(3, 5)]
 
 
-def test_each_notice_has_its_whole_time_and_the_last_one_counts(leader):
+def test_latest_notice_wins_and_gets_the_full_delay(leader):
     for commit in range(5, 9):
         leader.notices.pass_on([notice(2, commit)])
         leader.notices.pass_on([append(2, commit)])
@@ -81,14 +81,14 @@ def test_each_notice_has_its_whole_time_and_the_last_one_counts(leader):
     assert leader.took() == [notice(2, 10)]
 
 
-def test_all_other_messages_leave_at_once(leader):
+def test_other_messages_are_not_delayed(leader):
     others = [Message(kind, to=2, sender=1) for kind in (MessageType.HEARTBEAT, MessageType.APP_RESP)]
     leader.notices.pass_on([notice(2, 5), *others])
     assert leader.took() == others
 
 
 @pytest.mark.parametrize("question", [MessageType.PROP, MessageType.READ_INDEX])
-def test_a_follower_that_has_asked_is_told_at_once(leader, question):
+def test_waiting_follower_is_notified_immediately(leader, question):
     leader.notices.pass_on([notice(2, 5), notice(3, 5)])
     leader.notices.received(Message(question, to=1, sender=2))
     assert leader.took() == [notice(2, 5)]
@@ -100,13 +100,13 @@ def test_a_follower_that_has_asked_is_told_at_once(leader, question):
     assert leader.took() == []
 
 
-def test_nothing_waits_while_members_change(leader):
+def test_no_delay_during_membership_change(leader):
     leader.is_changing = True
     leader.notices.pass_on([notice(2, 5)])
     assert leader.took() == [notice(2, 5)]
 
 
-def test_a_node_that_stops_sends_nothing_more(leader):
+def test_stopped_node_sends_no_notices(leader):
     leader.notices.pass_on([notice(2, 5)])
     leader.notices.cancel()
     leader.passes(1_000)

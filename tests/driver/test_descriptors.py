@@ -1,4 +1,4 @@
-"""File descriptors are counted, also when none is left."""
+"""Counting open file descriptors works even when the process has run out of them."""
 
 import subprocess
 import sys
@@ -22,6 +22,6 @@ print(before[0] + len(taken) == after[0], after, DESCRIPTORS.used() == after)
 """
 
 
-def test_they_are_counted_when_none_is_left():
+def test_descriptors_are_counted_when_exhausted():
     told = subprocess.run([sys.executable, "-c", COUNT], capture_output=True, text=True, check=True)
     assert told.stdout == "True (63, 64) True\n"

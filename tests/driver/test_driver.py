@@ -1,7 +1,7 @@
-"""Three drivers on one loop, with real stores and a network of function calls.
+"""Three drivers on one event loop, with real stores and an in-memory network.
 
-What is tested here is the shell: proposals find their result on the node that made them, reads
-wait for what was acknowledged, restarts find everything, and nothing is told before it is durable.
+These tests cover the I/O layer around the Raft core. A proposal returns its result on the proposing node,
+reads wait for acknowledged writes, state survives a restart, and only durable writes are acknowledged.
 """
 
 import asyncio
@@ -25,8 +25,8 @@ from tests.support.driver.in_process import TIMING, Member, cluster, founders, i
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path):
-    """Also its log, of which it has cut off the beginning."""
+async def test_single_member_recovers_writes_after_restart(tmp_path):
+    """The log, whose beginning has been compacted, is recovered too."""
     async with cluster(tmp_path, 1) as members:
         results = await asyncio.gather(*(put(members[1], b"k%d" % i, b"v") for i in range(50)))
         assert sorted(result.revision for result in results) == list(range(1, 51))
@@ -42,7 +42,7 @@ async def test_a_lone_member_writes_and_finds_it_after_a_restart(tmp_path):
         assert (await put(members[1], b"more", b"v")).revision == 81
 
 
-async def test_each_member_can_write_and_hears_its_own_result(members):
+async def test_every_member_can_write(members):
     """A consistent read at another member sees the write. Only the leader serves `leader` reads."""
     for n in range(1, 13):
         writer, reader = members[1 + n % 3], members[1 + (n + 1) % 3]
@@ -55,7 +55,7 @@ async def test_each_member_can_write_and_hears_its_own_result(members):
         await members[2].proposer.barrier(Consistency.LEADER)
 
 
-async def test_the_core_is_told_of_every_tick_that_a_pause_has_cost(tmp_path, monkeypatch):
+async def test_core_receives_ticks_missed_in_a_pause(tmp_path, monkeypatch):
     slept_s, read = 0.0, time.clock_gettime
     monkeypatch.setattr(time, "clock_gettime", lambda clock: read(clock) + slept_s)
     async with cluster(tmp_path, 1) as members:
@@ -75,12 +75,12 @@ async def test_a_minority_never_acknowledges(monkeypatch, leader):
         await leader.proposer.barrier(Consistency.CONSISTENT)
     leader.time_out()
     await leader.until(lambda: not leader.consensus.is_leader)  # CheckQuorum (thesis §6.2)
-    with pytest.raises(NoLeader):  # now it knows that it leads no one: not even proposed
+    with pytest.raises(NoLeader):  # the node has stepped down, so the write is not even proposed
         await put(leader, b"lost too", b"v")
     await leader.proposer.barrier(Consistency.STALE)
 
 
-async def test_what_waits_when_a_node_stops_is_told_so(members):
+async def test_pending_requests_fail_on_shutdown(members):
     members[1].network.cut = {1, 2, 3}
     waiting = asyncio.ensure_future(put(members[1], b"k", b"v"))
     await asyncio.sleep(0)
@@ -90,8 +90,8 @@ async def test_what_waits_when_a_node_stops_is_told_so(members):
 
 
 @pytest.mark.parametrize("error", [StorageError("the disk is gone"), errors.InvariantViolation("a bug")])
-async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(error, lone):
-    """So does a bug in the core."""
+async def test_store_failure_halts_node_without_acknowledging(error, lone):
+    """A bug in the core has the same effect."""
     broken = Mock(side_effect=error)
     if isinstance(error, StorageError):
         lone.store.write = broken
@@ -105,7 +105,7 @@ async def test_a_store_that_fails_halts_the_node_and_acknowledges_nothing(error,
 
 
 def fill_disk(member: Member, monkeypatch) -> None:
-    """The member's store and log take no write until `monkeypatch` is undone."""
+    """Make writes to the member's store and log fail until `monkeypatch` is undone."""
     pwrite, files = os.pwrite, {path.stat().st_ino for path in member.store.path.glob("log-*")}
 
     def write(descriptor: int, data: bytes, at: int) -> int:
@@ -117,7 +117,7 @@ def fill_disk(member: Member, monkeypatch) -> None:
     monkeypatch.setattr(member.store, "write", Mock(side_effect=StorageFull("no space left on device")))
 
 
-async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(tmp_path, monkeypatch):
+async def test_leader_with_full_disk_hands_over_and_recovers(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.raft.node.writer.RAFT_ROOM_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
@@ -139,7 +139,7 @@ async def test_a_leader_whose_disk_is_full_hands_over_and_comes_back(tmp_path, m
         assert isinstance(outcome, OutcomeUnknown) or other.kv.get(b"during") is not None
 
 
-async def test_a_node_without_room_can_be_stopped(tmp_path, monkeypatch):
+async def test_node_with_full_disk_can_stop(tmp_path, monkeypatch):
     async with cluster(tmp_path, 1) as members:
         member = members[1]
         fill_disk(member, monkeypatch)
@@ -163,16 +163,16 @@ async def test_admission_binds_node_ids_to_keys(members):
     assert consensus.admit(2, stranger, own) == "node_id_claimed"
     assert consensus.admit(3, two, own) == "node_id_claimed"
     assert consensus.admit(1, stranger, own) == "node_id_claimed"
-    assert consensus.admit(9, stranger, bytes(16)) == "not_admitted"  # nobody has asked it in
-    assert consensus.admit(9, stranger, own) is None  # it may have joined, and we not heard of it
+    assert consensus.admit(9, stranger, bytes(16)) == "not_admitted"  # it was never added
+    assert consensus.admit(9, stranger, own) is None  # it may have joined without our knowledge
     assert consensus.admit(2, two, b"another cluster!") == "foreign_cluster"
 
 
 async def fall_behind(members: dict[int, Member], tmp_path, *stream_breaks_after: int) -> Member:
-    """Stop node 3, write until the leader has cut off what it lacks, and start it again."""
+    """Stop node 3, write until the leader has compacted the entries that it needs, and restart it."""
     await members[3].stop()
     await asyncio.gather(*(put(members[1], b"k%03d" % i, b"v" * 100) for i in range(120)))
-    while members[1].consensus.first_index <= 60:  # the log is cut as it is written
+    while members[1].consensus.first_index <= 60:  # the log is compacted during the writes
         await put(members[1], b"more", b"v")
     members[1].network.stream_breaks_after = list(stream_breaks_after)
     return Member(3, tmp_path / "3", members[1].network)
@@ -180,7 +180,7 @@ async def fall_behind(members: dict[int, Member], tmp_path, *stream_breaks_after
 
 @pytest.fixture
 def short_log(monkeypatch):
-    """Compact early, and cut snapshots into many chunks."""
+    """Compact early, and split snapshots into many chunks."""
     monkeypatch.setattr(Member, "log_keep_entries", 20)
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 8)
     monkeypatch.setattr(snapshot, "SNAPSHOT_CHUNK_BYTES", 1_000)
@@ -188,8 +188,8 @@ def short_log(monkeypatch):
 
 
 @pytest.mark.usefixtures("short_log")
-async def test_a_member_behind_the_log_is_sent_the_state(tmp_path, members):
-    """Raft §7. A transfer that is cut goes on where it was, and its result survives a restart."""
+async def test_lagging_member_receives_a_snapshot(tmp_path, members):
+    """Raft §7. An interrupted transfer resumes, and the installed snapshot survives a restart."""
     back = await fall_behind(members, tmp_path, 3, 0, 4)
     await back.until(lambda: back.kv.get(b"k119") is not None)
     assert (back.replaced, back.store.folder, len(back.network.streams)) == (1, "state-2", 4)
@@ -202,11 +202,11 @@ async def test_a_member_behind_the_log_is_sent_the_state(tmp_path, members):
     await put(again, b"once more", b"v")
 
 
-async def test_a_peer_that_never_fetches_its_snapshot_is_offered_another(tmp_path, monkeypatch, short_log):
+async def test_unfetched_snapshot_is_offered_again(tmp_path, monkeypatch, short_log):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 50)
     monkeypatch.setattr("aspen.limits.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
-        back = await fall_behind(members, tmp_path, 0, 0)  # the first two transfers die at once
+        back = await fall_behind(members, tmp_path, 0, 0)  # the first two transfers fail immediately
         await back.until(lambda: back.kv.get(b"k119") is not None)
         assert back.replaced == 1
 
@@ -244,7 +244,7 @@ async def test_an_installed_snapshot_frees_its_offer(tmp_path, monkeypatch, shor
 
 
 @pytest.mark.parametrize("how", ["restarted", "unreachable"])
-async def test_a_peer_that_lost_its_offer_is_offered_another_at_once(tmp_path, monkeypatch, short_log, how):
+async def test_lost_snapshot_offer_is_replaced_immediately(tmp_path, monkeypatch, short_log, how):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
         back, leader = await fall_behind(members, tmp_path, 0), members[1]
@@ -260,8 +260,8 @@ async def test_a_peer_that_lost_its_offer_is_offered_another_at_once(tmp_path, m
         assert back.replaced == 1
 
 
-def test_the_stages_of_a_write_follow_each_other(tmp_path):
-    """Also under uvloop, whose own clock has milliseconds only."""
+def test_write_stages_are_timed_in_order(tmp_path):
+    """This also holds under uvloop, whose clock has only millisecond resolution."""
 
     async def write() -> list[dict[str, float]]:
         async with cluster(tmp_path, 1) as members:
@@ -287,8 +287,8 @@ UNUSABLE = [
 """Text that isn't UTF-8, no command at all, a kind at which members halt, a command over a limit."""
 
 
-async def test_a_leader_refuses_a_forwarded_command_that_nobody_can_take(members):
-    """From a follower with a bug, or of another version."""
+async def test_leader_rejects_invalid_forwarded_command(members):
+    """Such a command could come from a buggy follower, or from a different version."""
     forward = members[2].consensus.propose
     for unusable in UNUSABLE:
         members[2].consensus.propose = lambda _, unusable=unusable: forward(unusable)

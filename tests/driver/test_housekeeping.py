@@ -1,4 +1,4 @@
-"""Periodic duties run while a member leads, and only then."""
+"""Periodic leader tasks run only while the member is the leader."""
 
 import asyncio
 from unittest.mock import AsyncMock
@@ -7,12 +7,12 @@ from aspen.errors import NoLeader
 from tests.support.driver.in_process import cluster
 
 
-async def test_a_duty_runs_in_the_terms_this_node_leads_and_is_told_for_how_long(tmp_path):
+async def test_task_runs_only_on_leader_and_receives_its_tenure(tmp_path):
     led_for: list[int] = []
 
     async def duty(now_ms: int, led_for_ms: int) -> bool:
         led_for.append(led_for_ms)
-        return len(led_for) == 1  # more is due: its next turn comes at once
+        return len(led_for) == 1  # more work is due, so the task runs again immediately
 
     async with cluster(tmp_path, 2) as members:
         one, two, leaders = members[1], members[2], AsyncMock(return_value=False)
@@ -27,7 +27,7 @@ async def test_a_duty_runs_in_the_terms_this_node_leads_and_is_told_for_how_long
                 await two.control.transfer_leader(1)
 
 
-async def test_a_duty_that_fails_has_its_next_turn(lone):
+async def test_failed_task_runs_again(lone):
     outcomes, done = [NoLeader("nobody leads"), ValueError("a bug")], asyncio.Event()
 
     async def duty(now_ms: int, led_for_ms: int) -> None:

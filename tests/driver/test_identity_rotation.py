@@ -1,4 +1,4 @@
-"""Changing a node's key: a change that was begun is taken up again, and none begins before it is finished."""
+"""Rotating a node's key: an interrupted rotation resumes, and must finish before another starts."""
 
 import aiohttp
 from msgspec.structs import replace
@@ -17,14 +17,14 @@ async def rotate(node) -> tuple[int, str]:
         return answer.status, await answer.text()
 
 
-async def test_a_key_that_was_made_is_announced_and_no_other_before_it_is_adopted(tmp_path):
-    """The roster has the old key, and the one this node runs under as its next: a third would replace it."""
+async def test_pending_key_is_adopted_before_another_is_announced(tmp_path):
+    """The roster lists the old key and, as the next key, the one in use. A third key would replace it."""
     next_file = tmp_path / "identity.key.next"
     async with real_node(tmp_path) as node:
         new = Identity.load_or_create(next_file)
         status, text = await rotate(node)
         assert (status, new.z32 in text, node.identity.z32 in text) == (200, True, True)
-    with opened(tmp_path) as store:  # a second voter, which is away, keeps the change from being finished
+    with opened(tmp_path) as store:  # an unreachable second voter keeps the rotation from finishing
         log = RaftStorage(store)
         assert log.roster.next_key(1) == new.endpoint_id
         members = (*log.roster.members, Member(2, Identity.generate().endpoint_id, (), log.roster.cluster_id))

@@ -1,4 +1,4 @@
-"""Changing who the members are while they work: through any node, with a certain outcome."""
+"""Membership changes in a running cluster, requested through any node."""
 
 import asyncio
 import itertools
@@ -24,7 +24,7 @@ def address_of(node_id: int) -> tuple[tuple[str, int], ...]:
 
 
 def joiner(members: dict[int, Member], node_id: int, tmp_path: Path, **options: object) -> Member:
-    """A node that knows nobody, on the network of the others."""
+    """Create a node that is on the cluster's network but knows no members."""
     network = next(iter(members.values())).network
     folder = tmp_path / f"{node_id}-{len(list(tmp_path.iterdir()))}"
     member = Member(node_id, folder, network, knows=(), **options)
@@ -46,12 +46,12 @@ def learners(member: Member) -> tuple[int, ...]:
 
 
 def whois(member: Member, cluster_id: bytes | None = None) -> tuple[int, bytes, bytes]:
-    """What it says of itself when it meets another."""
+    """Return the identity that the member presents to a peer."""
     return member.node_id, member.identity.endpoint_id, cluster_id or member.consensus.cluster_id
 
 
 async def miss(members: dict[int, Member], node_id: int) -> None:
-    """Stop a member, and have the leader notice: CheckQuorum forgets who was active."""
+    """Stop a member, and wait until CheckQuorum has marked it inactive on the leader."""
     await members.pop(node_id).stop()
     raw = members[1].driver.raw
     for _ in range(raw.raft.config.election_ticks):
@@ -61,8 +61,10 @@ async def miss(members: dict[int, Member], node_id: int) -> None:
 
 
 def looks(leader: Member, monkeypatch):
-    """`await look(seconds)` lets so much time pass, in which the leader hears all who aren't cut off, and
-    says whether it has replaced a voter. It may after 30 seconds."""
+    """Provide `await look(seconds)`, which advances time and returns True if the leader replaced a voter.
+
+    During that time the leader hears from every connected member. Replacement is allowed after 30 seconds.
+    """
     consensus, now_ms = leader.consensus, leader.driver.now_ms() + 1_000_000
     monkeypatch.setattr(consensus.driver, "now_ms", lambda: now_ms)
     duty = leader.replacing_voters(30_000)
@@ -82,7 +84,7 @@ def looks(leader: Member, monkeypatch):
 # --- growing ------------------------------------------------------------------------------------
 
 
-async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path, members):
+async def test_learner_catches_up_and_is_promoted(tmp_path, members):
     await put(members[1], b"before", b"v")
     four = joiner(members, 4, tmp_path)
     await add(members[2], four)
@@ -94,23 +96,22 @@ async def test_a_learner_gets_the_log_and_then_a_vote(tmp_path, members):
     assert (voters(four), four.consensus.roster.member(4).addresses) == ((1, 2, 3, 4), address_of(4))
 
 
-async def test_one_learner_replaces_one_voter_that_its_leader_has_missed_all_the_time(tmp_path, monkeypatch):
+async def test_learner_replaces_continuously_unreachable_voter(tmp_path, monkeypatch):
     async with cluster(tmp_path, 5) as members:
         leader = members[1]
         await add(leader, joiner(members, 6, tmp_path))
         await put(members[6], b"caught", b"up")
         leader.network.cut = {2, 3}
         look = looks(leader, monkeypatch)
-        assert not any([await look(10), await look(10), await look(16)])  # held up: it counts anew
+        # The leader was delayed, so the timer restarts.
+        assert not any([await look(10), await look(10), await look(16)])
         assert not any([await look(10), await look(10), await look(10, led_for_s=29)])
         assert voters(leader) == (1, 2, 3, 4, 5)
         assert await look(0)
         assert voters(leader) in ((1, 2, 4, 5, 6), (1, 3, 4, 5, 6))
 
 
-async def test_a_voter_that_returns_while_it_is_replaced_joins_anew_unlike_one_that_a_person_removed(
-    tmp_path, monkeypatch
-):
+async def test_replaced_voter_can_rejoin_but_removed_voter_cannot(tmp_path, monkeypatch):
     write_joined(tmp_path, Joined(node_id=1))
     config = ClusterBootstrapConfig(data_dir=tmp_path, auto_cluster=3, replace_after_secs=30)
     async with cluster(tmp_path / "members") as members:
@@ -141,7 +142,7 @@ async def test_restarts_do_not_postpone_the_replacement_of_a_full_voter(tmp_path
     assert voters(leader) == (1, 3, 4)
 
 
-async def test_asking_for_what_is_so_already_changes_nothing(members):
+async def test_redundant_change_is_a_no_op(members):
     change, roster = members[1].control, members[1].consensus.roster
     await change.add_learner(2, members[2].identity.endpoint_id, ())
     await add(members[1], members[2])
@@ -153,7 +154,7 @@ async def test_asking_for_what_is_so_already_changes_nothing(members):
     assert voters(members[1]) == (1, 2, 3)
 
 
-async def test_what_makes_no_sense_is_refused(lone):
+async def test_invalid_changes_are_rejected(lone):
     change = lone.control
     for attempt in (change.promote, change.remove, change.transfer_leader):
         with pytest.raises(ControlPlaneError.UnknownNode, match="9"):
@@ -164,7 +165,7 @@ async def test_what_makes_no_sense_is_refused(lone):
         await change.remove(1)
 
 
-async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path):
+async def test_changes_fail_before_bootstrap(tmp_path):
     member = Member(1, tmp_path, Network())
     change = member.control
     for attempt in (change.promote, change.remove, change.transfer_leader):
@@ -173,8 +174,8 @@ async def test_nothing_can_be_changed_before_there_is_a_cluster(tmp_path):
     await member.stop()
 
 
-async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path):
-    """Or the next write would wait for it (thesis §4.2.1)."""
+async def test_unreachable_learner_is_not_promoted(tmp_path):
+    """Otherwise the next write would have to wait for the new voter (thesis §4.2.1)."""
     async with cluster(tmp_path, 1) as members:
         one = members[1]
         await one.control.add_learner(2, identity_of(2).endpoint_id, address_of(2))
@@ -187,13 +188,13 @@ async def test_a_learner_that_is_not_there_gets_no_vote(tmp_path):
         assert two.kv.get(b"k") is not None
 
 
-async def test_no_change_may_leave_a_quorum_of_the_dead(members, leader):
+async def test_change_requires_a_reachable_quorum(members, leader):
     alive = members[2]
     await miss(members, 3)
     with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
         await leader.control.remove(2, timeout_ms=0)
     alive.control.silent = lambda: {3}
-    for through in (leader, alive):  # the leadership isn't moved for nothing
+    for through in (leader, alive):  # a rejected change must not transfer leadership
         with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
             await through.control.remove(1, timeout_ms=0)
         assert leader.consensus.is_leader
@@ -203,11 +204,11 @@ async def test_no_change_may_leave_a_quorum_of_the_dead(members, leader):
     assert voters(leader) == (1, 2)
 
 
-# --- fates --------------------------------------------------------------------------------------
+# --- outcomes -----------------------------------------------------------------------------------
 
 
-async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path, members):
-    """One that was planned for another membership is refused, and its proposer learns why."""
+async def test_concurrent_changes_are_serialized(tmp_path, members):
+    """A change planned for an outdated membership is rejected, and its proposer gets the reason."""
     stale = msgspec.structs.replace(members[1].consensus.roster, conf_state=ConfState(voters=(1, 2)))
     for member in (members[1], members[2]):
         assert (await member.consensus.propose_change(Remove(2).change(stale))).code is RefusalCode.STALE
@@ -216,7 +217,7 @@ async def test_of_two_changes_at_once_one_waits_for_the_other(tmp_path, members)
     await members[3].until(lambda: learners(members[3]) == (4, 5))
 
 
-async def test_a_joint_configuration_in_the_way_is_named(tmp_path, members, leader):
+async def test_blocking_joint_configuration_is_reported(tmp_path, members, leader):
     await add(leader, joiner(members, 4, tmp_path))
     await put(members[4], b"k", b"v")
     change = ChangeVoters({1, 2, 4}).change(leader.consensus.roster)
@@ -226,7 +227,7 @@ async def test_a_joint_configuration_in_the_way_is_named(tmp_path, members, lead
         await leader.control.remove(2, timeout_ms=0)
 
 
-async def test_a_change_nobody_confirms_has_an_unknown_outcome(monkeypatch, leader):
+async def test_unconfirmed_change_has_unknown_outcome(monkeypatch, leader):
     raw = leader.driver.raw
     before = raw.last_index
     attempt = asyncio.ensure_future(leader.control.add_learner(4, identity_of(4).endpoint_id, ()))
@@ -243,8 +244,8 @@ async def test_a_change_nobody_confirms_has_an_unknown_outcome(monkeypatch, lead
 # --- leadership ---------------------------------------------------------------------------------
 
 
-async def test_leadership_goes_where_it_is_sent(members):
-    """Writes on the leader wait for the next one."""
+async def test_leadership_transfers_to_the_target(members):
+    """Writes submitted to the old leader wait for the new leader."""
     transfer = asyncio.ensure_future(members[1].control.transfer_leader(2))
     await members[1].until(lambda: members[1].driver.raw.raft.lead_transferee != 0)
     await asyncio.gather(transfer, *(put(members[1], b"k%d" % i, b"v") for i in range(20)))
@@ -254,8 +255,8 @@ async def test_leadership_goes_where_it_is_sent(members):
         await put(through, b"k", b"%d" % heir)
 
 
-async def test_no_heir_is_waited_for_that_is_away(tmp_path):
-    """A leader takes no writes while it hands over: it must not try the dead first."""
+async def test_transfer_skips_unreachable_voters(tmp_path):
+    """A leader accepts no writes during a transfer, so it must not try unreachable voters first."""
     async with cluster(tmp_path, 4) as members:
         await miss(members, 2)
         raw, term = members[1].driver.raw, members[1].consensus.term
@@ -269,7 +270,7 @@ async def test_no_heir_is_waited_for_that_is_away(tmp_path):
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
-async def test_a_removed_node_knows_it_and_is_quiet(node_id, members):
+async def test_removed_node_detects_removal_and_goes_quiet(node_id, members):
     gone = members.pop(node_id)
     await gone.control.remove(node_id)
     assert (gone.consensus.removed, gone.consensus.leader_id) == (True, 0)
@@ -278,15 +279,15 @@ async def test_a_removed_node_knows_it_and_is_quiet(node_id, members):
     for member in members.values():
         await put(member, b"still", b"here")
         assert member.consensus.admit(*whois(gone)) == "removed"
-    await add(members[3], gone)  # with the same key: what the log said of it counts no more
+    await add(members[3], gone)  # same key; the earlier removal no longer applies
     await members[3].control.promote(node_id)
     await gone.until(lambda: not gone.consensus.removed and gone.consensus.leader_id != 0)
     await put(gone, b"k", b"v")
     assert not members[3].consensus.roster.removed
 
 
-async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path, members):
-    """Under its old node id; its old self stays outside."""
+async def test_removed_node_rejoins_with_a_new_key(tmp_path, members):
+    """The wiped node reuses its node ID. The old key remains locked out."""
     old, through = members[3], members[1]
     await through.control.remove(3)
     await old.stop()
@@ -299,8 +300,8 @@ async def test_a_removed_node_comes_back_wiped_with_a_new_key(tmp_path, members)
     assert through.consensus.admit(*whois(old, through.consensus.cluster_id)) == "removed"
 
 
-async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_path):
-    """A node that is cut off believes a member, but no stranger, until a leader speaks to it again."""
+async def test_stale_removal_report_is_ignored_by_connected_member(tmp_path):
+    """An isolated node trusts a report from a member, but not from a stranger, until it hears a leader."""
     async with cluster(tmp_path, timing=QUICK) as members:
         two = members[2]
         two.network.cut = {2}
@@ -310,18 +311,18 @@ async def test_the_word_of_one_who_lags_does_not_remove_a_member_in_touch(tmp_pa
         assert not two.consensus.removed
         two.consensus.refused_by(members[1].identity.endpoint_id, "removed")
         await two.until(lambda: two.consensus.removed)
-        assert 2 in voters(two)  # its own log says nothing
+        assert 2 in voters(two)  # its log contains no removal
         with pytest.raises(NoLeader, match="removed"):
             await two.consensus.read_barrier()
         two.network.cut = set()
         await two.until(lambda: not two.consensus.removed)
 
 
-# --- the whole story ----------------------------------------------------------------------------
+# --- end to end ---------------------------------------------------------------------------------
 
 
-async def test_one_three_five_three_under_load_loses_nothing_and_never_waits(tmp_path):
-    """1 → 3 → 5 → 3, the first leader among those that go: it hands over, and there is no other election."""
+async def test_resize_under_load_loses_no_writes(tmp_path):
+    """Resize 1 → 3 → 5 → 3. The first leader is removed, and its handover causes the only election."""
     async with cluster(tmp_path, 1) as members:
         acknowledged, term = [], members[1].consensus.term
         writers = [asyncio.ensure_future(write_on(members, w, acknowledged)) for w in range(4)]
@@ -348,7 +349,7 @@ async def test_one_three_five_three_under_load_loses_nothing_and_never_waits(tmp
 
 
 async def write_on(members: dict[int, Member], writer: int, acknowledged: list[bytes]) -> None:
-    """One write after the other, through each member in turn."""
+    """Write continuously, rotating through the members."""
     for i in itertools.count():
         through, key = list(members.values())[(writer + i) % len(members)], b"load-%d-%d" % (writer, i)
         await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""Each check of a node's health, on both sides of its bounds."""
+"""Each node health check, on both sides of its threshold."""
 
 import os
 import resource
@@ -42,7 +42,7 @@ CASES = {
     "leader": [
         ({"leader": 0, "for_ms": limits.LEADERLESS_MS}, f"degraded: {NO_LEADER}"),
         ({"leader": 0, "for_ms": limits.LEADERLESS_MS + 1}, f"unhealthy: {NO_LEADER}"),
-        ({"leader": 0, "members": []}, WELL),  # said already
+        ({"leader": 0, "members": []}, WELL),  # reported by another check
     ],
     "members": [  # while voters change, the old and the new ones each need a majority
         ({"heard": {1, 2, 3, 4, 5}}, WELL),
@@ -86,19 +86,19 @@ CASES = {
 
 
 @pytest.mark.parametrize(("name", "facts", "says"), [(name, *case) for name in CASES for case in CASES[name]])
-def test_what_a_check_says(name, facts, says):
+def test_health_check_result(name, facts, says):
     assert fnmatchcase(verdict(name, **facts), says)
 
 
-def test_the_map_of_a_real_store(tmp_path):
+def test_map_usage_of_a_real_store(tmp_path):
     with opened(tmp_path, 2 * 1_048_576) as store:
         assert verdict("map", store=store) == WELL
         put(store, b"big", bytes(1_800_000), "settings")
         assert verdict("map", store=store).startswith("degraded")
 
 
-async def test_a_disk_that_fills_and_file_descriptors_that_run_out(tmp_path, monkeypatch):
-    """As df(1) counts: what is reserved for root is no room."""
+async def test_low_disk_space_and_descriptors(tmp_path, monkeypatch):
+    """As in df(1), blocks reserved for root don't count as free space."""
 
     async def checks(free_blocks: int, files: int, most_files: int = 100) -> dict[str, dict]:
         disk = SimpleNamespace(f_blocks=1_100, f_bfree=100 + free_blocks, f_bavail=free_blocks)

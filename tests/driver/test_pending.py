@@ -1,4 +1,4 @@
-"""What waits on Raft always ends, and says truthfully whether the write may have happened."""
+"""Pending proposals and reads always complete, and report accurately whether a write may have happened."""
 
 import asyncio
 import weakref
@@ -18,7 +18,7 @@ LATER_S = 3_600.0
 
 
 class Proposals(PendingProposals):
-    """With futures to wait for, at time 0."""
+    """Pending proposals and their futures, starting at time 0."""
 
     def ask(self, command: bytes) -> asyncio.Future[Any]:
         future = asyncio.get_running_loop().create_future()
@@ -54,7 +54,7 @@ async def test_a_proposal_resolves_when_it_is_applied(proposals):
     assert len(proposals) == 0
 
 
-async def test_never_proposed_is_no_leader(proposals):
+async def test_unproposed_write_fails_with_no_leader(proposals):
     future = proposals.ask(b"command")
     proposals.expire(RAFT_PROPOSE_MS / 1_000 - 0.001)
     assert not future.done()
@@ -63,14 +63,14 @@ async def test_never_proposed_is_no_leader(proposals):
     assert proposals.take(0) == []  # and it never will be
 
 
-async def test_proposed_but_not_confirmed_is_outcome_unknown(proposals):
+async def test_unconfirmed_write_has_unknown_outcome(proposals):
     future = proposals.ask(b"command")
     proposals.proposed(proposals.take(0), 1, 0)
     proposals.expire(LATER_S)
     assert isinstance(future.exception(), OutcomeUnknown)
 
 
-async def test_a_change_of_leader_ends_the_wait_of_older_terms_only(proposals):
+async def test_leader_change_fails_only_writes_of_older_terms(proposals):
     old = proposals.ask(b"old")
     proposals.proposed(proposals.take(0), 1, 0)
     new = proposals.ask(b"new")
@@ -83,13 +83,13 @@ async def test_a_change_of_leader_ends_the_wait_of_older_terms_only(proposals):
     assert not unproposed.done()
 
 
-async def test_what_the_core_refused_was_not_written(proposals):
+async def test_dropped_proposal_is_reported_as_not_written(proposals):
     future = proposals.ask(b"command")
     proposals.refuse(proposals.take(0), Overloaded("too much"))
     assert isinstance(future.exception(), Overloaded)
 
 
-async def test_too_many_are_refused_at_once(proposals, monkeypatch):
+async def test_excess_proposals_are_rejected_immediately(proposals, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 2)
     proposals.ask(b"1")
     proposals.ask(b"2")
@@ -97,7 +97,7 @@ async def test_too_many_are_refused_at_once(proposals, monkeypatch):
         proposals.ask(b"3")
 
 
-async def test_one_turn_takes_a_bounded_batch_oldest_first(proposals, monkeypatch):
+async def test_batches_are_bounded_and_oldest_first(proposals, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSAL_BATCH", 2)
     for i in range(5):
         proposals.ask(b"%d" % i)
@@ -105,7 +105,7 @@ async def test_one_turn_takes_a_bounded_batch_oldest_first(proposals, monkeypatc
     assert batches == [[b"0", b"1"], [b"2", b"3"], [b"4"], []]
 
 
-async def test_a_proposer_that_gave_up_disturbs_nothing(proposals):
+async def test_cancelled_proposal_does_not_affect_others(proposals):
     future = proposals.ask(b"command")
     batch = proposals.take(0)
     proposals.proposed(batch, 1, 0)
@@ -141,14 +141,14 @@ async def test_reads_that_arrive_during_a_round_wait_for_the_next(reads):
     late.result()
 
 
-async def test_a_lost_round_is_asked_again_under_a_new_context(reads):
+async def test_lost_round_is_retried_with_a_new_context(reads):
     future = reads.ask()
     lost = reads.next_round(0)
     reads.retry()
     again = reads.next_round(0)
     assert lost is not None
     assert again not in (None, lost)
-    reads.confirmed(lost, index=1, applied_index=9)  # too late: nobody waits for it
+    reads.confirmed(lost, index=1, applied_index=9)  # too late: no read is waiting for this round
     assert not future.done()
     reads.confirmed(again, index=1, applied_index=9)
     future.result()
@@ -158,7 +158,7 @@ async def test_an_unconfirmed_read_ends_as_no_leader(reads):
     future = reads.ask()
     reads.expire(LATER_S)
     assert isinstance(future.exception(), NoLeader)
-    assert reads.next_round(LATER_S) is None  # nobody waits any more
+    assert reads.next_round(LATER_S) is None  # no read is waiting any more
 
 
 async def test_reads_are_bounded(reads, monkeypatch):
@@ -172,7 +172,7 @@ async def test_reads_are_bounded(reads, monkeypatch):
 
 
 class Caller:
-    """Of a request; gone or not."""
+    """The caller of a request, which may have disconnected."""
 
     gone = False
 
@@ -182,8 +182,8 @@ class Caller:
     async def check(self) -> None: ...
 
 
-async def test_what_nobody_waits_for_any_more_is_not_proposed(proposals, monkeypatch):
-    """Its client left, or its caller was cancelled, while no leader was known."""
+async def test_abandoned_write_is_not_proposed(proposals, monkeypatch):
+    """The client disconnected, or the caller was cancelled, while no leader was known."""
     monkeypatch.setattr("aspen.limits.RAFT_ASKED_AGAIN_MS", 0)
     callers, futures = [Caller() for _ in range(3)], []
     for n, caller in enumerate(callers):
@@ -203,7 +203,7 @@ async def test_what_nobody_waits_for_any_more_is_not_proposed(proposals, monkeyp
         futures[0].result()
 
 
-async def test_a_client_is_asked_for_only_after_its_write_has_waited(proposals):
+async def test_client_liveness_is_checked_only_for_delayed_writes(proposals):
     trace = Trace("r1", carried=False, began_s=0)
     trace.client = caller = Caller()
     caller.gone = True
@@ -211,7 +211,7 @@ async def test_a_client_is_asked_for_only_after_its_write_has_waited(proposals):
     assert [command for _, command in proposals.take(RAFT_ASKED_AGAIN_MS / 1_000)] == [b"command"]
 
 
-async def test_a_refused_write_is_one_failure_although_it_was_announced(proposals):
+async def test_rejected_write_counts_as_one_failure(proposals):
     future = asyncio.Future[Any]()
     proposals.add(b"command", future, 0, trace=Trace("r1", carried=True, began_s=0))
     proposals.refuse(proposals.take(0), Overloaded("too much"))
@@ -219,7 +219,7 @@ async def test_a_refused_write_is_one_failure_although_it_was_announced(proposal
     assert proposals.failures == {Overloaded.code: 1}
 
 
-async def test_a_trace_keeps_the_last_times_that_are_known(proposals):
+async def test_trace_keeps_latest_timestamps(proposals):
     trace, job = Trace("r1", carried=False, began_s=0), ApplyJob(())
     for written in (job, None):
         proposals.add(b"command", asyncio.Future(), 0, trace=trace)
@@ -227,7 +227,7 @@ async def test_a_trace_keeps_the_last_times_that_are_known(proposals):
     assert trace.written is job
 
 
-async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still_waits(reads):
+async def test_overdue_round_is_retried_while_reads_wait(reads):
     retry_s = RAFT_READ_RETRY_MS / 1_000
     future = reads.ask()
     reads.next_round(0)
@@ -240,7 +240,7 @@ async def test_a_round_is_repeated_when_its_answer_is_overdue_and_somebody_still
     assert reads.next_round(2 * retry_s) is None
 
 
-async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go(reads):
+async def test_finished_read_is_released(reads):
     first, second, third = reads.ask(), reads.ask(), reads.ask()
     first.cancel()
     kept = weakref.ref(first)
@@ -256,7 +256,7 @@ async def test_a_read_that_has_ended_disturbs_no_other_and_is_let_go(reads):
     assert kept() is None
 
 
-async def test_reads_that_have_ended_take_no_room(reads, monkeypatch):
+async def test_finished_reads_do_not_count_towards_the_limit(reads, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
     reads.ask().cancel()
     assert not reads.ask().done()

@@ -1,4 +1,4 @@
-"""A member fetches the snapshot that the leader offers last."""
+"""A member fetches the leader's most recent snapshot offer."""
 
 import asyncio
 from unittest.mock import AsyncMock, Mock
@@ -11,7 +11,7 @@ from aspen.raft.node.snapshots import Manifest, Reference, SnapshotIntake
 from aspen.state.store.environment import Store
 
 
-async def test_an_offer_that_replaces_the_one_being_fetched_is_not_lost(tmp_path):
+async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
     answers = [msgpack.encode(Manifest(False)), msgpack.encode(Manifest(True)), b""]
     stream, received = Mock(send=AsyncMock(), receive=AsyncMock(side_effect=answers)), asyncio.Queue()
     store = Store.open(tmp_path)

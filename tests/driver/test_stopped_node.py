@@ -1,4 +1,4 @@
-"""A stopped node's store is made smaller, or its node a new cluster, and nothing that it has is lost."""
+"""Compacting a stopped node's store, or recovering a new cluster from it, loses no data."""
 
 import signal
 import subprocess
@@ -47,7 +47,7 @@ def write_node_3(data_dir, entries: list[Entry], hard_state: HardState, applied:
 
 
 def roster_of(data_dir, **changes) -> Roster:
-    """After it was changed so."""
+    """Return the roster that results from the changes."""
     with opened(data_dir) as store:
         log = RaftStorage(store)
         with store.write() as txn:
@@ -66,25 +66,25 @@ def folders(data_dir) -> list[str]:
 
 @pytest.fixture
 def large(tmp_path):
-    """Its log holds sixty entries of 50 kB, of which fifty are applied."""
+    """A node whose log has 60 entries of 50 kB, 50 of them applied."""
     write_node_3(tmp_path, [command(index, 50_000) for index in range(1, 61)], HardState(2, 1, 50), 50)
     return tmp_path
 
 
 @pytest.fixture
 def survivor(tmp_path):
-    """Its log has ten entries, of which it knows six to be committed, and has applied four."""
+    """A node whose log has ten entries: six are known to be committed, and four are applied."""
     learner = messages.ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 4)
     newcomer = ConfChangeV2((learner,), context=encode_context(ChangeContext((MEMBERS[4],))))
     entries = [command(index) for index in range(1, 11)]
     entries[6] = Entry(2, 7, EntryKind.NORMAL, seal(bytes(16), 1, MARKER + b"anything"))
     entries[7] = Entry(2, 8, EntryKind.CONF_CHANGE_V2, messages.encode_conf_change(newcomer))
-    entries[8] = Entry(2, 9, EntryKind.NORMAL, b"")  # as a leader begins its term
+    entries[8] = Entry(2, 9, EntryKind.NORMAL, b"")  # a new leader's no-op entry
     write_node_3(tmp_path, entries, HardState(5, 2, 6), 4)
     return tmp_path
 
 
-def test_compaction_keeps_all_but_the_log_that_the_state_stands_for(large):
+def test_compaction_drops_only_applied_log_entries(large):
     before = state(large)
     assert len(before["kv"]) == 50
     sizes = compact(large)
@@ -99,7 +99,7 @@ def test_compaction_keeps_all_but_the_log_that_the_state_stands_for(large):
 
 
 @pytest.mark.parametrize("step", ["storage.copy_own_part", "environment.make_current"])
-def test_whoever_is_killed_while_compacting_has_the_old_store(large, step):
+def test_interrupted_compaction_keeps_the_old_store(large, step):
     before = state(large)
     script = (
         "import os, signal; from aspen.raft.node import storage; from aspen.state.store import environment\n"
@@ -112,7 +112,7 @@ def test_whoever_is_killed_while_compacting_has_the_old_store(large, step):
     assert compact(large)["bytes_after"] > 0
 
 
-def test_without_room_for_both_the_old_store_stays(large, monkeypatch):
+def test_compaction_without_space_keeps_the_old_store(large, monkeypatch):
     before = state(large)
     monkeypatch.setattr("aspen.limits.LMDB_MAP_BYTES", 1024**2)
     told = compact(large)
@@ -124,7 +124,7 @@ def test_without_room_for_both_the_old_store_stays(large, monkeypatch):
 
 
 @pytest.mark.parametrize("outgoing", [(), (1, 2, 3)])
-def test_recovery_keeps_all_of_the_log_and_sends_all_others_away(survivor, outgoing):
+def test_recovery_keeps_the_log_and_removes_other_members(survivor, outgoing):
     roster_of(survivor, conf_state=ConfState((1, 2, 3), voters_outgoing=outgoing))
     told = recover(survivor)
     assert [told[name] for name in ("node_id", "term", "last_index", "last_term")] == [3, 5, 10, 2]
@@ -143,8 +143,8 @@ def test_recovery_keeps_all_of_the_log_and_sends_all_others_away(survivor, outgo
     assert keys_at_start(survivor) == [1, 2, 3, 4, 5, 6, 10]
 
 
-def test_a_survivor_in_the_middle_of_changing_its_key_keeps_the_one_it_runs_under(survivor):
-    """The membership had the old key still, and the new one for its next."""
+def test_recovery_during_key_rotation_keeps_the_active_key(survivor):
+    """The membership still listed the old key, with the new one as the next key."""
     new = Identity.generate().endpoint_id
     roster_of(survivor, next_keys=(NextKey(3, new),))
     with opened(survivor) as store:
@@ -164,8 +164,8 @@ def test_a_second_recovery_remembers_both_clusters(survivor):
     assert (second.former_clusters, second.removed) == ((OLD, first.cluster_id), first.removed)
 
 
-def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(survivor):
-    """As far as the log knows of commits, and up to a change of the membership, which the node applies."""
+def test_rolled_back_store_replays_the_log_before_use(survivor):
+    """Replay stops at the logged commit index, or at a membership change, which the node applies itself."""
     for commit, applied in ((6, 6), (10, 7)):
         with opened(survivor) as store:
             RaftStorage(store).applied(commit)
@@ -176,7 +176,7 @@ def test_a_store_that_was_set_back_is_brought_forward_before_it_is_read(survivor
 
 
 @pytest.mark.parametrize("act", [compact, recover])
-def test_what_is_no_stopped_node_is_left_as_it_is(act, survivor, tmp_path_factory):
+def test_directory_is_untouched_unless_it_is_a_stopped_node(act, survivor, tmp_path_factory):
     empty = tmp_path_factory.mktemp("empty")
     for data_dir in (empty, empty / "none"):
         told = act(data_dir)

@@ -1,4 +1,4 @@
-"""The writer thread: how much goes into one transaction, and in which order."""
+"""How the writer thread batches and orders its work."""
 
 import threading
 from typing import Any
@@ -24,7 +24,7 @@ def entry(index: int, command: bytes = b"command") -> Entry:
 
 
 class SlowMachine:
-    """Commands take time by a clock of its own; it remembers what it has applied at each checkpoint."""
+    """A state machine whose commands advance a fake clock. It records its progress at each hash check."""
 
     checkpoint_command = CHECKPOINT
 
@@ -55,7 +55,7 @@ class SlowMachine:
 
 
 class Bench:
-    """A writer over a real store; everything is queued before it starts, so what it does is one story."""
+    """A writer over a real store. All jobs are queued before it starts, which makes it deterministic."""
 
     def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
         self.store = store
@@ -95,7 +95,7 @@ class Bench:
         return [job for jobs in self.reports for job in jobs if isinstance(job, kind)]
 
     def applied(self) -> list[list[int]]:
-        """Of each report of a transaction, the indexes that were applied."""
+        """Return the applied indexes of each reported transaction."""
         return [
             [each.index for job in jobs if isinstance(job, ApplyJob) for each in job.committed]
             for jobs in self.reports
@@ -110,12 +110,12 @@ def bench(tmp_path, monkeypatch):
 
 
 def appended(first: int, last: int) -> AppendJob:
-    """Entries of a leader, which waits for this node's acknowledgement."""
+    """Return entries from a leader that is waiting for this node's acknowledgement."""
     entries = [entry(index) for index in range(first, last + 1)]
     return AppendJob(HardState(1, 1, last), entries, [Message(MessageType.APP_RESP, to=2, index=last)])
 
 
-def test_a_transaction_ends_after_half_a_second_of_applying_whatever_waits(bench):
+def test_transaction_ends_after_half_a_second(bench):
     commands = [entry(index) for index in range(1, 9)]
     bench.run(appended(1, 8), ApplyJob(commands[:6]), ApplyJob(commands[6:]))
     assert WRITER_APPLY_MS == 500
@@ -126,19 +126,19 @@ def test_a_transaction_ends_after_half_a_second_of_applying_whatever_waits(bench
     assert results == [(b"r" * 16, index) for index in range(1, 9)]
 
 
-def test_an_append_that_nobody_waits_for_is_reported_with_what_is_applied(bench):
+def test_unawaited_append_is_reported_with_the_apply(bench):
     stored = Message(MessageType.STORAGE_APPEND_RESP, to=1, index=2)
     bench.run(AppendJob(HardState(1, 1, 2), [entry(1), entry(2)], [stored]), ApplyJob([entry(1), entry(2)]))
     assert [[type(job) for job in jobs] for jobs in bench.reports] == [[AppendJob, ApplyJob]]
     assert bench.on_disk == [(2, 2)]
 
 
-def test_appends_do_not_wait_for_what_is_still_to_be_applied(bench):
+def test_appends_do_not_wait_for_the_apply_backlog(bench):
     applying = ApplyJob([entry(index) for index in range(1, 10)], ["applied"])
     bench.run(appended(1, 9), applying, appended(10, 12), appended(13, 14))
     assert bench.on_disk == [(14, 0), (14, 3), (14, 6), (14, 9)]
     assert bench.reports[0] == bench.jobs(AppendJob)
-    # What is to be sent once all of the job is applied leaves with its last part.
+    # The messages that depend on the whole job are sent with its last part.
     assert [list(job.responses) for job in bench.jobs(ApplyJob)] == [[], [], ["applied"]]
 
 
@@ -150,19 +150,19 @@ def test_acknowledgements_leave_before_commands_are_applied(bench, monkeypatch):
         sent_after.append(len(bench.machine.applied))
         bench.writer.report_processed.set()
 
-    # Late enough for a writer that doesn't wait to have gone on.
+    # Wait long enough that a writer that doesn't block would have continued.
     bench.on_report = lambda jobs: isinstance(jobs[0], AppendJob) and threading.Timer(0.02, take).start()
     bench.run(appended(1, 2), ApplyJob([entry(1), entry(2)]))
     assert (sent_after, bench.machine.applied) == ([0], [1, 2])
 
 
-def test_a_command_that_takes_longer_than_a_transaction_should_is_passed_all_the_same(bench):
+def test_slow_command_is_still_applied(bench):
     bench.machine.takes_s = 30
     bench.run(appended(1, 2), ApplyJob([entry(1), entry(2)]))
     assert bench.applied() == [[1], [2]]
 
 
-def test_transactions_end_behind_checkpoints(bench):
+def test_transaction_ends_after_a_state_hash_check(bench):
     first = [entry(1), entry(2, CHECKPOINT), entry(3)]
     second = [Entry(1, 4), entry(5, CHECKPOINT)]
     bench.run(appended(1, 5), ApplyJob(first), ApplyJob(second))
@@ -170,13 +170,13 @@ def test_transactions_end_behind_checkpoints(bench):
     assert bench.machine.checkpoints == [(2, 2), (5, 5)]
 
 
-def test_the_writer_ends_without_work(bench):
+def test_idle_writer_stops(bench):
     bench.run()
     assert bench.reports == []
     assert not bench.writer.alive
 
 
-def test_a_membership_is_stored_with_the_entry_that_changes_it(bench):
+def test_membership_is_stored_with_its_entry(bench):
     roster = Roster(version=7)
     bench.run(appended(1, 2), ApplyJob([entry(1), entry(2)], rosters=[(2, roster)]))
     assert RaftStorage(bench.store).roster == roster

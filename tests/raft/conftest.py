@@ -8,7 +8,7 @@ from tests.support.raft.raft_cluster import Cluster
 
 @pytest.fixture(params=["sync", "async"])
 def cluster(request: pytest.FixtureRequest) -> Callable[..., Cluster]:
-    """Builds a cluster; every story is told with storage in step with the core and apart from it."""
+    """A cluster factory. Each test runs with both synchronous and asynchronous storage."""
 
     return partial(Cluster, async_storage_writes=request.param == "async")
 

@@ -1,8 +1,7 @@
-"""Run scripts from folders: `python tests/raft/run_scripts.py FOLDER… [--rewrite]`.
+"""Run the Raft scripts in some directories: `python tests/raft/run_scripts.py FOLDER… [--rewrite]`.
 
-Shows every difference as a diff, prints a line for each folder and one for all of them last, and
-fails if anything differs. `--rewrite` puts our own output into the scripts, for a new story or a
-changed one: read it then.
+Prints a diff for each mismatch, a summary per directory and a total, and fails on any mismatch. `--rewrite`
+stores the actual output in the scripts as the expected output. Review the result before committing it.
 """
 
 import argparse

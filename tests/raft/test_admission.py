@@ -1,4 +1,4 @@
-"""Which changes of the membership a leader lets into its log, and how the refused ones are told."""
+"""Which membership changes a leader accepts, and how it reports the ones that it rejects."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def roster_of(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> Roster
 
 
 def leader(voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> RawNode:
-    """Node 1, leading all of them, each caught up and alive."""
+    """Return node 1 as the leader, with all members active and caught up."""
     raw = lone_leader(voters=voters, learners=learners)
     raft = raw.raft
     raft.log.committed = raft.log.last_index
@@ -47,10 +47,10 @@ def code_of(raw: RawNode, roster: Roster, change: ConfChangeV2) -> RefusalCode |
     return None if refusal is None else refusal.code
 
 
-# --- what is taken ------------------------------------------------------------------------------
+# --- admission ----------------------------------------------------------------------------------
 
 
-def test_what_makes_sense_is_taken():
+def test_valid_change_is_accepted():
     raw, roster = leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,))
     added = AddLearner(5, key_of(5), ADDRESSES), AddLearner(2, key_of(2), (("192.0.2.2", 1),))
     for plan in (*added, Promote(4), Remove(4), Remove(1), ChangeVoters({1, 4})):
@@ -72,23 +72,23 @@ def test_a_change_waits_until_a_joint_configuration_is_left():
     assert code_of(raw, roster, Promote(4).change(roster)) is RefusalCode.BUSY
 
 
-def test_removing_a_node_that_is_gone_already_needs_no_key():
+def test_removing_an_absent_node_needs_no_key():
     assert code_of(leader((1,)), roster_of((1,)), Remove(2).change(roster_of((1,), (2,)))) is None
 
 
 @pytest.mark.parametrize(("key", "code"), [(9, None), (1, None), (2, RefusalCode.INVALID)])
-def test_a_member_may_announce_any_key_but_that_of_another(key, code):
+def test_member_cannot_announce_another_members_key(key, code):
     seen_by_proposer = Roster(CLUSTER, ConfState((1, 2)), (Member(1, key_of(8), (), CLUSTER),))
     change = AnnounceKey(1, key_of(key)).change(seen_by_proposer)
     assert code_of(leader((1, 2)), roster_of((1, 2)), change) is code
 
 
-def test_a_new_node_cannot_be_a_voter_at_once():
+def test_new_node_must_join_as_learner():
     change = change_of(ConfChangeType.ADD_NODE, 2, member(2))
     assert code_of(leader((1,)), roster_of((1,)), change) is RefusalCode.INVALID
 
 
-def test_ids_and_keys_belong_together():
+def test_node_id_must_match_its_key():
     raw, roster = leader((1, 2)), roster_of((1, 2))
 
     def add(node_id: int, *members: Member) -> ConfChangeV2:
@@ -118,7 +118,7 @@ def test_a_voter_must_have_caught_up(state):
     assert code_of(raw, roster, Remove(2).change(roster)) is None
 
 
-def test_learners_may_change_while_the_voters_are_silent():
+def test_learners_can_change_while_voters_are_unreachable():
     raw, roster = leader((1, 2), (3,)), roster_of((1, 2), (3,))
     raw.raft.progress[2].recent_active = False
     assert code_of(raw, roster, Remove(3).change(roster)) is None
@@ -127,7 +127,7 @@ def test_learners_may_change_while_the_voters_are_silent():
 @pytest.mark.parametrize(
     ("silent", "says"), [((2,), "node 2 is"), ((1, 2), "nodes 1, 2 are")], ids=["one", "two"]
 )
-def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent, says):
+def test_only_followers_predict_rejection_from_peer_activity(silent, says):
     raw, roster = leader((1, 2, 3)), roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
     assert admission.predict_refusal(raw.raft, roster, change, silent) is None
@@ -147,7 +147,7 @@ def test_only_a_follower_foresees_a_refusal_by_whom_it_hears(silent, says):
         pytest.param(9, {}, False, id="stranger"),
     ],
 )
-def test_a_leader_hands_over_only_to_a_voter_that_keeps_up(node_id, progress, may):
+def test_transfer_requires_an_up_to_date_voter(node_id, progress, may):
     raw = leader((1, 2), (3,))
     for name, value in progress.items():
         setattr(raw.raft.progress[node_id], name, value)
@@ -176,10 +176,10 @@ def test_a_voter_with_a_disk_fault_does_not_count_towards_the_new_quorum():
     assert code_of(raw, roster, Remove(2).change(roster)) is None
 
 
-# --- how it is told -----------------------------------------------------------------------------
+# --- reporting rejections -----------------------------------------------------------------------
 
 
-def test_a_refused_change_without_a_marker_is_voided_all_the_same():
+def test_rejected_change_without_marker_becomes_a_no_op():
     raw, roster = leader((1,)), roster_of((1,))
     bad = Entry(kind=EntryKind.CONF_CHANGE_V2, data=b"\xff")
     assert admission.validate_proposals(raw.raft, roster, (bad,), 8) == (Entry(),)
@@ -200,7 +200,7 @@ def test_a_plan_is_done_when_the_goal_is_reached():
     assert ChangeVoters({2, 1}).change(roster) is None
 
 
-def test_impossible_plans_say_why():
+def test_impossible_plan_reports_the_reason():
     two = roster_of((1, 2))
     for plan, before, why in (
         (AddLearner(2, key_of(9), ()), two, "bound to another key"),
@@ -218,7 +218,7 @@ def test_impossible_plans_say_why():
         ChangeVoters(())
 
 
-def test_founders_are_few_and_distinct_and_include_this_node():
+def test_initial_members_are_validated():
     most = [(n, key_of(n), ()) for n in range(1, RAFT_MEMBERS + 1)]
     admission.check_initial_members(most, 1, key_of(1))
     for founders, why in (
@@ -240,7 +240,7 @@ def change_of(kind: ConfChangeType, node_id: int, *members: Member) -> ConfChang
     return messages.ConfChange(kind, node_id, encode_context(ChangeContext(members))).as_v2()
 
 
-def test_a_voter_is_not_gone_before_the_joint_configuration_is():
+def test_removed_voter_stays_until_joint_configuration_ends():
     roster = roster_of((1, 2, 3))
     change = change_of(ConfChangeType.REMOVE_NODE, 3)
     joint = roster.changed(change, ConfState((1, 2), voters_outgoing=(1, 2, 3)))
@@ -253,7 +253,7 @@ def test_a_voter_is_not_gone_before_the_joint_configuration_is():
     assert left.roles == {"voters": (1, 2)}
 
 
-def test_what_a_roster_remembers_is_bounded():
+def test_roster_history_is_bounded():
     roster = roster_of((1,))
     for i in range(2 * RAFT_REMOVED_MEMBERS):
         key = i.to_bytes(32, "big")
@@ -264,7 +264,7 @@ def test_what_a_roster_remembers_is_bounded():
     assert roster.has_removed((2 * RAFT_REMOVED_MEMBERS - 1).to_bytes(32, "big"))
 
 
-def test_contexts_that_are_none_are_refused():
+def test_malformed_contexts_are_rejected():
     assert decode_context(b"") == ChangeContext()
     for garbage in (b"\xff", b"\x91\x01", b"{}"):
         with pytest.raises(RaftWireError):

@@ -1,4 +1,4 @@
-"""The rules of the driver: what it takes, proposes, stores, sends and says, and in which order."""
+"""What the driver accepts, proposes, persists, sends and reports, and in which order."""
 
 from concurrent.futures import Future
 from typing import Any
@@ -43,16 +43,16 @@ def change(planned: ConfChangeV2) -> Entry:
 
 
 def report_removal(node: Node) -> None:
-    """A peer says that it is removed, and an election timeout passes."""
+    """Have a peer report that the node was removed, then let an election timeout pass."""
     node.driver.removal.reported()
     node.time_s += node.driver.election_timeout_s
     node.tick()
 
 
-# --- founding, time, leaders ------------------------------------------------------------------
+# --- bootstrap, time and leadership -----------------------------------------------------------
 
 
-def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members():
+def test_initial_member_campaigns_once_after_bootstrap():
     node = Node(Roster())
     node.driver.bootstrap(FOUNDERS, raft_driven.CLUSTER)
     node.run()
@@ -65,14 +65,14 @@ def test_a_founder_campaigns_once_as_soon_as_it_has_applied_the_members():
     assert node.log["membership"] == [{"voters": (1, 2)}]
 
 
-def test_a_node_that_has_found_a_leader_meanwhile_does_not_campaign():
+def test_no_initial_campaign_if_a_leader_is_known():
     node = follower()
     node.driver.campaign_once_applied(1)
     node.is_sent(Entry(), commit=1)
     assert (node.driver.leader_id, node.sent(M.PRE_VOTE)) == (2, [])
 
 
-def test_a_node_with_a_term_or_a_log_founds_no_cluster():
+def test_node_with_term_or_log_does_not_bootstrap():
     disk = MemoryStorage()
     disk.apply_snapshot(snapshot(5))
     for node in follower(Roster()), Node(disk=disk):
@@ -80,13 +80,13 @@ def test_a_node_with_a_term_or_a_log_founds_no_cluster():
             node.driver.bootstrap(FOUNDERS, raft_driven.CLUSTER)
 
 
-def test_ticks_keep_their_rhythm_and_missed_ones_are_not_repeated():
+def test_ticks_stay_on_schedule_without_catching_up():
     node = Node()
     assert node.driver.tick(node.time_s - TICK_S / 2) == node.time_s + TICK_S / 2
     assert node.driver.tick(node.time_s - 10) == node.time_s + TICK_S
 
 
-def test_contact_is_leading_or_being_led():
+def test_contact_means_leading_or_following_a_leader():
     node = follower()
     node.time_s = 101
     node.heartbeat(2, term=2)
@@ -105,7 +105,7 @@ def test_contact_is_leading_or_being_led():
     assert (node.driver.role, node.driver.last_contact_ms) == (Role.FOLLOWER, 102_000)
 
 
-def test_the_time_without_a_leader_is_measured_from_the_loss_of_one():
+def test_leaderless_time_starts_at_leader_loss():
     node = Node()
     times, seen = LeaderTimes(node.now_s), []
     for leader_id in (0, 2, 2, 0, 0, 3):
@@ -133,7 +133,7 @@ def test_the_reason_for_a_refused_vote_is_logged_once():
     assert node.log["vote_refused"] == [{"candidate": 3, "term": 2, "reason": "node 2 is the leader"}]
 
 
-def test_a_stranger_is_followed_only_when_the_leader_is_silent():
+def test_unknown_leader_is_followed_only_if_current_is_unreachable():
     node = follower(roster((2, 3), learners=(1,)))
     node.tick(LONGEST_TICKS)
     node.heartbeat(9, term=2)
@@ -147,7 +147,7 @@ def test_a_stranger_is_followed_only_when_the_leader_is_silent():
     assert node.driver.leader_id == 1
 
 
-def test_leadership_goes_only_to_a_voter_that_is_there_and_writes_wait_for_it():
+def test_transfer_needs_reachable_voter_and_holds_writes():
     node = leader()
     node.tick(ELECTION_TICKS)
     node.hears(M.HEARTBEAT_RESP, 2)
@@ -179,7 +179,7 @@ def test_an_append_is_acknowledged_once_it_is_durable(voters):
     assert "disk_space_recovered" not in node.log
 
 
-def test_a_leader_counts_itself_only_for_what_is_on_its_disk():
+def test_leader_counts_only_its_durable_entries():
     node = leader()
     node.disk_is_slow = True
     node.propose()
@@ -187,7 +187,7 @@ def test_a_leader_counts_itself_only_for_what_is_on_its_disk():
     assert node.raw.commit_index == 1
 
 
-def test_a_lone_member_stores_and_applies_a_write_at_once_but_not_its_vote_or_a_change():
+def test_single_member_persists_and_applies_writes_in_one_step():
     node = Node(roster((1,)))
     node.disk_is_slow = True
     node.driver.campaign_once_applied(0)
@@ -203,7 +203,7 @@ def test_a_lone_member_stores_and_applies_a_write_at_once_but_not_its_vote_or_a_
     assert node.raw.commit_index == 2
 
 
-def test_a_slow_disk_gets_a_bounded_number_of_appends_and_no_message_is_lost():
+def test_slow_disk_limits_appends_without_losing_messages():
     node = follower()
     node.disk_is_slow, node.driver.appends_in_flight_max = True, 2
     for _ in range(4):
@@ -214,12 +214,12 @@ def test_a_slow_disk_gets_a_bounded_number_of_appends_and_no_message_is_lost():
     assert [message.index for message in node.sent(M.APP_RESP)] == [1, 2, 3, 4]
 
 
-def test_a_leader_whose_disk_is_full_hands_over_to_the_best_voter_or_steps_down():
+def test_full_disk_leader_hands_over_or_steps_down():
     node = leader(roster((1, 2, 3, 4), learners=(5,)))
     node.propose()
     node.acknowledged(2, 4, 5)
     node.tick(ELECTION_TICKS)
-    node.hears(M.HEARTBEAT_RESP, 2, 3, 5)  # 3 is behind, 4 is silent, 5 has no vote
+    node.hears(M.HEARTBEAT_RESP, 2, 3, 5)  # 3 lags, 4 is unreachable, 5 is a learner
     node.driver.storage_full(FULL)
     node.run()
     assert node.sent_to(M.TIMEOUT_NOW) == [2]
@@ -230,7 +230,7 @@ def test_a_leader_whose_disk_is_full_hands_over_to_the_best_voter_or_steps_down(
     assert node.driver.role is Role.FOLLOWER
 
 
-def test_a_leader_whose_disk_is_full_and_that_has_no_successor_appends_nothing_and_steps_down():
+def test_full_disk_leader_without_successor_steps_down():
     node = leader()
     write = node.propose()
     node.tick(ELECTION_TICKS)
@@ -244,7 +244,7 @@ def test_a_leader_whose_disk_is_full_and_that_has_no_successor_appends_nothing_a
     assert node.driver.role is Role.FOLLOWER
 
 
-def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing():
+def test_full_disk_follower_answers_only_heartbeats():
     node = follower()
     node.disk_is_slow = True
     node.is_sent(command())
@@ -259,7 +259,7 @@ def test_a_follower_whose_disk_is_full_answers_heartbeats_and_promises_nothing()
     node.heartbeat(2)
     assert node.sent_to(M.HEARTBEAT_RESP) == [2]
     node.driver.appends_in_flight_max = 1
-    node.heartbeat(2)  # its answer couldn't leave, and such answers must not pile up
+    node.heartbeat(2)  # the response can't be sent, and such responses must not pile up
     node.write()
     assert node.sent(M.HEARTBEAT_RESP) == []
     node.is_sent(command())
@@ -306,7 +306,7 @@ def test_a_stalled_leader_steps_down_if_nobody_takes_over(appends_max):
     [((1,), ()), ((1, 2), (2,)), ((1, 2, 3), ()), ((1, 2, 3), (2,))],
     ids=["alone", "two voters", "all slow", "one slow"],
 )
-def test_a_stalled_leader_stays_unless_a_quorum_does_better(voters, acknowledging):
+def test_stalled_leader_stays_unless_a_quorum_is_healthier(voters, acknowledging):
     node = stalled_leader(roster(voters))
     node.acknowledged(*acknowledging)
     for _ in range(2 * LONGEST_TICKS):
@@ -387,7 +387,7 @@ def test_a_slow_disk_does_not_hold_back_heartbeats():
 # --- snapshots --------------------------------------------------------------------------------
 
 
-def test_only_a_snapshot_that_the_core_can_use_is_fetched():
+def test_only_usable_snapshots_are_fetched():
     node = follower()
     node.is_sent(command(), commit=1)
     node.heartbeat(2, term=2, snapshot=snapshot(5))
@@ -405,7 +405,7 @@ def test_only_a_snapshot_that_the_core_can_use_is_fetched():
     [(M.HEARTBEAT, 3, [3]), (M.HEARTBEAT, 1, [2]), (M.APP_RESP, 3, [])],
     ids=["newer leader", "older leader", "no leader"],
 )
-def test_a_fetched_snapshot_counts_as_the_newest_leaders(meanwhile, term, answered):
+def test_fetched_snapshot_is_attributed_to_latest_leader(meanwhile, term, answered):
     node = Node()
     node.hears(meanwhile, 3, term=term)
     is_needed = node.driver.fetched(Message(M.SNAP, to=1, sender=2, term=2, snapshot=snapshot(5)))
@@ -428,7 +428,7 @@ def test_a_write_waits_for_a_leader_and_its_trace_follows_it():
     assert isinstance(trace.written, ApplyJob)
 
 
-def test_a_change_is_made_or_its_marker_says_why_not():
+def test_rejected_change_reports_reason_in_its_marker():
     node = leader()
     add = AddLearner(4, b"key 4", ()).change(roster())
     made = node.propose(MARKER, change=add, trace=Trace("r1", carried=True, began_s=0))
@@ -441,7 +441,7 @@ def test_a_change_is_made_or_its_marker_says_why_not():
     assert node.driver.proposals.changes == {}
 
 
-def test_a_turn_of_cancelled_writes_proposes_nothing(monkeypatch):
+def test_batch_of_cancelled_writes_proposes_nothing(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSAL_BATCH", 1)
     node = Node()
     node.propose().cancel()
@@ -450,7 +450,7 @@ def test_a_turn_of_cancelled_writes_proposes_nothing(monkeypatch):
     assert [len(message.entries) for message in node.sent(M.PROP)] == [2]
 
 
-def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it():
+def test_leader_validates_and_timestamps_forwarded_writes():
     node = leader()
     node.is_forwarded(command(), Entry(data=b"no envelope"))
     assert node.commands() == []
@@ -465,7 +465,7 @@ def test_a_leader_checks_what_is_forwarded_and_stamps_its_own_time_on_it():
     assert node.log["write_forwarded"] == [{"request_id": "r1", "sender": 2, "leads": True}]
 
 
-def test_a_follower_passes_on_unchanged_what_is_forwarded():
+def test_follower_forwards_proposals_unchanged():
     node = follower()
     node.is_forwarded(command(b"\xff"), sender=3)
     assert [message.entries for message in node.sent(M.PROP)] == [(command(b"\xff"),)]
@@ -474,7 +474,7 @@ def test_a_follower_passes_on_unchanged_what_is_forwarded():
 # --- reads ------------------------------------------------------------------------------------
 
 
-def test_a_read_under_the_lease_needs_all_that_is_committed_applied():
+def test_lease_read_waits_for_committed_entries_to_apply():
     node = leader()
     assert not node.driver.may_read_now()
     node.tick()
@@ -490,7 +490,7 @@ def test_a_read_under_the_lease_needs_all_that_is_committed_applied():
     assert not node.driver.may_read_now()
 
 
-def test_reads_share_one_round_which_a_new_leader_is_asked_for_at_once():
+def test_reads_share_a_round_that_is_resent_to_a_new_leader():
     node = follower()
     reads = node.read(), node.read()
     assert node.sent_to(M.READ_INDEX) == [2]
@@ -500,7 +500,7 @@ def test_reads_share_one_round_which_a_new_leader_is_asked_for_at_once():
     assert [outcome(read) for read in reads] == [None, None]
 
 
-def test_a_read_that_was_confirmed_is_served_although_its_leader_is_deposed_in_the_same_turn():
+def test_confirmed_read_survives_leader_change():
     node = leader()
     read = node.read()
     context = node.sent(M.HEARTBEAT)[0].context
@@ -509,10 +509,10 @@ def test_a_read_that_was_confirmed_is_served_although_its_leader_is_deposed_in_t
     assert (node.driver.leader_id, outcome(read)) == (0, None)
 
 
-# --- the end ----------------------------------------------------------------------------------
+# --- shutdown and removal ---------------------------------------------------------------------
 
 
-def test_a_node_that_stops_takes_and_sends_nothing_more():
+def test_stopped_node_accepts_and_sends_nothing():
     node = follower()
     node.disk_is_slow = True
     node.is_sent(command())
@@ -525,7 +525,7 @@ def test_a_node_that_stops_takes_and_sends_nothing_more():
         node.read()
 
 
-def test_a_removed_node_answers_what_it_has_received_and_then_neither_serves_nor_campaigns():
+def test_removed_node_drains_then_stops_serving_and_campaigning():
     node = follower()
     kept, lost, read = node.propose(), node.propose(), node.read()
     node.is_sent(*node.sent(M.PROP)[0].entries, change(Remove(1).change(roster())))
@@ -537,7 +537,7 @@ def test_a_removed_node_answers_what_it_has_received_and_then_neither_serves_nor
 
 
 @pytest.mark.parametrize("busy_with", [AppendJob, ApplyJob])
-def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy_with):
+def test_reported_removal_fails_requests_after_disk_drains(busy_with):
     node = follower()
     node.is_sent(command())
     write = node.propose()
@@ -554,13 +554,13 @@ def test_a_node_reported_as_removed_ends_its_requests_once_its_disk_is_done(busy
     assert node.driver.role is Role.FOLLOWER
 
 
-def test_a_leader_believes_no_report_of_its_removal():
+def test_leader_ignores_reports_of_its_removal():
     node = leader()
     report_removal(node)
     assert (node.driver.leader_id, node.sent_to(M.HEARTBEAT)) == (1, [2, 3])
 
 
-def test_a_removed_node_votes_for_a_while_and_still_follows_after_that():
+def test_removed_node_votes_briefly_and_keeps_following():
     node = Node()
     report_removal(node)
     for answered in ([3], []):

@@ -1,4 +1,4 @@
-"""Elections among whole nodes (§5.2, §5.4; thesis §9.6), without and with PreVote."""
+"""Elections in a multi-node cluster (§5.2, §5.4; thesis §9.6), with and without PreVote."""
 
 from functools import partial
 
@@ -46,7 +46,7 @@ def test_a_leader_steps_down_for_any_message_of_a_higher_term(build):
     assert (nodes[1].role, nodes[1].term, nodes[1].leader_id) == (Role.FOLLOWER, 9, 0)
 
 
-def test_heartbeats_and_appends_put_off_the_election():
+def test_heartbeats_and_appends_reset_election_timer():
     """§5.2: "A server remains in follower state as long as it receives valid RPCs from a leader"."""
     for kind in (T.HEARTBEAT, T.APP, T.SNAP):
         raw = lone_node(term=1)
@@ -57,7 +57,7 @@ def test_heartbeats_and_appends_put_off_the_election():
 
 
 def test_leading_never_changes_the_term(build):
-    """hashicorp/raft #695: heartbeats, answers, proposals and silence leave a leader's term alone."""
+    """hashicorp/raft #695: heartbeats, responses, proposals and idle time never change a leader's term."""
     nodes = build(3, leader=1)
     term = nodes[1].term
     for number in range(5 * ELECTION_TICKS):
@@ -68,14 +68,14 @@ def test_leading_never_changes_the_term(build):
     assert nodes.leaders() == [1]
 
 
-def test_a_node_out_of_the_configuration_never_campaigns():
+def test_non_member_never_campaigns():
     raw = lone_node(1, voters=(2, 3))
     tick(raw, 5 * ELECTION_TICKS)
     raw.campaign()
     assert (raw.role, raw.term) == (Role.FOLLOWER, 0)
 
 
-def test_a_vote_is_on_disk_before_it_leaves():
+def test_vote_is_persisted_before_it_is_sent():
     """§5.1, and TiKV #8381: also on a node that has no log yet."""
     raw = lone_node(async_storage_writes=True)
     hear(raw, T.VOTE, 2, term=4, log_term=1, index=1)
@@ -85,9 +85,11 @@ def test_a_vote_is_on_disk_before_it_leaves():
     assert (response.type, response.to, response.reject) == (T.VOTE_RESP, 2, False)
 
 
-def test_a_peer_that_knows_of_no_group_keeps_its_vote():
-    """TiKV #8381: one without log and without members votes, too, and only once a term. Its vote must
-    be on disk although there is nothing else to write."""
+def test_uninitialized_peer_persists_its_vote():
+    """TiKV #8381: a node without a log or members also votes, once per term.
+
+    Its vote must be persisted even though there is nothing else to write.
+    """
     raw = lone_node(voters=(), pre_vote=True, check_quorum=True)
     hear(raw, T.VOTE, 2, term=4, log_term=1, index=1)
     ready = raw.ready()
@@ -102,16 +104,18 @@ def test_a_peer_that_knows_of_no_group_keeps_its_vote():
 
 
 def test_pre_vote_never_leaves_a_quorum_leaderless(cluster):
-    """hashicorp/raft #606: with the leader gone, two who both know of its term still elect one."""
+    """hashicorp/raft #606: two followers that both remember a failed leader still elect a new one."""
     nodes = cluster(3, leader=1, pre_vote=True, check_quorum=True)
     nodes.crash(1)
     nodes.tick_all(6 * ELECTION_TICKS)
     assert len(nodes.leaders()) == 1
 
 
-def test_a_pre_candidate_of_a_lower_term_is_told_the_term(cluster):
-    """hashicorp/raft #606, the other way round: of two who are left, only the one whose term is lower
-    can win. It learns the term from the refusal of its pre-vote, or there would be no leader for ever."""
+def test_stale_pre_candidate_learns_the_term(cluster):
+    """hashicorp/raft #606, reversed: of two remaining nodes, only the one with the lower term can win.
+
+    It must learn the term from its rejected pre-vote, or no leader would ever be elected.
+    """
     nodes = cluster(3, pre_vote=True, check_quorum=True, logs={1: entries(1), 2: entries(1), 3: ()})
     nodes.storages[3].hard_state = HardState(5, 0, 0)
     nodes.start(3)
@@ -132,7 +136,7 @@ VOTE = {"to": 1, "sender": 2, "log_term": 1, "index": 2}
         ((), 2, "the candidate's log (index 2, term 1) is behind this node's log (index 3, term 1)"),
     ],
 )
-def test_a_refused_vote_has_its_reason(before, request_, reason):
+def test_rejected_vote_has_a_reason(before, request_, reason):
     log = entries(1, 1, 1) if "log" in reason else entries(1)
     raw = lone_node(log=log, term=1, check_quorum=True)
     for message in before:
@@ -153,7 +157,7 @@ def test_a_restarted_node_says_why_it_does_not_vote():
 
 @pytest.mark.parametrize("pre_vote", [False, True])
 def test_a_disruptive_follower(cluster, pre_vote):
-    """Thesis §4.2.3: with PreVote a follower that is slow to hear the leader disturbs nobody."""
+    """Thesis §4.2.3: with PreVote, a follower that misses heartbeats doesn't disrupt the cluster."""
     nodes = cluster(3, leader=1, check_quorum=True, pre_vote=pre_vote)
     tick(nodes[3], 2 * ELECTION_TICKS)
     nodes.settle()
@@ -169,9 +173,8 @@ CUTS = {"one way": {(1, 3)}, "both ways": {(1, 3), (3, 1)}, "deaf": {(1, 3), (2,
 
 
 @pytest.mark.parametrize("cut", CUTS.values(), ids=CUTS)
-def test_one_asymmetric_link_does_not_end_all_leadership(cluster, cut):
-    """A member that does not hear the leader, but is heard, and may hear the others (Cloudflare, 2020),
-    does not depose leader after leader."""
+def test_asymmetric_link_does_not_prevent_stable_leadership(cluster, cut):
+    """A member that can send but can't hear the leader doesn't keep deposing leaders (Cloudflare, 2020)."""
     nodes = cluster(3, leader=1, check_quorum=True, pre_vote=True)
     nodes.cut = cut
     nodes.tick_all(10 * ELECTION_TICKS)
@@ -180,7 +183,7 @@ def test_one_asymmetric_link_does_not_end_all_leadership(cluster, cut):
     assert nodes.data_of(2) == [b"x"]
 
 
-def test_a_leader_that_can_send_but_not_hear_steps_down(cluster):
+def test_leader_that_cannot_receive_steps_down(cluster):
     nodes = cluster(3, leader=1, check_quorum=True, pre_vote=True)
     nodes.cut = {(2, 1), (3, 1)}
     nodes.tick_all(6 * ELECTION_TICKS)

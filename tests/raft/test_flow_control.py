@@ -1,4 +1,4 @@
-"""How much is sent before an answer (thesis §10.2.1), and how a stalled follower recovers."""
+"""Pipelining limits (thesis §10.2.1), and how a stalled follower recovers."""
 
 from aspen.raft.core.log import ENTRY_OVERHEAD_BYTES
 from aspen.raft.core.messages import Entry, Message, MessageType
@@ -10,7 +10,7 @@ T = MessageType
 
 
 def replicating(**settings: object) -> RawNode:
-    """A leader of two, whose follower is known to have all there is."""
+    """Return the leader of a two-node cluster whose follower is up to date."""
     raw = lone_leader(voters=(1, 2), **settings)
     tell(raw, T.APP_RESP, 2, term=1, index=1)
     assert raw.raft.progress[2].state is ReplicationState.REPLICATE
@@ -29,10 +29,10 @@ def test_a_batch_of_proposals_is_one_message_to_each_follower():
     raw.propose_many([b"%d" % number for number in range(100)])
     sent = appends(raw)
     assert [(m.to, len(m.entries)) for m in sent] == [(2, 100), (3, 100)]
-    assert sent[0].entries is sent[1].entries, "prepared once for all that are level"
+    assert sent[0].entries is sent[1].entries, "the message is built once for all up-to-date followers"
 
 
-def test_replication_does_not_wait_for_answers_until_the_window_is_full():
+def test_appends_are_pipelined_until_the_window_is_full():
     raw = replicating(max_inflight_messages=3)
     sent = []
     for number in range(5):
@@ -40,12 +40,12 @@ def test_replication_does_not_wait_for_answers_until_the_window_is_full():
         sent += appends(raw)
     assert [message.entries[0].index for message in sent] == [2, 3, 4]
     hear(raw, T.APP_RESP, 2, term=1, index=3)
-    # Two have been freed, but what is left goes in one message; then comes the new commit index.
+    # Two slots are free, but the remaining entries fit in one message. The new commit index follows.
     assert [[entry.index for entry in m.entries] for m in appends(raw) if m.entries] == [[5, 6]]
 
 
-def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer():
-    """All that filled it may have been lost: the answer to the empty one shows from where to resend."""
+def test_heartbeat_response_triggers_empty_append_on_full_window():
+    """All in-flight appends may have been lost. The response to the empty one shows where to resume."""
     raw = replicating(max_inflight_messages=2)
     for _ in range(4):
         raw.propose(b"x")
@@ -58,7 +58,7 @@ def test_a_full_window_lets_an_empty_append_out_on_a_heartbeat_answer():
     assert [entry.index for entry in resent.entries] == [2, 3, 4, 5]
 
 
-def test_a_message_is_cut_at_its_size_and_the_rest_follows_at_once():
+def test_large_append_is_split_at_the_size_limit():
     size = 100 + ENTRY_OVERHEAD_BYTES
     raw = replicating(max_message_bytes=2 * size)
     raw.propose_many([b"x" * 100] * 5)
@@ -79,8 +79,8 @@ def test_reordered_messages_never_probe_below_match():
     assert appends(raw) == []
 
 
-def test_a_reject_hint_is_no_match():
-    """CCF #5325: a hint says where logs could agree, not that they do."""
+def test_reject_hint_does_not_advance_match():
+    """CCF #5325: a hint marks where the logs might match. It doesn't confirm that they do."""
     raw = replicating()
     raw.propose_many([b"a", b"b"])
     take(raw)

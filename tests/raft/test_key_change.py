@@ -1,4 +1,4 @@
-"""A member changes its key: what the roster says at each step, who may ask for what, and old encodings."""
+"""Member key rotation: the roster at each step, invalid requests, and older encodings."""
 
 import msgspec
 import pytest
@@ -23,7 +23,7 @@ def announced() -> Roster:
     return roster().changed(AnnounceKey(1, NEW).change(roster()), VOTERS)
 
 
-def test_an_adopted_key_takes_the_place_of_the_old_one():
+def test_adopted_key_replaces_the_old_key():
     found = announced().changed(AdoptKey(1, NEW).change(announced()), VOTERS)
     assert found.member(1) == Member(1, NEW, ADDRESS, CLUSTER)
     assert found.next_keys == ()
@@ -34,7 +34,7 @@ def test_an_adopted_key_takes_the_place_of_the_old_one():
     assert AnnounceKey(1, NEW).change(found) is None
 
 
-def test_another_announcement_takes_the_place_of_one_not_adopted():
+def test_new_announcement_replaces_a_pending_key():
     found = announced().changed(AnnounceKey(1, STRANGER).change(announced()), VOTERS)
     assert found.next_keys == (NextKey(1, STRANGER),)
     assert found.by_endpoint(NEW) is None
@@ -52,13 +52,13 @@ def test_another_announcement_takes_the_place_of_one_not_adopted():
         (AddLearner(1, NEW, ()), announced(), "bound to another key"),
     ],
 )
-def test_what_can_not_be(plan, before, says):
+def test_invalid_key_changes_are_rejected(plan, before, says):
     with pytest.raises(ControlPlaneError.InvalidRequest, match=says):
         plan.change(before)
 
 
-def test_rosters_and_contexts_of_before_can_be_read():
-    """A field more at the end: what was written without it has none."""
+def test_old_rosters_and_contexts_are_decoded():
+    """Data written before the trailing field was added decodes without a value for it."""
     older = msgspec.msgpack.encode(msgspec.msgpack.decode(encode_roster(roster()))[:6])
     assert decode_roster(older) == roster()
     context = msgspec.msgpack.encode([[], b"id", [1, 2]])

@@ -1,4 +1,4 @@
-"""What a leader concludes from each answer, and what it must not conclude or send."""
+"""How a leader handles each response, and what it must not infer or send."""
 
 from typing import Any
 
@@ -58,7 +58,7 @@ def test_only_a_learner_that_lost_its_log_is_sent_it_again(learner, rejected, af
 
 @pytest.mark.parametrize("sent", [3, 8])
 @pytest.mark.parametrize("refused", [False, True], ids=["unreachable", "refused"])
-def test_after_a_loss_a_commit_index_counts_as_sent_only_as_far_as_the_log_matches(sent, refused):
+def test_sent_commit_index_is_capped_at_match_after_a_loss(sent, refused):
     member = progress(match=5, next_index=10, sent_commit=sent)
     if refused:
         member.maybe_decrease(9, 5)
@@ -73,7 +73,7 @@ def test_an_empty_probe_does_not_delay_the_next_entries():
     assert not member.paused
 
 
-# --- answers to appends -----------------------------------------------------------------------
+# --- append responses -------------------------------------------------------------------------
 
 
 def test_an_old_acknowledgement_does_not_end_probing():
@@ -90,24 +90,24 @@ def test_an_acknowledgement_releases_all_appends_that_fit_the_window():
     assert acknowledge(raw, 1) == [Type.APP] * 3
 
 
-def test_an_acknowledgement_that_leaves_the_window_full_is_followed_by_nothing():
+def test_nothing_is_sent_while_the_window_stays_full():
     raw = lone_leader(voters=FIVE, max_inflight_messages=1)
     raw.propose_many([b"x", b"y"])
     assert [acknowledge(raw, index) for index in (1, 2)] == [[Type.APP], []]
 
 
-def test_a_hint_whose_term_the_follower_does_not_know_is_taken_as_it_is():
+def test_reject_hint_without_a_term_is_used_unchanged():
     (probe,) = tell(lone_leader(log=entries(1, 1, 1, 1)), Type.APP_RESP, reject=True, index=4, reject_hint=2)
     assert probe.index == 2
 
 
-def test_an_heir_is_told_to_take_over_once_and_only_when_it_has_everything():
+def test_timeout_now_is_sent_once_when_target_is_caught_up():
     raw = lone_leader(log=entries(1))
     raw.transfer_leader(2)
     assert [acknowledge(raw, index).count(Type.TIMEOUT_NOW) for index in (1, 2, 2)] == [0, 1, 0]
 
 
-def test_a_follower_behind_the_log_is_sent_one_snapshot_and_nothing_while_that_is_under_way():
+def test_replication_pauses_while_a_snapshot_is_in_flight():
     raw = lone_leader(log=entries(1, 1, 1, 1), compacted=4)
     assert [acknowledge(raw, index) for index in (1, 2)] == [[Type.SNAP], []]
     raw.report_unreachable(2)
@@ -137,7 +137,7 @@ def test_an_empty_entry_is_accepted_above_the_uncommitted_limit():
 
 
 @pytest.mark.parametrize(("applied", "room"), [(2, 0), (3, 3)], ids=["earlier term", "own term"])
-def test_applying_makes_room_only_for_what_this_leader_has_counted(applied, room):
+def test_applying_frees_only_this_leaders_uncommitted_quota(applied, room):
     raw = lone_leader(log=[Entry(1, 1, data=b"old")], max_uncommitted_bytes=6)
     acknowledge(raw, 2)
     raw.propose_many([b"one", b"two"])
@@ -157,7 +157,7 @@ def test_a_joint_configuration_that_changes_nothing_is_not_entered():
     assert (raw.commit_index, raw.raft.configuration.joint) == (2, False)
 
 
-def test_what_a_smaller_quorum_commits_is_announced_at_once():
+def test_commit_by_a_smaller_quorum_is_broadcast_immediately():
     raw = lone_leader(voters=(1, 2, 3, 4))
     acknowledge(raw, 1)
     raw.apply_conf_change(remove(4))
@@ -167,7 +167,7 @@ def test_what_a_smaller_quorum_commits_is_announced_at_once():
 # --- reads and the lease ----------------------------------------------------------------------
 
 
-def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease():
+def test_safe_read_needs_a_round_despite_the_lease():
     raw = lone_leader(check_quorum=True, leader_lease=True)
     acknowledge(raw, 1)
     raw.tick()
@@ -176,7 +176,7 @@ def test_a_safe_read_waits_for_a_round_although_the_leader_has_its_lease():
     assert [each.type for each in tell(raw, Type.READ_INDEX, term=0)] == [Type.HEARTBEAT]
 
 
-def test_an_answer_that_names_no_round_serves_no_read():
+def test_response_without_a_round_confirms_no_read():
     raw = lone_leader(voters=(1, 2))
     acknowledge(raw, 1)
     tell(raw, Type.READ_INDEX, term=0)
@@ -194,7 +194,7 @@ def test_an_answer_that_names_no_round_serves_no_read():
         pytest.param([b"\x02"], None, id="no round"),
     ],
 )
-def test_the_lease_dates_from_the_tick_of_the_newest_round_that_was_answered(answers, confirmed_at):
+def test_lease_starts_at_the_latest_confirmed_round(answers, confirmed_at):
     reads = ReadQueue()
     for tick in [0] + [1] * 100:
         reads.begin_round(1, tick)
@@ -204,8 +204,8 @@ def test_the_lease_dates_from_the_tick_of_the_newest_round_that_was_answered(ans
     assert reads.confirmed_at == confirmed_at
 
 
-def test_without_validation_a_leader_takes_a_second_change_at_once():
-    """As etcd-raft does, for its scripts."""
+def test_second_change_is_accepted_if_validation_is_off():
+    """This matches etcd-raft, whose scripts rely on it."""
     raw = lone_leader(log=entries(1), term=1, disable_conf_change_validation=True)
     for node_id in (4, 5):
         raw.propose_conf_change(add_learner(node_id))

@@ -1,4 +1,4 @@
-"""A lease is counted by the clock, whatever the event loop does (thesis §6.4.1)."""
+"""The leader lease expires by the clock, however late the event loop runs (thesis §6.4.1)."""
 
 import pytest
 
@@ -11,7 +11,7 @@ ELECTION = ELECTION_TICKS * TICK
 
 
 class Leader:
-    """The leader of three, with a clock and an event loop that the test moves."""
+    """The leader of three nodes, with a clock and an event loop that the test controls."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -23,12 +23,12 @@ class Leader:
         hear(self.raw, MessageType.APP_RESP, 2, index=self.raw.last_index)
 
     def tick(self, after: float = TICK) -> None:
-        """The loop comes to the timer of a tick so long after the last."""
+        """Fire the tick timer the given time after the previous tick."""
         self.now += after
         self.raw.tick(self.lease.ticks_passed())
 
     def confirm_round(self) -> float:
-        """A quorum answers a round of heartbeats; when that round left."""
+        """Have a quorum answer a heartbeat round, and return the time when the round was sent."""
         while not (heartbeats := of_type(take(self.raw), MessageType.HEARTBEAT)):
             self.tick()
         hear(self.raw, MessageType.HEARTBEAT_RESP, 2, context=heartbeats[-1].context)
@@ -37,7 +37,7 @@ class Leader:
 
 
 @pytest.mark.parametrize("late", [1.0, 1.5, 1.99, 2.5, 7.0])
-def test_it_ends_before_an_election_timeout_however_late_each_tick_is(late):
+def test_lease_expires_before_election_timeout_despite_late_ticks(late):
     leader = Leader()
     left = leader.confirm_round()
     while leader.now + late * TICK < left + 2 * ELECTION:

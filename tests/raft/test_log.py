@@ -1,4 +1,4 @@
-"""The log and its unstable end (§5.3, §5.4, §7), against the plainest model of each."""
+"""The Raft log and its unstable tail (§5.3, §5.4, §7), compared with simple models."""
 
 from itertools import accumulate
 
@@ -46,7 +46,7 @@ def test_a_slice_ends_before_the_entry_that_does_not_fit(large):
     assert log.slice(1, 4, 100) == all_entries[: large - 1]
 
 
-def test_a_slice_may_be_empty_anywhere_but_never_reaches_past_the_end():
+def test_slice_can_be_empty_but_not_past_the_end():
     log = make_log(1, 1, 1, unstable=(1,), compacted=2)
     assert log.slice(1, 1, NO_LIMIT) == []
     with pytest.raises(InvariantViolation):
@@ -55,7 +55,7 @@ def test_a_slice_may_be_empty_anywhere_but_never_reaches_past_the_end():
         log.unstable.slice(4, 6)
 
 
-def test_what_was_truncated_is_gone_although_the_disk_still_has_it():
+def test_truncated_entries_are_hidden_while_still_on_disk():
     log = make_log(1, 1, 1)
     log.append(entries(2, start=2))
     assert not log.matches(3, 1)
@@ -75,8 +75,8 @@ def test_a_snapshot_hides_the_log_on_disk_before_it_is_written():
 @example([1], 2, 1, 0)  # past the end
 @example([1, 1, 1], 1, 1, 3)  # compacted
 @example([2, 2, 3], 3, 1, 2)  # all known terms are later
-def test_the_conflict_hint_skips_exactly_what_cannot_match(log_terms, index, term, compacted):
-    """§5.3, last paragraph: against the walk, entry by entry, that the bisection stands for."""
+def test_conflict_hint_skips_only_entries_that_cannot_match(log_terms, index, term, compacted):
+    """§5.3, last paragraph: the binary search must agree with a linear scan."""
     log = make_log(*log_terms, compacted=min(compacted, len(log_terms)))
 
     def walk() -> tuple[int, int]:
@@ -123,13 +123,13 @@ def test_only_an_entry_of_the_given_term_is_committed():
     assert log.committed == 2
 
 
-def test_term_zero_stands_for_none_and_commits_nothing():
+def test_term_zero_commits_nothing():
     assert not make_log(0).maybe_commit(1, 0)
 
 
 @given(terms, st.lists(st.tuples(st.integers(0, 12), terms), max_size=6))
-def test_a_log_is_what_a_list_would_be(first, appends):
-    """Appends and truncations at any place, with the disk confirming at any time."""
+def test_log_behaves_like_a_list(first, appends):
+    """Append and truncate at random positions, with disk confirmations at random times."""
     store = MemoryStorage()
     log, model = RaftLog(store), list(first)
     log.append(entries(*first))
@@ -146,10 +146,10 @@ def test_a_log_is_what_a_list_would_be(first, appends):
         assert [log.term(index) for index in range(log.first_index, log.last_index + 1)] == model
 
 
-# --- the unstable end -------------------------------------------------------------------------
+# --- the unstable tail ------------------------------------------------------------------------
 
 
-def test_what_is_in_progress_is_not_handed_out_again():
+def test_in_progress_entries_are_not_returned_again():
     unstable = unstable_of(1, 1)
     assert unstable.has_next_entries()
     assert unstable.next_entries() == entries(1, 1)
@@ -159,7 +159,7 @@ def test_what_is_in_progress_is_not_handed_out_again():
     assert unstable.next_entries() == entries(1, start=3)
 
 
-def test_a_truncation_hands_out_what_replaces_entries_in_progress():
+def test_truncation_returns_the_replacement_entries():
     unstable = unstable_of(1, 1, 1)
     unstable.accept_in_progress()
     unstable.truncate_and_append(entries(2, 2, start=2))
@@ -167,7 +167,7 @@ def test_a_truncation_hands_out_what_replaces_entries_in_progress():
     assert [entry.term for entry in unstable.entries] == [1, 2, 2]
 
 
-def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_written():
+def test_untouched_entries_remain_to_be_written():
     unstable = unstable_of(1, 1, 1)
     unstable.truncate_and_append(entries(2, start=3))
     assert unstable.next_entries() == entries(1, 1, 2)
@@ -175,7 +175,7 @@ def test_what_is_neither_handed_out_nor_confirmed_nor_replaced_is_still_to_be_wr
     assert unstable.next_entries() == entries(1, 2, start=2)
 
 
-def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back():
+def test_late_confirmation_of_snapshot_index_is_harmless():
     unstable = Unstable(1)
     unstable.restore(snapshot(7, 2))
     unstable.truncate_and_append(entries(2, 2, start=8))
@@ -184,8 +184,8 @@ def test_a_late_confirmation_of_a_snapshots_last_entry_takes_nothing_back():
     assert (unstable.offset, unstable.entries) == (9, entries(2, start=9))
 
 
-def test_a_late_confirmation_of_what_was_overwritten_is_ignored():
-    """openraft #1964, etcd #22442: only the very entry that was written counts as written."""
+def test_late_confirmation_of_overwritten_entry_is_ignored():
+    """openraft #1964, etcd #22442: a confirmation applies only to the exact entry that was written."""
     unstable = unstable_of(1, 1)
     unstable.accept_in_progress()
     unstable.truncate_and_append(entries(2, start=2))
@@ -199,7 +199,7 @@ def test_a_late_confirmation_of_what_was_overwritten_is_ignored():
 
 
 def test_a_snapshot_replaces_all_unstable_entries():
-    """§7, and hashicorp/raft #697: no conflicting entry outlives it."""
+    """§7 and hashicorp/raft #697: no conflicting entry survives a snapshot."""
     unstable = unstable_of(1, 1, 1)
     unstable.restore(snapshot(7, 2))
     assert (unstable.offset, unstable.entries, unstable.term(7)) == (8, [], 2)
@@ -242,13 +242,13 @@ def test_application_pauses_when_the_next_entry_did_not_fit():
     assert not log.has_next_committed(allow_unstable=True)
 
 
-def test_more_applied_than_was_handed_out_does_not_raise_the_limit():
+def test_over_reported_apply_does_not_raise_the_limit():
     log = committed_log(3, ENTRY_OVERHEAD_BYTES)
     log.applied_to(1, ENTRY_OVERHEAD_BYTES)
     assert log.next_committed(allow_unstable=True) == entries(1, start=2)
 
 
-def test_nothing_is_applied_uncommitted_or_backwards_or_without_room():
+def test_apply_rejects_invalid_ranges():
     log = committed_log(2, 0)
     log.append(entries(1, start=3))
     with pytest.raises(InvariantViolation, match="paused"):
@@ -261,7 +261,7 @@ def test_nothing_is_applied_uncommitted_or_backwards_or_without_room():
             log.applied_to(index, 0)
 
 
-def test_entries_that_are_on_their_way_to_the_disk_are_not_handed_out_again():
+def test_entries_being_written_are_not_returned_again():
     unstable = make_log(unstable=(1, 1, 1)).unstable
     unstable.accept_in_progress()
     unstable.stable_to(1, 1)

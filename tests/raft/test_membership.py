@@ -1,4 +1,4 @@
-"""Configurations (§6; thesis §4): what may follow what, on copies, with every invariant kept."""
+"""Configuration changes (§6; thesis §4) operate on copies and preserve every invariant."""
 
 import contextlib
 import functools
@@ -33,7 +33,7 @@ def test_any_sequence_of_changes_keeps_the_invariants(sequence):
         try:
             following = membership.change(*state, change, DEFAULTS)
         except ConfigurationRefused:
-            # Refused means that nothing at all has happened.
+            # A rejected change must have no effect.
             assert (state[0], picture(state[1])) == before
             continue
         membership.check(*following)
@@ -60,7 +60,7 @@ def test_leaving_a_joint_configuration_reaches_the_incoming_one(sequence, more):
         assert progress.keys() == left.voters | left.learners
 
 
-def test_what_is_known_of_a_members_log_survives_promotion_and_demotion():
+def test_progress_survives_promotion_and_demotion():
     configuration, progress = membership.restore(ConfState(voters=(1, 2), learners=(3,)), DEFAULTS)
     progress[3].maybe_update(7)
     for kind, is_learner in ((ConfChangeType.ADD_NODE, False), (ConfChangeType.ADD_LEARNER_NODE, True)):
@@ -69,7 +69,7 @@ def test_what_is_known_of_a_members_log_survives_promotion_and_demotion():
         assert (progress[3].match, progress[3].is_learner) == (7, is_learner)
 
 
-def test_a_configuration_that_contradicts_itself_is_never_accepted():
+def test_inconsistent_configuration_is_rejected():
     for conf_state in (
         ConfState(voters=(1, 2), learners=(2,)),
         ConfState(voters=(1,), learners_next=(2,)),
@@ -96,7 +96,7 @@ def test_an_empty_change_with_a_transition_enters_a_joint_configuration():
     assert membership.change(*membership.restore(ConfState((1,)), DEFAULTS), change, DEFAULTS)[0].joint
 
 
-def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry():
+def test_empty_conf_change_entry_leaves_joint_configuration():
     assert messages.encode_conf_change(ConfChangeV2()) == b""
     assert messages.decode_conf_change(Entry(kind=messages.EntryKind.CONF_CHANGE_V2)).leaves_joint
     with pytest.raises(RaftWireError):
@@ -104,12 +104,12 @@ def test_no_data_means_to_leave_a_joint_configuration_but_not_in_a_normal_entry(
 
 
 @given(conf_changes)
-def test_a_change_survives_its_entry(change):
+def test_change_round_trips_through_an_entry(change):
     entry = Entry(1, 1, messages.conf_change_kind(change), messages.encode_conf_change(change))
     assert messages.decode_conf_change(entry) == change
 
 
-def test_a_v1_change_reads_as_one_of_v2():
+def test_v1_change_is_decoded_as_v2():
     change = messages.ConfChange(ConfChangeType.ADD_LEARNER_NODE, 4, b"who")
     entry = Entry(1, 1, messages.conf_change_kind(change), messages.encode_conf_change(change))
     assert entry.kind is messages.EntryKind.CONF_CHANGE
@@ -118,7 +118,7 @@ def test_a_v1_change_reads_as_one_of_v2():
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x93\x09\x01\xc4\x00", b"nonsense", b"\x93\x00\xff\xc4\x00"])
-def test_what_is_not_a_change_is_refused(data):
+def test_malformed_change_is_rejected(data):
     for kind in messages.EntryKind:
         with pytest.raises(RaftWireError):
             messages.decode_conf_change(Entry(1, 1, kind, data))
@@ -140,7 +140,7 @@ def test_a_step_must_fit_the_configuration(step, outgoing, added, reason):
         step(*state, [ConfChangeSingle(ConfChangeType.ADD_NODE, each) for each in added], DEFAULTS)
 
 
-def test_the_first_voter_comes_alone_and_node_zero_is_nobody():
+def test_first_voter_is_added_alone_and_id_zero_is_ignored():
     added = [ConfChangeSingle(ConfChangeType.ADD_NODE, each) for each in (0, 1)]
     with pytest.raises(ConfigurationRefused, match="zero-voter"):
         membership.enter_joint(Configuration(), {}, added, DEFAULTS, auto_leave=True)

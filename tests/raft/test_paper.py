@@ -1,4 +1,4 @@
-"""The Raft paper, sentence by sentence, on one node whose peers are the test itself."""
+"""The rules of the Raft paper, checked on one node whose peers are played by the test."""
 
 import pytest
 
@@ -75,7 +75,7 @@ def test_leader_sends_heartbeats_each_interval():
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
-def test_a_node_that_hears_nothing_starts_an_election(role):
+def test_election_starts_after_timeout(role):
     """§5.2: "It then votes for itself and issues RequestVote RPCs in parallel"; "each candidate will time
     out and start a new election by incrementing its term"."""
     raw = in_role(role)
@@ -121,7 +121,7 @@ def test_follower_votes_once_per_term(vote, candidate, granted):
 
 @pytest.mark.parametrize("newer", [0, 1])
 @pytest.mark.parametrize("kind", [T.APP, T.HEARTBEAT])
-def test_candidate_falls_back_when_a_leader_speaks(kind, newer):
+def test_candidate_steps_down_on_leader_message(kind, newer):
     """§5.2: "If the leader's term is at least as large as the candidate's current term, then the candidate
     recognizes the leader as legitimate and returns to follower state." """
     raw = in_role(Role.CANDIDATE)
@@ -178,7 +178,7 @@ def test_leader_starts_replication():
     assert raw.commit_index == 1
 
 
-def test_leader_commits_what_is_safely_replicated():
+def test_leader_commits_replicated_entries():
     """§5.3: "When the entry has been safely replicated, the leader applies the entry to its state machine
     and returns the result"; it "keeps track of the highest index it knows to be committed, and it includes
     that index in future AppendEntries RPCs"."""
@@ -224,7 +224,7 @@ def test_leader_commits_preceding_entries(before):
 
 
 @pytest.mark.parametrize("commit", [1, 2, 3])
-def test_follower_commits_what_the_leader_says(commit):
+def test_follower_adopts_leader_commit_index(commit):
     """§5.3: "Once a follower learns that a log entry is committed, it applies the entry to its local state
     machine (in log order)." """
     raw = lone_node(term=1)
@@ -237,7 +237,7 @@ def test_follower_commits_what_the_leader_says(commit):
     ("log_term", "index", "refused", "hint"),
     [(0, 0, False, 0), (1, 1, False, 0), (2, 2, False, 0), (1, 2, True, 1), (3, 3, True, 2)],
 )
-def test_follower_checks_the_entry_before(log_term, index, refused, hint):
+def test_follower_checks_previous_entry(log_term, index, refused, hint):
     """§5.3: "If the follower does not find an entry in its log with the same index and term, then it refuses
     the new entries." """
     raw = lone_node(log=entries(1, 2), commit=1)
@@ -284,7 +284,7 @@ def test_leader_syncs_the_logs_of_figure_7(cluster, follower):
     nodes = cluster(3, logs={1: leader, 2: entries(*follower)})
     nodes.storages[1].hard_state = HardState(8, 0, 0)
     nodes.start(1)
-    # The third has nothing and only lends its vote: the second may have the longer log.
+    # The third node has an empty log and only supplies a vote, since the second may have a longer log.
     nodes.elect(1)
     assert nodes.log_of(1) == nodes.log_of(2) == nodes.log_of(3)
     refused = [m for m in nodes.history if m.type is T.APP_RESP and m.sender == 2 and m.reject]
@@ -335,12 +335,12 @@ def test_leader_only_commits_entries_of_its_own_term(index, commit):
 def test_figure_8(cluster):
     """§5.4.2, figure 8: an entry on a majority may still be overwritten, so it is not committed until one
     of the leader's own term is."""
-    nodes = cluster(5, max_message_bytes=1)  # one entry a message
+    nodes = cluster(5, max_message_bytes=1)  # one entry per message
     # (a) The first leader's entry reaches only one follower.
     nodes.elect(1)
     nodes.isolate(1, 2)
     nodes.propose(1, b"two")
-    # (b) The fifth is elected by the rest, and takes entries that reach nobody.
+    # (b) The other nodes elect node 5, which appends entries that are never replicated.
     nodes.crash(1)
     nodes.heal()
     nodes.isolate(3, 4, 5)
@@ -348,8 +348,8 @@ def test_figure_8(cluster):
     nodes.elect(5)
     nodes.propose(5, b"three")
     assert [len(nodes.log_of(i)) for i in range(1, 6)] == [2, 2, 1, 1, 3]
-    # (c) The first returns and replicates its old entry to a majority: no reason to commit it, until
-    # an entry of its new term follows.
+    # (c) Node 1 returns and replicates its old entry to a majority. It must not commit that entry until an
+    # entry of its new term follows.
     nodes.crash(5)
     nodes.heal()
     nodes.restart(1)
@@ -358,7 +358,7 @@ def test_figure_8(cluster):
     nodes.elect(1)
     assert [len(nodes.log_of(i)) for i in range(1, 6)] == [3, 2, 2, 2, 3]
     assert nodes[1].commit_index == 1
-    # (e) With it both are committed, and the fifth has lost.
+    # (e) The new entry commits both, and node 5 can no longer win.
     nodes.heal()
     nodes.propose(1, b"four")
     nodes.restart(5)
@@ -369,7 +369,7 @@ def test_figure_8(cluster):
 
 
 def test_a_proposal_without_leader_is_dropped():
-    """§8: clients go to the leader; without one there is nowhere to go."""
+    """§8: proposals go to the leader, so they are dropped if there is none."""
     for raw in (in_role(Role.FOLLOWER), in_role(Role.CANDIDATE)):
         with pytest.raises(ProposalDropped):
             raw.propose(b"x")

@@ -1,4 +1,4 @@
-"""Progress and its window (§5.3; thesis §10.2.1)."""
+"""A follower's replication progress and in-flight window (§5.3; thesis §10.2.1)."""
 
 import pytest
 
@@ -56,15 +56,15 @@ def test_a_follower_awaiting_a_snapshot_is_sent_nothing():
     ],
     ids=["the probe", "a hint past it", "another probe", "at match", "after match"],
 )
-def test_a_refusal_steps_back_but_never_to_match(state, rejected, hint, expected, next_index):
-    """Reordered refusals never probe below match; a hint is never taken for one (CCF #5325)."""
+def test_rejection_never_moves_next_down_to_match(state, rejected, hint, expected, next_index):
+    """Reordered rejections never probe below match, and a hint never becomes the match (CCF #5325)."""
     progress = make()
     progress.state = state
     assert progress.maybe_decrease(rejected, hint) is expected
     assert (progress.match, progress.next) == (3, next_index)
 
 
-def test_the_commit_index_is_sent_once_as_far_as_it_can_go():
+def test_commit_index_is_sent_only_when_it_can_advance():
     progress = make(match=3, next_index=6)
     assert progress.can_bump_commit(4)
     progress.sent_commit = 5

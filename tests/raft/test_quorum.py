@@ -1,4 +1,4 @@
-"""Quorums: Raft paper §5.2, §5.3, §6; the properties hold of any voters and any answers."""
+"""Quorum properties that hold for any set of voters and responses (Raft paper §5.2, §5.3, §6)."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -17,21 +17,21 @@ def reached(group: frozenset[int], known: dict[int, int], index: int) -> bool:
 
 @given(some_voters, indexes)
 def test_the_committed_index_is_the_largest_on_a_majority(group, known):
-    """The definition itself: no mis-sorted progress may commit on less than a majority (openraft #1802)."""
+    """Check the definition: unsorted progress must not commit without a majority (openraft #1802)."""
     index = committed_index(group, known)
     assert reached(group, known, index)
     assert not reached(group, known, index + 1)
 
 
 @given(voters, voters, indexes)
-def test_a_joint_configuration_commits_what_both_halves_do(incoming, outgoing, known):
+def test_joint_commit_needs_both_majorities(incoming, outgoing, known):
     index = joint_committed_index(incoming, outgoing, known)
     assert index == joint_committed_index(outgoing, incoming, known)
     assert index == min(committed_index(incoming, known), committed_index(outgoing, known))
 
 
 @given(some_voters, votes)
-def test_pending_means_that_both_ends_are_open(group, cast):
+def test_pending_vote_can_still_be_won_or_lost(group, cast):
     ends = {vote_result(group, {**dict.fromkeys(group, rest), **cast}) for rest in (True, False)}
     assert (vote_result(group, cast) is VoteResult.PENDING) == (len(ends) == 2)
 

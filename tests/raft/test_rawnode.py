@@ -1,4 +1,4 @@
-"""The face of the core: readies in both modes, restarts, founding, and what is ignored."""
+"""The `RawNode` interface: `Ready` in both storage modes, restarts, bootstrap and ignored messages."""
 
 import pytest
 
@@ -25,12 +25,12 @@ SNAPSHOT = raft_cluster.snapshot(5)
 
 
 def work(raw: RawNode) -> dict[MessageType, Message]:
-    """The storage work of one Ready, by its type."""
+    """Return the storage work of one Ready, by message type."""
     return {m.type: m for m in raw.ready().messages if m.to in raft_cluster.THREADS}
 
 
 def finish(raw: RawNode, append: Message) -> None:
-    """Store what it asks for, and tell the node."""
+    """Persist the requested work, and report it to the node."""
     state = HardState(append.term, append.vote, append.commit)
     storage(raw).write(state if state.term else None, append.entries, None)
     raft_cluster.report(raw, append)
@@ -39,8 +39,8 @@ def finish(raw: RawNode, append: Message) -> None:
 # --- asynchronous storage ---------------------------------------------------------------------
 
 
-def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk():
-    """etcd #14370: one node is a quorum, its memory is not."""
+def test_single_leader_commits_only_durable_entries():
+    """etcd #14370: a single node is a quorum, but only for entries that it has persisted."""
     raw = lone_node(voters=(1,), async_storage_writes=True)
     raw.campaign()
     finish(raw, work(raw)[T.STORAGE_APPEND])
@@ -53,13 +53,13 @@ def test_a_lone_leader_commits_and_applies_only_what_is_on_its_disk():
     assert [entry.index for entry in following[T.STORAGE_APPLY].entries] == [1, 2]
 
 
-def test_a_storage_that_keeps_the_order_gets_entries_to_write_and_to_apply_at_once():
+def test_ordered_storage_gets_append_and_apply_together():
     raw = lone_node(term=1, async_storage_writes=True, apply_in_order=True)
     hear(raw, T.APP, 2, term=1, entries=tuple(entries(1)), commit=1)
     assert list(work(raw)) == [T.STORAGE_APPEND, T.STORAGE_APPLY]
 
 
-def test_the_answer_to_a_snapshot_alone_confirms_no_entry():
+def test_snapshot_response_confirms_no_entry():
     raw = lone_node(term=1, async_storage_writes=True)
     hear(raw, T.SNAP, 2, term=1, snapshot=SNAPSHOT)
     stored = work(raw)[T.STORAGE_APPEND].responses[-1]
@@ -67,7 +67,7 @@ def test_the_answer_to_a_snapshot_alone_confirms_no_entry():
 
 
 @pytest.mark.parametrize("field", ["term", "vote", "commit", "entries", "snapshot"])
-def test_each_thing_to_be_stored_makes_a_ready_by_itself(field):
+def test_any_state_to_persist_produces_a_ready(field):
     raw = lone_node(log=entries(1, 1), commit=1, async_storage_writes=True, max_committed_bytes_per_ready=1)
     raw.ready()  # application is paused now
     if field == "entries":
@@ -112,7 +112,7 @@ def test_a_lost_pre_vote_is_reported_although_only_the_role_changes():
     assert raw.ready().soft_state == (0, Role.FOLLOWER)
 
 
-def test_a_node_does_not_take_its_answer_to_another_for_its_own_vote():
+def test_vote_response_to_a_peer_is_not_counted_as_own_vote():
     raw = lone_node(log=entries(1), pre_vote=True)
     raw.step(Message(T.PRE_VOTE, to=1, sender=2, term=2))  # refused: its log is shorter
     raw.campaign()
@@ -128,7 +128,7 @@ def test_only_a_leader_steps_down(nodes):
 
 
 def test_a_lease_serves_no_read_before_an_entry_of_the_term_is_committed():
-    """Thesis §6.4: until then an earlier leader may have committed more than this one knows."""
+    """Thesis §6.4: until then, an earlier leader may have committed entries beyond this commit index."""
     raw = lone_leader(log=entries(1), check_quorum=True, leader_lease=True)
     raw.tick()
     for beat in raft_cluster.of_type(take(raw), T.HEARTBEAT):
@@ -150,7 +150,7 @@ def test_only_a_leader_knows_its_followers():
 # --- proposals --------------------------------------------------------------------------------
 
 
-def test_an_empty_batch_is_nothing():
+def test_empty_batch_is_a_no_op():
     raw = lone_leader()
     raw.propose_many([])
     assert not raw.has_ready()
@@ -161,16 +161,16 @@ def test_an_empty_batch_is_nothing():
 # --- restarts ---------------------------------------------------------------------------------
 
 
-def test_a_log_that_lost_committed_entries_is_not_started_from():
+def test_startup_fails_if_committed_entries_are_missing():
     with pytest.raises(StorageSetBack, match="its log ends at entry 1, but it had acknowledged entry 3"):
         raw_node(1, raft_cluster.storage_of((1, 2, 3), log=entries(1), commit=3))
 
 
-# --- founding ---------------------------------------------------------------------------------
+# --- bootstrap --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_founders_put_themselves_into_the_log(is_async):
+def test_bootstrap_logs_the_initial_members(is_async):
     raw = raw_node(1, MemoryStorage(), async_storage_writes=is_async)
     raw.bootstrap([(1, b"one"), (2, b"two")])
     ready = raw.ready()
@@ -181,7 +181,7 @@ def test_founders_put_themselves_into_the_log(is_async):
     assert raw.raft.configuration.voters == {1, 2}
 
 
-def test_a_group_is_founded_once():
+def test_bootstrap_happens_once():
     raw = lone_node(log=entries(1))
     with pytest.raises(InvariantViolation):
         raw.bootstrap([(1, b"")])
@@ -190,14 +190,14 @@ def test_a_group_is_founded_once():
 
 
 @pytest.mark.parametrize(("term", "log"), [(1, []), (0, entries(1))], ids=["a term", "an entry"])
-def test_a_node_with_any_past_founds_no_group(term, log):
+def test_node_with_state_cannot_bootstrap(term, log):
     store = raft_cluster.storage_of((), log=log)
     store.hard_state = HardState(term)
     with pytest.raises(InvariantViolation, match="only an empty log"):
         raw_node(1, store).bootstrap([(1, b"")])
 
 
-def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster):
+def test_new_members_learn_the_initial_members(cluster):
     nodes = cluster(3, joining=(4,))
     nodes.tick_all(40)
     (leader,) = nodes.leaders()
@@ -207,11 +207,11 @@ def test_founders_elect_a_leader_and_newcomers_learn_of_them(cluster):
     assert nodes.data_of(4) == [b"x"]
 
 
-# --- what is ignored --------------------------------------------------------------------------
+# --- ignored messages -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", sorted(messages.LOCAL_TYPES))
-def test_local_messages_from_elsewhere_are_ignored(kind):
+def test_local_messages_from_peers_are_ignored(kind):
     raw = lone_leader()
     message = Message(kind, to=1, sender=2, term=1)
     assert not raw.knows(message)
@@ -229,15 +229,18 @@ def test_local_messages_from_elsewhere_are_ignored(kind):
     ],
     ids=["a stranger's answer", "no term", "a term where none belongs", "nor here"],
 )
-def test_messages_that_no_member_sends_are_ignored(message):
+def test_invalid_messages_are_ignored(message):
     raw = lone_node(term=1)
     raw.step(message)
     assert (raw.term, raw.has_ready()) == (1, False)
 
 
-def test_a_removed_leaders_refusal_says_what_is_committed(cluster):
-    """Two members, the leader removes itself, and the news is lost with it: the other still counts on its
-    vote, which its longer log forbids. Knowing of the removal, it needs none."""
+def test_removed_leaders_vote_rejection_carries_commit_index(cluster):
+    """The leader of two removes itself, but the follower never learns that the removal committed.
+
+    The follower still needs the old leader's vote, which is denied because that log is longer. Once the
+    follower learns of the commit, it needs no other vote.
+    """
     nodes = cluster(2, leader=1, step_down_on_removal=True)
     nodes[1].propose_conf_change(raft_cluster.remove(1))
     nodes[1].propose(b"never sent")
@@ -253,7 +256,7 @@ def test_a_removed_leaders_refusal_says_what_is_committed(cluster):
     assert nodes.data_of(2) == [b"goes on"]
 
 
-def test_an_ordinary_refusal_says_nothing_of_it():
+def test_ordinary_vote_rejection_has_no_commit_index():
     raw = lone_node(log=entries(1, 1), commit=1)
     (refusal,) = tell(raw, T.VOTE, 2, term=2)
     assert (refusal.reject, refusal.commit, refusal.log_term) == (True, 0, 0)
@@ -272,12 +275,12 @@ def test_an_ordinary_refusal_says_nothing_of_it():
         {"max_inflight_bytes": 10, "max_message_bytes": 100},
     ],
 )
-def test_settings_that_contradict_each_other_are_refused(settings):
+def test_contradictory_settings_are_rejected(settings):
     with pytest.raises(ConfigError):
         lone_node(**settings)
 
 
 @pytest.mark.parametrize("node_id", [0, -1, messages.LOCAL_APPLY_THREAD])
-def test_a_node_id_is_none_of_the_reserved(node_id):
+def test_reserved_node_ids_are_rejected(node_id):
     with pytest.raises(ConfigError):
         lone_node(node_id)

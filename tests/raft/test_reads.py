@@ -1,4 +1,4 @@
-"""Linearizable reads (thesis §6.4): by a round of heartbeats, and by lease."""
+"""Linearizable reads (thesis §6.4), confirmed by a heartbeat round or by the leader lease."""
 
 import pytest
 
@@ -30,8 +30,8 @@ def leader(**settings: object) -> RawNode:
     return raw
 
 
-def test_a_reused_context_is_another_read():
-    """etcd #20418: answers to the first ask must not serve the second, which may be of a later index."""
+def test_reused_context_starts_a_new_read():
+    """etcd #20418: responses to the first request must not confirm the second, whose index may be higher."""
     raw = leader()
     raw.read_index(b"same")
     first = of_type(take(raw), T.HEARTBEAT)
@@ -49,8 +49,11 @@ def test_a_reused_context_is_another_read():
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_new_leader_serves_no_read_before_its_first_commit(size):
-    """§6.4 step 1, etcd #7331: until then it may not know of all that was committed. One round then
-    serves all that waited. A lone node is no exception: its commit index may lag behind what it applied."""
+    """§6.4 step 1, etcd #7331: before its first commit, a leader's commit index may be out of date.
+
+    One round then serves all waiting reads. This also applies to a single node, whose commit index may lag
+    behind its applied index.
+    """
     raw = lone_node(voters=range(1, size + 1))
     raw.campaign()
     carry_out(raw)
@@ -61,7 +64,7 @@ def test_a_new_leader_serves_no_read_before_its_first_commit(size):
     raw.read_index(b"b")
     raw.step(Message(T.READ_INDEX, to=1, sender=3, context=b"c"))
     assert not raw.raft.read_states
-    ready = carry_out(raw)  # which puts the entry that opens the term on its own disk
+    ready = carry_out(raw)  # persists the term's no-op entry
     assert not ready.read_states
     assert not of_type(ready.messages, T.HEARTBEAT)
     if size > 1:
@@ -82,7 +85,7 @@ def test_the_queue_of_reads_is_bounded():
     assert len(raw.raft.reads) == RAFT_PENDING_READS
 
 
-def test_a_follower_without_leader_asks_nobody():
+def test_follower_without_leader_sends_no_read_request():
     raw = lone_node()
     raw.read_index(b"ask")
     assert take(raw) == []
@@ -97,7 +100,7 @@ def confirm_round(raw: RawNode) -> None:
     answer(raw, heartbeat, T.HEARTBEAT_RESP, context=heartbeat.context)
 
 
-def test_a_lease_saves_the_round_and_runs_out():
+def test_lease_skips_the_round_until_it_expires():
     raw = leader(**LEASE)
     assert raw.lease_read_index() is None
     confirm_round(raw)
@@ -112,7 +115,7 @@ def test_a_lease_saves_the_round_and_runs_out():
     assert of_type(take(raw), T.HEARTBEAT)
 
 
-def test_a_leader_that_asks_to_be_deposed_has_no_lease():
+def test_leadership_transfer_ends_the_lease():
     """§3.10: TIMEOUT_NOW overrides the followers' promise, whenever it arrives."""
     raw = leader(**LEASE)
     confirm_round(raw)
@@ -126,7 +129,7 @@ def test_a_leader_that_asks_to_be_deposed_has_no_lease():
     assert raw.lease_read_index() is None
 
 
-def test_a_lease_is_of_one_configuration():
+def test_configuration_change_ends_the_lease():
     raw = leader(**LEASE)
     confirm_round(raw)
     raw.apply_conf_change(add(4))
@@ -140,7 +143,7 @@ def test_a_lone_leader_always_holds_its_lease():
     assert raw.lease_read_index() == 1
 
 
-def test_no_lease_without_asking_for_one():
+def test_lease_is_off_unless_configured():
     raw = leader(check_quorum=True)
     confirm_round(raw)
     assert raw.lease_read_index() is None

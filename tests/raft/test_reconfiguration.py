@@ -1,4 +1,4 @@
-"""Membership changes and learners among whole nodes (§6; thesis §4)."""
+"""Membership changes and learners in a multi-node cluster (§6; thesis §4)."""
 
 import pytest
 
@@ -25,7 +25,7 @@ EXPLICIT, IMPLICIT = ConfChangeTransition.JOINT_EXPLICIT, ConfChangeTransition.J
 # --- one at a time ----------------------------------------------------------------------------
 
 
-def test_garbage_from_a_follower_is_no_change(nodes):
+def test_malformed_forwarded_change_is_ignored(nodes):
     garbage = (Entry(kind=EntryKind.CONF_CHANGE, data=b"\xff"), Entry(data=b"kept"))
     nodes[1].step(Message(Type.PROP, to=1, sender=2, entries=garbage))
     nodes.settle()
@@ -33,7 +33,7 @@ def test_garbage_from_a_follower_is_no_change(nodes):
     assert nodes.data_of(3) == [b"kept"]
 
 
-def test_applying_what_can_not_be_applied_says_so():
+def test_applying_an_invalid_change_fails():
     raw = lone_node(voters=(1,))
     with pytest.raises(ConfigurationRefused, match="removed all voters"):
         raw.apply_conf_change(remove(1))
@@ -43,8 +43,8 @@ def test_applying_what_can_not_be_applied_says_so():
 # --- the leader leaves ------------------------------------------------------------------------
 
 
-def test_a_removed_leader_steps_down_and_falls_silent(cluster):
-    """etcd #11038: it must not go on heartbeating those it no longer leads."""
+def test_removed_leader_steps_down_and_stops_heartbeats(cluster):
+    """etcd #11038: a removed leader must stop sending heartbeats to its former followers."""
     nodes = cluster(3, leader=1, step_down_on_removal=True)
     nodes.change(1, remove(1))
     assert nodes[1].role is Role.FOLLOWER
@@ -55,8 +55,8 @@ def test_a_removed_leader_steps_down_and_falls_silent(cluster):
     assert leader in (2, 3)
 
 
-def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(nodes):
-    """Thesis §4.2.2: it manages a cluster that it is no part of, and does not count itself."""
+def test_removed_leader_without_step_down_drops_proposals(nodes):
+    """Thesis §4.2.2: the leader manages a cluster that it isn't a member of, and doesn't count itself."""
     nodes.change(1, remove(1))
     assert nodes[1].role is Role.LEADER
     with pytest.raises(ProposalDropped):
@@ -67,7 +67,7 @@ def test_without_step_down_a_removed_leader_leads_on_but_takes_nothing(nodes):
 
 
 @pytest.mark.parametrize("transition", [ConfChangeTransition.AUTO, IMPLICIT], ids=["auto", "implicit"])
-def test_a_joint_change_leaves_by_itself(cluster, transition):
+def test_joint_configuration_is_left_automatically(cluster, transition):
     nodes = cluster(3, leader=1, joining=(4, 5))
     nodes.change(1, joint(add(4), add(5), remove(2), remove(3), transition=transition))
     configuration = nodes[1].raft.configuration
@@ -85,7 +85,7 @@ def test_a_joint_configuration_needs_both_majorities(cluster):
     nodes.heal()
     nodes.tick_all(2)
     assert nodes.data_of(1) == [b"x"]
-    # And so does an election.
+    # An election also needs both majorities.
     nodes.isolate(1, 4, 5)
     nodes.campaign(4)
     assert nodes[4].role is Role.CANDIDATE
@@ -102,7 +102,7 @@ def test_a_demoted_voter_votes_until_the_joint_configuration_is_left(nodes):
     assert not nodes[3].raft.promotable
 
 
-def test_auto_leave_waits_for_a_transfer_and_is_not_forgotten():
+def test_auto_leave_resumes_after_a_transfer():
     raw = lone_leader(voters=(1, 2))
     tell(raw, Type.APP_RESP, 2, term=1, index=1)
     raw.propose_conf_change(joint(add_learner(2), transition=IMPLICIT))
@@ -137,7 +137,7 @@ def test_a_learner_catches_up_by_snapshot(cluster):
     assert Type.SNAP in {message.type for message in nodes.history}
 
 
-def test_forwarding_can_be_refused(cluster):
+def test_proposal_forwarding_can_be_disabled(cluster):
     nodes = cluster(3, leader=1, disable_proposal_forwarding=True)
     with pytest.raises(ProposalDropped):
         nodes[2].propose(b"x")

@@ -1,4 +1,4 @@
-"""What a node is after a crash: what its disk has, all of it and nothing else (figure 2)."""
+"""After a crash, a node has exactly the state that it persisted (figure 2)."""
 
 from contextlib import closing
 
@@ -15,8 +15,8 @@ T = MessageType
 MAP_BYTES = 16 * 1024**2
 
 
-def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path):
-    """etcd #22442: a log that was cut shorter by a conflict is that short when it is read again."""
+def test_overwritten_entries_stay_gone_after_restart(tmp_path):
+    """etcd #22442: a log that was truncated by a conflict is still truncated when it is read back."""
     with closing(Store.open(tmp_path, map_bytes=MAP_BYTES)) as store:
         log = RaftStorage(store)
         for batch in (entries(1, 1, 1, 1, 1), [Entry(2, 3)]):
@@ -27,8 +27,8 @@ def test_what_was_overwritten_does_not_come_back_with_a_restart(tmp_path):
         assert (again.last_index, again.raft.log.last_term) == (3, 2)
 
 
-def test_a_follower_that_was_corrected_restarts_corrected():
-    """The same in the core: what replaces a tail replaces all of it, in storage too (§5.3)."""
+def test_follower_log_repair_survives_restart():
+    """In the core too, new entries replace the whole conflicting tail, including its stored part (§5.3)."""
     raw = lone_node(log=entries(1, 1, 1, 1, 1), term=1)
     tell(raw, T.APP, 2, term=2, index=2, log_term=1, entries=(Entry(2, 3),))
     again = raw_node(1, storage(raw))
@@ -36,7 +36,7 @@ def test_a_follower_that_was_corrected_restarts_corrected():
 
 
 def comes_back_empty(nodes: Cluster, node_id: int) -> None:
-    """Its disk is lost; it knows its name and nothing else. The leader has noticed that it was away."""
+    """Restart a node with an empty disk, after the leader has noticed that it was unreachable."""
     nodes.crash(node_id)
     nodes[1].report_unreachable(node_id)
     nodes.applied[node_id] = []
@@ -46,8 +46,8 @@ def comes_back_empty(nodes: Cluster, node_id: int) -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True], ids=["by its log", "by a snapshot"])
-def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster, compacted):
-    """It has no vote, so nothing was built on what it had acknowledged."""
+def test_learner_recovers_from_a_lost_log(cluster, compacted):
+    """A learner has no vote, so no commit depended on its acknowledgements."""
     nodes = cluster(3, leader=1, learners=(3,))
     nodes.propose(1, b"a", b"b")
     assert nodes[1].raft.progress[3].match == nodes[1].last_index
@@ -59,7 +59,7 @@ def test_a_learner_that_lost_its_log_is_brought_up_to_date_afresh(cluster, compa
     assert nodes.applied[3][-1].data == b"c"
 
 
-def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another(cluster):
+def test_learner_that_loses_its_log_mid_snapshot_gets_another(cluster):
     nodes = cluster(3, leader=1, learners=(3,))
     nodes.propose(1, b"a")
     nodes.isolate(3)
@@ -79,7 +79,7 @@ def test_a_learner_that_lost_its_log_in_the_middle_of_a_snapshot_is_sent_another
 
 
 def test_a_voter_that_lost_its_log_halts(nodes):
-    """What it had acknowledged may be committed by its word (§5.1): it must not go on as if it were new."""
+    """Commits may depend on the voter's acknowledgements (§5.1), so it must not continue as a new node."""
     nodes.propose(1, b"a")
     with pytest.raises(StorageSetBack, match="its log ends at entry 0, but it had acknowledged entry 2"):
         comes_back_empty(nodes, 3)

@@ -1,4 +1,4 @@
-"""Which key belongs to which member, whose messages count, and when a node believes that it was removed."""
+"""The roster: members' keys, whose messages are accepted, and when a node trusts a removal report."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def test_the_first_member_names_the_cluster():
     assert changed(first, "ADD", 2, members=(member(2, cluster_id=b"other"),)).cluster_id == CLUSTER
 
 
-def test_an_announced_key_counts_beside_the_old_one_until_it_replaces_it_or_its_member_leaves():
+def test_announced_key_is_valid_alongside_the_old_key():
     both = changed(roster(), "UPDATE", 2, next_keys=(NextKey(2, b"next"),))
     assert [both.next_key(node_id) for node_id in (1, 2)] == [None, b"next"]
     assert [both.by_endpoint(key) for key in (b"key 2", b"next", b"other")] == [member(2), member(2), None]
@@ -37,7 +37,7 @@ def test_an_announced_key_counts_beside_the_old_one_until_it_replaces_it_or_its_
     assert changed(both, "REMOVE", 2, ConfState((1, 3))).next_keys == ()
 
 
-def test_a_removed_voter_keeps_its_key_while_joint_and_is_remembered_until_it_returns():
+def test_removed_voter_keeps_its_key_while_joint():
     joint = ConfState((1, 2), voters_outgoing=(1, 2, 3))
     leaving = changed(roster(), "REMOVE", 3, joint, members=(member(3, b"other"),))
     assert (leaving.members, leaving.removed) == (roster().members, ())
@@ -46,7 +46,7 @@ def test_a_removed_voter_keeps_its_key_while_joint_and_is_remembered_until_it_re
     assert changed(left, "ADD", 3, members=(member(3),)).removed == ()
 
 
-def test_a_recovered_cluster_has_the_survivor_alone():
+def test_recovered_cluster_contains_only_the_survivor():
     recovered = roster().recovered(2, b"next", b"new")
     assert recovered.members == (member(2, b"next", b"new"),)
     assert FormerMember(3, b"key 3") in recovered.removed
@@ -63,13 +63,13 @@ def test_a_recovered_cluster_has_the_survivor_alone():
         pytest.param((1, 2), "PROP", 0, False, id="proposal"),
     ],
 )
-def test_whose_message_counts(voters, kind, leader_id, counts):
+def test_which_senders_are_accepted(voters, kind, leader_id, counts):
     assert (
         has_valid_sender(Message(messages.MessageType[kind], sender=9), roster(voters), leader_id) is counts
     )
 
 
-def test_a_removal_is_believed_an_election_timeout_after_its_first_report_and_logged_once():
+def test_removal_report_takes_effect_after_an_election_timeout():
     node = Node()
     removal, believed = node.driver.removal, []
     removal.applied(roster())

@@ -1,4 +1,4 @@
-"""Transcripts: our own always, the reference's where they are at hand."""
+"""Runs Aspen's Raft scripts, and etcd-raft's scripts if they are available."""
 
 from pathlib import Path
 
@@ -29,7 +29,7 @@ def test_reference_scripts(folder):
         assert not tally.t2, "\n".join(map(str, tally.t2))
 
 
-def test_a_difference_is_found_in_its_tier(tmp_path):
+def test_mismatch_is_reported_in_its_tier(tmp_path):
     path = tmp_path / "differs.txt"
     path.write_text(
         "add-nodes 1 voters=(1) index=2\n----\nok\n\n"
@@ -40,7 +40,7 @@ def test_a_difference_is_found_in_its_tier(tmp_path):
     assert str(tally) == "T1 0/1 T2 1/3"
 
 
-def test_the_tally_is_the_last_line_and_differences_are_diffs(tmp_path, capsys):
+def test_runner_prints_diffs_and_a_summary(tmp_path, capsys):
     (tmp_path / "inner").mkdir()
     good = "committed cfg=(1) idx=(7)\n----\n     idx\n>      7    (id=1)\n7\n"
     (tmp_path / "inner" / "good").write_text(good)

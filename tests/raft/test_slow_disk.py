@@ -1,4 +1,4 @@
-"""News of the disk that comes late, out of order, or for what is no longer so (thesis §10.2.1)."""
+"""Disk confirmations that are late, reordered or obsolete (thesis §10.2.1)."""
 
 import itertools
 
@@ -12,14 +12,14 @@ T = MessageType
 
 
 def append_work(raw: RawNode) -> Message:
-    """The write that the core asks for now."""
+    """Return the write that the core is currently requesting."""
     (work,) = [m for m in raw.ready().messages if m.type is T.STORAGE_APPEND]
     storage(raw).append(work.entries)
     return work
 
 
 def only_voter() -> RawNode:
-    """A leader without followers, whose disk has answered all there was."""
+    """Return a leader without followers, with no disk writes outstanding."""
     raw = lone_node(voters=(1,), async_storage_writes=True)
     raw.campaign()
     for _ in range(2):
@@ -30,9 +30,8 @@ def only_voter() -> RawNode:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
-def test_writes_confirmed_out_of_order_strand_nothing(order):
-    """openraft #1964: whichever of three writes is heard of last, in the end all are known to be on
-    disk, and on the way nothing that was known is unlearned."""
+def test_reordered_write_confirmations_do_not_stall(order):
+    """openraft #1964: in any order of confirmation, all three writes become stable and stay stable."""
     raw = only_voter()
     works = []
     for name in (b"a", b"b", b"c"):
@@ -48,7 +47,7 @@ def test_writes_confirmed_out_of_order_strand_nothing(order):
 
 
 def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself():
-    """The same where core and disk go in step: what comes between a Ready and its `advance` is later."""
+    """With synchronous storage, the leader can be deposed between a Ready and its `advance`."""
     raw = lone_leader(log=entries(1), term=1)
     raw.propose(b"x")
     ready = raw.ready()
@@ -61,8 +60,8 @@ def test_a_leader_deposed_before_its_ready_is_done_does_not_count_itself():
     assert (storage(raw).last_index(), storage(raw).term(2), raw.commit_index) == (2, 5, 2)
 
 
-def test_others_votes_alone_make_no_leader():
-    """Else it could lead, crash before its disk hears of the term, and win the same term again (§5.2)."""
+def test_candidate_needs_its_own_durable_vote():
+    """Otherwise it could lead, crash before persisting the term, and win the same term again (§5.2)."""
     raw = lone_node(log=entries(1), term=1, async_storage_writes=True)
     raw.campaign()
     work = append_work(raw)

@@ -1,4 +1,4 @@
-"""Snapshots in the core (§7): who gets one, what it replaces, how its sending may fail."""
+"""Snapshots in the core (§7): when they are sent, what they replace, and how sending can fail."""
 
 import pytest
 
@@ -25,18 +25,18 @@ def snap(raw: RawNode, item: Snapshot) -> list[Message]:
 
 
 def compacted_leader() -> RawNode:
-    """A leader whose log starts after 3, and who sends its snapshot to a follower that has nothing."""
+    """Return a leader whose log starts after index 3 and that is sending a snapshot to an empty follower."""
     raw = lone_leader(log=entries(1, 1, 1), compacted=3)
     tell(raw, T.HEARTBEAT_RESP, 2)
     tell(raw, T.APP_RESP, 2, index=raw.raft.progress[2].next - 1, reject=True)
     return raw
 
 
-# --- taking one -------------------------------------------------------------------------------
+# --- receiving --------------------------------------------------------------------------------
 
 
 def test_a_snapshot_leaves_no_conflicting_log_behind():
-    """hashicorp/raft #697: a log that ends beyond the snapshot, with other entries, is gone."""
+    """hashicorp/raft #697: a conflicting log is discarded even if it extends beyond the snapshot."""
     raw = lone_node(log=entries(1, 1, 2, 2, 2, 2), commit=2)
     snap(raw, snapshot(4, 3))
     assert (raw.raft.log.last_index, storage(raw).last_index()) == (4, 4)
@@ -45,7 +45,7 @@ def test_a_snapshot_leaves_no_conflicting_log_behind():
 
 
 def test_a_snapshot_keeps_no_stale_member():
-    """openraft #1808: members are the snapshot's and no others."""
+    """openraft #1808: the snapshot's membership replaces the old membership completely."""
     raw = lone_node(voters=(1, 2, 3, 4), term=1)
     snap(raw, snapshot(11, 4, (1, 5)))
     assert set(raw.raft.progress) == {1, 5}
@@ -60,7 +60,7 @@ def test_a_snapshot_keeps_no_stale_member():
     ],
     ids=["being removed", "being demoted", "a learner"],
 )
-def test_a_snapshot_finds_its_taker_in_any_set_of_a_joint_configuration(members, promotable):
+def test_any_member_of_a_joint_configuration_accepts_a_snapshot(members, promotable):
     """§6: until a joint configuration is left, one of the outgoing voters is a member like any other."""
     raw = lone_node(term=1)
     snap(raw, Snapshot(b"", SnapshotMetadata(members, 11, 4)))
@@ -68,7 +68,7 @@ def test_a_snapshot_finds_its_taker_in_any_set_of_a_joint_configuration(members,
     assert raw.raft.promotable is promotable
 
 
-def test_a_snapshot_of_what_the_log_has_only_commits():
+def test_snapshot_that_matches_the_log_only_advances_commit():
     """§7: "If existing log entry has same index and term as snapshot's last included entry, retain log
     entries following it"."""
     raw = lone_node(log=entries(1, 1, 1), commit=1)
@@ -85,7 +85,7 @@ def test_a_node_does_not_campaign_while_its_snapshot_is_being_written():
 
 
 def test_a_snapshot_written_in_an_earlier_term_still_counts():
-    """Asynchronous writes: entries of an earlier term may be overwritten since, a snapshot never is."""
+    """With asynchronous writes, an earlier term's entries may have been overwritten, but never a snapshot."""
     raw = lone_node(term=1, async_storage_writes=True)
     hear(raw, T.SNAP, 2, term=5, snapshot=snapshot(11, 4))
     work = raw.ready().messages[0]
@@ -96,11 +96,11 @@ def test_a_snapshot_written_in_an_earlier_term_still_counts():
     assert raw.raft.log.applied == 11
 
 
-# --- sending one ------------------------------------------------------------------------------
+# --- sending ----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("failed", "next_index"), [(False, 4), (True, 1)])
-def test_a_snapshot_reported_is_probed_after_the_next_answer(failed, next_index):
+def test_probing_resumes_after_snapshot_report_and_response(failed, next_index):
     raw = compacted_leader()
     raw.report_snapshot(2, failed)
     progress = raw.raft.progress[2]
@@ -110,8 +110,8 @@ def test_a_snapshot_reported_is_probed_after_the_next_answer(failed, next_index)
 
 
 @pytest.mark.parametrize(("index", "state"), [(4, State.REPLICATE), (3, State.SNAPSHOT)])
-def test_an_answer_ends_it_if_the_log_can_go_on_from_there(index, state):
-    """Whatever snapshot the follower took: the log now starts after 4."""
+def test_append_response_ends_snapshot_state_if_log_suffices(index, state):
+    """It doesn't matter which snapshot the follower installed. The log now starts after index 4."""
     raw = compacted_leader()
     tell(raw, T.APP_RESP, 3, index=4)
     storage(raw).compact(4)

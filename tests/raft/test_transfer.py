@@ -5,7 +5,7 @@ import pytest
 from tests.support.raft.raft_cluster import ELECTION_TICKS, add_learner, lone_leader, remove, take, tick
 
 
-def test_transfer_asked_of_a_follower(nodes):
+def test_transfer_requested_through_a_follower(nodes):
     nodes[2].transfer_leader(3)
     nodes.settle()
     assert nodes.leaders() == [3]
@@ -23,7 +23,7 @@ def test_transfer_to_a_slow_node_brings_it_up_to_date_first(nodes):
 
 
 @pytest.mark.parametrize("change", [remove(3), add_learner(3)], ids=["removed", "demoted"])
-def test_a_transfer_to_one_who_leaves_is_given_up(change):
+def test_transfer_is_aborted_if_the_target_is_removed(change):
     raw = lone_leader()
     raw.transfer_leader(3)
     take(raw)
@@ -32,8 +32,8 @@ def test_a_transfer_to_one_who_leaves_is_given_up(change):
     raw.propose(b"x")
 
 
-def test_a_transfer_back_to_the_leader_calls_off_the_first(nodes):
-    """Asked to hand over to itself, a leader whose heir is not there yet goes on at once."""
+def test_transfer_to_self_cancels_a_pending_transfer(nodes):
+    """The leader resumes immediately if the first target hasn't taken over yet."""
     nodes.isolate(3)
     nodes[1].transfer_leader(3)
     nodes.settle()

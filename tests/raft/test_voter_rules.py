@@ -1,4 +1,4 @@
-"""What a follower or a candidate does with messages that are late, repeated or meant for another role."""
+"""How followers and candidates handle messages that are late, duplicated or meant for another role."""
 
 import random
 from collections.abc import Callable
@@ -24,7 +24,7 @@ from tests.support.raft.raft_cluster import (
 
 
 def grants(raw: RawNode, kind: Type, sender: int, term: int) -> list[bool]:
-    """The answers to a candidate with a complete log: none if it is ignored."""
+    """Return the responses to a candidate with an up-to-date log. There are none if it is ignored."""
     return [not each.reject for each in tell(raw, kind, sender, term=term, log_term=term, index=9)]
 
 
@@ -40,7 +40,7 @@ FORBIDDEN: dict[str, Callable[[RaftState], None]] = {
 
 
 @pytest.mark.parametrize("complaint", FORBIDDEN)
-def test_a_leader_halts_at_a_step_that_raft_forbids(complaint):
+def test_leader_halts_on_an_illegal_transition(complaint):
     raw = lone_leader()
     with pytest.raises(InvariantViolation, match=complaint):
         FORBIDDEN[complaint](raw.raft)
@@ -59,7 +59,7 @@ def test_timeouts_are_drawn_from_the_configured_range():
     [(Role.CANDIDATE, Type.APP_RESP), (Role.PRE_CANDIDATE, Type.VOTE_RESP)],
     ids=["vote", "pre-vote"],
 )
-def test_only_an_answer_to_the_question_asked_counts(role, kind):
+def test_only_matching_vote_responses_count(role, kind):
     raw = lone_node(term=1, pre_vote=role is Role.PRE_CANDIDATE)
     raw.campaign()
     take(raw)
@@ -76,9 +76,7 @@ def test_only_an_answer_to_the_question_asked_counts(role, kind):
         pytest.param(Type.APP_RESP, True, 2, 1, 0, id="no vote"),
     ],
 )
-def test_a_commit_index_is_learnt_only_from_a_refused_vote_that_names_an_entry_of_this_log(
-    kind, reject, commit, log_term, learnt
-):
+def test_commit_index_in_vote_rejection_needs_a_matching_entry(kind, reject, commit, log_term, learnt):
     raw = lone_node(log=entries(1, 1, 1), term=3)
     tell(raw, kind, 2, reject=reject, commit=commit, log_term=log_term)
     assert raw.commit_index == learnt
@@ -97,7 +95,7 @@ def test_a_repeated_request_is_granted_again_after_its_sender_has_won():
     assert grants(raw, Type.VOTE, 2, term=2) == [True]
 
 
-def test_a_node_that_holds_its_vote_still_tells_a_candidate_of_a_later_term():
+def test_node_withholding_its_vote_still_reports_a_later_term():
     raw = lone_node(term=3, check_quorum=True, leader_lease=True)
     assert grants(raw, Type.PRE_VOTE, 2, term=2) == [False]
     assert raw.raft.vote_refusal == (2, 2, "this node is already in term 3")
@@ -114,9 +112,7 @@ def test_a_node_that_holds_its_vote_still_tells_a_candidate_of_a_later_term():
         pytest.param(2, True, Type.HEARTBEAT, [False], id="new leader"),
     ],
 )
-def test_a_vote_is_held_in_a_new_term_only_while_another_node_may_rely_on_its_lease(
-    leader, lease, kind, answers
-):
+def test_vote_is_withheld_only_while_a_lease_may_be_active(leader, lease, kind, answers):
     raw = lone_node(check_quorum=True, leader_lease=lease)
     if leader == raw.node_id:
         raft_cluster.make_leader(raw)
@@ -126,7 +122,7 @@ def test_a_vote_is_held_in_a_new_term_only_while_another_node_may_rely_on_its_le
     assert grants(raw, Type.VOTE, 3, term=2) == answers
 
 
-def test_a_learner_votes_however_long_its_leader_has_been_silent():
+def test_learner_votes_regardless_of_leader_contact():
     raw = lone_node(voters=(2, 3), learners=(1,), check_quorum=True)
     tell(raw, Type.HEARTBEAT, 2, term=1)
     for silent in range(1, 3 * ELECTION_TICKS):
@@ -137,33 +133,33 @@ def test_a_learner_votes_however_long_its_leader_has_been_silent():
 # --- following --------------------------------------------------------------------------------
 
 
-def test_with_pre_vote_alone_an_old_leader_is_told_the_later_term():
+def test_stale_leader_learns_the_term_with_pre_vote_only():
     (told,) = tell(lone_node(term=3, pre_vote=True), Type.HEARTBEAT, 2, term=2)
     assert (told.type, told.term) == (Type.APP_RESP, 3)
 
 
-def test_a_request_without_a_sender_is_forwarded_as_this_nodes_own():
+def test_forwarded_request_defaults_to_the_local_sender():
     raw = lone_node(term=1)
     tell(raw, Type.HEARTBEAT, 2)
     assert [(each.to, each.sender) for each in tell(raw, Type.READ_INDEX, 0, term=0)] == [(2, 1)]
 
 
 @pytest.mark.parametrize("kind", [Type.APP, Type.SNAP], ids=["append", "snapshot"])
-def test_what_is_older_than_the_commit_index_is_answered_with_that_index(kind):
+def test_stale_append_is_answered_with_the_commit_index(kind):
     raw = lone_node(log=entries(1, 1, 1, 1), compacted=3)
     (told,) = tell(raw, kind, 2, index=1, log_term=1, snapshot=snapshot(2))
     assert (told.reject, told.index, raw.commit_index, raw.last_index) == (False, 3, 3, 4)
 
 
 @pytest.mark.parametrize("count", [0, 1])
-def test_a_report_of_entries_applied_before_a_snapshot_leaves_the_applied_index(count):
+def test_apply_report_from_before_a_snapshot_is_ignored(count):
     raw = lone_node(log=entries(1), commit=1)
     tell(raw, Type.SNAP, 2, snapshot=snapshot(5))
     tell(raw, Type.STORAGE_APPLY_RESP, LOCAL_APPLY_THREAD, term=0, entries=tuple(entries(1)[:count]))
     assert raw.raft.log.applied == 5
 
 
-def test_a_refusal_hints_at_no_entry_after_the_refused_one():
+def test_reject_hint_never_exceeds_the_rejected_index():
     raw = lone_node(log=entries(1, 1, 1, 1), term=2)
     sent = tell(raw, Type.APP, 2, term=2, index=2, log_term=2)
     assert [(each.reject, each.reject_hint) for each in sent] == [(True, 2)]

@@ -1,4 +1,4 @@
-"""Raft messages as bytes: what goes over comes back, what is local or broken does not pass."""
+"""The wire encoding of Raft messages: valid ones round-trip, and local or malformed ones are rejected."""
 
 from contextlib import suppress
 
@@ -41,8 +41,8 @@ def neither_leaves_nor_enters(message: Message) -> None:
         decode_message(msgspec.msgpack.encode(message))
 
 
-def test_a_proposal_without_entries_does_not_enter():
-    """It would stop the leader."""
+def test_proposal_without_entries_is_rejected():
+    """An empty proposal would halt the leader."""
     with pytest.raises(RaftWireError, match="no entries"):
         decode_message(msgspec.msgpack.encode(Message(MessageType.PROP, to=1, sender=2)))
     for fine in (A_VOTE, Message(MessageType.PROP, to=1, sender=2, entries=(Entry(),))):
@@ -50,12 +50,12 @@ def test_a_proposal_without_entries_does_not_enter():
 
 
 @given(any_message)
-def test_every_message_comes_back_as_it_was(message):
+def test_every_message_round_trips(message):
     assert decode_message(encode_message(message)) == message
 
 
 @pytest.mark.parametrize("kind", sorted(messages.LOCAL_TYPES))
-def test_what_a_node_says_to_itself_neither_leaves_nor_enters(kind):
+def test_local_messages_are_neither_encoded_nor_decoded(kind):
     neither_leaves_nor_enters(Message(kind, to=1, sender=2))
 
 
@@ -69,7 +69,7 @@ def test_what_a_node_says_to_itself_neither_leaves_nor_enters(kind):
         {"responses": (A_VOTE,)},
     ],
 )
-def test_nobody_speaks_for_this_nodes_own_threads(changes):
+def test_peer_cannot_impersonate_storage_threads(changes):
     neither_leaves_nor_enters(msgspec.structs.replace(A_VOTE, **changes))
 
 
@@ -91,14 +91,14 @@ def test_deep_nesting_is_refused():
         decode_message(nested * 50_000)
 
 
-def test_the_size_is_bounded_both_ways():
+def test_size_limit_applies_to_encoding_and_decoding():
     large = Message(MessageType.APP, to=1, sender=2, entries=(Entry(1, 1, data=bytes(RAFT_FRAME_BYTES)),))
     neither_leaves_nor_enters(large)
 
 
 @settings(max_examples=300)
 @given(any_message, st.data())
-def test_a_damaged_frame_is_a_message_or_an_error_and_nothing_else(message, data):
+def test_corrupt_frame_decodes_or_raises_a_wire_error(message, data):
     frame = bytearray(encode_message(message))
     for _ in range(data.draw(st.integers(1, 4))):
         frame[data.draw(st.integers(0, len(frame) - 1))] = data.draw(st.integers(0, 255))

@@ -1,13 +1,14 @@
-"""Put each mutation into the Raft core and show that a check fails: `python tests/sim/mutants.py`.
+"""Apply each mutation to the Raft core and show that a check fails: `python tests/sim/mutants.py`.
 
-Mutations are generated from the core's conditions (`sim.guards`), or are known bugs
-(`sim.mutations`). A check is a seed of the simulator, or a test. `mutants/found.txt` records what found
-each mutation, and that is tried first. Otherwise seeds are tried, then tests: those in which the mutation
-changes a value. A mutation that nothing finds fails the run, unless `mutants/no_effect.txt` gives a reason:
+Mutations are either generated from the core's conditions (`sim.guards`) or are known bugs (`sim.mutations`).
+A check is a simulator seed or a test. `mutants/found.txt` records which check detected each mutation, and
+that check runs first. If it passes, the runner tries the seeds and then the tests in which the mutation
+changes a value. An undetected mutation fails the run, unless `mutants/no_effect.txt` explains why it is
+harmless:
 
     log Log.slice: (low == high) is False => the slice of an empty range is empty, too
 
-`found.txt` is generated. It has a line for each function, with a word for each of its mutations (`word_of`).
+`found.txt` is generated. It has one line per function, with one token per mutation (see `word_of`).
 """
 
 from __future__ import annotations
@@ -38,22 +39,22 @@ TESTS: Final = Path(__file__).resolve().parents[1]
 FOUND: Final = TESTS / "sim" / "mutants" / "found.txt"
 REASONS: Final = FOUND.with_name("no_effect.txt")
 CHECKS: Final = ("raft", "sim/test_stories.py", "driver/test_pending.py")
-"""The tests that are tried, below `tests/`. None depends on a clock, so each gives the same result always."""
+"""The tests to try, relative to `tests/`. None depends on a clock, so all are deterministic."""
 BUGS: Final = "known_bugs"
 NO_EFFECT: Final = "no effect: "
-PROCESSOR_S: Final = 5
-"""A check that computes for longer is in an endless loop, and has failed."""
-SLOWER: Final = 4
-"""So has one that computes this many times as long as without the mutation, and `LEAST_S` at least."""
-LEAST_S: Final = 0.5
+CPU_LIMIT_S: Final = 5
+"""A check that uses more CPU time than this is assumed to loop forever, and counts as failed."""
+MAX_SLOWDOWN: Final = 4
+"""A check also fails if the mutation slows it by this factor and it takes at least `MIN_LIMIT_S`."""
+MIN_LIMIT_S: Final = 0.5
 SLOW_S: Final = 0.25
-"""With `--quicker`, a test takes the place of a seed that needs longer to find a mutation."""
-WAITING_S: Final = 900
-"""`.ci/run` gives these checks only the processor time that the tests leave."""
+"""With `--quicker`, a test replaces any seed that takes longer than this to detect a mutation."""
+WALL_LIMIT_S: Final = 900
+"""`.ci/run` gives these checks only the CPU time that the tests leave unused."""
 
 _tests: Final[dict[str, pytest.Item]] = {}
 _passed: Final[dict[str, Passed]] = {}
-"""By check. Both are filled before processes are forked."""
+"""Keyed by check. Both dictionaries are filled before any process is forked."""
 
 
 class Mutant(NamedTuple):
@@ -70,7 +71,7 @@ class Mutant(NamedTuple):
 
     @property
     def function(self) -> str:
-        """Its line in `FOUND`."""
+        """The key of this mutation's line in `FOUND`."""
         return f"{self.group} {self.name.split(':')[0]}" if self.guard else BUGS
 
     @property
@@ -85,7 +86,7 @@ class Mutant(NamedTuple):
 
 
 class Passed(NamedTuple):
-    """A check without a mutation."""
+    """The result of running a check without a mutation."""
 
     seconds: float
     changed: Counter[Any]
@@ -105,7 +106,7 @@ def by_function() -> dict[str, list[Mutant]]:
 
 
 def word_of(check: str) -> str:
-    """The number of a seed, `t` and a hash of a test's name, `-` for no effect, `?` for not found."""
+    """Return a check's token: a seed, `t` plus the CRC of a test ID, `-` (no effect) or `?` (undetected)."""
     if check.startswith("seed "):
         return check.removeprefix("seed ")
     return "?" if not check else "-" if check.startswith(NO_EFFECT) else f"t{zlib.crc32(check.encode()):08x}"
@@ -120,7 +121,7 @@ def _write(file: Path, lines: Mapping[str, str]) -> None:
 
 
 def recorded() -> dict[Mutant, list[str]]:
-    """The word of each mutation. If their number in a function has changed, all words of the function."""
+    """Return each mutation's token, or all of a function's tokens if its number of mutations has changed."""
     lines, found = read(FOUND), {}
     for function, mutants in by_function().items():
         words = lines.get(function, "").split()
@@ -129,24 +130,24 @@ def recorded() -> dict[Mutant, list[str]]:
     return found
 
 
-# --- one check in a process of its own --------------------------------------------------------
+# --- running one check in a child process -----------------------------------------------------
 
 
 def _passes(check: str) -> bool:
-    limit_s = max(SLOWER * _passed[check].seconds, LEAST_S) if check in _passed else PROCESSOR_S
+    limit_s = max(MAX_SLOWDOWN * _passed[check].seconds, MIN_LIMIT_S) if check in _passed else CPU_LIMIT_S
     signal.setitimer(signal.ITIMER_PROF, limit_s)
-    signal.alarm(WAITING_S)
+    signal.alarm(WALL_LIMIT_S)
     if check.startswith("seed "):
         return not run_seed(int(check.split()[1])).invariant
     item = _tests[check]
-    item.repr_failure = lambda _: ""  # nobody reads it, and it takes longer than most tests
+    item.repr_failure = lambda _: ""  # the report is unused, and slower to build than most tests
     failed = item.session.testsfailed
     item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
     return item.session.testsfailed == failed
 
 
 def _forked(work: Callable[[], Iterable[Any]]) -> list[Any]:
-    """What `work` yields in a child process, until it ends or is ended."""
+    """Run `work` in a child process and collect what it yields until it exits or is killed."""
     reading, writing = os.pipe()
     if not (child := os.fork()):
         try:
@@ -159,9 +160,9 @@ def _forked(work: Callable[[], Iterable[Any]]) -> list[Any]:
             os._exit(0)
     os.close(writing)
     with open(reading, "rb") as pipe:
-        said = list(_unpickled(pipe))
+        results = list(_unpickled(pipe))
     os.waitpid(child, 0)
-    return said
+    return results
 
 
 def _unpickled(pipe: BinaryIO) -> Iterator[Any]:
@@ -170,7 +171,7 @@ def _unpickled(pipe: BinaryIO) -> Iterator[Any]:
 
 
 def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> tuple[str, float]:
-    """Which of the checks finds a mutation (empty if none does), and after how many seconds."""
+    """Return the first check that detects the mutation (empty if none does), and the seconds it took."""
     (mutant, checks), began = task, time.monotonic()
 
     def work() -> Iterator[bool]:
@@ -187,7 +188,7 @@ def _first_to_fail(task: tuple[Mutant, Sequence[str]]) -> tuple[str, float]:
 
 
 def _without_mutation(check: str) -> Passed | None:
-    """None if the check fails all the same: then it can find nothing."""
+    """Run a check on unmodified code. Return None if it fails, since it then can't detect anything."""
 
     def work() -> Iterator[Passed]:
         began = time.process_time()
@@ -206,11 +207,11 @@ def _watch(modules: Sequence[str]) -> None:
     _changed = watch(modules)
 
 
-# --- all of them ------------------------------------------------------------------------------
+# --- running all mutations --------------------------------------------------------------------
 
 
 class Run:
-    """A plugin of pytest, which collects the tests and then leaves them to this."""
+    """A pytest plugin that takes over running the tests once pytest has collected them."""
 
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
@@ -240,11 +241,11 @@ class Run:
     def _each(
         self, what: str, work: Callable[[Any], Any], tasks: Sequence[Any], *watched: str
     ) -> Iterator[Any]:
-        said_at = time.monotonic()
+        reported_at = time.monotonic()
         with multiprocessing.get_context("fork").Pool(self._options.processes, _watch, (watched,)) as pool:
             for done, result in enumerate(pool.imap(work, tasks), 1):
-                if time.monotonic() > said_at + 30:
-                    said_at = time.monotonic()
+                if time.monotonic() > reported_at + 30:
+                    reported_at = time.monotonic()
                     print(f"  {what}: {done} of {len(tasks)}", flush=True)
                 yield result
 
@@ -262,7 +263,7 @@ class Run:
                 self._found[mutant], self._took_s[mutant] = check, seconds
 
     def _repeat(self) -> None:
-        """Try what is recorded."""
+        """Rerun the recorded checks."""
         tests, tasks = {word_of(test): test for test in _tests}, []
         for mutant in self._mutants:
             words = self._recorded[mutant]
@@ -291,7 +292,7 @@ class Run:
             self._excuse(mutant)
 
     def _candidates(self, mutant: Mutant, seeds: Sequence[str]) -> list[str]:
-        """The seeds in which it changes most values, then the tests, quickest first."""
+        """List the seeds in which the mutation changes most values, then tests, fastest first."""
         if (guard := mutant.guard) is None:  # the simulator has to find these
             return [*(check for check in _tests if check.endswith(f"[{mutant.name}]")), *seeds]
         key = guard.module, guard.place, guard.becomes
@@ -327,13 +328,13 @@ class Run:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("names", nargs="*", help="modules, functions or known bugs; all if none is named")
-    parser.add_argument("--seeds", type=int, default=100, help="how many there are to search among")
-    parser.add_argument("--tries", type=int, default=8, help="how many of them are tried for a condition")
+    parser.add_argument("--seeds", type=int, default=100, help="number of seeds to search")
+    parser.add_argument("--tries", type=int, default=8, help="number of seeds to try per mutation")
     parser.add_argument("--tests", nargs="+", default=[str(TESTS / each) for each in CHECKS], metavar="PATH")
     parser.add_argument("--processes", type=int, default=os.cpu_count())
-    parser.add_argument("--anew", action="store_true", help="search again for all that no seed has found")
+    parser.add_argument("--anew", action="store_true", help="search again for mutations that no seed detects")
     parser.add_argument("--quicker", action="store_true", help="search for tests to replace slow seeds")
-    parser.add_argument("--record", action="store_true", help=f"write what found each into {FOUND.name}")
+    parser.add_argument("--record", action="store_true", help=f"record the detecting checks in {FOUND.name}")
     options = parser.parse_args()
     run = Run(options)
     quiet = ["-p", "no:terminal", "-p", "no:cacheprovider", "--override-ini", "addopts=", "--capture=no"]

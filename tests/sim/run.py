@@ -1,7 +1,7 @@
 """Run the simulator: `python tests/sim/run.py --seeds 200 --start 1`.
 
-Each seed is a world of its own (see `tests.support.sim.world`); the same seed is the same run. A seed that
-fails is shown with the command that replays it, and `--trace` prints every event of it.
+Each seed determines one reproducible run (see `tests.support.sim.world`). A failing seed is printed with the
+command that replays it, and `--trace` prints all of its events.
 """
 
 import argparse

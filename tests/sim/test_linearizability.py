@@ -1,4 +1,4 @@
-"""The judge of histories is judged: known histories, and every small one against brute force."""
+"""Tests of the linearizability checker, using known histories and comparison with brute force."""
 
 from collections.abc import Sequence
 from random import Random
@@ -64,19 +64,19 @@ REJECTED = {
 
 
 @pytest.mark.parametrize("history", ACCEPTED.values(), ids=ACCEPTED)
-def test_accepts(history):
+def test_accepts_linearizable_history(history):
     assert check_key(history) is None
 
 
 @pytest.mark.parametrize("history", REJECTED.values(), ids=REJECTED)
-def test_rejects(history):
+def test_rejects_non_linearizable_history(history):
     problem = check_key(history)
     assert problem is not None
     assert "undecided" not in problem
 
 
 def _has_an_order(operations: Sequence[Operation], value: int = 0) -> bool:
-    """By trying all of them."""
+    """Check for a valid order by trying every permutation."""
     if not any(operation.outcome is OK for operation in operations):
         return True
     first_end = min(operation.ended for operation in operations)
@@ -121,7 +121,7 @@ def test_agrees_with_brute_force():
 
 
 def _long_history(random: Random, length: int, clients: int) -> list[Operation]:
-    """What clients see of one register that serves each of them at a moment of its own."""
+    """Generate a linearizable history of concurrent clients on one register."""
     history: list[Operation] = []
     value = now = 0
     busy = [0] * clients
@@ -138,7 +138,7 @@ def _long_history(random: Random, length: int, clients: int) -> list[Operation]:
     return sorted(history, key=lambda operation: operation.called)
 
 
-def test_judges_two_thousand_operations_of_ten_clients():
+def test_checks_two_thousand_operations_of_ten_clients():
     history = _long_history(Random(3), 2_000, 10)
     assert check_key(history) is None
     stale = next(operation for operation in reversed(history) if operation.kind is Kind.READ)
@@ -146,7 +146,7 @@ def test_judges_two_thousand_operations_of_ten_clients():
     assert check_key(history) is not None
 
 
-def test_a_search_that_takes_too_long_is_no_pass():
+def test_search_timeout_is_a_failure():
     history = _long_history(Random(3), 200, 10)
     assert "undecided" in str(check_key(history, most_steps=20))
 
@@ -158,7 +158,7 @@ def test_values_must_be_unique():
         check_key([write(1, 2, 0)])
 
 
-def test_keys_are_judged_apart():
+def test_keys_are_checked_independently():
     history = History()
     first, second = Operation(1, Kind.WRITE, 1, value=7), Operation(2, Kind.READ, 2)
     for operation in (first, second):

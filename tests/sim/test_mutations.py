@@ -1,4 +1,4 @@
-"""The tools of `make mutants`, and that its records name all mutations. `make mutants` repeats them."""
+"""Tests of the tooling behind `make mutants`, and of the completeness of its records."""
 
 import subprocess
 import sys
@@ -10,8 +10,8 @@ from tests.sim import mutants
 from tests.support.sim.mutation import Patch, mutated
 
 
-def test_each_mutation_has_a_record_and_each_record_a_mutation():
-    """After a change of the core: `make mutants ARGS=--record`."""
+def test_records_match_mutations():
+    """After changing the core, update the records with `make mutants ARGS=--record`."""
     words = {function: line.split() for function, line in mutants.read(mutants.FOUND).items()}
     expected = {function: len(its) for function, its in mutants.by_function().items()}
     assert {function: len(its) - its.count("?") for function, its in words.items()} == expected
@@ -23,13 +23,13 @@ def test_each_mutation_has_a_record_and_each_record_a_mutation():
     ("tests", "code", "said"),
     [("test_wire.py", 0, "0 not found"), ("test_progress.py", 1, "NOT FOUND: messages.py:")],
 )
-def test_a_mutation_that_nothing_finds_fails_the_run(tests, code, said):
+def test_undetected_mutation_fails_the_run(tests, code, said):
     options = ["_is_node", "--anew", "--seeds", "0", "--tests", str(mutants.TESTS / "raft" / tests)]
     done = subprocess.run([sys.executable, mutants.__file__, *options], capture_output=True, text=True)
     assert (done.returncode, said in done.stdout) == (code, True), done.stdout + done.stderr
 
 
-def test_a_known_bug_is_in_everywhere_and_goes_without_a_trace():
+def test_known_bug_is_patched_everywhere_and_reverted():
     original, handler = progress.joint_committed_index, step._handle_check_quorum
     with mutated("joint_commit_by_one_half"):
         assert replication.joint_committed_index is not original
@@ -40,7 +40,7 @@ def test_a_known_bug_is_in_everywhere_and_goes_without_a_trace():
     assert handler in step._HANDLERS.values()
 
 
-def test_a_known_bug_in_what_is_gone_is_an_error():
+def test_patching_a_missing_function_is_an_error():
     patch = Patch()
     with pytest.raises(LookupError):
         patch.function(lambda: None, lambda: None)

@@ -1,4 +1,4 @@
-"""Worlds without a bug, and the tools that run them. `make sim` runs 200, as part of `.ci/run`."""
+"""Simulations of the unmodified core, and the tools that run them. `make sim` runs 200 seeds in CI."""
 
 import subprocess
 import sys

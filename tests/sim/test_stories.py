@@ -1,6 +1,6 @@
-"""Bugs that hardly any seed finds, because too much must come together: each has a story that does.
+"""Scripted scenarios for bugs that need too many coincidences for a random seed to find them.
 
-A story returns the rule that was broken; without the bug, nothing.
+Each scenario returns the rule that was violated. Without the bug, no rule is violated.
 """
 
 from collections.abc import Callable
@@ -17,27 +17,27 @@ from tests.support.sim.world import World
 
 
 def _leased() -> tuple[World, Node, Node, Node]:
-    """A world, its leader and two followers; the leader renews its lease next."""
+    """Return a world, its leader and two followers, just before the leader renews its lease."""
     world, leader = led_world(lease=Lease.LEADER, election_ticks=15, heartbeat_ticks=5)
     return world, leader, *followers(world)
 
 
 def _isolate_once_renewed(world: World, leader: Node) -> None:
-    """Let a quorum renew the lease, then cut the leader off."""
+    """Let a quorum renew the lease, then isolate the leader."""
     confirmed = leader.raft.reads.confirmed_at
     assert world.run_until(lambda: leader.raft.reads.confirmed_at != confirmed, 20 * TICK)
     world.network.partition(((leader.node_id,), [node.node_id for node in followers(world)]))
 
 
 def _lease_of(leader: Node, *others: Node) -> str:
-    """Another node leads. Does the old leader still rely on its lease?"""
+    """Check whether the old leader still relies on its lease after another node was elected."""
     assert any(node.leads for node in others)
     held = leader.process.driver.lease.read_index() is not None
     return "a lease ends before another node leads" if held else ""
 
 
 def a_leader_is_isolated() -> str:
-    """The others elect another as soon as they may."""
+    """The other nodes elect a new leader as early as they are allowed to."""
     world, leader, *others = _leased()
     _isolate_once_renewed(world, leader)
     assert world.run_until(lambda: any(node.leads for node in others), 200 * TICK)
@@ -45,7 +45,7 @@ def a_leader_is_isolated() -> str:
 
 
 def a_voter_restarts() -> str:
-    """It has confirmed the lease, and then doesn't remember."""
+    """A voter confirms the lease, then restarts and forgets that it did."""
     world, leader, candidate, voter = _leased()
     _isolate_once_renewed(world, leader)
     voter.stop()
@@ -56,7 +56,7 @@ def a_voter_restarts() -> str:
 
 
 def a_leader_sleeps() -> str:
-    """Its first tick comes before its first read."""
+    """The leader resumes from a pause, and gets a tick before its first read."""
     world, leader, *others = _leased()
     _isolate_once_renewed(world, leader)
     leader.pause(60 * TICK)
@@ -66,7 +66,7 @@ def a_leader_sleeps() -> str:
 
 
 def a_leader_wakes_for_a_read() -> str:
-    """It is asked before any tick."""
+    """The leader resumes from a pause, and gets a read before its first tick."""
     world, leader, *others = _leased()
     _isolate_once_renewed(world, leader)
     leader.pause(100 * TICK)
@@ -76,8 +76,11 @@ def a_leader_wakes_for_a_read() -> str:
 
 
 def a_late_answer_arrives() -> str:
-    """One follower has lost the leader, and has a later term. The other has just answered a heartbeat; then
-    it loses the leader too, and hears late of the later term."""
+    """A follower learns of a later term from a delayed response.
+
+    The first follower has lost the leader and has a later term. The second has just answered a heartbeat. It
+    then loses the leader too, and receives the delayed response.
+    """
     world, leader, heard, lost = _leased()
     world.network.partition(((leader.node_id,), (lost.node_id,)))
     assert world.run_until(lambda: not lost.raft.leader_id, 100 * TICK)
@@ -93,8 +96,11 @@ def a_late_answer_arrives() -> str:
 
 
 def a_slow_disk_confirms_what_was_overwritten() -> str:
-    """A follower writes an entry of an old leader for so long that it learns of the next term meanwhile, and
-    is sent another entry in its place while it writes that term."""
+    """A slow disk confirms an entry that has since been overwritten.
+
+    While a follower writes an old leader's entry, it learns of the next term. While it persists that term, it
+    receives a different entry for the same index.
+    """
     world, old = led_world(size=5)
     slow, *others = followers(world)
     ids = [node.node_id for node in others]
@@ -132,5 +138,5 @@ STORIES: Final[dict[str, Callable[[], str]]] = {
 
 
 @pytest.mark.parametrize("bug", STORIES)
-def test_story(bug):
+def test_scenario_detects_its_bug(bug):
     assert not STORIES[bug]()
