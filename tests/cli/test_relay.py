@@ -8,7 +8,7 @@ import pytest
 from aspen.identity import Identity
 from tests.support.cli.runner import aspen
 from tests.support.e2e.ports import free_port
-from tests.support.nat_relay.peers import Line
+from tests.support.nat_relay.peers import RelayPeer
 from tests.support.net.peers import until
 
 
@@ -34,7 +34,7 @@ async def test_an_endpoint_id_is_allowed_in_either_spelling():
     one, two, address = Identity.generate(), Identity.generate(), f"127.0.0.1:{free_port()}"
     command = f"relay --listen {address} --allow {one.z32} --allow {two.endpoint_id.hex()}"
     relay = await asyncio.create_subprocess_exec(sys.executable, "-m", "aspen.cli.main", *command.split())
-    lines = [Line(f"http://{address}", key, None) for key in (one, two, Identity.generate())]
+    lines = [RelayPeer(f"http://{address}", key, None) for key in (one, two, Identity.generate())]
     try:
         await until(lambda: lines[0].client.connected and lines[1].client.connected)
         await lines[2].fails("has no valid cluster secret")

@@ -1,4 +1,4 @@
-"""Whole nodes whose disk is full or hangs: who leads, what every member shows, and who is replaced."""
+"""In-process nodes with a full or stalled disk: leadership, status reporting and replacement."""
 
 import asyncio
 import errno
@@ -25,10 +25,10 @@ class Disks:
         real_pwrite = os.pwrite
         real_fdatasync = os.fdatasync
 
-        def pwrite(descriptor: int, data: bytes, at: int) -> int:
+        def pwrite(descriptor: int, data: bytes, offset: int) -> int:
             if self._fault_of(descriptor) == "full":
                 raise OSError(errno.ENOSPC, "No space left on device")
-            return real_pwrite(descriptor, data, at)
+            return real_pwrite(descriptor, data, offset)
 
         def fdatasync(descriptor: int) -> None:
             if self._fault_of(descriptor) == "stalled":
@@ -52,18 +52,18 @@ class Disks:
 
 @pytest.fixture
 def disks(monkeypatch, nodes):
-    """It depends on `nodes`, so that the disks are healed before the nodes stop."""
+    """Inject disk faults. Depending on `nodes` ensures that the disks are healed before the nodes stop."""
     monkeypatch.setattr("aspen.limits.DISK_STALL_MIN_MS", 0)
     monkeypatch.setattr("aspen.raft.node.writer.DISK_PROBE_MS", 50)
     monkeypatch.setattr("aspen.raft.node.writer.RAFT_ROOM_RETRY_MS", 20)
-    made = Disks(monkeypatch)
-    yield made
-    made.heal()
+    injector = Disks(monkeypatch)
+    yield injector
+    injector.heal()
 
 
 async def three_voters(nodes, **settings) -> list:
-    """Returns the nodes, the leader first."""
-    first = await nodes.found("1")
+    """Start three voters and return them, the leader first."""
+    first = await nodes.bootstrap("1")
     for name in "23":
         await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket(), **settings)
     await until(lambda: all(len(voters(node)) == 3 for node in nodes.started))
@@ -72,12 +72,12 @@ async def three_voters(nodes, **settings) -> list:
 
 
 async def get(node, path: str) -> tuple[int, str]:
-    async with aiohttp.request("GET", url_of(node) + path) as answer:
-        return answer.status, await answer.text()
+    async with aiohttp.request("GET", url_of(node) + path) as response:
+        return response.status, await response.text()
 
 
 def faults_seen_by(node) -> dict[int, str]:
-    return {each.node_id: each.disk_fault for each in node.view.status().members if each.disk_fault}
+    return {member.node_id: member.disk_fault for member in node.view.status().members if member.disk_fault}
 
 
 @pytest.mark.parametrize("fault", ["full", "stalled"])
@@ -107,7 +107,7 @@ async def test_dns_answers_go_stale_during_a_disk_fault(nodes, disks):
     await until(lambda: follower.health.health().answers)
 
 
-async def test_a_leader_whose_disk_hangs_is_succeeded(nodes, disks):
+async def test_leader_with_a_stalled_disk_steps_down(nodes, disks):
     leader, *others = await three_voters(nodes)
     disks.fail(leader, "stalled")
     await until(lambda: any(node.consensus.is_leader for node in others))
@@ -115,7 +115,7 @@ async def test_a_leader_whose_disk_hangs_is_succeeded(nodes, disks):
 
 
 async def test_a_single_node_accepts_writes_during_a_stall(nodes, disks):
-    node = await nodes.found("1")
+    node = await nodes.bootstrap("1")
     disks.fail(node, "stalled")
     await until(lambda: faults_seen_by(node))
     write = asyncio.ensure_future(node.proposer.propose(SettingPut("during", b"the stall")))
@@ -126,7 +126,7 @@ async def test_a_single_node_accepts_writes_during_a_stall(nodes, disks):
 
 
 @pytest.mark.long
-async def test_a_voter_with_a_full_disk_is_replaced(nodes, disks, impatient):
+async def test_a_voter_with_a_full_disk_is_replaced(nodes, disks, fast_replacement):
     settings = {"cookie": COOKIE, "auto_cluster": 3, "replace_after_secs": 2}
     first = await nodes.start("1", **settings | {"auto_cluster": 1})
     await until(lambda: first.consensus.is_leader)

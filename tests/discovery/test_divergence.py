@@ -1,4 +1,4 @@
-"""The periodic state hash check finds a member whose data is damaged, and blames nobody else."""
+"""The periodic state hash check detects a member with corrupt data, and flags no other member."""
 
 import asyncio
 
@@ -19,7 +19,7 @@ def frequent_checks(monkeypatch):
     monkeypatch.setattr("aspen.cluster.divergence.PeriodicHashCheck.interval_ms", 20)
 
 
-async def cluster_of(nodes, size: int) -> list[Node]:
+async def start_cluster(nodes, size: int) -> list[Node]:
     members = [await nodes.start("1", node_id=1, init=True, **SETTINGS)]
     for node_id in range(2, size + 1):
         node = await nodes.start(str(node_id), node_id=node_id, **SETTINGS)
@@ -45,50 +45,52 @@ def state_check(node: Node):
 
 
 async def states_become(members: list[Node], *states: str) -> None:
-    await until(lambda: tuple(state_check(node).status for node in members) == states, f"they are {states}")
+    await until(
+        lambda: tuple(state_check(node).status for node in members) == states, f"the states are {states}"
+    )
 
 
 async def test_a_diverged_member_is_not_ready(nodes):
-    one, two, three = members = await cluster_of(nodes, 3)
+    one, two, three = members = await start_cluster(nodes, 3)
     damage(three)
     await states_become(members, "degraded", "degraded", "unhealthy")
     health = three.health.health()
     assert (health.alive, health.ready, health.answers) == (True, False, False)
     assert two.health.health().ready
-    await until(lambda: "node 3" in state_check(one).reason, "the leader names it")
+    await until(lambda: "node 3" in state_check(one).reason, "the leader reports node 3")
     metrics = [metric for part in one.parts.listed for metric in part.metrics()]
     [diverged] = [metric for metric in metrics if metric.name == "aspen_state_diverged"]
     assert [sample.labels for sample in diverged.samples if sample.value] == [{"member": "3"}]
 
 
 async def test_status_names_the_diverged_member(nodes):
-    members = await cluster_of(nodes, 3)
+    members = await start_cluster(nodes, 3)
     damage(members[2])
     await members[0].check(30_000)
     await states_become(members, "degraded", "degraded", "unhealthy")
     for node in members:
-        assert [each.node_id for each in node.view.status().members if each.diverged] == [3]
+        assert [member.node_id for member in node.view.status().members if member.diverged] == [3]
 
 
-async def test_a_diverged_member_makes_no_backup(nodes):
-    members = await cluster_of(nodes, 3)
+async def test_a_diverged_member_rejects_backups(nodes):
+    members = await start_cluster(nodes, 3)
     damage(members[2])
     await members[0].check(30_000)
     await states_become(members, "degraded", "degraded", "unhealthy")
-    async with aiohttp.request("GET", url_of(members[2]) + "/v1/cluster/backup") as answer:
-        assert answer.status == 503
-        assert "back up another member" in await answer.text()
+    async with aiohttp.request("GET", url_of(members[2]) + "/v1/cluster/backup") as response:
+        assert response.status == 503
+        assert "back up another member" in await response.text()
 
 
-async def test_a_diverged_leader_hands_over(nodes):
-    one, two, _ = await cluster_of(nodes, 3)
+async def test_a_diverged_leader_transfers_leadership(nodes):
+    one, two, _ = await start_cluster(nodes, 3)
     damage(one)
     await one.check(30_000)
     await until(lambda: two.consensus.leader_id in (2, 3), "another member leads")
 
 
 async def test_the_verdict_clears_when_hashes_agree(nodes):
-    members = await cluster_of(nodes, 3)
+    members = await start_cluster(nodes, 3)
     damage(members[2])
     await members[0].check(30_000)
     await states_become(members, "degraded", "degraded", "unhealthy")
@@ -97,7 +99,7 @@ async def test_the_verdict_clears_when_hashes_agree(nodes):
 
 
 async def test_the_verdict_clears_when_the_member_is_removed(nodes):
-    one, two, three = await cluster_of(nodes, 3)
+    one, two, three = await start_cluster(nodes, 3)
     damage(three)
     await one.check(30_000)
     await one.control.remove(3)
@@ -105,7 +107,7 @@ async def test_the_verdict_clears_when_the_member_is_removed(nodes):
 
 
 async def test_the_verdict_survives_a_restart(nodes):
-    members = await cluster_of(nodes, 3)
+    members = await start_cluster(nodes, 3)
     damage(members[2])
     await members[2].check(30_000)
     await states_become(members, "degraded", "degraded", "unhealthy")
@@ -114,8 +116,8 @@ async def test_the_verdict_survives_a_restart(nodes):
     assert state_check(await nodes.start("3", node_id=3, **SETTINGS)).status == "unhealthy"
 
 
-async def test_nobody_is_blamed_without_a_majority(nodes):
-    members = await cluster_of(nodes, 2)
+async def test_no_member_is_flagged_without_a_majority(nodes):
+    members = await start_cluster(nodes, 2)
     damage(members[1])
     await members[0].check(30_000)
     await states_become(members, "degraded", "degraded")
@@ -125,7 +127,7 @@ async def test_nobody_is_blamed_without_a_majority(nodes):
 async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
     monkeypatch.setattr("aspen.cluster.hash_check.CHECKPOINT_REPEAT_MS", 50)
     monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
-    one, two = await cluster_of(nodes, 2)
+    one, two = await start_cluster(nodes, 2)
     with monkeypatch.context() as patched:
         patched.setattr(two.hashes.checkpoints, "take", lambda index: None)
         missed = await one.check(0)
@@ -135,8 +137,8 @@ async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
     assert report.index > missed.index
 
 
-async def test_concurrent_checks_hear_every_member(nodes, monkeypatch):
+async def test_concurrent_checks_reach_every_member(nodes, monkeypatch):
     monkeypatch.setattr("aspen.cluster.hash_check.CHECKPOINT_REPEAT_MS", 50)
-    members = await cluster_of(nodes, 3)
+    members = await start_cluster(nodes, 3)
     reports = await asyncio.gather(*(node.check(30_000) for node in 2 * members))
     assert all(report.alike for report in reports)

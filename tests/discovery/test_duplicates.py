@@ -1,4 +1,4 @@
-"""A second process with a member's key: a clone, or the node itself at another address."""
+"""A second process uses a member's key: either a clone, or the node itself at a new address."""
 
 import shutil
 
@@ -11,8 +11,8 @@ from tests.support.state.real_node import COOKIE
 
 
 async def leader_and_learner(nodes):
-    """Also copies the learner's data to the folder `copy`."""
-    leader = await nodes.found("leader")
+    """Start a leader and a learner, and copy the learner's data to the directory `copy`."""
+    leader = await nodes.bootstrap("leader")
     settings = {"node_id": 2, "cookie": COOKIE}
     learner = await nodes.start("learner", **settings)
     await leader.control.add_learner(2, learner.identity.endpoint_id, (learner.quic_address,))
@@ -24,7 +24,7 @@ async def leader_and_learner(nodes):
     return leader, learner
 
 
-async def test_a_clone_ends_and_the_original_stays(nodes):
+async def test_clone_exits_and_the_original_keeps_running(nodes):
     leader, original = await leader_and_learner(nodes)
     with capture_logs() as logs:
         clone = await nodes.start("copy", node_id=2, cookie=COOKIE)
@@ -40,13 +40,13 @@ async def test_a_clone_ends_and_the_original_stays(nodes):
 async def test_a_member_that_died_may_return_at_another_address(nodes, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_DUPLICATE_WAIT_MS", 700)
     _, first = await leader_and_learner(nodes)
-    await die(first)
+    await crash(first)
     second = await nodes.start("learner", node_id=2, cookie=COOKIE)
-    await until(lambda: second.consensus.leader_id, "it hears the leader")
+    await until(lambda: second.consensus.leader_id, "the restarted node knows the leader")
 
 
-async def die(node) -> None:
-    """Stop a node without a word to its peers."""
+async def crash(node) -> None:
+    """Stop a node without notifying its peers."""
     for part in node.parts.listed:
         if hasattr(part, "endpoint"):
             part.endpoint._send = lambda *_: None

@@ -1,4 +1,4 @@
-"""Which announcements a node accepts, and what it does about the others."""
+"""Validation, rate limiting and forwarding of gossip announcements."""
 
 from collections import Counter
 from functools import partial
@@ -14,13 +14,16 @@ from aspen.discovery.core.gossip import Behind, Disconnect, Gossip, Graft, IHave
 from aspen.errors import GossipError
 from tests.support.discovery.gossip_world import START_MS, TOPIC, endpoint_id_of, sign_as, verify
 
-OWN, SENDER, AUTHOR = endpoint_id_of(1), endpoint_id_of(2), endpoint_id_of(3)
-NOW_US, HOUR_US = START_MS * 1_000, 3_600_000_000
+OWN = endpoint_id_of(1)
+SENDER = endpoint_id_of(2)
+AUTHOR = endpoint_id_of(3)
+NOW_US = START_MS * 1_000
+HOUR_US = 3_600_000_000
 
 
 def announcement(**changes: Any) -> gossip.Announcement:
-    told = gossip.Announcement(TOPIC, AUTHOR, 3, (("10.0.0.3", 7_300),), None, NOW_US, 5, b"h" * 32)
-    return msgspec.structs.replace(told, **changes)
+    unsigned = gossip.Announcement(TOPIC, AUTHOR, 3, (("10.0.0.3", 7_300),), None, NOW_US, 5, b"h" * 32)
+    return msgspec.structs.replace(unsigned, **changes)
 
 
 class Node:
@@ -44,20 +47,22 @@ class Node:
         self.core.drain()
         self.core.events()
 
-    def hears(self, payload: bytes, at_ms: int = START_MS) -> list:
-        return self.asked(Gossip(gossip.message_id(payload), payload), at_ms)
+    def receive_payload(self, payload: bytes, at_ms: int = START_MS) -> list:
+        return self.deliver(Gossip(gossip.message_id(payload), payload), at_ms)
 
-    def hears_of(self, at_ms: int = START_MS, signer: bytes = b"", **changes: Any) -> list:
-        told = announcement(**changes)
-        return self.hears(gossip.seal(told, partial(sign_as, signer or told.endpoint_id)), at_ms)
+    def receive_announcement(self, at_ms: int = START_MS, signer: bytes = b"", **changes: Any) -> list:
+        unsigned = announcement(**changes)
+        return self.receive_payload(
+            gossip.seal(unsigned, partial(sign_as, signer or unsigned.endpoint_id)), at_ms
+        )
 
-    def asked(self, message: gossip.GossipMessage, at_ms: int = START_MS) -> list:
-        """What it answers to a peer's message."""
+    def deliver(self, message: gossip.GossipMessage, at_ms: int = START_MS) -> list:
+        """Deliver a peer's message and return the node's replies."""
         self.core.receive(SENDER, message, at_ms)
         return self.core.drain()
 
     def offers(self, at_ms: int = START_MS) -> set[gossip.Announcement]:
-        """What a new peer gets from it."""
+        """Return the announcements that the node offers to a new peer."""
         newcomer = endpoint_id_of(5)
         self.core.receive(newcomer, Neighbour(Peer(newcomer), urgent=True), at_ms)
         for _, message in self.core.drain():
@@ -74,15 +79,15 @@ def node():
 
 def test_messages_are_counted_by_kind(node):
     sent = node.core.sent.copy()
-    node.hears_of()
-    answers = node.asked(IHave((b"i" * 16,)))
+    node.receive_announcement()
+    answers = node.deliver(IHave((b"i" * 16,)))
     assert node.core.received == {Neighbour: 2, Gossip: 1, IHave: 1}
     assert node.core.sent - sent == Counter(type(message) for _, message in answers) == {Graft: 1}
     assert set(gossip.KINDS) == set(get_args(gossip.GossipMessage))
 
 
-def test_an_accepted_announcement_is_known_reported_and_passed_on_while_it_is_recent(node):
-    node.hears_of()
+def test_accepted_announcement_is_stored_and_forwarded_while_recent(node):
+    node.receive_announcement()
     assert node.core.known[AUTHOR].announcement == announcement()
     assert gossip.Heard(announcement()) in node.core.events()
     assert node.offers(START_MS + limits.GOSSIP_RECENT_MS) == {announcement()}
@@ -90,11 +95,12 @@ def test_an_accepted_announcement_is_known_reported_and_passed_on_while_it_is_re
     assert AUTHOR in node.core.known
 
 
-def test_only_what_was_not_seen_is_asked_for(node):
-    node.hears(b"not an announcement")
-    seen, other = gossip.message_id(b"not an announcement"), b"i" * 16
-    assert node.asked(IHave((seen, other))) == [(SENDER, Graft((other,)))]
-    assert node.asked(IHave((seen,))) == []
+def test_only_unseen_messages_are_requested(node):
+    node.receive_payload(b"not an announcement")
+    seen = gossip.message_id(b"not an announcement")
+    other = b"i" * 16
+    assert node.deliver(IHave((seen, other))) == [(SENDER, Graft((other,)))]
+    assert node.deliver(IHave((seen,))) == []
 
 
 @pytest.mark.parametrize(
@@ -108,82 +114,83 @@ def test_only_what_was_not_seen_is_asked_for(node):
         ({"signer": SENDER}, "signature"),
     ],
 )
-def test_what_is_not_believed_goes_no_further(node, changes, reason):
-    node.hears_of(**changes)
+def test_rejected_announcement_is_not_forwarded(node, changes, reason):
+    node.receive_announcement(**changes)
     assert node.core.refused == {reason: 1}
     assert not node.core.known
     assert not node.core.events()
     assert not node.offers()
 
 
-def test_while_the_cookie_is_changed_announcements_of_both_are_believed():
-    node, to_come = Node(), b"y" * 32
-    node.topics = [TOPIC, to_come]
-    node.hears_of(topic=to_come)
-    node.hears_of(timestamp_us=NOW_US + 1)
+def test_both_topics_are_accepted_during_secret_rotation():
+    node = Node()
+    new_topic = b"y" * 32
+    node.topics = [TOPIC, new_topic]
+    node.receive_announcement(topic=new_topic)
+    node.receive_announcement(timestamp_us=NOW_US + 1)
     assert not node.core.refused
     assert node.core.known[AUTHOR].announcement.topic == TOPIC
-    node.topics = [to_come]
-    node.hears_of(timestamp_us=NOW_US + 2)
+    node.topics = [new_topic]
+    node.receive_announcement(timestamp_us=NOW_US + 2)
     assert node.core.refused == {"topic": 1}
 
 
-def test_a_free_node_id_may_be_anyones_and_a_replayed_announcement_changes_nothing(node):
-    node.hears_of(timestamp_us=NOW_US + 2, node_id=12)
-    node.hears_of(endpoint_id=endpoint_id_of(8), node_id=0)
+def test_unassigned_ids_are_accepted_and_replays_are_ignored(node):
+    node.receive_announcement(timestamp_us=NOW_US + 2, node_id=12)
+    node.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=0)
     assert set(node.core.known) == {AUTHOR, endpoint_id_of(8)}
     for older in (NOW_US + 2, NOW_US + 1):
-        node.hears_of(timestamp_us=older, addresses=(("203.0.113.1", 1),))
+        node.receive_announcement(timestamp_us=older, addresses=(("203.0.113.1", 1),))
     assert node.core.refused == {"replayed": 2}
     assert node.core.known[AUTHOR].announcement.addresses == (("10.0.0.3", 7_300),)
 
 
 def test_a_flooding_author_drains_its_own_budget_first(node):
     for count in range(3 * limits.GOSSIP_PEER_A_MINUTE):
-        node.hears_of(timestamp_us=NOW_US + count)
+        node.receive_announcement(timestamp_us=NOW_US + count)
     assert node.core.refused == {"peer_rate": 2 * limits.GOSSIP_PEER_A_MINUTE}
-    node.hears_of(endpoint_id=endpoint_id_of(8), node_id=8)
+    node.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=8)
     assert endpoint_id_of(8) in node.core.known
 
 
-def test_all_authors_together_have_a_limit(node):
-    node.hears_of()
+def test_global_rate_limit_applies_across_authors(node):
+    node.receive_announcement()
     for count in range(limits.GOSSIP_ALL_A_MINUTE + 9):
-        node.hears_of(endpoint_id=endpoint_id_of(100 + count), node_id=0)
+        node.receive_announcement(endpoint_id=endpoint_id_of(100 + count), node_id=0)
     assert node.core.refused == {"rate": 10}
     assert AUTHOR in node.core.known
-    node.hears_of(START_MS + 1_000, timestamp_us=NOW_US + 1)
+    node.receive_announcement(START_MS + 1_000, timestamp_us=NOW_US + 1)
     assert node.core.refused == {"rate": 10}
 
 
-def test_a_neighbour_that_lies_is_cut_off(node):
+def test_peer_sending_invalid_messages_is_disconnected(node):
     for count in range(limits.GOSSIP_INVALID_A_MINUTE + 1):
         assert SENDER in node.core.peers
-        said = node.hears(b"not an announcement %d" % count)
+        replies = node.receive_payload(b"not an announcement %d" % count)
     assert SENDER not in node.core.peers
-    assert (SENDER, Disconnect()) in said
+    assert (SENDER, Disconnect()) in replies
 
 
-def test_a_newer_or_another_topology_is_noticed(node):
-    node.hears_of(topology_version=4)
-    node.hears_of(endpoint_id=endpoint_id_of(5), node_id=5)
+def test_newer_or_different_topology_is_detected(node):
+    node.receive_announcement(topology_version=4)
+    node.receive_announcement(endpoint_id=endpoint_id_of(5), node_id=5)
     assert not [event for event in node.core.events() if isinstance(event, Behind)]
-    node.hears_of(timestamp_us=NOW_US + 1, topology_version=6)
-    node.hears_of(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32)
+    node.receive_announcement(timestamp_us=NOW_US + 1, topology_version=6)
+    node.receive_announcement(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32)
     behind = [event for event in node.core.events() if isinstance(event, Behind)]
     assert behind == [Behind(AUTHOR, 6), Behind(endpoint_id_of(6), 5)]
 
 
-def test_a_join_speaks_for_the_sender_only_and_who_is_no_peer_is_told_so(node):
+def test_forged_join_is_ignored_and_non_peers_are_disconnected(node):
     node.core.receive(endpoint_id_of(7), Join(Peer(endpoint_id_of(8))), START_MS)
     assert endpoint_id_of(8) not in node.core.peers
     assert not node.core.drain()
     node.core.receive(endpoint_id_of(9), IHave((b"i" * 16,)), START_MS)
     assert node.core.drain() == [(endpoint_id_of(9), Disconnect())]
-    assert node.asked(gossip.Prune()) == []
+    assert node.deliver(gossip.Prune()) == []
 
 
-def test_messages_survive_the_wire_and_what_is_none_says_so():
+def test_messages_round_trip_and_garbage_is_rejected():
     peer = Peer(AUTHOR, (("node.example", 7_300), ("::1", 1)))
     for message in (Join(peer), Neighbour(peer, urgent=False), Gossip(b"i" * 16, b"payload"), Disconnect()):
         assert gossip.decode_message(gossip.encode_message(message)) == message

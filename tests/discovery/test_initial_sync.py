@@ -1,4 +1,4 @@
-"""A node that has not received its cluster's data says so, instead of denying what the cluster has."""
+"""Before its initial sync, a node returns SERVFAIL or 503 rather than false negative answers."""
 
 import asyncio
 import socket
@@ -38,8 +38,8 @@ async def rcode(node, name=NAME) -> str:
 
 
 async def status(node, path: str, **headers: str) -> int:
-    async with ClientSession() as session, session.get(url_of(node) + path, headers=headers) as answer:
-        return answer.status
+    async with ClientSession() as session, session.get(url_of(node) + path, headers=headers) as response:
+        return response.status
 
 
 async def test_every_dns_message_gets_servfail(nodes):
@@ -58,7 +58,7 @@ async def test_every_dns_message_gets_servfail(nodes):
             assert [option.code for option in reply.options] == [dns.edns.EDECode.NOT_READY]
 
 
-async def test_a_tsig_key_is_not_called_unknown(nodes):
+async def test_a_tsig_key_is_not_reported_as_unknown(nodes):
     node = await start_alone(nodes)
     query = dns.message.make_query(NAME, "TXT")
     query.use_tsig(dns.tsigkeyring.from_text({"key.": "c2VjcmV0"}))
@@ -79,13 +79,13 @@ async def test_reads_of_the_replica_get_503(nodes):
     assert await status(node, "/healthz") == 200
 
 
-async def test_a_limited_token_is_not_called_invalid(nodes):
+async def test_a_limited_token_is_not_reported_as_invalid(nodes):
     node = await start_alone(nodes)
     assert await status(node, "/v1/cluster/status", Authorization=f"Bearer reader.{'a' * 43}") == 503
 
 
 async def test_workers_answer_as_soon_as_the_node_is_ready(nodes):
-    leader = await nodes.found("leader")
+    leader = await nodes.bootstrap("leader")
     node = await start_alone(nodes, workers=1)
     assert await rcode(node) == "SERVFAIL"
     await add_learner(leader, node)
@@ -94,7 +94,7 @@ async def test_workers_answer_as_soon_as_the_node_is_ready(nodes):
 
 
 async def test_a_partial_replica_stays_closed_after_a_restart(nodes, monkeypatch):
-    leader = await nodes.found("leader")
+    leader = await nodes.bootstrap("leader")
     monkeypatch.setattr("aspen.cluster.initial_sync.InitialSync.run", lambda *_: asyncio.Event().wait())
     node = await start_alone(nodes)
     await add_learner(leader, node)
@@ -109,7 +109,7 @@ async def test_a_partial_replica_stays_closed_after_a_restart(nodes, monkeypatch
 
 @pytest.mark.parametrize("workers", [0, 1])
 async def test_a_member_with_data_answers_without_a_leader(nodes, workers):
-    leader = await nodes.found("leader")
+    leader = await nodes.bootstrap("leader")
     node = await start_alone(nodes)
     await add_learner(leader, node)
     await until(lambda: node.health.health().answers, "it is ready for DNS")

@@ -1,4 +1,4 @@
-"""A node's status: who is silent, how many losses the cluster bears, and where a member's dashboard is."""
+"""Cluster status: unreachable members, failure tolerance and dashboard URLs."""
 
 import aiohttp
 import pytest
@@ -24,13 +24,13 @@ LOSSES = [
 
 
 async def get(node, path: str) -> dict:
-    async with aiohttp.request("GET", url_of(node) + path) as answer:
-        return await answer.json()
+    async with aiohttp.request("GET", url_of(node) + path) as response:
+        return await response.json()
 
 
-async def status_when(node, holds=lambda status: True) -> tuple[dict, str]:
-    """With what its health says of the members."""
-    while not holds(status := await get(node, "/v1/cluster/status")):
+async def status_when(node, predicate=lambda status: True) -> tuple[dict, str]:
+    """Poll until `predicate` accepts the status; return it with the reason of the `members` health check."""
+    while not predicate(status := await get(node, "/v1/cluster/status")):
         pass
     checks = (await get(node, "/health"))["checks"]
     return status, next(check["reason"] for check in checks if check["name"] == "members")
@@ -41,28 +41,32 @@ async def add_absent_learner(node, address: str = "127.0.0.1:1") -> None:
     await RaftControlClient(node).add_learner(AddLearnerRequest(learner))
 
 
-async def test_losses_a_cluster_bears(nodes):
-    first = await nodes.found("1")
+async def test_failure_tolerance_drops_as_voters_fail(nodes):
+    first = await nodes.bootstrap("1")
     for number in "2345":
         await nodes.start(number, node_name=f"db-{number}", ticket=first.discovery.signed_ticket(3_600)[0])
     await until(lambda: len(voters(first)) == 5)
-    await soon(status_when(first, lambda status: all(each["name"] for each in status["members"])))
-    for heard, (spare, outlook, silent) in zip(range(5, 0, -1), LOSSES, strict=True):
-        status, reason = await soon(status_when(first, lambda status, n=heard: status["voters_heard"] == n))
-        assert (status["losses_borne"], status["outlook"]) == (spare, outlook)
-        assert [each["heard"] for each in status["members"]] == [number < heard for number in range(5)]
-        assert reason.endswith(f"{silent}, {outlook}") if silent else not reason
-        await nodes.started[heard - 1].shutdown()
+    await soon(status_when(first, lambda status: all(member["name"] for member in status["members"])))
+    for reachable, (tolerance, summary, unreachable) in zip(range(5, 0, -1), LOSSES, strict=True):
+        status, reason = await soon(
+            status_when(first, lambda status, n=reachable: status["voters_heard"] == n)
+        )
+        assert (status["losses_borne"], status["outlook"]) == (tolerance, summary)
+        assert [member["heard"] for member in status["members"]] == [
+            number < reachable for number in range(5)
+        ]
+        assert reason.endswith(f"{unreachable}, {summary}") if unreachable else not reason
+        await nodes.started[reachable - 1].shutdown()
 
 
-async def test_a_silent_learner_costs_no_majority(nodes):
-    await add_absent_learner(node := await nodes.found("1"))
+async def test_unreachable_learner_does_not_affect_quorum(nodes):
+    await add_absent_learner(node := await nodes.bootstrap("1"))
     status, reason = await status_when(node)
     assert (status["voters_heard"], status["losses_borne"]) == (1, 0)
     assert reason == "node 2 is unreachable: 1 of 1 voters is reachable, one more failure stops all writes"
 
 
-async def test_a_node_without_a_cluster_misses_nobody(nodes):
+async def test_node_without_a_cluster_reports_no_unreachable_members(nodes):
     status, reason = await status_when(await nodes.start("1", node_id=1, cookie="a cookie of no cluster"))
     assert (reason, status["members"], status["losses_borne"]) == ("", [], 0)
 
@@ -77,8 +81,9 @@ async def test_a_node_without_a_cluster_misses_nobody(nodes):
         (b"127.0.0.1:8081", "127.0.0.1:1", "http://127.0.0.1:8081/ui/"),
     ],
 )
-async def test_a_dashboard_has_a_url_if_others_reach_it(nodes, listener, address, url):
-    await add_absent_learner(node := await nodes.found("1"), address)  # its socket reaches only loopback
+async def test_dashboard_url_is_shown_only_if_reachable(nodes, listener, address, url):
+    # The node's socket can only reach loopback.
+    await add_absent_learner(node := await nodes.bootstrap("1"), address)
     assert (await get(node, "/v1/cluster/status"))["members"][1]["dashboard"] == ""
     await node.proposer.propose(SettingPut("dashboard/2", listener))
     assert (await get(node, "/v1/cluster/status"))["members"][1]["dashboard"] == url

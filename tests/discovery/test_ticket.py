@@ -1,4 +1,4 @@
-"""Tickets and requests to join: each survives its text, and each way to be wrong is told by name."""
+"""Encoding and validation of tickets and join requests."""
 
 import base64
 from contextlib import suppress
@@ -26,20 +26,20 @@ addresses = st.lists(st.tuples(hosts, st.integers(1, 65_535)), max_size=3).map(t
 nodes = st.dictionaries(keys, addresses, min_size=1, max_size=limits.TICKET_NODES)
 
 
-def signed(ticket: Ticket = PLAIN, **term) -> SignedTicket:
-    return ticket.sign(ISSUER.endpoint_id, ISSUER.sign, NOW_S, b"n" * 16, **term)
+def signed(ticket: Ticket = PLAIN, **lifetime) -> SignedTicket:
+    return ticket.sign(ISSUER.endpoint_id, ISSUER.sign, NOW_S, b"n" * 16, **lifetime)
 
 
-def octets_of(body: str) -> bytearray:
+def decode_body(body: str) -> bytearray:
     return bytearray(base64.b32decode(body.upper() + "=" * (-len(body) % 8)))
 
 
-def text_of(octets: bytes, kind: str = "aspen") -> str:
+def encode_ticket(octets: bytes, kind: str = "aspen") -> str:
     return kind + base64.b32encode(octets).decode().lower().rstrip("=")
 
 
 @given(keys, nodes)
-def test_a_ticket_survives_its_text_also_with_line_breaks_and_capitals(key, nodes):
+def test_ticket_round_trips_despite_whitespace_and_case(key, nodes):
     ticket = Ticket(key, key[:15:-1], tuple(Peer(*node) for node in sorted(nodes.items())))
     text = ticket.encode()
     assert parse_ticket(text) == parse_ticket(f" {text[:20]}\n  {text[20:].upper()}\n") == ticket
@@ -48,16 +48,16 @@ def test_a_ticket_survives_its_text_also_with_line_breaks_and_capitals(key, node
     read.check(verify, NOW_S)
 
 
-@pytest.mark.parametrize(("term", "life_s"), [({}, limits.TICKET_LIFE_S), ({"life_s": 60}, 60)])
-def test_a_signed_ticket_holds_for_its_time(term, life_s):
+@pytest.mark.parametrize(("lifetime", "life_s"), [({}, limits.TICKET_LIFE_S), ({"life_s": 60}, 60)])
+def test_signed_ticket_is_valid_only_within_its_lifetime(lifetime, life_s):
     for at_s, step, code in ((life_s + TICKET_SKEW_S, 1, "expired"), (-TICKET_SKEW_S, -1, "not_yet")):
-        signed(**term).check(verify, NOW_S + at_s)
+        signed(**lifetime).check(verify, NOW_S + at_s)
         with pytest.raises(TicketError) as caught:
-            signed(**term).check(verify, NOW_S + at_s + step)
+            signed(**lifetime).check(verify, NOW_S + at_s + step)
         assert caught.value.code == code
 
 
-def test_an_issuer_can_not_stretch_its_life():
+def test_ticket_lifetime_is_limited():
     signed(life_s=1).check(verify, NOW_S)
     for life_s in (0, TICKET_LIFE_MAX_S + 1):
         with pytest.raises(TicketError, match="lifetime must be"):
@@ -67,11 +67,11 @@ def test_an_issuer_can_not_stretch_its_life():
 
 
 @given(st.integers(0, 10_000), st.integers(0, 7))
-def test_a_flipped_bit_is_never_let_in(position, bit):
-    octets = octets_of(signed().encode().removeprefix("aspensigned"))
+def test_flipped_bit_invalidates_a_ticket(position, bit):
+    octets = decode_body(signed().encode().removeprefix("aspensigned"))
     octets[position % len(octets)] ^= 1 << bit
     with pytest.raises(TicketError) as caught:
-        parse_ticket(text_of(octets, "aspensigned")).check(verify, NOW_S)
+        parse_ticket(encode_ticket(octets, "aspensigned")).check(verify, NOW_S)
     assert caught.value.code in ("forged", "malformed")
 
 
@@ -82,38 +82,42 @@ def test_a_flipped_bit_is_never_let_in(position, bit):
         ("consul-join-token", "must start with"),
         ("aspen", "truncated in the version"),
         ("aspen!!!", "not valid base32"),
-        (text_of(octets_of(PLAIN.encode()[5:])[:-2]), "truncated"),
+        (encode_ticket(decode_body(PLAIN.encode()[5:])[:-2]), "truncated"),
         (PLAIN.encode() + "aaaaaaaa", "trailing bytes"),
         (PLAIN.encode()[:-1] + "z", "copied all of it"),
-        (text_of(b"\x07" + b"x" * 60), "version 7"),
+        (encode_ticket(b"\x07" + b"x" * 60), "version 7"),
         ("aspen" + "a" * limits.TICKET_CHARS, "at most"),
         ("aspensigned" + PLAIN.encode()[5:], "truncated in the validity period"),
     ],
 )
-def test_what_is_no_ticket_is_told_why(text, reason):
+def test_malformed_ticket_error_states_the_reason(text, reason):
     with pytest.raises(TicketError, match=reason) as caught:
         parse_ticket(text)
     assert caught.value.code == "malformed"
 
 
 @given(st.text(max_size=200), st.binary(max_size=400))
-def test_nothing_is_too_odd(text, octets):
-    for odd in (text, text_of(octets)):
+def test_arbitrary_input_raises_only_expected_errors(text, octets):
+    for candidate in (text, encode_ticket(octets)):
         with suppress(TicketError):
-            parse_ticket(odd)
+            parse_ticket(candidate)
     for read in (join.decode_request, join.decode_answer):
         with suppress(InputError):
             read(octets)
 
 
-def test_requests_are_bounded():
-    wrong = [JoinRequest("", -1, ()), JoinRequest("", RAFT_NODE_ID + 1, ()), JoinRequest("x" * 9_000, 0, ())]
-    wrong += [JoinRequest("", 0, told) for told in ((("", 1),), (("h", 0),), (("h", 1),) * 17)]
-    for request in wrong:
+def test_out_of_range_requests_are_rejected():
+    invalid = [
+        JoinRequest("", -1, ()),
+        JoinRequest("", RAFT_NODE_ID + 1, ()),
+        JoinRequest("x" * 9_000, 0, ()),
+    ]
+    invalid += [JoinRequest("", 0, endpoints) for endpoints in ((("", 1),), (("h", 0),), (("h", 1),) * 17)]
+    for request in invalid:
         with pytest.raises(InputError, match="invalid join request"):
             join.decode_request(join.encode(request))
 
 
-def test_a_newcomer_gets_the_node_id_after_all_others():
+def test_new_node_gets_the_next_free_id():
     taken = ([], [1, 2], [7], [RAFT_NODE_ID - 1], [RAFT_NODE_ID], [1, 2, RAFT_NODE_ID])
     assert list(map(join.free_node_id, taken)) == [1, 3, 8, RAFT_NODE_ID, 1, 3]

@@ -1,10 +1,10 @@
-"""Relays on loopback, a node's client of them, and a caller that says what it likes."""
+"""Fixtures for NAT relays on loopback, real relay clients and raw WebSocket clients."""
 
 import aiohttp
 import pytest
 
 from aspen.identity import Identity
-from tests.support.nat_relay.peers import COOKIE, Caller, Line, running
+from tests.support.nat_relay.peers import COOKIE, RawClient, RelayPeer, running
 from tests.support.net.peers import stack, until  # noqa: F401  a fixture
 
 
@@ -14,23 +14,24 @@ def relay(stack):  # noqa: F811
 
 
 @pytest.fixture
-def caller(stack):  # noqa: F811
-    async def connect(to, host: str = "", source: str = "127.0.0.1") -> Caller:
-        """`host` is what the request calls the relay, if that isn't its address."""
-        name, connector = "{}:{}".format(*to.address), aiohttp.TCPConnector(local_addr=(source, 0))
+def raw_client(stack):  # noqa: F811
+    async def connect(to, host: str = "", source: str = "127.0.0.1") -> RawClient:
+        """Connect to the NAT relay `to`. `host` overrides the Host header."""
+        name = "{}:{}".format(*to.address)
+        connector = aiohttp.TCPConnector(local_addr=(source, 0))
         session = await stack.enter_async_context(aiohttp.ClientSession(connector=connector))
         connecting = session.ws_connect(f"{to.url}/relay", ssl=False, headers={"Host": host or name})
-        return Caller(await stack.enter_async_context(connecting), host or name)
+        return RawClient(await stack.enter_async_context(connecting), host or name)
 
     return connect
 
 
 @pytest.fixture
-def line(stack):  # noqa: F811
-    async def start(to, identity=None, cookie: str | None = COOKIE, fails: str = "") -> Line:
-        made = Line(to.url, identity or Identity.generate(), cookie)
-        stack.push_async_callback(made.client.stop)
-        await (made.fails(fails) if fails else until(lambda: made.client.connected))
-        return made
+def relay_peer(stack):  # noqa: F811
+    async def start(to, identity=None, cookie: str | None = COOKIE, fails: str = "") -> RelayPeer:
+        peer = RelayPeer(to.url, identity or Identity.generate(), cookie)
+        stack.push_async_callback(peer.client.stop)
+        await (peer.fails(fails) if fails else until(lambda: peer.client.connected))
+        return peer
 
     return start

@@ -1,4 +1,4 @@
-"""What a relay and its clients say to each other, as bytes; and the heart of a relay without any network."""
+"""The NAT relay's frame encoding and its sans-IO forwarding core."""
 
 from contextlib import suppress
 
@@ -26,7 +26,7 @@ FRAMES = st.one_of(
 
 
 @given(FRAMES, st.data())
-def test_what_is_encoded_decodes_to_the_same_and_cut_off_never_to_another_kind(frame, data):
+def test_frames_round_trip_and_truncation_keeps_the_type(frame, data):
     encoded = encode_frame(frame)
     assert len(encoded) <= RELAY_FRAME_BYTES
     assert decode_frame(encoded) == frame
@@ -35,7 +35,7 @@ def test_what_is_encoded_decodes_to_the_same_and_cut_off_never_to_another_kind(f
 
 
 @given(st.binary(max_size=RELAY_FRAME_BYTES + 10))
-def test_any_bytes_are_a_frame_or_refused(data):
+def test_arbitrary_bytes_decode_or_raise_relay_error(data):
     try:
         frame = decode_frame(data)
     except RelayError:
@@ -43,15 +43,16 @@ def test_any_bytes_are_a_frame_or_refused(data):
     assert decode_frame(encode_frame(frame)) == frame
 
 
-WRONG = {
-    "malformed": [b"", b"\x00", b"\x09abc", b"\x06\x09short", b"\x04" + bytes(32)],  # a datagram of nothing
+INVALID = {
+    # The last is an empty datagram.
+    "malformed": [b"", b"\x00", b"\x09abc", b"\x06\x09short", b"\x04" + bytes(32)],
     "too_large": [b"\x04" + bytes(32 + RELAY_DATAGRAM_BYTES + 1), bytes(RELAY_FRAME_BYTES + 1)],
     "version": [b"\x01\x02" + bytes(33), b"\x03\x00"],
 }
 
 
-@pytest.mark.parametrize(("data", "code"), [(data, code) for code in WRONG for data in WRONG[code]])
-def test_refusals_say_what_is_wrong(data, code):
+@pytest.mark.parametrize(("data", "code"), [(data, code) for code in INVALID for data in INVALID[code]])
+def test_invalid_frames_have_specific_error_codes(data, code):
     with pytest.raises(RelayError) as caught:
         decode_frame(data)
     assert caught.value.code == code
@@ -67,7 +68,7 @@ def test_refusals_say_what_is_wrong(data, code):
         ("http://[2001:db8::1]:80", "ws://[2001:db8::1]/relay", "[2001:db8::1]"),
     ],
 )
-def test_the_url_of_a_relay(text, websocket, name):
+def test_relay_url_parsing(text, websocket, name):
     url = core.parse_relay_url("iroh.relay_url", text)
     assert (url.websocket, url.name) == (websocket, name)
 
@@ -75,37 +76,39 @@ def test_the_url_of_a_relay(text, websocket, name):
 @pytest.mark.parametrize(
     "text", ["", "relay.example.com", "ftp://a", "https://", "https://u:p@a", "https://a?b", "https://a:x"]
 )
-def test_what_is_not_the_url_of_a_relay(text):
+def test_invalid_relay_urls_are_rejected(text):
     with pytest.raises(ConfigError, match=r"iroh\.relay_url"):
         core.parse_relay_url("iroh.relay_url", text)
 
 
 @given(st.lists(st.integers(1, 60), max_size=40), st.integers(60, 200))
-def test_a_queue_keeps_the_newest_that_fit(sizes, max_bytes):
+def test_full_queue_drops_the_oldest_frames(sizes, max_bytes):
     queue = core.DroppingQueue(max_bytes)
     frames = [bytes((number,)) * size for number, size in enumerate(sizes)]
-    dropped, kept = sum(map(queue.push, frames)), list(iter(queue.pop, None))
+    dropped = sum(map(queue.push, frames))
+    kept = list(iter(queue.pop, None))
     assert sum(map(len, kept)) <= max_bytes
     assert kept == frames[len(frames) - len(kept) :]
     assert dropped == len(sizes) - len(kept)
 
 
-def test_a_client_may_send_at_its_rate_and_no_more():
+def test_clients_are_rate_limited():
     hub = Hub(limited(datagrams=(10, 5), bytes_=(1_000, 2_000)))
-    one, two = hub.enter(b"1" * 32, lambda: None), hub.enter(b"2" * 32, lambda: None)
+    one = hub.enter(b"1" * 32, lambda: None)
+    two = hub.enter(b"2" * 32, lambda: None)
     for _ in range(8):
         hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.0)
     assert (len(two.queue), hub.dropped["rate"]) == (5, 3)
-    hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.1)  # one more token
+    hub.forward(one, Datagram(two.endpoint_id, b"x"), now_s=0.1)  # One token has been refilled.
     assert len(two.queue) == 6
-    hub.forward(two, Datagram(one.endpoint_id, b"x"), now_s=0.1)  # another's bucket
+    hub.forward(two, Datagram(one.endpoint_id, b"x"), now_s=0.1)  # Each client has its own bucket.
     assert len(one.queue) == 1
     for _ in range(3):
-        hub.forward(one, Datagram(two.endpoint_id, bytes(1_000)), now_s=9.0)  # bytes are counted too
+        hub.forward(one, Datagram(two.endpoint_id, bytes(1_000)), now_s=9.0)  # Bytes are limited too.
     assert len(two.queue) == 8
 
 
-def test_a_newer_connection_with_the_same_key_takes_the_place():
+def test_new_connection_replaces_one_with_the_same_key():
     hub = Hub(RelayLimits(clients=1))
     older = hub.enter(b"1" * 32, lambda: None)
     newer = hub.enter(b"1" * 32, lambda: None)
@@ -117,13 +120,13 @@ def test_a_newer_connection_with_the_same_key_takes_the_place():
     assert caught.value.code == "full"
 
 
-def test_a_refusal_may_quote_what_is_no_text():
+def test_refusal_with_invalid_unicode_can_be_encoded():
     refused = decode_frame(encode_frame(Refused("wrong_name", "this is caf\udce9")))
     assert refused == Refused("wrong_name", "this is caf?")
 
 
 @pytest.mark.parametrize(
-    ("names", "meant", "not_meant"),
+    ("names", "matching", "not_matching"),
     [
         (["R.example"], ["r.example", "r.example:8443", "r.example."], [""]),
         (["r.example:8443"], ["r.example:8443", "r.example.:8443"], ["r.example"]),
@@ -137,5 +140,5 @@ def test_a_refusal_may_quote_what_is_no_text():
         ([], [], ["r.example"]),
     ],
 )
-def test_what_a_relay_is_called(names, meant, not_meant):
-    assert [name for name in meant + not_meant if core.is_called(name, names)] == meant
+def test_relay_name_matching(names, matching, not_matching):
+    assert [name for name in matching + not_matching if core.is_called(name, names)] == matching

@@ -1,34 +1,34 @@
-"""Real endpoints on loopback, and strangers."""
+"""Fixtures for real endpoints on loopback and for raw QUIC clients."""
 
 from functools import partial
 
 import pytest
 
-from tests.support.net.peers import Station, Stranger, no_such_host, nowhere, stack  # noqa: F401  fixtures
+from tests.support.net.peers import Peer, RawQuicClient, no_such_host, nowhere, stack  # noqa: F401  fixtures
 
 
 @pytest.fixture
-def station(stack, monkeypatch):  # noqa: F811
-    """Starts a `Station`. No handshake and no idle connection is given up before a test's own time is."""
+def start_peer(stack, monkeypatch):  # noqa: F811
+    """Return a function that starts a test peer, with timeouts long enough never to fire during a test."""
     monkeypatch.setattr("aspen.limits.NET_DIAL_MS", 120_000)
     monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 120_000)
 
     def start(node_id: int, *, host: str = "127.0.0.1", port: int = 0, **settings):
-        return stack.enter_async_context(Station(node_id, **settings).at(host, port))
+        return stack.enter_async_context(Peer(node_id, **settings).at(host, port))
 
     return start
 
 
 @pytest.fixture
-async def a(station):
-    return await station(1)
+async def a(start_peer):
+    return await start_peer(1)
 
 
 @pytest.fixture
-async def b(station):
-    return await station(2)
+async def b(start_peer):
+    return await start_peer(2)
 
 
 @pytest.fixture
-def stranger(stack):  # noqa: F811
-    return partial(Stranger.dials, stack)
+def raw_client(stack):  # noqa: F811
+    return partial(RawQuicClient.dial, stack)

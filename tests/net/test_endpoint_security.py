@@ -1,4 +1,4 @@
-"""Whoever may not talk Raft to us does not: refused, counted, logged seldom, and never heard."""
+"""Unauthorized peers are rejected, counted and logged at a limited rate, and deliver no frames."""
 
 import asyncio
 from contextlib import suppress
@@ -7,10 +7,10 @@ import pytest
 import structlog
 
 from aspen.identity import Identity
-from tests.support.net.peers import COOKIE, FRAMES, framed, is_cut
+from tests.support.net.peers import COOKIE, FRAMES, assert_aborted, framed
 
 OTHER_COOKIE = "a cookie of another cluster"
-ORDER = framed(b"obey")
+PAYLOAD = framed(b"obey")
 
 
 @pytest.mark.parametrize(
@@ -23,128 +23,129 @@ ORDER = framed(b"obey")
         ({}, {"admit": lambda peer: "removed"}, "removed"),
     ],
 )
-async def test_both_sides_count_a_refusal_and_nothing_is_heard(station, dialler, listener, code):
-    a, b = await station(1, **dialler), await station(2, **listener)
-    assert a.knows(b).send(b, b"let me in")
-    await asyncio.gather(b.refuses(code), a.refuses(code), a.loses(b))
-    assert b.heard.empty()
+async def test_both_sides_count_a_rejection_and_no_frame_is_delivered(start_peer, dialler, listener, code):
+    a = await start_peer(1, **dialler)
+    b = await start_peer(2, **listener)
+    assert a.add_peer(b).send(b, b"let me in")
+    await asyncio.gather(b.wait_for_refusal(code), a.wait_for_refusal(code), a.wait_unreachable(b))
+    assert b.inbox.empty()
     assert b.endpoint.connections() == []
     assert a.refused_by == [(b.id, code)]
-    await is_cut(a.opens(b))
+    await assert_aborted(a.open_stream_to(b))
     assert b.opened.empty()
 
 
-async def test_a_dialler_neither_speaks_to_nor_is_refused_by_another_key_than_it_dialled(a, b):
+async def test_dialler_rejects_an_unexpected_key(a, b):
     dialled = Identity.generate().endpoint_id
     a.book.add(dialled, b.address, "gossip")
     assert a.channel.send(dialled, [b"for your eyes only"])
-    await a.refuses("wrong_key")
-    assert b.heard.empty()
+    await a.wait_for_refusal("wrong_key")
+    assert b.inbox.empty()
     assert a.endpoint.connections() == a.refused_by == []
 
 
-async def test_a_dialler_declines_a_listener_it_may_not_talk_to(station, b):
-    a = await station(1, admit=lambda peer: "node_id_claimed")
-    assert a.knows(b).send(b, b"hello?")
-    await asyncio.gather(a.refuses("node_id_claimed"), a.loses(b))
-    assert b.heard.empty()
+async def test_dialler_rejects_a_listener_it_does_not_admit(start_peer, b):
+    a = await start_peer(1, admit=lambda peer: "node_id_claimed")
+    assert a.add_peer(b).send(b, b"hello?")
+    await asyncio.gather(a.wait_for_refusal("node_id_claimed"), a.wait_unreachable(b))
+    assert b.inbox.empty()
 
 
-async def test_a_peer_let_in_before_can_be_turned_out(a, b):
-    await a.knows(b).tells(b)
-    await b.knows(a).tells(a)
+async def test_recheck_disconnects_a_removed_peer(a, b):
+    await a.add_peer(b).deliver_to(b)
+    await b.add_peer(a).deliver_to(a)
     b.channel.recheck(lambda peer: None)
     assert len(b.endpoint.connections()) == 2
     b.channel.recheck(lambda peer: "removed" if peer.node_id == 1 else None)
-    await a.refuses("removed", times=2)
+    await a.wait_for_refusal("removed", times=2)
     assert set(a.refused_by) == {(b.id, "removed")}
     assert b.endpoint.connections() == []
 
 
-async def test_a_replayed_handshake_is_refused(b, stranger):
-    first, proof = (await (await stranger(b)).joins()).said
-    thief = await stranger(b)
-    await thief.asks(first)
-    thief.write(0, proof)
-    assert await thief.closed_by_peer() == "wrong_cookie"
+async def test_a_replayed_handshake_is_refused(b, raw_client):
+    first, proof = (await (await raw_client(b)).authenticate()).handshake_messages
+    replayer = await raw_client(b)
+    await replayer.exchange(first)
+    replayer.write(0, proof)
+    assert await replayer.closed_by_peer() == "wrong_cookie"
     assert b.endpoint.refusals["wrong_cookie"] == 1
 
 
 @pytest.mark.parametrize(
     ("after", "stream_id", "data"),
     [
-        ("nothing", FRAMES, ORDER),
-        ("nothing", 4, b"\x01" + ORDER),
+        ("nothing", FRAMES, PAYLOAD),
+        ("nothing", 4, b"\x01" + PAYLOAD),
         pytest.param("nothing", 0, b"\x00\x20" + bytes(400_000), id="much memory"),
-        ("hello", FRAMES, ORDER),
-        ("wrong proof", FRAMES, ORDER),
+        ("hello", FRAMES, PAYLOAD),
+        ("wrong proof", FRAMES, PAYLOAD),
         ("proof", 6, b"x"),
         ("proof", FRAMES, b"\xff\xff\xff\xff"),
     ],
 )
-async def test_what_is_out_of_turn_or_too_large_closes_the_connection(b, stranger, after, stream_id, data):
-    rude = await stranger(b)
+async def test_premature_or_oversized_data_closes_the_connection(b, raw_client, after, stream_id, data):
+    client = await raw_client(b)
     if after == "proof":
-        await rude.joins()
+        await client.authenticate()
     elif after != "nothing":
-        handshake = rude.handshake(OTHER_COOKIE)
-        challenge = await rude.asks(handshake.start())
+        handshake = client.handshake(OTHER_COOKIE)
+        challenge = await client.exchange(handshake.start())
         if after == "wrong proof":
-            rude.write(0, handshake.receive(challenge))
-    rude.write(stream_id, data)
-    assert await rude.closed_by_peer() in {"malformed", after == "wrong proof" and "wrong_cookie"}
-    assert b.heard.empty()
+            client.write(0, handshake.receive(challenge))
+    client.write(stream_id, data)
+    assert await client.closed_by_peer() in {"malformed", after == "wrong proof" and "wrong_cookie"}
+    assert b.inbox.empty()
     assert b.opened.empty()
-    assert not b.holds().connections
+    assert not b.resource_counts().connections
 
 
-async def test_an_unknown_application_protocol_is_refused(b, stranger):
+async def test_an_unknown_application_protocol_is_refused(b, raw_client):
     with suppress(ConnectionError):
-        await stranger(b, alpn="aspen-poetry/1")
-    await b.refuses("version")
+        await raw_client(b, alpn="aspen-poetry/1")
+    await b.wait_for_refusal("version")
 
 
-async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, b, stranger, monkeypatch):
+async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, b, raw_client, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_HANDSHAKE_MS", 30_000)
-    silent = await stranger(b)
-    await silent.protocol.ping()  # a packet that is acknowledged only after the turn makes the RTT that long
+    silent = await raw_client(b)
+    await silent.protocol.ping()  # A packet acknowledged after the clock jump would inflate the RTT.
     turn_clock(30)
     assert await silent.closed_by_peer() == "timeout"
     assert b.endpoint.refusals["timeout"] == 1
-    assert not b.holds().connections
+    assert not b.resource_counts().connections
 
 
-async def test_in_a_crowd_addresses_are_proven_and_the_oldest_makes_room(a, station, stranger, monkeypatch):
+async def test_oldest_unauthenticated_connection_is_evicted(a, start_peer, raw_client, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_RETRY_ABOVE", 2)
     monkeypatch.setattr("aspen.limits.NET_UNAUTHENTICATED", 3)
-    b = await station(2)
-    crowd = [await stranger(b) for _ in range(3)]
-    await a.knows(b).tells(b)
+    b = await start_peer(2)
+    crowd = [await raw_client(b) for _ in range(3)]
+    await a.add_peer(b).deliver_to(b)
     assert await crowd[0].closed_by_peer() == "too_many"
     assert b.endpoint.refusals["too_many"] == 1
-    assert b.holds().connections == 3  # two of the crowd, and a
+    assert b.resource_counts().connections == 3  # Two unauthenticated clients, and `a`.
 
 
-async def test_connections_are_bounded(a, station, stranger, monkeypatch):
+async def test_connections_are_bounded(a, start_peer, raw_client, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_CONNECTIONS", 2)
-    b = await station(2)
+    b = await start_peer(2)
     for _ in range(2):
-        await stranger(b)
-    a.knows(b).send(b, b"late")
-    await b.refuses("too_many")
-    assert b.holds().connections == 2
+        await raw_client(b)
+    a.add_peer(b).send(b, b"late")
+    await b.wait_for_refusal("too_many")
+    assert b.resource_counts().connections == 2
 
 
-async def test_a_kind_of_refusal_is_logged_once_a_minute_without_secrets(turn_clock, station, b, stranger):
+async def test_rejections_are_logged_once_a_minute_without_secrets(turn_clock, start_peer, b, raw_client):
     with structlog.testing.capture_logs() as logs:
         for count in range(1, 7):
             turn_clock(61 if count == 6 else 0)
-            (await stranger(b)).write(FRAMES, b"x")
-            await b.refuses("malformed", count)
-        (await station(1, cookie=OTHER_COOKIE)).knows(b).send(b, b"x")
-        await b.refuses("wrong_cookie")
+            (await raw_client(b)).write(FRAMES, b"x")
+            await b.wait_for_refusal("malformed", count)
+        (await start_peer(1, cookie=OTHER_COOKIE)).add_peer(b).send(b, b"x")
+        await b.wait_for_refusal("wrong_cookie")
     lines = [line for line in logs if line["event"] == "peer_refused" and not line["dialled"]]
-    told = [(line["code"], line["unlogged"]) for line in lines]
-    assert told == [("malformed", 0), ("malformed", 4), ("wrong_cookie", 0)]
+    logged = [(line["code"], line["unlogged"]) for line in lines]
+    assert logged == [("malformed", 0), ("malformed", 4), ("wrong_cookie", 0)]
     for secret in (COOKIE, OTHER_COOKIE, b.identity.seed.hex(), repr(b.identity.seed)):
         assert secret not in repr(logs)

@@ -1,7 +1,6 @@
-"""What Aspen uses of aioquic beyond its public interface is still there and still does it.
+"""The aioquic internals that Aspen relies on still exist and behave as expected.
 
-When a test here fails after an upgrade of aioquic, `aspen/net/quic_internals.py` is where to look, and
-nowhere else.
+If a test here fails after an aioquic upgrade, only `aspen/net/quic_internals.py` needs to change.
 """
 
 from unittest.mock import Mock
@@ -25,7 +24,8 @@ class Pair:
     """A dialler and a listener in memory."""
 
     def __init__(self):
-        self.identity, self.now = Identity.generate(), 100.0
+        self.identity = Identity.generate()
+        self.now = 100.0
         certificate, key = quic_internals.make_certificate(self.identity)
         listening = configuration(["x/1"], 5, certificate=certificate, private_key=key)
         self.dialler = QuicPipe(configuration(["x/1"], 5), ResetTokens(Identity.generate()))
@@ -33,7 +33,7 @@ class Pair:
         self.listener = QuicPipe(listening, ResetTokens(self.identity), ids)
         self.dialler.connect(ADDRESS, self.now)
 
-    def carry(self, side, other):
+    def deliver(self, side, other):
         datagrams = side.datagrams_to_send(self.now)
         for datagram, _ in datagrams:
             other.receive_datagram(datagram, ADDRESS, self.now)
@@ -42,7 +42,7 @@ class Pair:
     def settle(self, times=1, after_s=0.0):
         for _ in range(times):
             self.now += after_s
-            while self.carry(self.dialler, self.listener) + self.carry(self.listener, self.dialler):
+            while self.deliver(self.dialler, self.listener) + self.deliver(self.listener, self.dialler):
                 self.now += 0.0001
 
     def events(self, side):
@@ -68,7 +68,7 @@ def test_the_attributes_exist():
     assert [name for name in used.split() if not hasattr(plain, name)] == []
 
 
-def test_the_certificate_says_which_identity_key_answers_and_is_the_same_each_time():
+def test_certificate_is_deterministic_and_carries_the_identity_key():
     identity = Identity.generate()
     certificate, private_key = quic_internals.make_certificate(identity)
     assert quic_internals.certified_key(certificate) == identity.endpoint_id
@@ -81,12 +81,12 @@ def test_the_certificate_says_which_identity_key_answers_and_is_the_same_each_ti
     )
 
 
-def test_a_connection_starts_with_a_valid_packet_and_the_verified_key_is_the_listeners():
+def test_valid_packet_starts_a_connection_and_certifies_the_listener():
     pair = Pair()
     assert pair.listener.is_unstarted
     pair.listener.receive_datagram(b"\xc0" + bytes(1199), ADDRESS, pair.now)
     assert pair.listener.is_unstarted
-    pair.carry(pair.dialler, pair.listener)
+    pair.deliver(pair.dialler, pair.listener)
     assert not pair.listener.is_unstarted
     pair.settle()
     assert pair.dialler.certified_key == pair.identity.endpoint_id
@@ -94,11 +94,11 @@ def test_a_connection_starts_with_a_valid_packet_and_the_verified_key_is_the_lis
     assert completed.alpn_protocol == "x/1"
 
 
-def test_closing_shows_at_once_on_both_sides(pair):
+def test_close_is_visible_immediately_on_both_sides(pair):
     assert pair.dialler.closing is None
     pair.dialler.close(error_code=7, reason_phrase="enough")
     assert pair.dialler.closed_here
-    pair.carry(pair.dialler, pair.listener)
+    pair.deliver(pair.dialler, pair.listener)
     assert (pair.listener.closing.error_code, pair.listener.closing.reason_phrase) == (7, "enough")
     assert not pair.listener.closed_here
 
@@ -111,29 +111,29 @@ def test_unacknowledged_bytes_are_those_the_peer_has_not_confirmed(pair):
     assert pair.dialler.unacknowledged_bytes(2) == 0
 
 
-def test_who_only_receives_does_not_remember_its_acknowledgements_for_ever(pair):
+def test_receive_only_side_keeps_a_bounded_ack_history(pair):
     remembered = []
     for _ in range(20 * limits.NET_BARE_ACKS):
-        pair.now += 1  # so that each is acknowledged alone
+        pair.now += 1  # Have each packet acknowledged separately.
         pair.dialler.send_stream_data(2, b"x")
         pair.settle()
         remembered.append(len(pair.listener._spaces[Epoch.ONE_RTT].sent_packets))
     assert limits.NET_BARE_ACKS <= max(remembered) <= 2 * limits.NET_BARE_ACKS
-    assert remembered.count(max(remembered)) > 1  # it comes to that again and again
+    assert remembered.count(max(remembered)) > 1  # The history is trimmed repeatedly.
 
 
 def test_the_receive_window_slides_and_does_not_grow():
     window = ReceiveWindow(1000)
     for _ in range(40):
         used = window.value
-        window.value *= 2  # what aioquic does each time half is used
-        assert window.value <= used  # nothing was handled: no more may come
+        window.value *= 2  # aioquic does this whenever half the window is used.
+        assert window.value <= used  # Nothing was handled, so the window must not advance.
         window.handled(1000)
         window.value *= 2
         assert window.value == used + 1000
 
 
-def test_a_peer_is_stopped_by_a_small_window_until_it_is_trusted_and_only_the_listener_takes_streams(pair):
+def test_untrusted_peer_gets_a_small_window_and_only_diallers_open_streams(pair):
     assert pair.dialler._remote_max_streams_bidi == 1 + 2 * limits.NET_STREAMS
     assert pair.listener._remote_max_streams_bidi == 0
     pair.dialler.send_stream_data(2, bytes(2 * limits.NET_UNAUTHENTICATED_BYTES))
@@ -145,27 +145,27 @@ def test_a_peer_is_stopped_by_a_small_window_until_it_is_trusted_and_only_the_li
     assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
 
 
-def test_a_bidirectional_stream_is_stopped_by_its_own_window_until_it_is_read(pair):
+def test_stream_window_blocks_the_sender_until_data_is_read(pair):
     pair.listener.trust()
     pair.dialler.send_stream_data(0, bytes(3 * limits.NET_STREAM_WINDOW_BYTES))
-    got = 0
+    received = 0
     for read in (0, 1, limits.NET_STREAM_WINDOW_BYTES, 2 * limits.NET_STREAM_WINDOW_BYTES):
-        # A window moves in quarters, so that not each byte read costs a frame.
+        # The window advances in quarters, to avoid sending a frame for every read.
         assert pair.listener.stream_read(0, read) == (read > 1)
         for _ in range(3000):
             pair.now += 0.01
-            if not pair.carry(pair.dialler, pair.listener) + pair.carry(pair.listener, pair.dialler):
+            if not pair.deliver(pair.dialler, pair.listener) + pair.deliver(pair.listener, pair.dialler):
                 break
-        got += pair.received_bytes()
-        assert got == limits.NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
+        received += pair.received_bytes()
+        assert received == limits.NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
 
 
-def test_a_stream_is_finished_when_both_ends_are_and_makes_room_for_another(pair):
+def test_finished_streams_release_their_slots(pair):
     for stream_id in range(0, 4 * 20 * limits.NET_STREAMS, 4):
         pair.dialler.send_stream_data(stream_id, b"x", end_stream=True)
         pair.settle()
         assert not pair.dialler.is_stream_finished(stream_id)
-        pair.listener.stop_receiving(stream_id)  # it has ended: nothing to stop
+        pair.listener.stop_receiving(stream_id)  # The stream has already ended, so this is a no-op.
         pair.listener.send_stream_data(stream_id, b"y", end_stream=True)
         pair.settle(2, after_s=1)
         assert pair.dialler.is_stream_finished(stream_id)
@@ -173,7 +173,7 @@ def test_a_stream_is_finished_when_both_ends_are_and_makes_room_for_another(pair
     assert all(len(side._streams) <= 1 for side in (pair.dialler, pair.listener))
 
 
-def test_a_stream_cut_on_both_ways_is_not_quiet_until_the_peer_knows(pair):
+def test_reset_stream_is_not_quiet_until_acknowledged(pair):
     pair.dialler.send_stream_data(4, bytes(5000))
     pair.settle(2, after_s=1)
     assert pair.received_bytes() == 5000
@@ -186,20 +186,20 @@ def test_a_stream_cut_on_both_ways_is_not_quiet_until_the_peer_knows(pair):
     assert {StreamReset, StopSendingReceived} <= kinds
 
 
-def test_acknowledgements_wait_for_company(pair):
+def test_acknowledgements_are_batched(pair):
     pair.listener.trust()
     for number in range(limits.NET_ACK_EVERY):
         pair.dialler.send_stream_data(2, b"x")
         pair.now += 0.0001
-        assert pair.carry(pair.dialler, pair.listener) == 1
+        assert pair.deliver(pair.dialler, pair.listener) == 1
         pair.listener.pace_acknowledgements(pair.now)
         space = pair.listener._spaces[Epoch.ONE_RTT]
         assert (space.ack_at == pair.now) == (number == limits.NET_ACK_EVERY - 1)
-    assert pair.carry(pair.listener, pair.dialler) == 1
+    assert pair.deliver(pair.listener, pair.dialler) == 1
     assert pair.dialler.unacknowledged_bytes(2) == 0
 
 
-def test_the_dialler_learns_a_reset_token_that_the_listener_can_compute_again(pair):
+def test_reset_tokens_are_reproducible(pair):
     token = ResetTokens(pair.identity).token(pair.listener.host_cid)
     assert pair.dialler.peer_reset_token == token
     issued = pair.dialler._peer_cid_available
@@ -210,19 +210,19 @@ def test_the_dialler_learns_a_reset_token_that_the_listener_can_compute_again(pa
 
 def test_an_open_connection_is_quiet_until_it_has_something_to_send(pair):
     pair.listener.trust()
-    assert not pair.listener.is_quiet(pair.now)  # the wider window is to be announced
+    assert not pair.listener.is_quiet(pair.now)  # The larger window has yet to be announced.
     pair.settle(3, after_s=1)
     assert pair.dialler.is_quiet(pair.now)
     assert pair.dialler.datagrams_to_send(pair.now) == []
     pair.dialler.send_stream_data(2, b"x")
     assert not pair.dialler.is_quiet(pair.now)
-    pair.carry(pair.dialler, pair.listener)
+    pair.deliver(pair.dialler, pair.listener)
     assert pair.dialler.is_quiet(pair.now)
-    assert pair.listener.is_quiet(pair.now)  # the acknowledgement may wait
+    assert pair.listener.is_quiet(pair.now)  # The acknowledgement may be delayed.
     pair.now += 1
     assert not pair.listener.is_quiet(pair.now)
     pair.dialler.send_stream_data(0, b"x")
     pair.settle(3, after_s=1)
     assert pair.listener.is_quiet(pair.now)
     assert pair.listener.stream_read(0, limits.NET_STREAM_WINDOW_BYTES)
-    assert not pair.listener.is_quiet(pair.now)  # the stream's window has moved
+    assert not pair.listener.is_quiet(pair.now)  # The stream's window has advanced.

@@ -1,4 +1,4 @@
-"""Frames and encrypted records: they carry a stream of bytes however it is cut, and accept nothing else."""
+"""Frames and encrypted records survive any fragmentation and reject tampering."""
 
 from itertools import cycle
 
@@ -14,28 +14,32 @@ from aspen.net.streams import FrameReader, encode_frames
 KEY = b"k" * 32
 
 
-def test_what_was_sealed_is_opened_however_it_is_cut():
+def test_sealed_records_survive_fragmentation():
     sealer = Sealer(KEY)
     sent = [b"one", b"", b"x" * (2 * NET_TCP_RECORD_BYTES + 5), b"last"]
     wire = b"".join(map(sealer.seal, sent))
     for step in (1_000, 65_536, len(wire)):
         opener = Opener(KEY)
-        pieces = [opener.open(wire[at : at + step]) for at in range(0, len(wire), step)]
-        assert b"".join(pieces) == b"".join(sent)
+        chunks = [opener.open(wire[offset : offset + step]) for offset in range(0, len(wire), step)]
+        assert b"".join(chunks) == b"".join(sent)
     assert sealer.seal(b"vote") != sealer.seal(b"vote")
 
 
 @given(st.lists(st.binary(max_size=40)), st.lists(st.integers(1, 30), min_size=1))
-def test_frames_survive_any_cuts(frames, sizes):
+def test_frames_survive_fragmentation(frames, sizes):
     data = encode_frames(frames)
     reader = FrameReader(40)
-    got, at, pieces = [], 0, cycle(sizes)
-    while at < len(data):
-        got += reader.feed(data[at : (at := at + next(pieces))])
-    assert got == frames
+    received = []
+    offset = 0
+    chunk_sizes = cycle(sizes)
+    while offset < len(data):
+        end = offset + next(chunk_sizes)
+        received += reader.feed(data[offset:end])
+        offset = end
+    assert received == frames
 
 
-def test_a_frame_over_the_limit_is_refused_on_sight_of_its_length():
+def test_oversized_frame_is_rejected_by_its_length_prefix():
     reader = FrameReader(10)
     assert reader.feed(encode_frames([b"0123456789"])) == [b"0123456789"]
     with pytest.raises(HandshakeError) as caught:
@@ -44,26 +48,27 @@ def test_a_frame_over_the_limit_is_refused_on_sight_of_its_length():
 
 
 @pytest.mark.parametrize(
-    "changed",
+    "tamper",
     [
-        lambda one, two: two,  # left out
+        lambda one, two: two,  # The first record is missing.
         lambda one, two: two + one,
         lambda one, two: one + one,
         lambda one, two: one[:-1] + bytes([one[-1] ^ 1]),
-        lambda one, two: (15).to_bytes(4, "big") + one[4:19],  # shorter than its tag
+        lambda one, two: (15).to_bytes(4, "big") + one[4:19],  # Shorter than the authentication tag.
         lambda one, two: Sealer(b"another key of 32 bytes, or so..").seal(b"one"),
         lambda one, two: (NET_TCP_RECORD_BYTES + 17).to_bytes(4, "big"),
     ],
 )
-def test_other_records_are_refused(changed):
+def test_tampered_records_are_rejected(tamper):
     sealer = Sealer(KEY)
-    one, two = sealer.seal(b"one"), sealer.seal(b"two")
+    one = sealer.seal(b"one")
+    two = sealer.seal(b"two")
     with pytest.raises(HandshakeError) as refused:
-        Opener(KEY).open(changed(one, two))
+        Opener(KEY).open(tamper(one, two))
     assert refused.value.code == "malformed"
 
 
-def test_a_part_of_a_record_proves_nothing():
+def test_partial_record_does_not_authenticate():
     record = Sealer(KEY).seal(b"")
     assert len(record) == EMPTY_BYTES
     Opener(KEY).check_empty(record)
@@ -72,8 +77,9 @@ def test_a_part_of_a_record_proves_nothing():
             Opener(KEY).check_empty(claimed)
 
 
-def test_an_offer_is_read_as_it_was_written_and_no_two_are_alike():
-    offer, other = Offer.new(7300), Offer.new(7300)
+def test_offers_round_trip_and_are_unique():
+    offer = Offer.new(7300)
+    other = Offer.new(7300)
     assert Offer.decode(offer.encode()) == offer
     assert offer.port == 7300
     assert len({*offer[1:], *other[1:]}) == 6

@@ -1,73 +1,73 @@
-"""Peers that can't reach each other directly, or not yet, or not any more: the relay, and back."""
+"""Peers fall back to a NAT relay when there is no direct path, and switch back when one appears."""
 
 from unittest.mock import Mock
 
 import pytest
 
 from aspen.limits import NET_DATAGRAM_BYTES, NET_RELAY_AFTER_MS
-from tests.support.net.peers import CLUSTER_ID, COOKIE, Carrier, soon, until
+from tests.support.net.peers import CLUSTER_ID, COOKIE, InMemoryRelay, soon, until
 
 
 @pytest.fixture
-async def relayed(station):
-    relay = Carrier()
-    return relay, await station(1, relay=relay), await station(2, relay=relay)
+async def relayed(start_peer):
+    relay = InMemoryRelay()
+    return relay, await start_peer(1, relay=relay), await start_peer(2, relay=relay)
 
 
-async def test_two_who_know_no_address_talk_through_the_relay_which_sees_ciphertext_only(relayed):
+async def test_relay_connects_peers_and_sees_only_ciphertext(relayed):
     relay, a, b = relayed
     secret = b"/registry/password=correct horse battery staple"
-    await a.tells(b, secret)
-    await b.tells(a, bytes(100_000))
-    near, far = await a.opens(b)
+    await a.deliver_to(b, secret)
+    await b.deliver_to(a, bytes(100_000))
+    near, far = await a.open_stream_to(b)
     await near.send(secret)
     assert await far.receive() == secret
     assert a.paths() == b.paths() == {relay.URL}
     assert max(map(len, relay.carried)) <= NET_DATAGRAM_BYTES
-    assert not a.book.addresses(b.id), "a way through a relay is no address to tell others"
+    assert not a.book.addresses(b.id), "a relayed path must not be advertised"
     everything = b"".join(relay.carried)
-    known = (secret, COOKIE.encode(), a.identity.seed, b.identity.seed, CLUSTER_ID, a.hello.incarnation)
-    assert not any(text[at : at + 8] in everything for text in known for at in range(len(text) - 7))
+    secrets = (secret, COOKIE.encode(), a.identity.seed, b.identity.seed, CLUSTER_ID, a.hello.incarnation)
+    assert not any(text[at : at + 8] in everything for text in secrets for at in range(len(text) - 7))
 
 
-async def test_the_relay_carries_nothing_until_the_direct_way_dies(turn_clock, relayed, monkeypatch):
+async def test_relay_is_unused_until_the_direct_path_fails(turn_clock, relayed, monkeypatch):
     relay, a, b = relayed
     with monkeypatch.context() as patched:
-        patched.setattr("aspen.limits.NET_RELAY_AFTER_MS", 120_000)  # however slow the handshake is
-        await a.knows(b).tells(b)
+        patched.setattr("aspen.limits.NET_RELAY_AFTER_MS", 120_000)  # Allow for a slow handshake.
+        await a.add_peer(b).deliver_to(b)
     assert (a.paths(), relay.carried) == ({"direct"}, [])
-    for each in (a, b):
-        each.tap(lambda wire, datagram, to: to in (a.address, b.address) or wire(datagram, to))
-    await until(lambda: turn_clock(120) or not a.unreachable.empty(), "the idle time ends it")
-    await a.gets_through(b)
+    for peer in (a, b):
+        peer.tap(lambda wire, datagram, to: to in (a.address, b.address) or wire(datagram, to))
+    await until(lambda: turn_clock(120) or not a.unreachable.empty(), "the connection times out")
+    await a.retry_until_delivered(b)
     assert a.paths() == {relay.URL}
 
 
 @pytest.mark.parametrize("wrong", ["name", "address"])
-async def test_a_wrong_address_costs_a_moment_and_not_the_whole_dial(relayed, nowhere, no_such_host, wrong):
+async def test_wrong_address_falls_back_to_the_relay_quickly(relayed, nowhere, no_such_host, wrong):
     relay, a, b = relayed
     a.book.add(b.id, nowhere if wrong == "address" else (no_such_host, 7300), "manual")
-    await a.tells(b)  # once: it waits for whichever way comes first
+    await a.deliver_to(b)  # The frame is sent once and waits for the first working path.
     assert a.paths() == {relay.URL}
 
 
-async def test_a_relay_that_connects_late_is_used_at_once(turn_clock, relayed, nowhere):
+async def test_late_relay_is_used_immediately(turn_clock, relayed, nowhere):
     relay, a, b = relayed
     relay.works = False
     a.book.add(b.id, nowhere, "manual")
     a.send(b, b"hello")
-    turn_clock(NET_RELAY_AFTER_MS / 1000)  # the head start of the direct dial
+    turn_clock(NET_RELAY_AFTER_MS / 1000)  # The direct dial's head start.
     await until(lambda: relay.ways_to.called)
-    assert b.heard.empty()
+    assert b.inbox.empty()
     relay.works = True
     a.endpoint.relays_changed()
-    assert await b.hears() == b"hello"
+    assert await b.next_frame() == b"hello"
 
 
-async def test_a_direct_way_that_appears_is_taken_and_no_frame_is_lost(relayed):
+async def test_switch_to_a_direct_path_loses_no_frames(relayed):
     relay, a, b = relayed
-    near, far = await a.opens(b)
-    a.knows(b)
+    near, far = await a.open_stream_to(b)
+    a.add_peer(b)
     sent = []
 
     def paths_while_sending():
@@ -76,39 +76,41 @@ async def test_a_direct_way_that_appears_is_taken_and_no_frame_is_lost(relayed):
         return a.paths()
 
     await until(lambda: "direct" in paths_while_sending())
-    await near.send(b"late")  # until a stream ends, the connection that it is on stays
+    await near.send(b"late")  # The old connection stays open until its streams end.
     near.close()
     assert [await soon(far.receive()) for _ in range(2)] == [b"late", None]
     far.close()
     await until(lambda: paths_while_sending() == {"direct"})
-    assert {await b.hears() for _ in sent} == set(sent)
+    assert {await b.next_frame() for _ in sent} == set(sent)
     carried = len(relay.carried)
     for _ in range(10):
-        await a.tells(b)
-    assert len(relay.carried) <= carried + 4  # what the two ends of the old one still had to say
+        await a.deliver_to(b)
+    assert len(relay.carried) <= carried + 4  # Allow for the last packets of the old connection.
 
 
-async def test_a_relay_that_restarts_breaks_no_connection_and_a_peer_that_does_is_found(relayed, station):
+async def test_relay_and_peer_restarts_are_survived(relayed, start_peer):
     relay, a, b = relayed
-    await a.tells(b)
-    before, carried, relay.works = a.connection, len(relay.carried), False
+    await a.deliver_to(b)
+    before = a.connection
+    carried = len(relay.carried)
+    relay.works = False
     a.send(b, b"meanwhile")
     await until(lambda: len(relay.carried) > carried + 3)
     relay.works = True
-    assert await b.hears() == b"meanwhile"
+    assert await b.next_frame() == b"meanwhile"
     assert a.connection is before
 
     b.kill()
-    again = await station(2, relay=relay, identity=b.identity)
-    again.channel.dial(a.id)
-    await a.loses(b)
-    await a.gets_through(again)
+    restarted = await start_peer(2, relay=relay, identity=b.identity)
+    restarted.channel.dial(a.id)
+    await a.wait_unreachable(b)
+    await a.retry_until_delivered(restarted)
 
 
-async def test_who_lies_about_the_sender_gains_nothing(relayed, station):
-    """A relay can claim any sender; the key that was dialled must still be proven."""
+async def test_spoofed_sender_is_rejected(relayed, start_peer):
+    """A NAT relay can claim any sender, so the peer must still prove the dialled key."""
     relay, a, b = relayed
-    liar = await station(3, relay=Mock(serve=lambda liar: relay.serve(liar, as_id=b.id)))
+    impostor = await start_peer(3, relay=Mock(serve=lambda impostor: relay.serve(impostor, as_id=b.id)))
     a.send(b, b"for b only")
-    await a.refuses("wrong_key")
-    assert liar.heard.empty()
+    await a.wait_for_refusal("wrong_key")
+    assert impostor.inbox.empty()

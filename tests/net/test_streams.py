@@ -1,19 +1,19 @@
-"""Streams beside the Raft frames: both ways, in order, with back-pressure, and cut without a doubt."""
+"""Streams that share a connection with Raft frames: ordering, backpressure, closing and aborting."""
 
 import asyncio
 
 import pytest
 
 from aspen.limits import NET_STREAM_SEND_BYTES, NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
-from tests.support.net.peers import FRAMES, framed, is_cut, soon, until
+from tests.support.net.peers import FRAMES, assert_aborted, framed, soon, until
 
 CHUNK = bytes(262_144)
-KIND_FRAMES = b"\x01"  # what a stream of frames begins with
+KIND_FRAMES = b"\x01"  # The first byte of a stream of frames.
 
 
 @pytest.fixture
 async def ends(a, b):
-    return await a.knows(b).opens(b)
+    return await a.add_peer(b).open_stream_to(b)
 
 
 async def send_all(stream, frames):
@@ -29,7 +29,7 @@ async def read_all(stream):
 
 
 async def flood(stream, ahead=None):
-    """A task that sends for ever, once it is held up. `ahead` has a chunk for each that wasn't read."""
+    """Start an endless sender and return its task once it blocks. `ahead` collects the unread chunks."""
     ahead = [] if ahead is None else ahead
 
     async def send():
@@ -43,7 +43,7 @@ async def flood(stream, ahead=None):
     return task
 
 
-async def test_frames_of_any_size_go_both_ways_in_order_to_a_clean_end(a, b, ends):
+async def test_frames_of_any_size_arrive_in_order_in_both_directions(a, b, ends):
     near, far = ends
     frames = [b"", b"x", *(bytes([n]) * (n * 997) for n in range(60)), b""]
     await asyncio.gather(send_all(near, frames), send_all(far, frames))
@@ -58,28 +58,29 @@ async def test_frames_of_any_size_go_both_ways_in_order_to_a_clean_end(a, b, end
     assert await soon(reading) == largest
     assert await far.receive() is None
     far.close()
-    await until(lambda: a.holds().streams == b.holds().streams == 0)
+    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
 
 
-async def test_slow_readers_hold_up_their_senders_and_no_raft_frames(a, b):
-    pairs = [(*await a.knows(b).opens(b), []) for _ in range(NET_STREAMS)]
+async def test_slow_readers_block_their_senders_but_not_raft_frames(a, b):
+    pairs = [(*await a.add_peer(b).open_stream_to(b), []) for _ in range(NET_STREAMS)]
     floods = [await flood(near, ahead) for near, _, ahead in pairs]
-    for number in range(40):  # more than the window of the connection
-        await a.tells(b, bytes([number]) * 500_000)
+    for number in range(40):  # More than the connection's window in total.
+        await a.deliver_to(b, bytes([number]) * 500_000)
     _, far, ahead = pairs[0]
-    for _ in range(len(ahead) + 4):  # what was held up, too
+    for _ in range(len(ahead) + 4):  # Include chunks that were blocked.
         assert await soon(far.receive()) == ahead.pop()
-    assert [task.cancel() for task in floods] == [True] * NET_STREAMS  # none has ended
+    assert [task.cancel() for task in floods] == [True] * NET_STREAMS  # All senders were still running.
 
 
 async def test_raft_frames_do_not_wait_behind_bulk_data(a, b, ends):
-    """No more of it arrives while a frame is under way than QUIC had been handed already."""
+    """A frame waits only for the bulk data that was already handed to QUIC."""
     near, far = ends
-    reading, overtaken = asyncio.ensure_future(read_all(far)), []
+    reading = asyncio.ensure_future(read_all(far))
+    overtaken = []
     sending = asyncio.ensure_future(send_all(near, [CHUNK] * 60))
     while not sending.done():
         arrived_bytes = b.received_bytes(far).arrived
-        await a.tells(b)
+        await a.deliver_to(b)
         overtaken.append(b.received_bytes(far).arrived - arrived_bytes)
     near.close()
     assert len(await soon(reading)) == 60
@@ -88,7 +89,7 @@ async def test_raft_frames_do_not_wait_behind_bulk_data(a, b, ends):
 
 
 @pytest.mark.parametrize("how", ["closed", "dropped"])
-async def test_a_lost_connection_cuts_both_ends(a, b, ends, how):
+async def test_connection_loss_aborts_both_ends(a, b, ends, how):
     near, far = ends
     receiving = asyncio.ensure_future(near.receive())
     sending = await flood(near)
@@ -97,43 +98,44 @@ async def test_a_lost_connection_cuts_both_ends(a, b, ends, how):
     else:
         a.channel.hang_up(b.id)
     for attempt in (sending, receiving, near.send(b"late"), read_all(far), far.send(b"late")):
-        await is_cut(attempt)
-    assert not a.holds().streams
+        await assert_aborted(attempt)
+    assert not a.resource_counts().streams
 
 
-async def test_what_arrived_whole_before_the_connection_was_lost_is_still_read(a, b, ends):
+async def test_complete_data_is_readable_after_connection_loss(a, b, ends):
     near, far = ends
     await near.send(b"all of it")
     near.close()
-    await until(lambda: not a.holds().streams, "its end is acknowledged")
+    await until(lambda: not a.resource_counts().streams, "the end of the stream is acknowledged")
     await a.endpoint.close()
     await until(lambda: not b.endpoint.connections())
     assert await read_all(far) == [b"all of it"]
-    await is_cut(far.send(b"late"))
+    await assert_aborted(far.send(b"late"))
 
 
-async def test_an_aborted_stream_raises_at_the_other_end_and_the_connection_stays(a, b, ends):
+async def test_abort_raises_at_the_other_end_and_keeps_the_connection(a, b, ends):
     near, far = ends
     await near.send(CHUNK)
     sending = await flood(far)
     near.abort()
-    await is_cut(sending)
-    await a.tells(b)  # behind the reset
-    await is_cut(far.receive())
+    await assert_aborted(sending)
+    await a.deliver_to(b)  # This frame arrives after the reset.
+    await assert_aborted(far.receive())
     far.close()
-    await until(lambda: a.holds().streams == b.holds().streams == 0)
+    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
     assert [each.dialled for each in a.endpoint.connections()] == [True]
 
 
-async def test_what_a_cut_leaves_behind_does_not_use_up_the_window(a, b, ends):
-    (near, far), lost = ends, []
+async def test_aborted_stream_releases_its_flow_control_credit(a, b, ends):
+    (near, far) = ends
+    lost = []
     a.tap(lambda wire, datagram, to: wire(datagram, to) if len(datagram) < 1000 else lost.append(datagram))
     await near.send(CHUNK)
     await until(lambda: lost)
     near.abort()
-    await is_cut(far.receive())
+    await assert_aborted(far.receive())
     window = b.received_bytes(far)
-    assert window.used > window.arrived + 10_000  # never arrived, and counted by both sides
+    assert window.used > window.arrived + 10_000  # Both sides count the bytes that never arrived.
     assert window.freed == window.used
 
 
@@ -142,95 +144,95 @@ async def test_closing_with_data_unread_stops_the_sender(a, b, ends):
     sending = await flood(far)
     await near.send(b"enough")
     near.close()
-    await is_cut(sending, "stopped reading")
-    assert await read_all(far) == [b"enough"]  # this direction has a clean end
-    await is_cut(near.receive())
-    await is_cut(near.send(b"late"))
+    await assert_aborted(sending, "stopped reading")
+    assert await read_all(far) == [b"enough"]  # This direction ends cleanly.
+    await assert_aborted(near.receive())
+    await assert_aborted(near.send(b"late"))
     far.close()
-    await until(lambda: a.holds().streams == b.holds().streams == 0)
+    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
 
 
-async def test_a_receiver_that_returns_closes_its_stream_and_one_that_fails_cuts_it(station, a):
+async def test_stream_closes_when_its_handler_returns_and_aborts_when_it_raises(start_peer, a):
     async def serve(peer, stream):
         request = await stream.receive()
         await stream.send(b"answer")
         if request == b"fail":
             raise ConnectionError("no luck")
 
-    b = await station(2, on_stream=serve)
-    good, bad = [await a.knows(b).channel.open_stream(b.id) for _ in range(2)]
+    b = await start_peer(2, on_stream=serve)
+    good, bad = [await a.add_peer(b).channel.open_stream(b.id) for _ in range(2)]
     await good.send(b"work")
     assert await soon(read_all(good)) == [b"answer"]
     await bad.send(b"fail")
-    await is_cut(read_all(bad))
+    await assert_aborted(read_all(bad))
     good.close()
     bad.close()
-    await until(lambda: a.holds().streams == b.holds().streams == 0)
+    await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
 
 
-async def test_a_node_that_expects_no_streams_cuts_them(station, a):
-    b = await station(2, on_stream=None)
-    await is_cut((await a.knows(b).channel.open_stream(b.id)).receive())
+async def test_streams_are_aborted_without_a_handler(start_peer, a):
+    b = await start_peer(2, on_stream=None)
+    await assert_aborted((await a.add_peer(b).channel.open_stream(b.id)).receive())
 
 
-async def test_few_streams_are_open_at_one_time_and_many_after_each_other(a, b):
-    pairs = [await a.knows(b).opens(b) for _ in range(NET_STREAMS)]
-    await is_cut(a.channel.open_stream(b.id), "already open")
+async def test_stream_limit_applies_only_to_concurrent_streams(a, b):
+    pairs = [await a.add_peer(b).open_stream_to(b) for _ in range(NET_STREAMS)]
+    await assert_aborted(a.channel.open_stream(b.id), "already open")
     for _ in range(5 * NET_STREAMS):
         for stream in pairs.pop(0):
             stream.close()
-        await until(lambda: b.holds().streams < NET_STREAMS)
-        pairs.append(await a.opens(b))
+        await until(lambda: b.resource_counts().streams < NET_STREAMS)
+        pairs.append(await a.open_stream_to(b))
         await pairs[-1][0].send(b"hello")
         assert await pairs[-1][1].receive() == b"hello"
 
 
-async def test_a_stream_to_a_peer_that_cannot_be_reached_fails_in_time(a, b, nowhere, monkeypatch):
+async def test_stream_to_an_unreachable_peer_times_out(a, b, nowhere, monkeypatch):
     monkeypatch.setattr("aspen.limits.NET_DIAL_MS", 200)
-    await is_cut(a.channel.open_stream(b.id), "no route")
+    await assert_aborted(a.channel.open_stream(b.id), "no route")
     a.book.add(b.id, nowhere, "manual")
-    await is_cut(a.channel.open_stream(b.id))
-    await is_cut(a.channel.open_stream(a.id))
+    await assert_aborted(a.channel.open_stream(b.id))
+    await assert_aborted(a.channel.open_stream(a.id))
     waiting = asyncio.ensure_future(a.channel.open_stream(b.id))
     await asyncio.sleep(0)
     await a.endpoint.close()
-    await is_cut(waiting)
+    await assert_aborted(waiting)
 
 
-# --- members that misbehave -----------------------------------------------------------------------
+# --- Misbehaving members ----------------------------------------------------------------------------
 
 
 @pytest.fixture
-async def rude(b, stranger):
-    return await (await stranger(b)).joins()
+async def raw_member(b, raw_client):
+    return await (await raw_client(b)).authenticate()
 
 
-async def test_a_member_that_opens_too_many_streams_is_refused_them(b, rude):
+async def test_streams_beyond_the_limit_are_reset(b, raw_member):
     for stream_id in range(4, 4 * NET_STREAMS + 8, 4):
-        rude.write(stream_id, KIND_FRAMES)
-    assert await soon(rude.resets.get()) == 4 * NET_STREAMS + 4
+        raw_member.write(stream_id, KIND_FRAMES)
+    assert await soon(raw_member.resets.get()) == 4 * NET_STREAMS + 4
     await until(lambda: b.opened.qsize() == NET_STREAMS)
-    rude.write(4, framed(b"the others go on"))
+    raw_member.write(4, framed(b"the others go on"))
     assert await (await b.opened.get())[1].receive() == b"the others go on"
 
 
-async def test_streams_of_unknown_kinds_or_stopped_before_their_data_are_ignored(b, rude):
-    rude.write(4, b"\x7fwhat is this?")
-    assert await soon(rude.resets.get()) == 4
-    arrives = rude.holds_back(8, KIND_FRAMES + framed(b"a question"))
-    rude.quic.stop_stream(8, 0)
-    rude.protocol.transmit()
-    assert await soon(rude.resets.get()) == 8
-    arrives()  # it was overtaken
-    for frame in (b"a frame", b"another one"):  # by then a task for a stream would have run
-        rude.write(FRAMES, framed(frame))
-        assert await b.hears() == frame
+async def test_streams_of_unknown_kinds_or_stopped_before_their_data_are_ignored(b, raw_member):
+    raw_member.write(4, b"\x7fwhat is this?")
+    assert await soon(raw_member.resets.get()) == 4
+    release = raw_member.write_delayed(8, KIND_FRAMES + framed(b"a question"))
+    raw_member.quic.stop_stream(8, 0)
+    raw_member.protocol.transmit()
+    assert await soon(raw_member.resets.get()) == 8
+    release()  # The data arrives after STOP_SENDING.
+    for frame in (b"a frame", b"another one"):  # After two round trips, a stream handler would have run.
+        raw_member.write(FRAMES, framed(frame))
+        assert await b.next_frame() == frame
     assert b.opened.empty()
 
 
-async def test_a_frame_that_is_too_large_or_cut_short_cuts_its_stream(b, rude):
-    rude.write(4, KIND_FRAMES + (SNAPSHOT_FRAME_BYTES + 1).to_bytes(4, "big"))
-    await is_cut((await b.opened.get())[1].receive(), "exceeds the limit")
-    assert await soon(rude.resets.get()) == 4
-    rude.write(8, KIND_FRAMES + b"\x00\x00\x00\x09short", ends=True)
-    await is_cut((await b.opened.get())[1].receive(), "in the middle of a frame")
+async def test_oversized_or_truncated_frame_aborts_its_stream(b, raw_member):
+    raw_member.write(4, KIND_FRAMES + (SNAPSHOT_FRAME_BYTES + 1).to_bytes(4, "big"))
+    await assert_aborted((await b.opened.get())[1].receive(), "exceeds the limit")
+    assert await soon(raw_member.resets.get()) == 4
+    raw_member.write(8, KIND_FRAMES + b"\x00\x00\x00\x09short", ends=True)
+    await assert_aborted((await b.opened.get())[1].receive(), "in the middle of a frame")

@@ -10,16 +10,16 @@ from aspen.config import HttpsConfig
 from aspen.state.settings import SettingPut
 from tests.support.net.peers import until
 from tests.support.state.real_node import real_node, url_of
-from tests.support.tls.acme_cluster import CERTIFICATE, Cluster, made
+from tests.support.tls.acme_cluster import CERTIFICATE, Cluster, make_bundle
 
 
 @pytest.fixture
 def absent_ca(monkeypatch):
     """The URL of a CA that refuses connections."""
     monkeypatch.setattr("aspen.tls.acme.AcmeDuty.interval_ms", 20)
-    with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", 0))
-        yield f"https://127.0.0.1:{deaf.getsockname()[1]}/directory"
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        yield f"https://127.0.0.1:{closed_port.getsockname()[1]}/directory"
 
 
 def node_for(folder, ca_url: str, *domains: str):
@@ -28,15 +28,15 @@ def node_for(folder, ca_url: str, *domains: str):
     return real_node(folder, dns={"https_config": https})
 
 
-def check_of(node):
+def certificate_check(node):
     return next(check for check in node.health.health().checks if check.name == "certificate")
 
 
 async def test_failed_order_shows_in_health_and_metrics(tmp_path, absent_ca):
     async with node_for(tmp_path, absent_ca, "a.example") as node:
-        await until(lambda: "order failed" in check_of(node).reason)
-        assert check_of(node).status == "degraded"
-        assert "self-signed" in check_of(node).reason
+        await until(lambda: "order failed" in certificate_check(node).reason)
+        assert certificate_check(node).status == "degraded"
+        assert "self-signed" in certificate_check(node).reason
         async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:
             lines = (await response.text()).splitlines()
     for name in ("orders_total", "order_failures_total", "last_order_failed", "uncovered_names"):
@@ -44,9 +44,9 @@ async def test_failed_order_shows_in_health_and_metrics(tmp_path, absent_ca):
 
 
 async def test_uncovered_name_degrades_health(tmp_path, absent_ca):
-    bundle = made("a.example")
+    bundle = make_bundle("a.example")
     stored = msgspec.msgpack.encode((absent_ca, bundle.chain_pem, bundle.key_pem))
     async with node_for(tmp_path, absent_ca, "a.example", "b.example") as node:
         await node.proposer.propose(SettingPut(CERTIFICATE, Cluster().seal(CERTIFICATE, stored)))
         node.certificates.refresh()
-        assert "doesn't cover b.example" in check_of(node).reason
+        assert "doesn't cover b.example" in certificate_check(node).reason

@@ -1,4 +1,4 @@
-"""One order at a time whatever fails, renewal when the authority suggests it (RFC 9773), profiles."""
+"""ACME ordering: backoff after failures, renewal information (RFC 9773) and profiles."""
 
 import datetime
 import socket
@@ -12,7 +12,15 @@ from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
 from aspen.limits import ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
-from tests.support.tls.acme_cluster import ACCOUNT, CERTIFICATE, CHALLENGE, Cluster, duty, made, now_ms
+from tests.support.tls.acme_cluster import (
+    ACCOUNT,
+    CERTIFICATE,
+    CHALLENGE,
+    Cluster,
+    acme_task,
+    make_bundle,
+    now_ms,
+)
 from tests.support.tls.fake_authority import KEY_ID, FakeAuthority, fake_authority
 
 
@@ -27,10 +35,10 @@ def window(*days: int) -> tuple[datetime.datetime, ...]:
     return tuple(datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=day) for day in days)
 
 
-async def test_any_number_of_names(authority):
+async def test_one_order_covers_many_names(authority):
     cluster = Cluster()
     names = [f"n{i}.example" for i in range(100)]
-    await duty(cluster, authority, *names).run(now_ms(), 0)
+    await acme_task(cluster, authority, *names).run(now_ms(), 0)
     assert cluster.served.bundle.names == tuple(names)
     assert cluster.under(CHALLENGE) == {}
     assert len(authority.orders) == 1
@@ -39,11 +47,12 @@ async def test_any_number_of_names(authority):
 async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(authority):
     cluster = Cluster()
     cluster.unstorable.add(CERTIFICATE)
-    first, at_ms = duty(cluster, authority, "a.example"), now_ms()
+    first = acme_task(cluster, authority, "a.example")
+    at_ms = now_ms()
     await first.run(at_ms, 0)
     assert first.failures == 1
     await first.run(at_ms + ACME_RETRY_MIN_MS - 1, 0)
-    next_leader = duty(cluster, authority, "a.example")
+    next_leader = acme_task(cluster, authority, "a.example")
     await next_leader.run(at_ms + ACME_RETRY_MIN_MS - 1, 0)
     assert cluster.get(CERTIFICATE) is None
     cluster.unstorable.clear()
@@ -51,16 +60,17 @@ async def test_a_certificate_that_could_not_be_stored_is_not_ordered_again(autho
     assert cluster.served.bundle.names == ("a.example",)
     assert len(authority.orders) == 1
 
-    # Who asks for something else isn't kept waiting.
-    await duty(cluster, authority, "a.example", "b.example").run(at_ms + ACME_RETRY_MIN_MS, 0)
+    # An order for different names is not subject to the backoff.
+    await acme_task(cluster, authority, "a.example", "b.example").run(at_ms + ACME_RETRY_MIN_MS, 0)
     assert cluster.served.bundle.names == ("a.example", "b.example")
     assert len(authority.orders) == 2
 
 
-async def test_a_certificate_that_is_due_when_it_comes_is_not_ordered_all_the_time(authority):
+async def test_certificate_due_on_arrival_is_reordered_with_backoff(authority):
     authority.life = datetime.timedelta(seconds=1)
-    cluster, at_ms = Cluster(), now_ms() + 60_000
-    leader = duty(cluster, authority, "a.example")
+    cluster = Cluster()
+    at_ms = now_ms() + 60_000
+    leader = acme_task(cluster, authority, "a.example")
     for after_ms, orders in ((0, 1), (ACME_RETRY_MIN_MS - 1, 1), (ACME_RETRY_MIN_MS, 2)):
         await leader.run(at_ms + after_ms, 0)
         assert len(authority.orders) == orders
@@ -70,22 +80,23 @@ async def test_a_certificate_that_is_due_when_it_comes_is_not_ordered_all_the_ti
     assert len(authority.orders) == 3
 
 
-async def test_rfc9773_4_2_the_authority_suggests_when_to_renew(authority):
+async def test_rfc9773_4_2_ca_suggests_when_to_renew(authority):
     authority.window = window(50, 51)
-    cluster, at_ms = Cluster(), now_ms()
-    leader = duty(cluster, authority, "a.example")
+    cluster = Cluster()
+    at_ms = now_ms()
+    leader = acme_task(cluster, authority, "a.example")
     await leader.run(at_ms, 0)
     first = cluster.served.bundle
     await leader.run(at_ms, 0)
     await leader.run(at_ms + 599_000, 0)
-    assert (authority.window_asked, len(authority.orders)) == (1, 1)
-    authority.window = window(-2, -1)  # it is about to be revoked
+    assert (authority.renewal_info_requests, len(authority.orders)) == (1, 1)
+    authority.window = window(-2, -1)  # As when the certificate is about to be revoked.
     await leader.run(at_ms + 600_000, 0)
-    assert authority.window_asked == 2
+    assert authority.renewal_info_requests == 2
     assert cluster.served.bundle != first
     assert [order.get("replaces") for order in authority.orders] == [None, f"{KEY_ID}.AIdlQyE"]
 
-    # §5: an authority that has a replacement already takes a new order.
+    # §5: if the certificate was already replaced, the order is retried without `replaces`.
     authority.replaced.add(f"{KEY_ID}.AIdlQyI")
     await leader.run(at_ms + 600_000 + ACME_RETRY_MIN_MS, 0)
     assert "replaces" not in authority.orders[2]
@@ -93,14 +104,15 @@ async def test_rfc9773_4_2_the_authority_suggests_when_to_renew(authority):
 
 @pytest.mark.parametrize("limit", [(429, "rateLimited"), (503, "serverInternal"), (400, "rateLimited")])
 async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, limit):
-    cluster, at_ms = Cluster(), now_ms()
+    cluster = Cluster()
+    at_ms = now_ms()
     wait_ms = 3 * ACME_RETRY_MIN_MS
-    then = datetime.datetime.now(datetime.UTC) + datetime.timedelta(milliseconds=wait_ms)
-    for after, early_ms in ((str(wait_ms // 1_000), 1), (format_datetime(then, usegmt=True), 60_000)):
+    retry_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(milliseconds=wait_ms)
+    for after, early_ms in ((str(wait_ms // 1_000), 1), (format_datetime(retry_at, usegmt=True), 60_000)):
         authority.limit = *limit, {"Retry-After": after}
         authority.refused = 0
-        await duty(cluster, authority, "a.example").run(at_ms, 0)
-        next_leader = duty(cluster, authority, "a.example")
+        await acme_task(cluster, authority, "a.example").run(at_ms, 0)
+        next_leader = acme_task(cluster, authority, "a.example")
         await next_leader.run(at_ms + wait_ms - early_ms, 0)
         assert authority.refused == 1
         at_ms += wait_ms + 60_000
@@ -110,62 +122,67 @@ async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, limit):
 
 
 class Secondaries(Cluster):
-    """Of the cluster's zones. They have a record once they were asked for it often enough."""
+    """A cluster whose secondaries serve the challenge record only after `polls` polls."""
 
-    def __init__(self, authority: FakeAuthority, asked: int) -> None:
+    def __init__(self, authority: FakeAuthority, polls: int) -> None:
         super().__init__()
-        self.authority, self.asked = authority, asked
+        self.authority = authority
+        self.polls = polls
 
     async def add(self, name: str, text: str) -> None: ...
 
     async def remove(self, name: str, text: str) -> None: ...
 
     async def lacking(self, name: str, text: str) -> list[str]:
-        assert not self.authority.proved, "the authority was told too early"
-        self.asked -= 1
-        return [] if self.asked < 0 else ["ns2.example."]
+        assert not self.authority.validated, "validation was requested too early"
+        self.polls -= 1
+        return [] if self.polls < 0 else ["ns2.example."]
 
 
-async def test_rfc8555_8_4_it_waits_until_all_name_servers_have_the_record(authority, monkeypatch, capsys):
+async def test_rfc8555_8_4_validation_waits_for_all_name_servers(authority, monkeypatch, capsys):
     monkeypatch.setattr("aspen.limits.ACME_DNS_MS", 1)
-    cluster = Secondaries(authority, asked=3)
-    await duty(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
+    cluster = Secondaries(authority, polls=3)
+    await acme_task(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
     assert cluster.served.bundle.names == ("a.example",)
     assert capsys.readouterr().out.count("ns2.example.") == 1
 
-    authority.proved.clear()
+    authority.validated.clear()
     monkeypatch.setattr("aspen.limits.ACME_DNS_MAX_MS", 20)
-    cluster = Secondaries(authority, asked=9_999)
-    await duty(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
+    cluster = Secondaries(authority, polls=9_999)
+    await acme_task(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
     assert "name servers lack the record for dns-01: ns2.example." in capsys.readouterr().out
-    assert not authority.proved
+    assert not authority.validated
 
 
 async def test_profiles(authority, capsys):
     authority.profiles = {"classic": "90 days", "shortlived": "6 days"}
     cluster = Cluster()
-    await duty(cluster, authority, "a.example").run(now_ms(), 0)
-    await duty(cluster, authority, "a.example", acme_profile="shortlived").run(now_ms(), 0)
+    await acme_task(cluster, authority, "a.example").run(now_ms(), 0)
+    await acme_task(cluster, authority, "a.example", acme_profile="shortlived").run(now_ms(), 0)
     assert [order.get("profile") for order in authority.orders] == [None, "shortlived"]
-    await duty(cluster, authority, "a.example", acme_profile="long").run(now_ms(), 0)
+    await acme_task(cluster, authority, "a.example", acme_profile="long").run(now_ms(), 0)
     assert "no profile 'long'; its profiles: classic, shortlived" in capsys.readouterr().out
     assert cluster.served.profile == "shortlived"
 
 
-async def test_what_the_first_version_stored_is_used_and_sealed_anew_while_the_cookie_is_changed(authority):
-    old, new = ClusterSecret("the cookie of old"), ClusterSecret("the cookie to come")
-    bundle, cluster = made(), Cluster("the cookie of old")
-    cookies, account = cluster.cookies, ACCOUNT + fingerprint(authority.url.encode())
+async def test_legacy_settings_are_reencrypted_during_secret_rotation(authority):
+    old = ClusterSecret("the cookie of old")
+    new = ClusterSecret("the cookie to come")
+    bundle = make_bundle()
+    cluster = Cluster("the cookie of old")
+    cookies = cluster.cookies
+    account = ACCOUNT + fingerprint(authority.url.encode())
     stored = msgspec.msgpack.encode((authority.url, bundle.chain_pem, bundle.key_pem))
     cluster.put(CERTIFICATE, cluster.seal(CERTIFICATE, stored))
     cluster.put(account, cluster.seal(account, b"the account's key"))
-    before, leader = cluster.under(""), duty(cluster, authority)
-    cookies.change(old, new)  # step 1: nothing to do
+    before = cluster.under("")
+    leader = acme_task(cluster, authority)
+    cookies.change(old, new)  # Step 1: nothing is re-encrypted yet.
     await leader.run(now_ms(), 0)
     assert cluster.under("") == before
     cookies.change(new, old)
     await leader.run(now_ms(), 0)
-    cookies.change(new)  # step 3: the old one is gone, and nothing with it
+    cookies.change(new)  # Step 3: retiring the old secret loses no data.
     assert cluster.served.bundle.chain == bundle.chain
     assert cluster.unseal(account, cluster.get(account)) == b"the account's key"
     with pytest.raises(CertificateError):
@@ -173,24 +190,33 @@ async def test_what_the_first_version_stored_is_used_and_sealed_anew_while_the_c
     assert authority.orders == []
 
 
-def test_what_is_sealed_opens_under_its_cookie_and_name_only():
-    cluster, strangers = Cluster(), Cluster("another cookie")
+def test_sealed_value_is_bound_to_its_secret_and_name():
+    cluster = Cluster()
+    other_cluster = Cluster("another cookie")
     sealed = cluster.seal("a", b"secret")
     assert cluster.unseal("a", sealed) == b"secret"
     assert sealed != cluster.seal("a", b"secret")
     assert b"secret" not in sealed
     flipped = bytes((sealed[0] ^ 1,)) + sealed[1:]
-    for value in (strangers.seal("a", b"secret"), cluster.seal("b", b"secret"), flipped, b"", sealed[:20]):
+    for value in (
+        other_cluster.seal("a", b"secret"),
+        cluster.seal("b", b"secret"),
+        flipped,
+        b"",
+        sealed[:20],
+    ):
         with pytest.raises(CertificateError, match="another cluster secret"):
             cluster.unseal("a", value)
 
 
-async def test_with_an_authority_that_is_not_there_the_wait_has_a_bound(capsys):
-    with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", 0))
-        absent = SimpleNamespace(url=f"https://127.0.0.1:{deaf.getsockname()[1]}/dir")
-        cluster, bundle, at_ms = Cluster(), made(), now_ms()
-        failing = duty(cluster, absent)
+async def test_backoff_is_capped_when_the_ca_is_unreachable(capsys):
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        absent = SimpleNamespace(url=f"https://127.0.0.1:{closed_port.getsockname()[1]}/dir")
+        cluster = Cluster()
+        bundle = make_bundle()
+        at_ms = now_ms()
+        failing = acme_task(cluster, absent)
         for expected in range(1, 12):
             await failing.run(at_ms + expected * ACME_RETRY_MAX_MS, 0)
             assert failing.failures == expected
@@ -198,7 +224,7 @@ async def test_with_an_authority_that_is_not_there_the_wait_has_a_bound(capsys):
 
         stored = msgspec.msgpack.encode((absent.url, bundle.chain_pem, bundle.key_pem))
         cluster.put(CERTIFICATE, cluster.seal(CERTIFICATE, stored))
-        await duty(cluster, absent).run(at_ms, 0)
+        await acme_task(cluster, absent).run(at_ms, 0)
         assert "acme_renewal_info_unavailable" in capsys.readouterr().out
         assert cluster.served.bundle.chain == bundle.chain
 
@@ -207,12 +233,13 @@ async def test_with_an_authority_that_is_not_there_the_wait_has_a_bound(capsys):
     ("life_days", "suggested_day", "renewed_day"),
     [(90, None, 60), (45, None, 30), (6, None, 3), (90, 10, 10), (90, 62, 62), (90, 89, 63)],
 )
-async def test_when_a_certificate_is_renewed(authority, life_days, suggested_day, renewed_day):
+async def test_renewal_time(authority, life_days, suggested_day, renewed_day):
     authority.life = datetime.timedelta(days=life_days)
     authority.window = suggested_day and window(suggested_day, suggested_day)
-    leader, began_ms = duty(Cluster(), authority, "a.example"), now_ms()
-    await leader.run(began_ms, 0)
-    for at_ms, orders in ((began_ms - 60_000, 1), (now_ms() + 60_000, 2)):
+    leader = acme_task(Cluster(), authority, "a.example")
+    start_ms = now_ms()
+    await leader.run(start_ms, 0)
+    for at_ms, orders in ((start_ms - 60_000, 1), (now_ms() + 60_000, 2)):
         await leader.run(at_ms + renewed_day * 86_400_000, 0)
         assert len(authority.orders) == orders
 
@@ -222,8 +249,8 @@ MONTH_MS = 30 * 86_400_000
 
 async def test_failure_is_visible_until_an_order_succeeds(authority):
     cluster = Cluster()
-    leader = duty(cluster, authority, "a.example")
-    follower = duty(cluster, authority, "a.example")
+    leader = acme_task(cluster, authority, "a.example")
+    follower = acme_task(cluster, authority, "a.example")
     authority.limit = 403, "unauthorized", {}
     await leader.run(now_ms(), 0)
     assert follower.last_order_failed
@@ -233,7 +260,7 @@ async def test_failure_is_visible_until_an_order_succeeds(authority):
 
 
 async def test_failure_is_forgotten_when_the_clock_is_corrected(authority):
-    leader = duty(Cluster(), authority, "a.example")
+    leader = acme_task(Cluster(), authority, "a.example")
     await leader.run(now_ms(), 0)
     authority.limit = 403, "unauthorized", {}
     await leader.run(now_ms() + 12 * MONTH_MS, 0)
@@ -244,7 +271,7 @@ async def test_failure_is_forgotten_when_the_clock_is_corrected(authority):
 
 async def test_renewal_information_is_refreshed_when_the_clock_is_corrected(authority):
     authority.window = window(50, 51)
-    leader = duty(Cluster(), authority, "a.example")
+    leader = acme_task(Cluster(), authority, "a.example")
     await leader.run(now_ms() - ACME_RETRY_MIN_MS, 0)
     await leader.run(now_ms() + MONTH_MS, 0)
     authority.window = window(-2, -1)
@@ -254,7 +281,7 @@ async def test_renewal_information_is_refreshed_when_the_clock_is_corrected(auth
 
 async def test_backoff_ends_by_the_monotonic_clock(turn_clock, authority):
     authority.limit = 403, "unauthorized", {}
-    leader = duty(Cluster(), authority, "a.example")
+    leader = acme_task(Cluster(), authority, "a.example")
     wall_ms = now_ms()
     await leader.run(wall_ms, 0)
     await leader.run(wall_ms, 0)
@@ -266,16 +293,16 @@ async def test_backoff_ends_by_the_monotonic_clock(turn_clock, authority):
 async def test_certificate_covers_the_names_of_all_members(authority):
     cluster = Cluster()
     other = HttpsConfig(cert_mode="acme", domains=["b.example"], acme_directory=authority.url)
-    await duty(cluster, authority, "a.example", others=[other]).run(now_ms(), 0)
+    await acme_task(cluster, authority, "a.example", others=[other]).run(now_ms(), 0)
     assert cluster.served.bundle.names == ("a.example", "b.example")
 
 
 async def test_one_member_does_not_change_the_ca(authority):
     cluster = Cluster()
-    await duty(cluster, authority, "a.example").run(now_ms(), 0)
+    await acme_task(cluster, authority, "a.example").run(now_ms(), 0)
     other = HttpsConfig(cert_mode="acme", domains=["a.example"], acme_directory=authority.url)
     async with fake_authority() as second:
-        await duty(cluster, second, "a.example", others=[other]).run(now_ms(), 0)
+        await acme_task(cluster, second, "a.example", others=[other]).run(now_ms(), 0)
     assert cluster.served.authority == authority.url
 
 
@@ -284,5 +311,5 @@ async def test_staging_ca_loses_to_any_other(authority, monkeypatch):
     other = HttpsConfig(cert_mode="acme", domains=["a.example"], acme_directory=authority.url)
     async with fake_authority() as staging:
         monkeypatch.setattr("aspen.tls.order_selection._STAGING", staging.url)
-        await duty(cluster, staging, "a.example", others=[other]).run(now_ms(), 0)
+        await acme_task(cluster, staging, "a.example", others=[other]).run(now_ms(), 0)
     assert cluster.served.authority == authority.url

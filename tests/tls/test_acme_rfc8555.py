@@ -1,4 +1,4 @@
-"""Certificates by ACME from Pebble: names proved over HTTP (RFC 8555 §8.3) and by TLS (RFC 8737)."""
+"""Ordering certificates from Pebble with http-01 (RFC 8555 §8.3) and tls-alpn-01 (RFC 8737)."""
 
 import asyncio
 import socket
@@ -19,21 +19,21 @@ from tests.support.tls.acme_cluster import (
     CERTIFICATE,
     CHALLENGE,
     Cluster,
+    acme_task,
     client_context,
-    duty,
     now_ms,
 )
 from tests.support.tls.pebble import needs_pebble, running_pebble
 
 ALPN = "acme-tls/1"
-HERE = [f"n{i}.example" for i in range(12)]
+LOCAL_NAMES = [f"n{i}.example" for i in range(12)]
 ACCOUNT_KEY = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 
 
 @pytest.fixture
 def names():
-    """The port of a DNS server for which the names of `HERE` lead here."""
-    with NameServer({(f"{name}.", "A"): ["127.0.0.1"] for name in HERE}, "example.") as server:
+    """Yield the port of a DNS server that resolves `LOCAL_NAMES` to 127.0.0.1."""
+    with NameServer({(f"{name}.", "A"): ["127.0.0.1"] for name in LOCAL_NAMES}, "example.") as server:
         yield server.server_address[1]
 
 
@@ -45,7 +45,7 @@ def cluster(monkeypatch):
 
 @pytest.fixture
 async def node(cluster, tmp_path):
-    """Another one than the leader: what it knows is old until it asks, and it orders nothing."""
+    """Yield a follower-like node that orders nothing and is stale until it runs a read barrier."""
 
     async def catch_up(consistency="consistent") -> None:
         assert consistency == "consistent"
@@ -53,22 +53,23 @@ async def node(cluster, tmp_path):
         for name, value in cluster.under("").items():
             await node.proposer.propose(SettingPut(name, value))
 
-    async with real_node(tmp_path / "node") as node:  # it starts with a certificate that it can't read
+    async with real_node(tmp_path / "node") as node:  # Store a certificate that the node can't decrypt.
         foreign = Cluster("another cookie").seal(CERTIFICATE, b"x")
         await node.proposer.propose(SettingPut(CERTIFICATE, foreign))
-    with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", 0))
-        nobody = "https://{}:{}".format(*deaf.getsockname())
-        acme = {"acme_challenge": "tls-alpn-01", "acme_directory": nobody}
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        dead_url = "https://{}:{}".format(*closed_port.getsockname())
+        acme = {"acme_challenge": "tls-alpn-01", "acme_directory": dead_url}
         https = HttpsConfig(cert_mode="acme", domains=["own.example"], port=0, dot_port=0, doq_port=0, **acme)
         async with real_node(tmp_path / "node", dns={"https_config": https}) as node:
             await node.housekeeper.stop()
-            node.barriers, node.proposer.barrier = 0, catch_up
+            node.barriers = 0
+            node.proposer.barrier = catch_up
             yield node
 
 
 async def loaded(node):
-    """The node's certificate when it has caught up, and has looked for a new one."""
+    """Let the node catch up and reload, then return its certificate."""
     await node.proposer.barrier()
     node.certificates.refresh()
     return node.certificates.bundle
@@ -77,74 +78,80 @@ async def loaded(node):
 @needs_pebble
 async def test_the_leader_orders_and_another_node_answers(cluster, node, tmp_path):
     cluster.put(CERTIFICATE, cluster.seal(CERTIFICATE, b"not a certificate"))
-    assert ((await loaded(node)).names, node.certificates.loads) == (("own.example",), 1)  # for now
+    # A temporary certificate.
+    assert ((await loaded(node)).names, node.certificates.loads) == (("own.example",), 1)
     node.barriers = 0
     with running_pebble(tmp_path, node.http.address[1]) as pebble:
-        first = duty(cluster, pebble, letsencrypt_contact="ops@example.com")
+        first = acme_task(cluster, pebble, letsencrypt_contact="ops@example.com")
         await first.run(now_ms(), 0)
         assert first.failures == 0, pebble.log
-        assert cluster.under(CHALLENGE) == {}  # tidied up
-        assert node.barriers >= 1  # it had not heard of the challenge
+        assert cluster.under(CHALLENGE) == {}  # The challenges were cleaned up.
+        assert node.barriers >= 1  # The node had to catch up to find the challenge.
         assert b"PRIVATE KEY" not in b"".join(cluster.under("").values())
         bundle = await loaded(node)
         assert bundle.names == ("localhost",)
         assert "Pebble" in bundle.chain[0].issuer.rfc4514_string()
 
-        second = duty(cluster, pebble)  # the next leader goes on with the same account, when it is due
+        second = acme_task(cluster, pebble)  # The next leader reuses the account for the renewal.
         await second.run(now_ms(), 0)
         assert await loaded(node) is bundle
         await second.run(int((0.3 * bundle.not_before_s + 0.7 * bundle.not_after_s) * 1_000), 0)
         assert (second.failures, (await loaded(node)).chain != bundle.chain) == (0, True), pebble.log
         assert len(cluster.under(ACCOUNT)) == pebble.log.count("There are now 1 accounts in memory") == 1
 
-        elsewhere, at_ms = Cluster(), now_ms()  # a node of another cluster answers at the name
-        failing = duty(elsewhere, pebble)
+        # The name points to a node of another cluster, so validation fails.
+        other_cluster = Cluster()
+        at_ms = now_ms()
+        failing = acme_task(other_cluster, pebble)
         wait_ms = ACME_RETRY_MIN_MS
         for after_ms, failures in ((0, 1), (wait_ms - 1, 1), (wait_ms, 2), (2 * wait_ms, 2)):
             await failing.run(at_ms + after_ms, 0)
             assert failing.failures == failures
-            assert elsewhere.under(CERTIFICATE) == elsewhere.under(CHALLENGE) == {}
+            assert other_cluster.under(CERTIFICATE) == other_cluster.under(CHALLENGE) == {}
 
 
-async def test_a_challenge_nobody_set_is_not_found(cluster, node):
+async def test_unknown_challenge_gets_404(cluster, node):
     async def get(token: str) -> tuple[int, bytes]:
         async with aiohttp.request("GET", f"{url_of(node)}/.well-known/acme-challenge/{token}") as response:
             return response.status, await response.read()
 
     for token in ("t" * 43, "", "short", "%2e%2e%2f" * 10, "x" * 129):
         assert (await get(token))[0] == 404
-        assert node.barriers == 1  # what can't be a token costs nothing
+        assert node.barriers == 1  # A malformed token causes no read barrier.
     cluster.put(CHALLENGE + "t" * 43, b"answer")
     assert await get("t" * 43) == (200, b"answer")
 
 
 @needs_pebble
 async def test_tls_alpn_with_an_external_account(cluster, node, names, tmp_path, capsys):
-    port, good = node.http.https_address[1], [*HERE, "127.0.0.1"]
+    port = node.http.https_address[1]
+    good = [*LOCAL_NAMES, "127.0.0.1"]
     with running_pebble(tmp_path, dns_port=names, tls_port=port, accounts={"kid-1": ACCOUNT_KEY}) as pebble:
         settings = {"acme_challenge": "tls-alpn-01"}
-        await duty(cluster, pebble, *good, **settings).run(now_ms(), 0)
+        await acme_task(cluster, pebble, *good, **settings).run(now_ms(), 0)
         assert "acme_eab_kid and acme_eab_hmac_key are needed" in capsys.readouterr().out
 
         settings |= {"acme_eab_kid": "kid-1", "acme_eab_hmac_key": ACCOUNT_KEY}
-        await duty(cluster, pebble, *good, "gone.example", **settings).run(now_ms(), 0)
-        told = capsys.readouterr().out
-        assert "gone.example: " in told
-        assert "n1.example: " not in told
+        await acme_task(cluster, pebble, *good, "gone.example", **settings).run(now_ms(), 0)
+        output = capsys.readouterr().out
+        assert "gone.example: " in output
+        assert "n1.example: " not in output
         assert cluster.get(CERTIFICATE) is None
 
-        cluster.is_behind = True  # a new leader
-        await duty(cluster, pebble, *good, **settings).run(now_ms(), 0)
+        cluster.is_behind = True  # As on a newly elected leader.
+        await acme_task(cluster, pebble, *good, **settings).run(now_ms(), 0)
         assert set((await loaded(node)).names) == set(good), capsys.readouterr().out
 
 
 @needs_pebble
-async def test_an_authority_checks_few_names_at_a_time(cluster, node, names, tmp_path, monkeypatch):
-    """Its handshakes count against the listener's limit for one client."""
+async def test_tls_alpn_validations_are_batched(cluster, node, names, tmp_path, monkeypatch):
+    """The CA's handshakes count against the listener's per-client limit."""
     monkeypatch.setattr("aspen.limits.ACME_ALPN_NAMES", 1)
-    post, challenges, earlier = requests.Session.request, [], []
+    post = requests.Session.request
+    challenges = []
+    earlier = []
 
-    def noting(session, method, url, **options):
+    def record_request(session, method, url, **options):
         response = post(session, method, url, **options)
         if "/chalZ/" in url:
             challenges.append(len(earlier))
@@ -152,15 +159,15 @@ async def test_an_authority_checks_few_names_at_a_time(cluster, node, names, tmp
             earlier.append(url)
         return response
 
-    monkeypatch.setattr(requests.Session, "request", noting)
+    monkeypatch.setattr(requests.Session, "request", record_request)
     with running_pebble(tmp_path, dns_port=names, tls_port=node.http.https_address[1]) as pebble:
-        await duty(cluster, pebble, *HERE[:3], acme_challenge="tls-alpn-01").run(now_ms(), 0)
-    assert challenges == [0, 1, 2]  # names that were proved before each challenge
+        await acme_task(cluster, pebble, *LOCAL_NAMES[:3], acme_challenge="tls-alpn-01").run(now_ms(), 0)
+    assert challenges == [0, 1, 2]  # The number of names validated before each challenge.
 
 
-async def test_only_an_authority_is_shown_the_answer(cluster, node, monkeypatch):
-    async def shown(name: str, *alpn: str) -> tuple[str | None, bool]:
-        """The protocol that a client sees, and whether the node's own certificate."""
+async def test_challenge_certificate_is_served_only_for_acme_tls(cluster, node, monkeypatch):
+    async def handshake(name: str, *alpn: str) -> tuple[str | None, bool]:
+        """Return the negotiated protocol, and whether the node served its regular certificate."""
         context = client_context(*alpn)
         _, writer = await asyncio.open_connection(*node.http.https_address, ssl=context, server_hostname=name)
         session = writer.get_extra_info("ssl_object")
@@ -170,29 +177,30 @@ async def test_only_an_authority_is_shown_the_answer(cluster, node, monkeypatch)
 
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
     cluster.put(CHALLENGE + "alpn/a.example", b"a.example token.thumbprint")
-    assert await shown("a.example", "http/1.1") == ("http/1.1", True)
-    assert await shown("a.example") == (None, True)
+    assert await handshake("a.example", "http/1.1") == ("http/1.1", True)
+    assert await handshake("a.example") == (None, True)
     assert node.barriers == 0
-    assert await shown("a.example", ALPN) == (ALPN, False)
+    assert await handshake("a.example", ALPN) == (ALPN, False)
     with pytest.raises(OSError):  # noqa: PT011  # asyncio loses the alert
-        await shown("b.example", ALPN)
+        await handshake("b.example", ALPN)
 
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     authority = client_context(ALPN).wrap_bio(incoming, outgoing, server_hostname="a.example")
     with suppress(ssl.SSLWantReadError):
         authority.do_handshake()
     hello = outgoing.read()
     whole = hello[:3], hello[3:60], hello[60:]
-    for pieces, is_cut in ((whole, False), ([b"GET / "], False), ([hello[:60]], True)):
+    for fragments, is_truncated in ((whole, False), ([b"GET / "], False), ([hello[:60]], True)):
         reader, writer = await asyncio.open_connection(*node.http.https_address)
-        for piece in pieces:
-            writer.write(piece)
-            await shown("a.example")  # meanwhile the node has seen the piece
-        if is_cut:
+        for fragment in fragments:
+            writer.write(fragment)
+            await handshake("a.example")  # This gives the node time to read the fragment.
+        if is_truncated:
             writer.write_eof()
-        with suppress(ConnectionError):  # it answers or hangs up, and doesn't wait for more
+        with suppress(ConnectionError):  # The node replies or closes without waiting for more.
             incoming.write(await asyncio.wait_for(reader.read(65_536), 30))
         writer.close()
     with suppress(ssl.SSLError):
         authority.do_handshake()
-    assert authority.selected_alpn_protocol() == ALPN, "a hello in pieces is seen whole"
+    assert authority.selected_alpn_protocol() == ALPN, "a fragmented ClientHello is reassembled"

@@ -1,4 +1,4 @@
-"""Certificates: made by the node, read from files and read again, never replaced by what is broken."""
+"""Self-signed and file-based certificates: renewal, reloading, and rejection of invalid files."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ from aspen.errors import CertificateError
 from aspen.limits import TLS_FILE_BYTES, TLS_REFRESH_MS, TLS_SELF_SIGNED_DAYS, TLS_SELF_SIGNED_RENEW_DAYS
 from tests.support.e2e.ports import free_port
 from tests.support.state.real_node import HOST, real_node, url_of
-from tests.support.tls.acme_cluster import client_context, made
+from tests.support.tls.acme_cluster import client_context, make_bundle
 
 QUERY = bytes.fromhex("00000100000100000000000005617370656e056c6f63616c0000060001")  # aspen.local SOA
 DAY_S = 86_400
@@ -26,7 +26,7 @@ NEARLY_DUE_DAYS = TLS_SELF_SIGNED_RENEW_DAYS + 600 / DAY_S
 
 
 def node_with(folder, port: int = 0, **https):
-    """With DoT and DoQ at `port`."""
+    """Start a node that serves DoT and DoQ on `port`."""
     return real_node(folder, dns={"https_config": HttpsConfig(port=0, dot_port=port, doq_port=port, **https)})
 
 
@@ -35,9 +35,10 @@ async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_pa
         async with node_with(tmp_path, domains=[*names]) as node:
             return node.certificates.bundle
 
-    folder, names = tmp_path / "tls", ["Node.Example.", "192.0.2.1", "2001:db8::1"]
-    with monkeypatch.context() as then:
-        then.setattr("aspen.limits.TLS_SELF_SIGNED_DAYS", NEARLY_DUE_DAYS)
+    folder = tmp_path / "tls"
+    names = ["Node.Example.", "192.0.2.1", "2001:db8::1"]
+    with monkeypatch.context() as patched:
+        patched.setattr("aspen.limits.TLS_SELF_SIGNED_DAYS", NEARLY_DUE_DAYS)
         first = await at_start(*names)
     assert set(first.names) == {"node.example", "192.0.2.1", "2001:db8::1"}
     assert [path.stat().st_mode & 0o777 for path in (folder, folder / "self-signed.key")] == [0o700, 0o600]
@@ -45,7 +46,7 @@ async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_pa
         assert (node.certificates.refresh(), node.certificates.bundle.chain) == (False, first.chain)
         monkeypatch.setattr("aspen.limits.TLS_SELF_SIGNED_RENEW_DAYS", NEARLY_DUE_DAYS)
         turn_clock(TLS_REFRESH_MS / 1_000)
-        await counted(node, "loads_total", 2)
+        await wait_for_metric(node, "loads_total", 2)
         renewed = node.certificates.bundle
     assert renewed.not_after_s == pytest.approx(time.time() + TLS_SELF_SIGNED_DAYS * DAY_S, abs=600)
     renamed = await at_start("b.example")
@@ -69,7 +70,7 @@ async def test_self_signed_certificate_from_the_future_is_replaced(tmp_path, tur
         assert node.certificates.bundle.not_before_s < time.time()
 
 
-async def counted(node, name: str, value: float) -> None:
+async def wait_for_metric(node, name: str, value: float) -> None:
     async with asyncio.timeout(30), aiohttp.ClientSession(url_of(node)) as http:
         while True:
             text = await (await http.get("/metrics")).text()
@@ -79,9 +80,12 @@ async def counted(node, name: str, value: float) -> None:
 
 @pytest.fixture
 def write(tmp_path, monkeypatch):
-    """Writes the two files, and returns their settings. Each time they are others, as far as `stat` can tell.
-    Nodes look at them when they are told to."""
-    files, count = {"cert_file": tmp_path / "chain.pem", "key_file": tmp_path / "key.pem"}, iter(range(1, 99))
+    """Return a function that writes the certificate and key files and returns their settings.
+
+    Every write changes the mtime. Periodic reloading is disabled, so tests must call `refresh`.
+    """
+    files = {"cert_file": tmp_path / "chain.pem", "key_file": tmp_path / "key.pem"}
+    count = iter(range(1, 99))
     monkeypatch.setattr("aspen.limits.TLS_REFRESH_MS", 3_600_000)
 
     def write(chain: bytes, key: bytes | None = None) -> dict[str, str]:
@@ -94,13 +98,16 @@ def write(tmp_path, monkeypatch):
     return write
 
 
-async def test_connections_stand_when_files_change_and_new_ones_see_usable_files(write, tmp_path, capsys):
-    first, second, port, connections = made("a.example"), made("b.example"), free_port(), []
-    weak = made("a.example", key=rsa.generate_private_key(65_537, 1024))
+async def test_reload_keeps_connections_and_ignores_invalid_files(write, tmp_path, capsys):
+    first = make_bundle("a.example")
+    second = make_bundle("b.example")
+    port = free_port()
+    connections = []
+    weak = make_bundle("a.example", key=rsa.generate_private_key(65_537, 1024))
     context = client_context("dot")
     context.maximum_version = ssl.TLSVersion.TLSv1_2
 
-    async def is_shown(bundle) -> None:
+    async def assert_serves(bundle) -> None:
         connections.append(await asyncio.open_connection(HOST, port, ssl=context))
         session = connections[-1][1].get_extra_info("ssl_object")
         assert session.selected_alpn_protocol() == "dot"
@@ -111,9 +118,9 @@ async def test_connections_stand_when_files_change_and_new_ones_see_usable_files
         for reader, writer in connections:
             writer.write(len(QUERY).to_bytes(2, "big") + QUERY)
             size = int.from_bytes(await asyncio.wait_for(reader.readexactly(2), 30), "big")
-            assert (await reader.readexactly(size))[7] == 1  # one answer
+            assert (await reader.readexactly(size))[7] == 1  # ANCOUNT is 1.
 
-    files = write(first.chain_pem + made("ca.example").chain_pem, first.key_pem)
+    files = write(first.chain_pem + make_bundle("ca.example").chain_pem, first.key_pem)
     async with node_with(tmp_path / "node", port, **files) as node:
         certificates = node.certificates
         assert (len(certificates.bundle.chain), certificates.refresh()) == (2, False)
@@ -122,23 +129,24 @@ async def test_connections_stand_when_files_change_and_new_ones_see_usable_files
             write(*unusable)
             assert not certificates.refresh()
         assert "OpenSSL can't use" in capsys.readouterr().out
-        await is_shown(first)
+        await assert_serves(first)
         write(second.chain_pem, second.key_pem)
         assert certificates.refresh()
-        await counted(node, "not_after_timestamp_seconds", second.not_after_s)
-        await counted(node, "loads_total", 2)
-        await counted(node, "failures_total", 3)
+        await wait_for_metric(node, "not_after_timestamp_seconds", second.not_after_s)
+        await wait_for_metric(node, "loads_total", 2)
+        await wait_for_metric(node, "failures_total", 3)
         (tmp_path / "chain.pem").unlink()
         assert not certificates.refresh()
-        await is_shown(second)
+        await assert_serves(second)
         for _, writer in connections:
             writer.close()
 
 
-async def test_at_the_start_there_must_be_a_certificate(write, tmp_path):
-    one, other = made(), made()
-    how = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8)
-    encrypted = one.private_key.private_bytes(*how, serialization.BestAvailableEncryption(b"password"))
+async def test_startup_fails_without_a_valid_certificate(write, tmp_path):
+    one = make_bundle()
+    other = make_bundle()
+    key_format = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8)
+    encrypted = one.private_key.private_bytes(*key_format, serialization.BestAvailableEncryption(b"password"))
     for chain, key, reason in (
         (one.chain_pem, None, r"key\.pem: No such file"),
         (one.chain_pem, other.key_pem, "doesn't belong"),

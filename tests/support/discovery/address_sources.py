@@ -1,4 +1,4 @@
-"""The sources of addresses, each alone: a whole node can't be made to show what one of them does."""
+"""Run each address source in isolation, since a full node doesn't show what a single source does."""
 
 import os
 from contextlib import asynccontextmanager
@@ -12,8 +12,8 @@ from aspen.net.probe_key import probe_key
 from tests.support.net.peers import RAFT, until
 
 
-class Found(dict):
-    """Who told of a node's address."""
+class Discovered(dict):
+    """Maps each discovered (endpoint ID, address) pair to the source that reported it."""
 
     def learn(self, endpoint_id: bytes, address: tuple[str, int], source: str) -> bool:
         is_new = (endpoint_id, address) not in self
@@ -21,7 +21,7 @@ class Found(dict):
         return is_new
 
     async def by_dns(self, server, origin: str) -> bool:
-        """Whether there is something new. `probed` has the hosts that would be asked for their keys."""
+        """Run a DNS lookup and return True if it found anything new. Record the probed hosts in `probed`."""
         probe = AsyncMock(return_value=True)
         is_new = await lookups.DnsDiscovery(server, [origin], list, self.learn, probe).look()
         self.probed = [call.args[0] for call in probe.await_args_list]
@@ -38,7 +38,7 @@ def dns_server(at: str | tuple[str, int]):
 
 
 def remembered(folder, *known: dict) -> dict:
-    """What a node finds at its start, after one that started and knew each of these in turn."""
+    """Write each of `known` to the address cache in turn, and return what a restarted node reads."""
     before = lookups.Remembered(folder)
     before.read()
     for addresses in known:
@@ -47,8 +47,8 @@ def remembered(folder, *known: dict) -> dict:
 
 
 @asynccontextmanager
-async def asking(sources, is_missing, found=lambda: None):
-    """Each of the `sources` is a coroutine function, and is called when a node would ask it."""
+async def polling(sources, is_missing, found=lambda: None):
+    """Run the lookup loop over `sources`, which are coroutine functions."""
     named = {str(number): source for number, source in enumerate(sources)}
     stop = running(lookups.keep_looking(named, is_missing, found), "lookups")
     try:
@@ -58,14 +58,17 @@ async def asking(sources, is_missing, found=lambda: None):
 
 
 class Beacon:
-    """Multicast DNS of a node with these topics, on loopback."""
+    """A node's mDNS responder and browser for the given topics, on loopback."""
 
     def __init__(self, stack, port: int, *topics: bytes) -> None:
-        self.id, self.address, self.told = os.urandom(31) + b"\0", ("127.0.0.1", port), set()
-        self.tag, book = mdns.cluster_tag(topics[0]), Mock(add=lambda *entry: self.told.add(entry))
+        self.id = os.urandom(31) + b"\0"
+        self.address = ("127.0.0.1", port)
+        self.discovered = set()
+        self.tag = mdns.cluster_tag(topics[0])
+        book = Mock(add=lambda *entry: self.discovered.add(entry))
         stack.enter_context(patch.object(mdns, "MDNS_REFRESH_MS", 200))
         beacon = mdns.Mdns(self.id, lambda: topics, book, lambda: self.address)
         stack.push_async_callback(running(beacon.run(), "mdns"))
 
-    async def finds(self, other) -> None:
-        await until(lambda: (other.id, other.address, "mdns") in self.told)
+    async def wait_to_discover(self, other) -> None:
+        await until(lambda: (other.id, other.address, "mdns") in self.discovered)

@@ -1,4 +1,4 @@
-"""Nodes that wait for a cluster, on a simulated network: loss, delay, doubles, crashes; seeded."""
+"""A seeded simulation of the bootstrap protocol, with loss, delays, duplicates and crashes."""
 
 import heapq
 import random
@@ -12,33 +12,49 @@ from aspen.limits import FOUNDING_TICK_MS
 
 
 def key_of(number: int) -> bytes:
-    """Endpoint ids whose order isn't that of the numbers."""
+    """Return an endpoint ID. The IDs don't sort in the order of their numbers."""
     return random.Random(number).randbytes(32)
 
 
 @dataclass
-class Waiting:
-    """One machine: what is on its disk, and the process while there is one."""
+class Machine:
+    """One machine: its durable state, and its process if it is running."""
 
     endpoint_id: bytes
     disk: FoundingRecord = field(default_factory=FoundingRecord)
     decided: tuple | None = None
-    founded: bytes = b""  # ids of clusters
+    founded: bytes = b""  # This field and `joined` are cluster IDs.
     joined: bytes = b""
     process: Founding | None = None
 
 
 class World:
-    def __init__(self, seed, count, size, *, loss=0.0, delay_ms=5, spread_ms=2_000, ghosts=0, make=Founding):
-        """`ghosts` are contacts that all know before any other, and that never were."""
-        self.rng, self.now_ms = random.Random(seed), 0
-        self.size, self.loss, self.delay_ms, self.make = size, loss, delay_ms, make
-        self.machines = {key_of(i): Waiting(key_of(i)) for i in range(count)}
-        self.ghosts = [key_of(1_000 + i) for i in range(ghosts)]
+    def __init__(
+        self,
+        seed,
+        count,
+        size,
+        *,
+        loss=0.0,
+        delay_ms=5,
+        spread_ms=2_000,
+        dead_contacts=0,
+        core_factory=Founding,
+    ):
+        """`dead_contacts` is the number of nonexistent nodes at the head of every contact list."""
+        self.rng = random.Random(seed)
+        self.now_ms = 0
+        self.size = size
+        self.loss = loss
+        self.delay_ms = delay_ms
+        self.core_factory = core_factory
+        self.machines = {key_of(i): Machine(key_of(i)) for i in range(count)}
+        self.dead_contacts = [key_of(1_000 + i) for i in range(dead_contacts)]
         self.knows: dict[bytes, set[bytes]] = {key: set() for key in self.machines}
-        self.apart: set[bytes] = set()
-        """Machines that hear each other, and none of the others."""
-        self._events, self._count = [], 0
+        self.partition: set[bytes] = set()
+        """The machines on one side of a network partition."""
+        self._events = []
+        self._count = 0
         for machine in self.machines.values():
             self.at(self.rng.randrange(spread_ms), lambda machine=machine: self.start(machine))
 
@@ -54,27 +70,27 @@ class World:
         self.now_ms = until_ms
         self.check()
 
-    def start(self, machine: Waiting) -> None:
-        machine.process = self.make(machine.endpoint_id, self.size, 0, machine.disk)
+    def start(self, machine: Machine) -> None:
+        machine.process = self.core_factory(machine.endpoint_id, self.size, 0, machine.disk)
         others = [key for key in self.machines if key != machine.endpoint_id]
-        # Multicast shows it some; of the rest it hears by those.
+        # mDNS reveals a few peers, and the node learns of the rest from them.
         self.knows[machine.endpoint_id] = set(self.rng.sample(others, min(len(others), 3)))
         self._tick(machine, machine.process)
 
-    def crash(self, machine: Waiting, down_ms: int) -> None:
+    def crash(self, machine: Machine, down_ms: int) -> None:
         machine.process = None
         self.at(down_ms, lambda: self.start(machine))
 
-    def _tick(self, machine: Waiting, core: Founding) -> None:
+    def _tick(self, machine: Machine, core: Founding) -> None:
         if machine.process is not core:
             return
-        known = [*self.ghosts, *sorted(self.knows[machine.endpoint_id])]
+        known = [*self.dead_contacts, *sorted(self.knows[machine.endpoint_id])]
         contacts = [Peer(key, (("10.0.0.1", 7_300),)) for key in known]
         core.tick(self.now_ms, contacts)
         self._settle(machine)
         self.at(FOUNDING_TICK_MS, lambda: self._tick(machine, core))
 
-    def _settle(self, machine: Waiting) -> None:
+    def _settle(self, machine: Machine) -> None:
         core = machine.process
         self.knows[machine.endpoint_id] |= core.told.keys() & self.machines.keys()
         core.told.clear()
@@ -92,7 +108,7 @@ class World:
 
     def send(self, sender: bytes, to: bytes, message) -> None:
         frame = bootstrap.encode(message)
-        if to not in self.machines or (sender in self.apart) != (to in self.apart):
+        if to not in self.machines or (sender in self.partition) != (to in self.partition):
             return
         for _ in range(2 if self.rng.random() < 0.05 else 1):
             if self.rng.random() >= self.loss:
@@ -105,10 +121,10 @@ class World:
         message = bootstrap.decode(frame)
         self.knows[to].add(sender)
         if machine.joined:
-            # A member of a cluster answers whoever waits, as `aspen.node.join` does.
-            founder = next(m for m in self.machines.values() if m.founded == machine.joined)
-            if isinstance(message, Here | Promise) and founder.decided is not None:
-                self.send(to, sender, Belongs(machine.joined, founder.decided))
+            # A cluster member replies to nodes that are still waiting, as `aspen.node.join` does.
+            bootstrapper = next(m for m in self.machines.values() if m.founded == machine.joined)
+            if isinstance(message, Here | Promise) and bootstrapper.decided is not None:
+                self.send(to, sender, Belongs(machine.joined, bootstrapper.decided))
             return
         if machine.process is not None:
             machine.process.receive(sender, message, self.now_ms)
@@ -123,13 +139,15 @@ class World:
         return all(machine.joined for machine in self.machines.values())
 
     def check(self) -> None:
-        """One cluster, whose members are those who were promised to it."""
+        """Assert that at most one cluster exists and that its members agree on the membership."""
         assert len(self.founded) <= 1, f"{len(self.founded)} clusters"
         for machine in self.machines.values():
             for seat in machine.decided or ():
                 other = self.machines[seat.endpoint_id]
-                assert not other.joined or other.decided == machine.decided, "a member that doesn't know it"
+                assert not other.joined or other.decided == machine.decided, (
+                    "a member disagrees about the membership"
+                )
             if machine.decided is not None:
-                founder = next(m for m in self.machines.values() if m.founded == machine.joined)
-                assert machine.decided == founder.decided
-                assert len({seat.node_id for seat in founder.decided}) == self.size
+                bootstrapper = next(m for m in self.machines.values() if m.founded == machine.joined)
+                assert machine.decided == bootstrapper.decided
+                assert len({seat.node_id for seat in bootstrapper.decided}) == self.size

@@ -1,6 +1,6 @@
-"""A simulated network of gossiping nodes: virtual time, delay, loss, partitions, churn; all from one seed.
+"""A seeded simulation of gossiping nodes, with virtual time, delay, loss, partitions and churn.
 
-Nodes of version 0.1.0 run in it too, by the modules of that commit.
+It can also run nodes of version 0.1.0, using the modules of that commit.
 """
 
 import hashlib
@@ -27,7 +27,7 @@ CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
 
 
 def released(folder: Path) -> SimpleNamespace:
-    """The gossip of version 0.1.0, beside today's."""
+    """Import the gossip modules of version 0.1.0 under a separate package name."""
     package = f"aspen_{RELEASED}"
     _, tree = tree_of(folder / "tree", lambda: RELEASED)
     for name in RELEASED_MODULES:
@@ -41,7 +41,7 @@ def released(folder: Path) -> SimpleNamespace:
 
 
 def sign_as(endpoint_id: bytes, message: bytes) -> bytes:
-    """Not a signature that would hold, but one that costs little and tells the keys apart."""
+    """Return a fake signature that is insecure but cheap, and differs between keys."""
     return hashlib.blake2b(message, key=endpoint_id, digest_size=64).digest()
 
 
@@ -55,9 +55,14 @@ def endpoint_id_of(number: int) -> bytes:
 
 class SimNode:
     def __init__(self, world, number: int, version) -> None:
-        self.version, self.number, self.endpoint_id = version, number, endpoint_id_of(number)
-        self.addresses, self.address_book = ((f"10.0.{number >> 8 & 255}.{number & 255}", 7_300),), {}
-        self.sent, self.alive, self.since_ms = Counter(), True, world.now_ms
+        self.version = version
+        self.number = number
+        self.endpoint_id = endpoint_id_of(number)
+        self.addresses = ((f"10.0.{number >> 8 & 255}.{number & 255}", 7_300),)
+        self.address_book = {}
+        self.sent = Counter()
+        self.alive = True
+        self.since_ms = world.now_ms
         ports = version.gossip.GossipPorts(
             own_id=self.endpoint_id,
             topics=lambda: [TOPIC],
@@ -80,7 +85,7 @@ class SimNode:
         return set(self.core.known)
 
     def handle_events(self) -> None:
-        """Keep addresses, as the service does."""
+        """Record announced addresses, as the discovery service does."""
         for event in self.core.events():
             match type(event).__name__:
                 case "Heard" | "AnnouncementReceived":
@@ -91,35 +96,38 @@ class SimNode:
 
 class World:
     def __init__(self, seed: int, loss: float = 0.0) -> None:
-        self.rng, self.now_ms, self.loss = Random(seed), START_MS, loss
+        self.rng = Random(seed)
+        self.now_ms = START_MS
+        self.loss = loss
         self.nodes: dict[bytes, SimNode] = {}
         self.cut: set[tuple[bytes, bytes]] = set()
-        self._heap, self._sequence = [], 0
+        self._heap = []
+        self._sequence = 0
         self._arrives_ms: dict[tuple[bytes, bytes], int] = {}
-        """Of the last message between two nodes: a stream keeps their order."""
+        """The arrival time of the last message between each pair of nodes, to keep messages in order."""
 
     @property
     def alive(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.alive]
 
     def add(self, contacts: int = 3, version=CURRENT) -> SimNode:
-        """A new node, told of some of those that live."""
+        """Add a node that initially knows up to `contacts` live nodes."""
         node = SimNode(self, len(self.nodes) + 1, version)
         others = self.alive
         self.nodes[node.endpoint_id] = node
-        told = self.rng.sample(others, min(contacts, len(others)))
-        node.address_book = {other.endpoint_id: other.addresses for other in told}
+        seeds = self.rng.sample(others, min(contacts, len(others)))
+        node.address_book = {other.endpoint_id: other.addresses for other in seeds}
         self._push(self.rng.randrange(TICK_MS), node.endpoint_id, b"", b"")
         return node
 
     def upgrade(self, node: SimNode) -> None:
-        """Start a node again as one of this version, under its key and with the addresses it knew."""
-        again = SimNode(self, node.number, CURRENT)
-        again.address_book = dict(node.address_book)
-        self.nodes[node.endpoint_id] = again
+        """Restart a node with the current version, keeping its key and address book."""
+        upgraded = SimNode(self, node.number, CURRENT)
+        upgraded.address_book = dict(node.address_book)
+        self.nodes[node.endpoint_id] = upgraded
 
-    def part(self, left: list[SimNode], right: list[SimNode]) -> None:
-        """Let nothing through between the two any more."""
+    def partition(self, left: list[SimNode], right: list[SimNode]) -> None:
+        """Drop all further messages between the two groups."""
         self.cut |= {(a.endpoint_id, b.endpoint_id) for a in left for b in right}
         self.cut |= {(b, a) for a, b in self.cut}
 
@@ -158,8 +166,8 @@ class World:
         heappush(self._heap, (at_ms, self._sequence, to, sender, frame))
 
     def knowledge(self, settled_ms: int = 0) -> float:
-        """The share of (node, live other node) pairs that are known; of nodes old enough, at both ends."""
-        old = [node for node in self.alive if self.now_ms - node.since_ms >= settled_ms]
-        ids = {node.endpoint_id for node in old}
-        pairs = len(old) * (len(old) - 1)
-        return 1.0 if not pairs else sum(len(node.knows & ids) for node in old) / pairs
+        """Return the fraction of node pairs that know each other, among nodes at least `settled_ms` old."""
+        settled = [node for node in self.alive if self.now_ms - node.since_ms >= settled_ms]
+        ids = {node.endpoint_id for node in settled}
+        pairs = len(settled) * (len(settled) - 1)
+        return 1.0 if not pairs else sum(len(node.knows & ids) for node in settled) / pairs

@@ -1,4 +1,4 @@
-"""Whole nodes in this process, on loopback."""
+"""Run complete nodes in this process, on loopback."""
 
 import asyncio
 import os
@@ -15,27 +15,31 @@ from tests.support.state.real_node import COOKIE, config_of
 
 
 class Nodes:
-    """Each has a name, which is that of its folder; `said` has what they reported while they joined."""
+    """Starts nodes, each named after its data directory. `progress` collects their join messages."""
 
     def __init__(self, base: Path) -> None:
-        self.base, self.started, self.said = base, [], {}
+        self.base = base
+        self.started = []
+        self.progress = {}
 
     async def start(self, name: str, **settings) -> Node:
         config = config_of(self.base / name, **{"dns": {"enable": False}} | settings)
-        self.started.append(await bootstrap_node(config, on_join=self.said.setdefault(name, []).append))
+        self.started.append(await bootstrap_node(config, on_join=self.progress.setdefault(name, []).append))
         return self.started[-1]
 
-    async def asks_once(self, name: str, **settings) -> Node:
+    async def try_join_once(self, name: str, **settings) -> Node:
         with patch("aspen.node.join.JOIN_TRY_MS", 0):
             return await self.start(name, **settings)
 
-    async def found(self, name: str, **settings) -> Node:
+    async def bootstrap(self, name: str, **settings) -> Node:
         node = await self.start(name, node_id=1, cookie=COOKIE, init=True, **settings)
-        await until(lambda: node.consensus.leader_id, "it leads")
+        await until(lambda: node.consensus.leader_id, "the node is the leader")
         return node
 
-    async def says(self, name: str, text: str) -> None:
-        await until(lambda: any(text in line for line in self.said.get(name, ())), f"{name} says {text}")
+    async def wait_for_progress(self, name: str, text: str) -> None:
+        await until(
+            lambda: any(text in line for line in self.progress.get(name, ())), f"{name} reports {text}"
+        )
 
     def copy_key(self, of: str, to: str) -> None:
         (self.base / to).mkdir()
@@ -44,14 +48,14 @@ class Nodes:
 
 @pytest.fixture
 async def nodes(tmp_path):
-    made = Nodes(tmp_path)
-    yield made
-    await asyncio.gather(*(node.shutdown() for node in made.started))
+    cluster = Nodes(tmp_path)
+    yield cluster
+    await asyncio.gather(*(node.shutdown() for node in cluster.started))
 
 
 @pytest.fixture
-def impatient(monkeypatch):
-    """Silent voters may be replaced within seconds."""
+def fast_replacement(monkeypatch):
+    """Allow unreachable voters to be replaced within seconds."""
     monkeypatch.setattr("aspen.limits.REPLACE_AFTER_MIN_S", 1)
     monkeypatch.setattr("aspen.limits.REPLACE_TELL_MS", 500)
     monkeypatch.setattr("aspen.cluster.replacement.VoterReplacement.interval_ms", 100)
@@ -61,8 +65,8 @@ def voters(node: Node) -> tuple[int, ...]:
     return node.consensus.roster.conf_state.voters
 
 
-def remembers(node: Node) -> tuple[set[bytes], int]:
-    """Whom it would gossip with, and for how many strangers it keeps a deadline."""
+def tracked_peers(node: Node) -> tuple[set[bytes], int]:
+    """Return the node's gossip contacts and the number of ticket clients that it tracks."""
     return node.discovery._contacts(), len(node.join_server._ticket_clients)
 
 
@@ -70,8 +74,8 @@ def is_kept_out_of_logs(secret: str) -> bool:
     return secret not in redact(f"what it was told is {secret}")
 
 
-def power_fails():
-    """Within the block, just before a node has it in writing that it has joined."""
+def crash_before_join_is_saved():
+    """Return a context in which a node crashes just before it saves its joined file."""
 
     def fail(source, target, replace=os.replace) -> None:
         if Path(target).name == JOINED_FILE:

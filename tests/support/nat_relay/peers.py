@@ -1,4 +1,4 @@
-"""What tests of relays are made with: a relay, a well-behaved client, and one that says what it likes."""
+"""Helpers for NAT relay tests: a relay, a real client and a raw WebSocket client."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -19,18 +19,18 @@ COOKIE = "a cookie for tests of relays"
 
 
 def macs(*cookies: str):
-    """Of cookies, the one in use first."""
+    """Return the authenticators for these cluster secrets, of which the first is the current one."""
     return ClusterSecrets.of(cookies).authenticators(core.COOKIE_CONTEXT)
 
 
 def limited(**limits) -> core.RelayLimits:
-    """A rate is a pair: so many a second, and so many at once."""
+    """Build relay limits. A rate is given as a (per second, burst) pair."""
     return core.RelayLimits(**{name: Rate(*to) if type(to) is tuple else to for name, to in limits.items()})
 
 
 @asynccontextmanager
 async def running(at=("127.0.0.1", 0), admin=None, *, limits=None, tokens=(), certificate=(), **access):
-    """Without `access`, for those who know the cookie. `certificate` is a folder and names."""
+    """Run a NAT relay, by default for holders of the secret. `certificate` is (directory, names)."""
     access = core.RelayAccess(**access or {"authenticators": macs(COOKIE)})
     certificates = Certificates(SelfSigned(*certificate)) if certificate else None
     relay = StandaloneRelay(access, limited(**limits or {}), certificates, tokens)
@@ -43,7 +43,7 @@ async def running(at=("127.0.0.1", 0), admin=None, *, limits=None, tokens=(), ce
 
 
 async def relays_of(config, announced) -> tuple[list[str], list[str | None]]:
-    """Those that a node would dial; and where it would look for who announced these, and for another."""
+    """Return the relays that a node dials, and the relay it uses for each announcer and an unknown peer."""
     known = {bytes([n]): Mock(announcement=Mock(relay_url=url)) for n, url in enumerate(announced)}
     node = Mock(config=config, cookies=ClusterSecrets.of([COOKIE]))
     network = Mock(relays=RelayPool(Identity.generate(), macs(COOKIE)))
@@ -54,50 +54,54 @@ async def relays_of(config, announced) -> tuple[list[str], list[str | None]]:
     return [url.name for url in use.call_args_list[0].args[0]], [*map(relays.pool.announced, [*known, b"?"])]
 
 
-class Line:
-    """A node's client of a relay, and what came by it."""
+class RelayPeer:
+    """A node's NAT relay client, with queues of the events that it received."""
 
     def __init__(self, url: str, identity: Identity, cookie: str | None) -> None:
-        self.id, self.heard, self.gone = identity.endpoint_id, asyncio.Queue(), asyncio.Queue()
-        told = (lambda *came: self.heard.put_nowait(came), self.gone.put_nowait, lambda: None)
+        self.id = identity.endpoint_id
+        self.inbox = asyncio.Queue()
+        self.gone = asyncio.Queue()
+        callbacks = (lambda *event: self.inbox.put_nowait(event), self.gone.put_nowait, lambda: None)
         relay = core.parse_relay_url("url", url)
-        self.client = RelayClient(relay, identity, macs(cookie) if cookie else (), *told)
+        self.client = RelayClient(relay, identity, macs(cookie) if cookie else (), *callbacks)
         self.client.start()
 
-    async def fails(self, because: str) -> None:
-        await until(lambda: because in self.client.last_error, because)
+    async def fails(self, reason: str) -> None:
+        await until(lambda: reason in self.client.last_error, reason)
 
-    async def tells(self, other, datagram: bytes = b"hello") -> None:
+    async def deliver_to(self, other, datagram: bytes = b"hello") -> None:
         self.client.send(other.id, datagram)
-        assert await soon(other.heard.get()) == (self.id, datagram)
+        assert await soon(other.inbox.get()) == (self.id, datagram)
 
 
-class Caller:
-    """A WebSocket with a relay at the other end."""
+class RawClient:
+    """A raw WebSocket connection to a NAT relay, which can send arbitrary frames."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse, name: str) -> None:
-        self.socket, self.name, self.transport = socket, name, socket._response.connection.transport
+        self.socket = socket
+        self.name = name
+        self.transport = socket._response.connection.transport
 
-    async def says(self, frame: core.Frame | bytes) -> None:
+    async def send(self, frame: core.Frame | bytes) -> None:
         await self.socket.send_bytes(frame if isinstance(frame, bytes) else core.encode_frame(frame))
 
-    async def hears(self) -> core.Frame:
+    async def receive(self) -> core.Frame:
         return core.decode_frame(await soon(self.socket.receive_bytes()))
 
     async def proof(self, identity: Identity, name: str = "") -> core.Proof:
-        """The proof that the relay asks for; it isn't sent yet."""
-        return core.prove(identity, await self.hears(), name or self.name, macs(COOKIE))
+        """Receive the challenge and return the matching proof without sending it."""
+        return core.prove(identity, await self.receive(), name or self.name, macs(COOKIE))
 
-    async def enters(self, identity: Identity, name: str = ""):
-        self.shown = await self.proof(identity, name)
-        await self.says(self.shown)
-        assert isinstance(await self.hears(), core.Welcome)
+    async def authenticate(self, identity: Identity, name: str = ""):
+        self.sent_proof = await self.proof(identity, name)
+        await self.send(self.sent_proof)
+        assert isinstance(await self.receive(), core.Welcome)
         return self
 
-    async def refused(self, said: core.Frame | bytes | None = None) -> str:
-        """The code; the relay has closed the connection then."""
-        if said is not None:
-            await self.says(said)
-        frame = await self.hears()
+    async def expect_refusal(self, sent: core.Frame | bytes | None = None) -> str:
+        """Send `sent`, if given. Expect a rejection and a closed connection, and return the error code."""
+        if sent is not None:
+            await self.send(sent)
+        frame = await self.receive()
         assert (await soon(self.socket.receive())).type is aiohttp.WSMsgType.CLOSE
         return frame.code

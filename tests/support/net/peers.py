@@ -1,6 +1,6 @@
-"""An endpoint that remembers what it heard, and a stranger who speaks QUIC but not our manners.
+"""Test peers: an endpoint that records what it receives, and a raw QUIC client.
 
-Only this module knows what an endpoint is made of.
+Access to the endpoint's internals is concentrated in this module.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from aspen.net.tcp import TcpStream
 
 COOKIE = "a cookie for tests only"
 CLUSTER_ID = b"C" * 16
-FRAMES = 2  # the dialler's first unidirectional stream
+FRAMES = 2  # The dialler's first unidirectional stream.
 RAFT = "aspen-raft/1"
 PROTOCOLS = {value for name, value in vars(endpoint).items() if name.startswith("ALPN_")}
 
@@ -40,7 +40,7 @@ def framed(frame: bytes) -> bytes:
     return len(frame).to_bytes(4, "big") + frame
 
 
-def go_by_tcp(*streams) -> bool:
+def all_use_tcp(*streams) -> bool:
     return all(isinstance(stream, TcpStream) for stream in streams)
 
 
@@ -50,22 +50,22 @@ async def soon(awaitable):
 
 
 async def until(condition: Callable[[], object], what: str = "") -> None:
-    """For counters and flags, which can't be awaited."""
+    """Poll until `condition` is true, for state that can't be awaited. Fail after a minute."""
     for _ in range(6_000):
         if condition():
             return
         await asyncio.sleep(0.01)
-    raise AssertionError(f"not within a minute: {what}")
+    raise AssertionError(f"timed out after a minute waiting until: {what}")
 
 
-async def is_cut(awaitable, reason=None):
+async def assert_aborted(awaitable, reason=None):
     with pytest.raises(ConnectionError, match=reason):
         await soon(awaitable)
 
 
 @pytest.fixture
 def nowhere():
-    """An address that takes datagrams and answers none."""
+    """Yield a UDP address that accepts datagrams but never replies."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
         yield silent.getsockname()
@@ -73,7 +73,7 @@ def nowhere():
 
 @pytest.fixture
 def no_such_host(monkeypatch):
-    """A name without addresses, for which no resolver is asked."""
+    """Return a host name that fails to resolve without querying a resolver."""
     resolve = socket.getaddrinfo
 
     def refuse(host, *arguments, **options):
@@ -91,30 +91,40 @@ async def stack():
         yield opened
 
 
-class Station:
-    """An endpoint and everything it has heard."""
+class Peer:
+    """An endpoint that records everything it receives."""
 
-    def __init__(self, node_id: int, *, cookie=COOKIE, cluster_id=CLUSTER_ID, version=1, **given) -> None:
-        """`given`: `identity`, `relay`, `idle_ms`, `datagram_bytes`, `tcp_silence_ms`, those of a service."""
-        self.identity = given.pop("identity", None) or Identity.generate()
-        self.id, self.hello = self.identity.endpoint_id, Hello(version, cluster_id, node_id, os.urandom(8))
-        self.heard, self.unreachable, self.opened = asyncio.Queue(), asyncio.Queue(), asyncio.Queue()
-        self.book, self.refused_by = AddressBook(), []
-        relay, datagram_bytes = given.pop("relay", None), given.pop("datagram_bytes", None)
-        shorter = {"NET_IDLE_MS": given.pop("idle_ms", 120_000)}
-        shorter["NET_LOOPBACK_DATAGRAM_BYTES"] = datagram_bytes or limits.NET_LOOPBACK_DATAGRAM_BYTES
-        usual = {
+    def __init__(self, node_id: int, *, cookie=COOKIE, cluster_id=CLUSTER_ID, version=1, **options) -> None:
+        """`options` accepts `identity`, `relay`, `idle_ms`, `datagram_bytes` and `tcp_silence_ms`.
+
+        Any other option is passed to `Service`.
+        """
+        self.identity = options.pop("identity", None) or Identity.generate()
+        self.id = self.identity.endpoint_id
+        self.hello = Hello(version, cluster_id, node_id, os.urandom(8))
+        self.inbox = asyncio.Queue()
+        self.unreachable = asyncio.Queue()
+        self.opened = asyncio.Queue()
+        self.book = AddressBook()
+        self.refused_by = []
+        relay = options.pop("relay", None)
+        datagram_bytes = options.pop("datagram_bytes", None)
+        limit_overrides = {"NET_IDLE_MS": options.pop("idle_ms", 120_000)}
+        limit_overrides["NET_LOOPBACK_DATAGRAM_BYTES"] = datagram_bytes or limits.NET_LOOPBACK_DATAGRAM_BYTES
+        defaults = {
             "alpn": RAFT,
             "admit": lambda peer: None if peer.cluster_id == cluster_id else "foreign_cluster",
             "may_repeat": lambda frame: frame.startswith(b"again"),
-            "on_frame": lambda peer, frame: self.heard.put_nowait((peer, frame)),
+            "on_frame": lambda peer, frame: self.inbox.put_nowait((peer, frame)),
             "on_unreachable": self.unreachable.put_nowait,
             "on_stream": self._hold,
             "on_refused": lambda *refusal: self.refused_by.append(refusal),
         }
-        silence_ms = given.pop("tcp_silence_ms", 0)
-        service = Service(hello=lambda: self.hello, uses_tcp=True, needs_secret=bool(cookie), **usual | given)
-        with patch.multiple(limits, **shorter):
+        silence_ms = options.pop("tcp_silence_ms", 0)
+        service = Service(
+            hello=lambda: self.hello, uses_tcp=True, needs_secret=bool(cookie), **defaults | options
+        )
+        with patch.multiple(limits, **limit_overrides):
             self.endpoint = endpoint.Endpoint(
                 identity=self.identity,
                 cookies=cookie and ClusterSecrets.of([cookie]),
@@ -136,67 +146,70 @@ class Station:
         self.opened.put_nowait((peer, stream))
         await asyncio.Event().wait()
 
-    async def opens(self, other: Station):
-        """A stream to `other`: this end and that."""
+    async def open_stream_to(self, other: Peer):
+        """Open a stream to `other` and return its local and remote ends."""
         ours = await soon(self.channel.open_stream(other.id))
         peer, theirs = await soon(other.opened.get())
         assert (peer.node_id, peer.endpoint_id) == (self.hello.node_id, self.id)
         return ours, theirs
 
-    def knows(self, other: Station) -> Station:
+    def add_peer(self, other: Peer) -> Peer:
         self.book.add(other.id, other.address, "manual")
         return self
 
-    def send(self, other: Station, *frames: bytes) -> bool:
+    def send(self, other: Peer, *frames: bytes) -> bool:
         return self.channel.send(other.id, frames)
 
-    async def hears(self) -> bytes:
-        return (await soon(self.heard.get()))[1]
+    async def next_frame(self) -> bytes:
+        return (await soon(self.inbox.get()))[1]
 
-    async def tells(self, other: Station, *frames: bytes) -> None:
-        """The frames are taken, and are the next that `other` hears."""
+    async def deliver_to(self, other: Peer, *frames: bytes) -> None:
+        """Send the frames and assert that they are the next ones that `other` receives."""
         frames = frames or (b"hello",)
         for frame in frames:
             assert self.send(other, frame)
-        assert tuple([await other.hears() for _ in frames]) == frames
+        assert tuple([await other.next_frame() for _ in frames]) == frames
 
-    async def gets_through(self, other: Station) -> None:
-        """Sends again and again, as Raft would, until there is a way."""
+    async def retry_until_delivered(self, other: Peer) -> None:
+        """Retry, as Raft would, until a frame reaches `other`."""
         await until(lambda: self.send(other, b"there?"))
-        assert await other.hears() == b"there?"
+        assert await other.next_frame() == b"there?"
 
-    async def loses(self, other: Station) -> None:
-        """Returns once `other` was reported unreachable."""
+    async def wait_unreachable(self, other: Peer) -> None:
+        """Wait until `other` is reported unreachable."""
         while await soon(self.unreachable.get()) != other.id:
             pass
 
-    async def refuses(self, code: str, times: int = 1) -> None:
+    async def wait_for_refusal(self, code: str, times: int = 1) -> None:
         await until(lambda: self.endpoint.refusals[code] >= times, code)
 
     async def uses_tcp(self, expected: bool = True) -> None:
-        await until(lambda: any(each.uses_tcp for each in self.endpoint.connections()) == expected)
+        await until(
+            lambda: any(connection.uses_tcp for connection in self.endpoint.connections()) == expected
+        )
 
     def paths(self) -> set[str]:
-        """Of all proven connections: `direct`, or the relay's URL."""
+        """Return the path of each authenticated connection: `direct` or the NAT relay's URL."""
         return {status.relay or "direct" for status in self.endpoint.connections()}
 
-    # What can't be seen or done from outside.
+    # The following methods use the endpoint's internals.
 
-    def holds(self) -> SimpleNamespace:
-        """How many it has of what must not pile up; unproven connections count, too."""
-        connections, tcp = self.endpoint.held, self.endpoint._tcp
+    def resource_counts(self) -> SimpleNamespace:
+        """Count the resources that must not leak, including unauthenticated connections."""
+        connections = self.endpoint.held
+        tcp = self.endpoint._tcp
         return SimpleNamespace(
             connections=len(connections),
             connection_ids=len(self.endpoint._by_id),
             links=len(self.channel._links),
             replaced=len(self.channel._dialler._retiring),
-            streams=sum(len(each.streams._streams) for each in connections),
+            streams=sum(len(connection.streams._streams) for connection in connections),
             tcp=len(tcp._diallers) + len(tcp._receivers),
         )
 
     @property
     def connection(self):
-        """The only one."""
+        """The endpoint's only connection."""
         (connection,) = self.endpoint.held
         return connection
 
@@ -204,21 +217,22 @@ class Station:
         return self.connection.quic._cryptos[Epoch.ONE_RTT].send.secret
 
     def received_bytes(self, stream) -> SimpleNamespace:
-        """What has `arrived` on the stream; what is `used` of the connection's window, and `freed` again."""
+        """Return the bytes `arrived` on the stream, and the bytes `used` and `freed` in the receive
+        window."""
         window = self.connection.quic._receive_window
         arrived = stream._read_bytes + len(stream._unread)
         return SimpleNamespace(arrived=arrived, used=window.used, freed=window._handled)
 
-    def begins_handshake(self, other: Station) -> None:
+    def start_handshake(self, other: Peer) -> None:
         self.endpoint._dial(RAFT, other.id, other.address)
 
     def tap(self, carry) -> None:
-        """From now on its datagrams go to `carry(wire, datagram, address)`."""
+        """Route all further outgoing datagrams through `carry(wire, datagram, address)`."""
         wire = partial(self.endpoint._send, ancillary=())
         self.endpoint._send = lambda datagram, address, ancillary: carry(wire, datagram, address)
 
     def kill(self) -> None:
-        """End without a word, as a killed process does: the port is free, nobody was told."""
+        """Simulate a killed process: release the port without notifying any peer."""
         with self.endpoint._socket as udp:
             asyncio.get_running_loop().remove_reader(udp.fileno())
         self.endpoint._socket = None
@@ -227,62 +241,67 @@ class Station:
         return (self.connection.tcp or self.endpoint._tcp._receivers[self.connection])._socket
 
     async def tcp_breaks_after(self, sending) -> None:
-        """All that was sent so far is acknowledged, and nothing of `sending`."""
+        """Break the TCP connection so that only the frames of `sending` are unacknowledged."""
         sender = self.connection.tcp
         await until(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
         with patch("aspen.net.tcp.ioctl", lambda *_: b"\x40" * 4):
             await sending
             sender.give_up()
 
-    async def is_offered_tcp(self) -> Offer:
-        """An offer that nobody has used, asked for as a member with the setting does."""
-        dialled = next(each for each in self.endpoint.held if each.dialled)
+    async def request_tcp_offer(self) -> Offer:
+        """Request a TCP offer as a member would, and return it unused."""
+        dialled = next(connection for connection in self.endpoint.held if connection.dialled)
         with closing(dialled.streams.open(b"\x02")) as stream:
             return Offer.decode(await soon(stream.receive()))
 
 
-def visitor(key: bytes, address, alpn: str, node_id: int = 0, cluster_id=bytes(16), **given):
-    """A station, for `async with`, that knows where a whole node is."""
-    usual = {"alpn": alpn, "admit": lambda _: None, "idle_ms": limits.NET_IDLE_MS}
-    station = Station(node_id, cluster_id=cluster_id, **usual | given)
-    station.book.add(key, address, "manual")
-    return station.at()
+def visitor(key: bytes, address, alpn: str, node_id: int = 0, cluster_id=bytes(16), **options):
+    """Return an async context manager for a test peer that knows the address of a real node."""
+    defaults = {"alpn": alpn, "admit": lambda _: None, "idle_ms": limits.NET_IDLE_MS}
+    peer = Peer(node_id, cluster_id=cluster_id, **defaults | options)
+    peer.book.add(key, address, "manual")
+    return peer.at()
 
 
-class Carrier:
-    """A relay without a network: whom it serves is in this process, and it remembers what it carried."""
+class InMemoryRelay:
+    """An in-memory NAT relay that records the datagrams it forwards."""
 
     URL = "wss://relay.example.com/relay"
 
     def __init__(self) -> None:
-        self.carried, self.works, self.stations = [], True, {}
+        self.carried = []
+        self.works = True
+        self.peers = {}
         self.ways_to = Mock(side_effect=lambda _: [self.URL] if self.works else [])
 
-    def serve(self, station: Station, as_id: bytes = b""):
-        sender = as_id or station.id
-        self.stations[sender] = station
+    def serve(self, peer: Peer, as_id: bytes = b""):
+        sender = as_id or peer.id
+        self.peers[sender] = peer
 
         def send(relay: str, to: bytes, datagram: bytes) -> None:
             assert relay == self.URL
             self.carried.append(datagram)
-            if self.works and to in self.stations:
-                deliver = self.stations[to].endpoint.relayed
+            if self.works and to in self.peers:
+                deliver = self.peers[to].endpoint.relayed
                 asyncio.get_running_loop().call_soon(deliver, relay, sender, datagram)
 
         return SimpleNamespace(send=send, ways_to=self.ways_to)
 
 
-class Stranger:
+class RawQuicClient:
     """A QUIC client that sends whatever a test wants, on any stream."""
 
-    def __init__(self, protocol, target: Station) -> None:
-        self.protocol, self.quic, self.target = protocol, protocol._quic, target
-        self.received, self.resets = asyncio.Queue(), asyncio.Queue()
+    def __init__(self, protocol, target: Peer) -> None:
+        self.protocol = protocol
+        self.quic = protocol._quic
+        self.target = target
+        self.received = asyncio.Queue()
+        self.resets = asyncio.Queue()
         protocol.quic_event_received = self._note
 
     @classmethod
-    async def dials(cls, stack: AsyncExitStack, target: Station, alpn: str = RAFT) -> Stranger:
-        """TLS is finished, nothing else."""
+    async def dial(cls, stack: AsyncExitStack, target: Peer, alpn: str = RAFT) -> RawQuicClient:
+        """Connect and complete the TLS handshake, but not the cluster handshake."""
         connecting = connect(*target.address, configuration=configuration([alpn], 60))
         return cls(await stack.enter_async_context(connecting), target)
 
@@ -293,16 +312,17 @@ class Stranger:
             self.received.put_nowait(event.data)
 
     def handshake(self, cookie: str = COOKIE) -> DiallerHandshake:
-        hello, cookies = Hello(1, CLUSTER_ID, 9, os.urandom(8)), ClusterSecrets.of([cookie])
+        hello = Hello(1, CLUSTER_ID, 9, os.urandom(8))
+        cookies = ClusterSecrets.of([cookie])
         credentials = Credentials(Identity.generate(), cookies, lambda: hello, lambda peer: None)
         return DiallerHandshake(credentials, RAFT, os.urandom(32), self.target.id)
 
-    async def joins(self) -> Stranger:
-        """Prove to be a member of the cluster; `said` is what it took."""
+    async def authenticate(self) -> RawQuicClient:
+        """Authenticate as a cluster member, and save the messages sent in `handshake_messages`."""
         handshake = self.handshake()
         first = handshake.start()
-        self.said = first, handshake.receive(await self.asks(first))
-        handshake.receive(await self.asks(self.said[1]))
+        self.handshake_messages = first, handshake.receive(await self.exchange(first))
+        handshake.receive(await self.exchange(self.handshake_messages[1]))
         assert handshake.peer is not None
         return self
 
@@ -310,17 +330,17 @@ class Stranger:
         self.quic.send_stream_data(stream_id, data, ends)
         self.protocol.transmit()
 
-    def holds_back(self, stream_id: int, data: bytes) -> Callable[[], object]:
-        """As `write`, but the datagrams leave when the result is called."""
+    def write_delayed(self, stream_id: int, data: bytes) -> Callable[[], object]:
+        """Like `write`, but hold the datagrams until the returned function is called."""
         with patch.object(self.protocol, "_transport") as held:
             self.write(stream_id, data)
         return lambda: [self.protocol._transport.sendto(*sent.args) for sent in held.sendto.mock_calls]
 
-    async def asks(self, data: bytes) -> bytes:
+    async def exchange(self, data: bytes) -> bytes:
         self.write(0, data)
         return await soon(self.received.get())
 
     async def closed_by_peer(self) -> str:
-        """Why the other side closed the connection."""
+        """Wait for the peer to close the connection, and return its reason."""
         await soon(self.protocol.wait_closed())
         return self.quic._close_event.reason_phrase

@@ -1,4 +1,4 @@
-"""A leader's duty to have a certificate, over settings in memory and at the times it is told."""
+"""Run the leader's ACME task against in-memory settings, with a clock that the test controls."""
 
 import ssl
 import time
@@ -16,22 +16,27 @@ from aspen.tls.order_selection import wanted_by
 from tests.support.state.one_member import OneMember
 from tests.support.state.real_node import COOKIE
 
-CERTIFICATE, ACCOUNT, CHALLENGE = "tls/certificate", "tls/acme-account/", "tls/acme-challenge/"
-"""Names of stored settings."""
+CERTIFICATE = "tls/certificate"
+ACCOUNT = "tls/acme-account/"
+CHALLENGE = "tls/acme-challenge/"
+"""The names of stored settings."""
 
 
 class Cluster(OneMember):
-    """Its leader."""
+    """A single-member cluster, as seen by its leader."""
 
     def __init__(self, cookie: str = COOKIE) -> None:
         super().__init__()
-        self.settings, self.cookies = LmdbSettings(self.store), ClusterSecrets(ClusterSecret(cookie))
+        self.settings = LmdbSettings(self.store)
+        self.cookies = ClusterSecrets(ClusterSecret(cookie))
         self.box = Box(self.cookies)
-        self.under, self.seal, self.unseal = self.settings.under, self.box.seal, self.box.open
+        self.under = self.settings.under
+        self.seal = self.box.seal
+        self.unseal = self.box.open
         self.unstorable: set[str] = set()
-        """Settings for which there is no room."""
+        """The settings whose writes fail with `NoRoom`."""
         self.is_behind = False
-        """Whether it knows nothing until it asks for a barrier, as another member may."""
+        """If True, reads return nothing until the next read barrier, as on a lagging member."""
 
     async def propose(self, command):
         if command.name in self.unstorable:
@@ -54,24 +59,25 @@ class Cluster(OneMember):
         return decrypt_certificate(self.box, self.get(CERTIFICATE))
 
 
-def duty(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeDuty:
-    """`others` are the settings of the other members."""
+def acme_task(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeDuty:
+    """Build the leader's ACME task. `others` are the HTTPS settings of the other members."""
     ca_file = getattr(authority, "ca_file", None)
     settings |= {"acme_directory": authority.url, "acme_ca_file": ca_file and str(ca_file)}
     https = HttpsConfig(cert_mode="lets_encrypt", domains=list(domains) or ["localhost"], **settings)
-    requests = [wanted_by(each) for each in (https, *others)]
+    requests = [wanted_by(config) for config in (https, *others)]
     return AcmeDuty(https, cluster, cluster, cluster.box, cluster, lambda: requests)
 
 
-def made(*names: str, key=None) -> Bundle:
+def make_bundle(*names: str, key=None) -> Bundle:
     key = key or ec.generate_private_key(ec.SECP256R1())
     return Bundle((make_self_signed(key, names or ["localhost"], time.time()),), key)
 
 
 def client_context(*alpn: str) -> ssl.SSLContext:
-    """It trusts any certificate."""
+    """Return a client context that trusts any certificate."""
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(alpn)
     return context
 

@@ -1,5 +1,7 @@
-"""An authority that does what Pebble can't be told to do: profiles, renewal information, refusals. It checks
-no signatures, and takes every answer to a challenge for right."""
+"""A fake ACME CA for features that Pebble lacks: profiles, renewal information and rate limits.
+
+It verifies no signatures and accepts every challenge response.
+"""
 
 import datetime
 import json
@@ -15,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 KEY_ID = "aYhba4dGQEHhs3uEe6CuLN4ByNQ"
-"""With the first serial number, that of the example in RFC 9773, appendix A."""
+"""This key ID and the first serial number match the example in RFC 9773, appendix A."""
 
 
 def decoded(text: str) -> bytes:
@@ -28,57 +30,57 @@ class FakeAuthority:
         self.profiles: dict[str, str] = {}
         self.life = datetime.timedelta(days=90)
         self.window: tuple[datetime.datetime, datetime.datetime] | None = None
-        """In which certificates are to be renewed, if it says so."""
-        self.window_asked = 0
+        """The suggested renewal window, if any."""
+        self.renewal_info_requests = 0
         self.replaced: set[str] = set()
-        """Certificates that it takes no second replacement of."""
+        """The certificates that were already replaced and can't be replaced again."""
         self.refused = 0
         self.limit: tuple[int, str, dict[str, str]] | None = None
-        """Status, type and headers with which it refuses new orders, if it does."""
+        """If set, new orders are rejected with this status, error type and headers."""
         self.orders: list[dict[str, Any]] = []
-        """As they were asked for."""
+        """The payloads of the accepted new-order requests."""
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self.proved: set[str] = set()
-        """Names whose challenges it was told to check."""
+        self.validated: set[str] = set()
+        """The names whose challenges the client has asked the CA to validate."""
         self._chains: dict[int, bytes] = {}
 
     async def answer(self, request: web.Request) -> web.Response:
         kind, *rest = request.path.strip("/").split("/")
-        asked: Any = None
+        body: Any = None
         if request.method == "POST" and (payload := (await request.json())["payload"]):
-            asked = json.loads(decoded(payload))
-        made, status, headers = getattr(self, f"_{kind or 'directory'}")(asked, *rest)
+            body = json.loads(decoded(payload))
+        result, status, headers = getattr(self, f"_{kind or 'directory'}")(body, *rest)
         headers |= {"Replay-Nonce": "bm9uY2U"}
-        if isinstance(made, bytes):
-            return web.Response(body=made, status=status, headers=headers)
-        return web.json_response(made, status=status, headers=headers)
+        if isinstance(result, bytes):
+            return web.Response(body=result, status=status, headers=headers)
+        return web.json_response(result, status=status, headers=headers)
 
-    def _directory(self, _asked: None) -> Any:
+    def _directory(self, _body: None) -> Any:
         kinds = {"newNonce": "nonce", "newAccount": "account", "newOrder": "new"}
         if self.window is not None:
             kinds["renewalInfo"] = "renewal"
         directory = {name: self.url + kind for name, kind in kinds.items()}
         return directory | {"meta": {"profiles": self.profiles}}, 200, {}
 
-    def _nonce(self, _asked: None) -> Any:
+    def _nonce(self, _body: None) -> Any:
         return b"", 200, {}
 
-    def _account(self, _asked: dict[str, Any]) -> Any:
+    def _account(self, _body: dict[str, Any]) -> Any:
         return {"status": "valid"}, 201, {"Location": self.url + "account/1"}
 
-    def _new(self, asked: dict[str, Any]) -> Any:
+    def _new(self, body: dict[str, Any]) -> Any:
         if self.limit is not None:
             status, kind, headers = self.limit
             self.refused += 1
             return {"type": f"urn:ietf:params:acme:error:{kind}", "detail": "too many"}, status, headers
-        if asked.get("replaces") in self.replaced:
+        if body.get("replaces") in self.replaced:
             return {"type": "urn:ietf:params:acme:error:alreadyReplaced"}, 409, {}
-        self.orders.append(asked)
+        self.orders.append(body)
         return {}, 201, {"Location": f"{self.url}order/{len(self.orders) - 1}"}
 
-    def _order(self, _asked: None, number: str) -> Any:
+    def _order(self, _body: None, number: str) -> Any:
         names = [identifier["value"] for identifier in self.orders[int(number)]["identifiers"]]
-        status = "ready" if set(names) <= self.proved else "pending"
+        status = "ready" if set(names) <= self.validated else "pending"
         order = {
             "status": "valid" if int(number) in self._chains else status,
             "authorizations": [f"{self.url}authorization/{name}" for name in names],
@@ -87,19 +89,19 @@ class FakeAuthority:
         }
         return order, 200, {}
 
-    def _authorization(self, _asked: None, name: str) -> Any:
+    def _authorization(self, _body: None, name: str) -> Any:
         challenge = {"url": f"{self.url}challenge/{name}", "token": f"token-of-{name}"}
         challenges = [challenge | {"type": kind} for kind in ("http-01", "dns-01")]
-        status = "valid" if name in self.proved else "pending"
+        status = "valid" if name in self.validated else "pending"
         identifier = {"type": "dns", "value": name}
         return {"status": status, "identifier": identifier, "challenges": challenges}, 200, {}
 
-    def _challenge(self, _asked: dict[str, Any], name: str) -> Any:
-        self.proved.add(name)
+    def _challenge(self, _body: dict[str, Any], name: str) -> Any:
+        self.validated.add(name)
         return {}, 200, {}
 
-    def _finalize(self, asked: dict[str, Any], number: str) -> Any:
-        request = x509.load_der_x509_csr(decoded(asked["csr"]))
+    def _finalize(self, body: dict[str, Any], number: str) -> Any:
+        request = x509.load_der_x509_csr(decoded(body["csr"]))
         now = datetime.datetime.now(datetime.UTC)
         certificate = (
             x509.CertificateBuilder()
@@ -116,11 +118,11 @@ class FakeAuthority:
         self._chains[int(number)] = certificate.public_bytes(serialization.Encoding.PEM)
         return {}, 200, {}
 
-    def _certificate(self, _asked: None, number: str) -> Any:
+    def _certificate(self, _body: None, number: str) -> Any:
         return self._chains[int(number)], 200, {}
 
-    def _renewal(self, _asked: None, _certificate: str) -> Any:
-        self.window_asked += 1
+    def _renewal(self, _body: None, _certificate: str) -> Any:
+        self.renewal_info_requests += 1
         start, end = (moment.isoformat() for moment in self.window)
         return {"suggestedWindow": {"start": start, "end": end}}, 200, {"Retry-After": "600"}
 

@@ -15,14 +15,14 @@ import pytest
 
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import wait_until
-from tests.support.tls.acme_cluster import made
+from tests.support.tls.acme_cluster import make_bundle
 
 needs_pebble = pytest.mark.skipif(shutil.which("pebble") is None, reason="pebble is not installed")
 
 
 class Pebble(NamedTuple):
-    url: str  # of its directory
-    ca_file: Path  # whom to trust when speaking to it
+    url: str  # The ACME directory URL.
+    ca_file: Path  # The certificate to trust when connecting to Pebble.
     log_file: Path
 
     @property
@@ -32,18 +32,22 @@ class Pebble(NamedTuple):
 
 @contextmanager
 def running_pebble(folder: Path, http_port=1, dns_port=None, *, tls_port=1, accounts=()) -> Iterator[Pebble]:
-    """An authority that comes asking at `http_port` or `tls_port`, and resolves names by the server at
-    `dns_port`. With `accounts`, key ids with their HMAC keys, it wants external account binding."""
+    """Run Pebble, which validates challenges at `http_port` or `tls_port` and resolves at `dns_port`.
+
+    If `accounts` maps key IDs to HMAC keys, external account binding is required.
+    """
     port = free_port()
-    bundle = made("localhost", "127.0.0.1")
-    certificate_file, key_file = folder / "pebble.pem", folder / "pebble.key"
+    bundle = make_bundle("localhost", "127.0.0.1")
+    certificate_file = folder / "pebble.pem"
+    key_file = folder / "pebble.key"
     certificate_file.write_bytes(bundle.chain_pem)
     key_file.write_bytes(bundle.key_pem)
     settings = {"listenAddress": f"127.0.0.1:{port}", "managementListenAddress": "127.0.0.1:0"}
     settings |= {"certificate": str(certificate_file), "privateKey": str(key_file), "ocspResponderURL": ""}
     settings |= {"httpPort": http_port, "tlsPort": tls_port, "externalAccountMACKeys": dict(accounts)}
     settings["externalAccountBindingRequired"] = bool(accounts)
-    config_file, log_file = folder / "pebble.json", folder / "pebble.log"
+    config_file = folder / "pebble.json"
+    log_file = folder / "pebble.log"
     config_file.write_text(json.dumps({"pebble": settings}))
     command = ["pebble", "-config", str(config_file)]
     if dns_port is not None:
@@ -54,14 +58,14 @@ def running_pebble(folder: Path, http_port=1, dns_port=None, *, tls_port=1, acco
     pebble = Pebble(f"https://127.0.0.1:{port}/dir", certificate_file, log_file)
     context = create_default_context(cafile=certificate_file)
 
-    def answers() -> bool:
+    def is_ready() -> bool:
         assert process.poll() is None, pebble.log
         with suppress(OSError), urllib.request.urlopen(pebble.url, context=context, timeout=2):
             return True
         return False
 
     try:
-        wait_until(answers, "Pebble answers")
+        wait_until(is_ready, "Pebble answers")
         yield pebble
     finally:
         process.terminate()
