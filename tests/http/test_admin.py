@@ -1,4 +1,4 @@
-"""The admin routes: who gets at them and from where; health; changes of the cluster; backups."""
+"""The admin routes: access control, health checks, membership changes and backups."""
 
 import os
 import socket
@@ -14,16 +14,24 @@ from aspen.limits import CHECKPOINT_MS, CONTROL_MAX_MS, CONTROL_MS, HTTP_CONTROL
 from tests.support.http.http_fakes import Client
 from tests.support.http.served_node import get
 
-STATUS, TOKEN = "/v1/cluster/status", "correct horse battery staple"
-LOOPBACK, EVERYWHERE = "127.0.0.1:0", "0.0.0.0:0"
+STATUS = "/v1/cluster/status"
+TOKEN = "correct horse battery staple"
+LOOPBACK = "127.0.0.1:0"
+ALL_INTERFACES = "0.0.0.0:0"
 
 
-async def test_a_loopback_listener_serves_all(node):
-    answer = await node.get(STATUS)
-    assert (answer.status, answer.json["leader_id"]) == (200, 1)
-    (member,), addresses = answer.json["members"], ["{}:{}".format(*node.inside.quic_address)]
-    own = {"node_id": 1, "endpoint_id": node.inside.identity.z32, "role": "voter", "addresses": addresses}
-    assert member == own | {
+async def test_a_loopback_listener_serves_admin_routes(node):
+    response = await node.get(STATUS)
+    assert (response.status, response.json["leader_id"]) == (200, 1)
+    (member,) = response.json["members"]
+    addresses = ["{}:{}".format(*node.inside.quic_address)]
+    local_node = {
+        "node_id": 1,
+        "endpoint_id": node.inside.identity.z32,
+        "role": "voter",
+        "addresses": addresses,
+    }
+    assert member == local_node | {
         "heard": True,
         "reachable": True,
         "disk_fault": "",
@@ -32,55 +40,59 @@ async def test_a_loopback_listener_serves_all(node):
         "name": ANY,
         "version": ANY,
     }
-    assert "access-control-allow-origin" not in answer.headers
+    assert "access-control-allow-origin" not in response.headers
     assert (await node.get(f"{STATUS}?verbose=1")).error == (400, "bad_query")
 
 
 async def test_a_listener_open_to_the_network_serves_no_admin_routes(nodes):
-    node = await nodes.start(http_addr=EVERYWHERE)
+    node = await nodes.start(http_addr=ALL_INTERFACES)
     for request in (("GET", STATUS), ("GET", "/v1/kv/a"), ("PUT", "/v1/kv/a", b"x"), ("GET", "/ui/")):
-        answer = await node.request(*request)
-        assert (answer.error, "admin_addr" in answer.json["reason"]) == ((404, "not_found"), True)
+        response = await node.request(*request)
+        assert (response.error, "admin_addr" in response.json["reason"]) == ((404, "not_found"), True)
     assert (await node.post("/v1/cluster/init", b"")).status in (404, 405)
     assert "admin_addr" not in (await node.get("/v2")).json["reason"]
     assert ((await node.get("/healthz")).status, node.admin_address) == (200, None)
 
 
-@pytest.mark.parametrize("listen", [LOOPBACK, EVERYWHERE])
-async def test_a_token_guards_them_wherever_they_are(nodes, listen):
-    node, bearer = await nodes.start(http_addr=listen, admin_token=TOKEN), f"Bearer {TOKEN}"
+@pytest.mark.parametrize("listen", [LOOPBACK, ALL_INTERFACES])
+async def test_admin_token_is_required_on_any_listener(nodes, listen):
+    node = await nodes.start(http_addr=listen, admin_token=TOKEN)
+    bearer = f"Bearer {TOKEN}"
     for wrong in (None, "Bearer wrong", f"Basic {TOKEN}", TOKEN, "Bearer", "Bearer \xff", f"{bearer}x"):
-        answer = await node.get(STATUS, **({"Authorization": wrong} if wrong else {}))
-        assert (answer.error, answer.headers["www-authenticate"][:6]) == ((401, "unauthorized"), "Bearer")
-        assert TOKEN.encode() not in answer.body
+        response = await node.get(STATUS, **({"Authorization": wrong} if wrong else {}))
+        assert (response.error, response.headers["www-authenticate"][:6]) == ((401, "unauthorized"), "Bearer")
+        assert TOKEN.encode() not in response.body
     assert (await node.post("/v1/cluster/remove", {"node_id": 1})).error == (401, "unauthorized")
     assert (await node.get(STATUS, Authorization=f"bearer  {TOKEN}")).status == 200
     assert (await node.get(STATUS, Authorization=bearer, Host="aspen.example")).status == 200
-    answer = await node.get(STATUS, Authorization=bearer, Origin="https://example.org")
-    assert answer.error == (403, "cross_origin")
+    response = await node.get(STATUS, Authorization=bearer, Origin="https://example.org")
+    assert response.error == (403, "cross_origin")
     assert (await node.get("/healthz")).status == 200
 
 
-@pytest.mark.parametrize("listen", [LOOPBACK, EVERYWHERE])
-async def test_with_a_listener_of_their_own_they_leave_the_public_one(nodes, listen):
+@pytest.mark.parametrize("listen", [LOOPBACK, ALL_INTERFACES])
+async def test_admin_listener_takes_the_routes_off_the_public_one(nodes, listen):
     node = await nodes.start(http_addr=listen, admin_addr=LOOPBACK)
     assert (await node.get(STATUS)).error == (404, "not_found")
     for path in (STATUS, "/healthz"):
         assert (await Client(node.admin_address).get(path)).status == 200
 
 
-async def test_an_open_admin_listener_without_a_token_and_a_port_in_use_are_errors(nodes, node):
+async def test_unprotected_admin_listener_and_port_in_use_are_errors(nodes, node):
     with pytest.raises(ConfigError, match="admin_token"):
-        await nodes.start(admin_addr=EVERYWHERE)
-    with socket.create_server(("0.0.0.0", 0)) as given, pytest.raises(ConfigError, match="admin_token"):
-        await nodes.start_with_admin_socket(given)
-    await nodes.start(admin_addr=EVERYWHERE, admin_token=TOKEN)
+        await nodes.start(admin_addr=ALL_INTERFACES)
+    with (
+        socket.create_server(("0.0.0.0", 0)) as bound_socket,
+        pytest.raises(ConfigError, match="admin_token"),
+    ):
+        await nodes.start_with_admin_socket(bound_socket)
+    await nodes.start(admin_addr=ALL_INTERFACES, admin_token=TOKEN)
     with pytest.raises(ConfigError, match="can't listen"):
         await nodes.start(http_addr=node.url[7:])
 
 
-async def test_web_pages_of_others_are_kept_out(node):
-    changes = node.note_changes()
+async def test_cross_origin_requests_are_rejected(node):
+    changes = node.record_changes()
     writes = ("PUT", "/v1/kv/a", b"x"), ("POST", "/v1/kv", b"{}"), ("POST", "/v1/cluster/init", b"")
     for code, header, *values in (
         ("forbidden_host", "Host", "aspen.example", "127.0.0.1.example.org:8080", ""),  # DNS rebinding
@@ -88,14 +100,17 @@ async def test_web_pages_of_others_are_kept_out(node):
         ("cross_origin", "Sec-Fetch-Site", "cross-site", "same-site"),
     ):
         for value, request in product(values, (("GET", STATUS), *writes)):
-            answer = await node.request(*request, **{header: value})
-            assert (answer.error, answer.headers.get("access-control-allow-origin")) == ((403, code), None)
+            response = await node.request(*request, **{header: value})
+            assert (response.error, response.headers.get("access-control-allow-origin")) == (
+                (403, code),
+                None,
+            )
     assert node.commands == changes == []
-    answer = await node.get(f"http://aspen.example{STATUS}", Host="localhost")
-    assert answer.error == (403, "forbidden_host"), "the target outweighs the header"
+    response = await node.get(f"http://aspen.example{STATUS}", Host="localhost")
+    assert response.error == (403, "forbidden_host"), "an absolute target overrides the Host header"
 
 
-async def test_pages_of_this_very_origin_and_tools_are_let_in_by_the_names_of_this_machine(node):
+async def test_same_origin_requests_to_loopback_hosts_are_allowed(node):
     for status, host, headers in (
         (200, "localhost:81", {"Origin": "http://localhost:81", "Sec_Fetch_Site": "same-origin"}),
         (200, "[::1]:80", {"Sec_Fetch_Site": "none"}),
@@ -115,43 +130,54 @@ async def test_pages_of_this_very_origin_and_tools_are_let_in_by_the_names_of_th
         assert (await node.get(STATUS, Host=host)).status == 400, host
 
 
-async def test_health_for_those_who_watch(nodes):
-    nodes.feel()
-    node, well, dead = await nodes.start(), ("writer", "healthy", ""), {"alive": False, "answers": False}
-    no_leader, full = ("leader", "degraded", "no leader is known"), ("disk", "unhealthy", "the disk is full")
+async def test_health_endpoints_reflect_the_checks(nodes):
+    nodes.fake_health()
+    node = await nodes.start()
+    healthy = ("writer", "healthy", "")
+    dead = {"alive": False, "answers": False}
+    no_leader = ("leader", "degraded", "no leader is known")
+    full = ("disk", "unhealthy", "the disk is full")
     paths = "/healthz", "/readyz", "/readyz?for=dns", "/health"
-    for checks, able, state, *statuses in (
-        ([well], {}, "healthy", 200, 200, 200, 200),
+    for checks, flags, state, *statuses in (
+        ([healthy], {}, "healthy", 200, 200, 200, 200),
         ([no_leader], {"ready": False}, "degraded", 200, 503, 200, 200),
         ([full, no_leader], {"ready": False}, "unhealthy", 200, 503, 200, 503),
         ([full], {"ready": False, **dead}, "unhealthy", 503, 503, 503, 503),
-        ([well, no_leader], {}, "degraded", 200, 200, 200, 200),
+        ([healthy, no_leader], {}, "degraded", 200, 200, 200, 200),
     ):
-        nodes.feel(*checks, **able)
+        nodes.fake_health(*checks, **flags)
         reasons = [reason for _, _, reason in checks if reason]
         for path, status in zip(paths, statuses, strict=True):
-            answer, code = await node.get(path), "not_ready" if "ready" in path else "unhealthy"
-            assert (answer.status, answer.json["status"], answer.json["reasons"]) == (status, state, reasons)
-            assert status == 200 or (answer.error[1], answer.json["reason"]) == (code, "; ".join(reasons))
+            response = await node.get(path)
+            code = "not_ready" if "ready" in path else "unhealthy"
+            assert (response.status, response.json["status"], response.json["reasons"]) == (
+                status,
+                state,
+                reasons,
+            )
+            assert status == 200 or (response.error[1], response.json["reason"]) == (code, "; ".join(reasons))
     fields = "name", "status", "reason"
-    assert answer.json["checks"] == [dict(zip(fields, each, strict=True)) for each in (well, no_leader)]
+    assert response.json["checks"] == [
+        dict(zip(fields, check, strict=True)) for check in (healthy, no_leader)
+    ]
     assert (await node.get("/readyz?for=mail")).error == (400, "bad_query")
 
 
-# --- changes of the cluster ---------------------------------------------------------------------
+# --- Membership changes -----------------------------------------------------------------------------
 
 KEY = bytes(range(32))
 MEMBER = {"node_id": 4, "endpoint_id": encode_key(KEY), "addresses": ["192.0.2.4:7300", "[2001:db8::4]:7300"]}
 ADDRESSES = (("192.0.2.4", 7300), ("2001:db8::4", 7300))
 
 
-async def test_what_is_asked_is_done_and_the_status_comes_back(node):
-    changes, own = node.note_changes(), (1, node.inside.identity.endpoint_id, (node.inside.quic_address,))
-    named = {"node_id": 1, "endpoint_id": own[1].hex(), "addresses": ["127.0.0.1:9"]}
-    for action, body, *asked in (
-        ("init", b"", [own]),
-        ("init", {"members": [named]}, [own]),  # not named twice
-        ("init", {"members": [MEMBER]}, [own, (4, KEY, ADDRESSES)]),
+async def test_control_requests_are_forwarded_and_return_the_status(node):
+    changes = node.record_changes()
+    local_node = (1, node.inside.identity.endpoint_id, (node.inside.quic_address,))
+    named = {"node_id": 1, "endpoint_id": local_node[1].hex(), "addresses": ["127.0.0.1:9"]}
+    for action, body, *expected_args in (
+        ("init", b"", [local_node]),
+        ("init", {"members": [named]}, [local_node]),  # The node itself isn't added twice.
+        ("init", {"members": [MEMBER]}, [local_node, (4, KEY, ADDRESSES)]),
         ("add-learner", MEMBER, 4, KEY, ADDRESSES, CONTROL_MS),
         ("add-learner", {"node_id": 4, "endpoint_id": KEY.hex(), "timeout_ms": 7}, 4, KEY, (), 7),
         ("promote", {"node_id": 4}, 4, CONTROL_MS),
@@ -159,13 +185,14 @@ async def test_what_is_asked_is_done_and_the_status_comes_back(node):
         ("change-membership", {"members": [3, 1, 2]}, frozenset({1, 2, 3}), CONTROL_MS),
         ("transfer-leader", {"node_id": 2}, 2, CONTROL_MS),
     ):
-        answer = await node.post(f"/v1/cluster/{action}", body)
-        assert (answer.status, answer.json["members"][0]["node_id"]) == (200, 1)
-        assert changes.pop() == (action, *asked)
+        response = await node.post(f"/v1/cluster/{action}", body)
+        assert (response.status, response.json["members"][0]["node_id"]) == (200, 1)
+        assert changes.pop() == (action, *expected_args)
     node.inside.compact = AsyncMock(return_value=40)
     snapshot = (await node.post("/v1/cluster/snapshot", b"")).json
     assert snapshot == {"node_id": 1, "applied_index": ANY, "first_index": 40}
-    before, after = answer.json["applied_index"], (await node.get(STATUS)).json["applied_index"]
+    before = response.json["applied_index"]
+    after = (await node.get(STATUS)).json["applied_index"]
     assert before <= snapshot["applied_index"] <= after
     for body in ({"timeout_ms": 5}, b""):
         report = (await node.post("/v1/cluster/check", body)).json
@@ -174,8 +201,8 @@ async def test_what_is_asked_is_done_and_the_status_comes_back(node):
     assert changes == [("check", 5, 0), ("check", CHECKPOINT_MS, 0)]
 
 
-async def test_errors_say_what_became_of_it(node):
-    node.note_changes()
+async def test_control_errors_map_to_status_codes(node):
+    node.record_changes()
     for node.failure, status, code in (
         (ControlPlaneError.InvalidRequest("no"), 400, "invalid_request"),
         (ControlPlaneError.NotInitialized("not yet"), 409, "not_initialized"),
@@ -184,15 +211,15 @@ async def test_errors_say_what_became_of_it(node):
         (ControlPlaneError.OutcomeUnknown("who knows"), 503, "outcome_unknown"),
         (ControlPlaneError.Timeout("late"), 503, "timeout"),
     ):
-        answer = await node.post("/v1/cluster/promote", {"node_id": 2})
-        assert (answer.error, answer.json["reason"]) == ((status, code), str(node.failure))
-        assert ("retry-after" in answer.headers) is (status == 503)
-    waits = await node.post("/v1/cluster/init", b"")
-    assert waits.error == (503, "outcome_unknown"), "founded and without a leader is not unchanged"
+        response = await node.post("/v1/cluster/promote", {"node_id": 2})
+        assert (response.error, response.json["reason"]) == ((status, code), str(node.failure))
+        assert ("retry-after" in response.headers) is (status == 503)
+    timed_out = await node.post("/v1/cluster/init", b"")
+    assert timed_out.error == (503, "outcome_unknown"), "the bootstrap may have taken effect"
 
 
-async def test_what_makes_no_sense_never_reaches_the_control(node):
-    changes = node.note_changes()
+async def test_invalid_control_requests_are_rejected_early(node):
+    changes = node.record_changes()
     one = {"node_id": 1}
     for status, code, action, *bodies in (
         (400, "bad_json", "promote", b"", b"{", b"\xff", {"node_id": 0}, {"node_id": 2**53}),
@@ -209,20 +236,22 @@ async def test_what_makes_no_sense_never_reaches_the_control(node):
     assert changes == []
 
 
-async def test_a_backup_is_sent_piece_by_piece_refused_before_its_first_byte_or_cut(node):
+async def test_backup_is_streamed_and_rejected_or_aborted_on_failure(node):
     path = "/v1/cluster/backup"
-    for _ in range(2):  # the connection goes on
-        answer = await node.get(path)
-        assert (answer.status, answer.headers["content-type"]) == (200, "application/octet-stream")
-        assert await node.line.chunks()
+    for _ in range(2):  # The connection stays usable.
+        response = await node.get(path)
+        assert (response.status, response.headers["content-type"]) == (200, "application/octet-stream")
+        assert await node.conn.chunks()
     assert (await node.get(f"{path}?x=1")).status == 400
-    for key in "abcdefghijkl":  # more than sockets buffer
+    for key in "abcdefghijkl":  # More data than the socket buffers hold.
         await node.set(**{key: os.urandom(2**20)})
-    leaving = await node.admitted(get(path))
+    first_backup = await node.wait_for_admission(get(path))
     assert (await node.get(path)).error == (503, "overloaded")
     assert (await node.request("HEAD", path)).status == 200
-    await leaving.close()
-    cut = await node.admitted(get(path))
+    await first_backup.close()
+    aborted = await node.wait_for_admission(get(path))
     node.leave_store()
     with suppress(ConnectionError):
-        assert not (await cut.reader.read()).endswith(b"\r\n0\r\n\r\n"), "no last chunk"
+        assert not (await aborted.reader.read()).endswith(b"\r\n0\r\n\r\n"), (
+            "an aborted backup has no final chunk"
+        )

@@ -1,5 +1,7 @@
-"""What comes of a request, by both ways there are: it leaves once, and what a write did before the connection
-broke is for the caller to find out."""
+"""The async and blocking clients send each request at most once.
+
+If the connection breaks during a write, they report the outcome as unknown.
+"""
 
 import asyncio
 import re
@@ -24,41 +26,48 @@ from tests.support.http.http_fakes import within
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
-HALVES = [b"", OK + b"Content-Len", OK + b'Content-Length: 99\r\n\r\n{"revision": 1}', CHUNKED + b"2\r\n{}"]
+TRUNCATED = [
+    b"",
+    OK + b"Content-Len",
+    OK + b'Content-Length: 99\r\n\r\n{"revision": 1}',
+    CHUNKED + b"2\r\n{}",
+]
 Action = Callable[[NodeCalls], Any]
-get, delete = methodcaller("kv_get", b"k"), methodcaller("kv_delete", b"k")
+get = methodcaller("kv_get", b"k")
+delete = methodcaller("kv_delete", b"k")
 put = methodcaller("kv_put", b"k", b"v")
 
 
-async def with_a_loop(address: str, action: Action, **options: Any) -> Any:
+async def async_client(address: str, action: Action, **options: Any) -> Any:
     async with NodeClient(address, **options) as client:
         return await action(client)
 
 
-async def without(address: str, action: Action, **options: Any) -> Any:
+async def blocking_client(address: str, action: Action, **options: Any) -> Any:
     return await asyncio.to_thread(lambda: finish(action(PlainNode(address, **options))))
 
 
-@pytest.fixture(params=[with_a_loop, without])
-def way(request):
+@pytest.fixture(params=[async_client, blocking_client])
+def run_client(request):
     return request.param
 
 
 @asynccontextmanager
-async def answering(*parts: Any, stays: bool = False) -> AsyncIterator[Any]:
-    """A node that says the same to each request, and hangs up unless it `stays`."""
-    received, serving = [], []
+async def fake_node(*parts: Any, keep_open: bool = False) -> AsyncIterator[Any]:
+    """Run a fake node that sends `parts` in reply to each request, then closes unless `keep_open`."""
+    received = []
+    serving = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         serving.append(asyncio.current_task())
         with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
             received.append(head := await reader.readuntil(b"\r\n\r\n"))
-            # What is left unread when the connection is closed resets it, and the answer may be lost.
+            # Closing with unread data resets the connection, which could lose the response.
             length = re.search(rb"content-length: (\d+)", head.lower())
             await reader.readexactly(int(length[1]) if length else 0)
             for part in parts:
                 writer.write(part if isinstance(part, bytes) else await part)
-            await reader.read(-1 if stays else 0)
+            await reader.read(-1 if keep_open else 0)
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         address = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -66,62 +75,64 @@ async def answering(*parts: Any, stays: bool = False) -> AsyncIterator[Any]:
         await asyncio.gather(*serving)
 
 
-def said(status: int, body: bytes, headers: str = "") -> bytes:
+def http_response(status: int, body: bytes, headers: str = "") -> bytes:
     return f"HTTP/1.1 {status} So\r\nContent-Length: {len(body)}\r\n{headers}\r\n".encode() + body
 
 
-def test_rfc8305_an_address_that_does_not_answer_is_not_waited_for(way, two_addresses):
+def test_rfc8305_unresponsive_address_is_skipped(run_client, two_addresses):
     async def request(stack: ExitStack) -> None:
-        async with answering(said(200, b"{}")) as node:
+        async with fake_node(http_response(200, b"{}")) as node:
             port = int(node.address.rpartition(":")[2])
             stack.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6, backlog=0))
-            for _ in range(3):  # the queue takes fewer; the kernel ignores whoever comes next
+            for _ in range(3):  # Overfill the accept queue, so that the kernel ignores further connections.
                 client = stack.enter_context(socket.socket(socket.AF_INET6))
                 client.setblocking(False)
                 client.connect_ex(("::1", port))
-            began = time.monotonic()
-            answer = await way(f"http://{two_addresses}:{port}", lambda client: client.ask("GET", "/"))
-            assert (answer.body, time.monotonic() - began < CLIENT_CONNECT_MS / 1_000) == (b"{}", True)
+            started = time.monotonic()
+            response = await run_client(
+                f"http://{two_addresses}:{port}", lambda client: client.ask("GET", "/")
+            )
+            assert (response.body, time.monotonic() - started < CLIENT_CONNECT_MS / 1_000) == (b"{}", True)
 
     with ExitStack() as stack:
-        asyncio.run(request(stack))  # uvloop would look the name up itself
+        asyncio.run(request(stack))  # uvloop would resolve the name itself.
 
 
-@pytest.mark.parametrize("part", HALVES)
-async def test_half_an_answer_is_none_and_a_request_without_one_is_not_sent_again(way, part):
-    async with answering(part) as node:
+@pytest.mark.parametrize("part", TRUNCATED)
+async def test_truncated_response_fails_without_a_retry(run_client, part):
+    async with fake_node(part) as node:
         for action in (put, delete, get):
             with pytest.raises(ClientUnavailable if action is get else ClientOutcomeUnknown):
-                await way(node.address, action)
+                await run_client(node.address, action)
     assert [request.split()[0] for request in node.received] == [b"PUT", b"DELETE", b"GET"]
 
 
-async def test_what_takes_too_long_ends(way):
-    async with answering(stays=True) as node:
+async def test_request_times_out(run_client):
+    async with fake_node(keep_open=True) as node:
         for action, error in ((put, ClientOutcomeUnknown), (get, ClientUnavailable)):
             with pytest.raises(error, match=r"no response from .*: timed out"):
-                await way(node.address, action, timeout_ms=200)
+                await run_client(node.address, action, timeout_ms=200)
 
 
-async def test_without_a_node_nothing_was_sent(way):
-    async with answering() as node:
+async def test_connection_refused_is_reported_as_unreachable(run_client):
+    async with fake_node() as node:
         pass
     with pytest.raises(ClientUnavailable) as caught:
-        await way(node.address, put)
+        await run_client(node.address, put)
     assert caught.value.code == "unreachable"
     assert str(caught.value) == f"no node answers at {node.address}: Connection refused"
 
 
-async def test_no_tls_with_who_is_not_trusted(way, nodes):
+async def test_untrusted_certificate_is_rejected(run_client, nodes):
     node = await nodes.start_https(admin_token="a token of these tests")
     address = "https://{}:{}".format(*node.https_address)
     with pytest.raises(ClientUnavailable) as caught:
-        await way(address, put, token="a token of these tests")
+        await run_client(address, put, token="a token of these tests")
     assert (caught.value.code, node.commands) == ("certificate", [])
     assert str(caught.value) == f"TLS handshake with {address} failed: self-signed certificate"
 
 
-async def test_refusals_have_their_kinds(way):
+async def test_error_responses_map_to_exception_types(run_client):
     for status, code, kind in (
         (404, b"not_found", errors.ClientNotFound),
         (412, b"compare_failed", errors.ClientCompareFailed),
@@ -130,41 +141,43 @@ async def test_refusals_have_their_kinds(way):
         (500, b"internal", ClientOutcomeUnknown),
         (307, b"elsewhere", ClientError),
     ):
-        async with answering(said(status, b'{"error": "%s", "reason": "why"}' % code)) as node:
+        async with fake_node(http_response(status, b'{"error": "%s", "reason": "why"}' % code)) as node:
             with pytest.raises(ClientError) as caught:
-                await way(node.address, put)
+                await run_client(node.address, put)
         assert (type(caught.value), caught.value.status, str(caught.value)) == (kind, status, "why")
 
 
-async def test_what_else_a_node_is_asked(way):
-    async with answering(said(503, b'{"status": "unhealthy"}')) as node:
-        assert await way(node.address, lambda client: client.health()) == {"status": "unhealthy"}
-        assert await way(node.address, lambda client: client.ready()) is False
+async def test_health_readiness_and_control_requests(run_client):
+    async with fake_node(http_response(503, b'{"status": "unhealthy"}')) as node:
+        assert await run_client(node.address, lambda client: client.health()) == {"status": "unhealthy"}
+        assert await run_client(node.address, lambda client: client.ready()) is False
         with pytest.raises(ClientOutcomeUnknown):
-            await way(node.address, lambda client: client.control("snapshot", {}))
+            await run_client(node.address, lambda client: client.control("snapshot", {}))
     assert [head.split()[1] for head in node.received] == [b"/health", b"/readyz", b"/v1/cluster/snapshot"]
 
 
-async def test_an_answer_without_a_length_and_one_that_is_too_large(way, nodes):
+async def test_response_size_limit_applies_with_or_without_a_length(run_client, nodes):
     nodes.limit(CLIENT_RESPONSE_BYTES=20)
-    async with answering(b'HTTP/1.1 200 OK\r\n\r\n{"revision": 7}') as node:
-        assert (await way(node.address, put)).revision == 7
+    async with fake_node(b'HTTP/1.1 200 OK\r\n\r\n{"revision": 7}') as node:
+        assert (await run_client(node.address, put)).revision == 7
     for head in (b"Content-Length: 30\r\n", b""):
-        async with answering(b"HTTP/1.1 200 OK\r\n" + head + b"\r\n" + b" " * 30) as node:
+        async with fake_node(b"HTTP/1.1 200 OK\r\n" + head + b"\r\n" + b" " * 30) as node:
             with pytest.raises(ClientError) as caught:
-                await way(node.address, put)
+                await run_client(node.address, put)
             assert caught.value.code == "answer_too_large"
 
 
-async def test_token_and_headers_are_sent(way):
-    async with answering(said(200, b'{"revision": 7}', "Aspen-Revision: 7\r\n")) as node:
-        answer = await way(node.address, lambda c: c.call("PUT", "/v1/kv/k", body=b"v"), token="gehéim")
-        assert answer == (b'{"revision": 7}', 7)
-        await way(node.address, lambda client: client.kv_put(b"k", b"v", once="a-key"))
+async def test_token_and_headers_are_sent(run_client):
+    async with fake_node(http_response(200, b'{"revision": 7}', "Aspen-Revision: 7\r\n")) as node:
+        response = await run_client(
+            node.address, lambda c: c.call("PUT", "/v1/kv/k", body=b"v"), token="gehéim"
+        )
+        assert response == (b'{"revision": 7}', 7)
+        await run_client(node.address, lambda client: client.kv_put(b"k", b"v", once="a-key"))
         with pytest.raises(ConfigError):
-            await way(node.address, lambda client: client.kv_put(b"k", b"v", once="a\nkey"))
+            await run_client(node.address, lambda client: client.kv_put(b"k", b"v", once="a\nkey"))
         with pytest.raises(ConfigError):
-            await way(node.address, put, token="a\r\ntoken")
+            await run_client(node.address, put, token="a\r\ntoken")
     first, second = (request.lower() for request in node.received)
     assert "authorization: bearer gehéim\r\n".encode() in first
     assert b"content-type: application/octet-stream\r\n" in first
@@ -172,7 +185,7 @@ async def test_token_and_headers_are_sent(way):
 
 
 @pytest.mark.parametrize("read", [parse_url, parse_addr])
-def test_addresses_of_nodes(read):
+def test_node_address_parsing(read):
     for url in ("http://127.0.0.1:8080", "http://node", "http://[fe80::1%eth0]:8080"):
         assert str(read(url)) == url
     for address in ("127.0.0.1:8080", "[::1]:8080"):
@@ -192,9 +205,10 @@ def test_a_write_that_was_not_proposed_has_a_known_outcome(kind):
     assert isinstance(error, ClientOutcomeUnknown if kind is errors.OutcomeUnknown else ClientUnavailable)
 
 
-async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(nodes):
-    half, rest = CHUNKED + b"4\r\nhalf\r\n", asyncio.get_running_loop().create_future()
-    async with answering(half, rest) as node, NodeClient(node.address, timeout_ms=200) as client:
+async def test_export_has_an_idle_timeout_but_no_deadline(nodes):
+    half = CHUNKED + b"4\r\nhalf\r\n"
+    rest = asyncio.get_running_loop().create_future()
+    async with fake_node(half, rest) as node, NodeClient(node.address, timeout_ms=200) as client:
         parts = NodeZones(client).export_parts("example.com")
         assert await anext(parts) == b"half"
         with pytest.raises(ClientUnavailable, match="timed out"):
@@ -202,18 +216,20 @@ async def test_an_export_may_take_longer_than_any_request_and_ends_for_silence(n
         rest.set_result(b"4\r\nrest\r\n0\r\n\r\n")
         assert [part async for part in parts] == [b"rest"]
     nodes.limit(CLIENT_SILENCE_MS=100)
-    async with answering(half, stays=True) as node, NodeClient(node.address) as client:
+    async with fake_node(half, keep_open=True) as node, NodeClient(node.address) as client:
         with pytest.raises(ClientUnavailable, match="timed out"):
             _ = [part async for part in NodeZones(client).export_parts("example.com")]
 
 
-class Importing(NodeCalls):
-    """A client whose node takes a file at once, and then works on it for so many looks."""
+class SlowImportClient(NodeCalls):
+    """A client of a fake node that accepts a file immediately and finishes the import after `steps` polls."""
 
     base = "http://node"
 
     def __init__(self, steps: int) -> None:
-        self.steps, self.looks, self.done = steps, 0, asyncio.Event()
+        self.steps = steps
+        self.polls = 0
+        self.done = asyncio.Event()
 
     async def request(self, method: str, *_: object, body=None, timeout_ms=1, **_more: object) -> HttpAnswer:
         if method == "POST":
@@ -221,10 +237,10 @@ class Importing(NodeCalls):
             assert [piece async for piece in body] == [b"a zone"]
             await self.done.wait()
             return HttpAnswer(b'{"serial": 2}', 0)
-        self.looks += 1
-        if self.looks == self.steps:
+        self.polls += 1
+        if self.polls == self.steps:
             self.done.set()
-        step = min(self.looks, self.steps)
+        step = min(self.polls, self.steps)
         return HttpAnswer(b'{"imports": [{"records": 3, "steps": %d}]}' % step, 0)
 
 
@@ -232,64 +248,67 @@ async def a_zone() -> AsyncIterator[bytes]:
     yield b"a zone"
 
 
-async def test_an_import_lasts_as_long_as_it_gets_on(nodes):
+async def test_import_continues_while_it_makes_progress(nodes):
     nodes.limit(CLIENT_SILENCE_MS=1)
-    client = Importing(steps=20)
+    client = SlowImportClient(steps=20)
     assert await NodeZones(client).bring_in("example.com", a_zone()) == {"serial": 2}
-    assert client.looks == 20
+    assert client.polls == 20
     with pytest.raises(ClientOutcomeUnknown, match="makes no progress"):
-        await NodeZones(Importing(steps=0)).bring_in("example.com", a_zone())
+        await NodeZones(SlowImportClient(steps=0)).bring_in("example.com", a_zone())
 
 
-async def test_a_client_leaves_a_node_that_falls_silent(nodes, node):
+async def test_client_fails_over_from_an_unresponsive_node(nodes, node):
     nodes.limit(CLIENT_WATCH_SILENCE_MS=200)
-    async with answering(stays=True) as hung:
+    async with fake_node(keep_open=True) as hung:
         addrs = [hung.address, node.url]
-        async with Client(addrs, timeout_ms=1_000) as many:  # all that fail at once go to the other node
+        # Concurrent failures all switch to the same next node.
+        async with Client(addrs, timeout_ms=1_000) as many:
             lost = await asyncio.gather(put(many), put(many), return_exceptions=True)
             assert [type(error) for error in lost] == [ClientOutcomeUnknown] * 2
             assert (await put(many)).changed == 1
-        async with Client(addrs) as impatient:  # whoever gives up on a node leaves it, too
+        async with Client(addrs) as impatient:  # A cancelled request also causes a failover.
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(put(impatient), 0.1)
             assert (await put(impatient)).changed == 1
         lease = (await node.post("/v1/leases", {"ttl_ms": 9_000})).json["lease"]
         async with Client(addrs, timeout_ms=1_000) as one, Client(addrs, timeout_ms=1_000) as other:
-            asked = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(lease)
-            assert [lease.ttl_ms for lease in await asyncio.gather(*asked)] == [9_000, 9_000]
+            calls = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(lease)
+            assert [lease.ttl_ms for lease in await asyncio.gather(*calls)] == [9_000, 9_000]
         async with Client(addrs) as watching, aclosing(watching.kv_watch()) as watch:
             assert (await anext(watch)).changes == ()
             await put(watching)
-            assert (await anext(told async for told in watch if told.changes)).changes[0].key == b"k"
+            assert (await anext(batch async for batch in watch if batch.changes)).changes[0].key == b"k"
 
 
-async def test_the_watches_at_a_node_end_when_a_request_finds_it_silent(node):
+async def test_watches_fail_over_when_a_request_times_out(node):
     addrs = [node.url] * 2
     async with Client(addrs) as client, aclosing(client.kv_watch()) as watch:
         await anext(watch)
-        hearing, node.held = asyncio.ensure_future(anext(watch)), asyncio.Event()
+        next_batch = asyncio.ensure_future(anext(watch))
+        node.held = asyncio.Event()
         with pytest.raises(ClientOutcomeUnknown):
             await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=200)
-        assert (await asyncio.wait_for(hearing, 10)).changes == (), "it begins anew at the other node"
+        assert (await asyncio.wait_for(next_batch, 10)).changes == (), "the watch restarts on the other node"
         node.held.set()
 
 
-async def test_who_stands_in_line_for_a_lock_asks_again_until_the_cluster_answers(node):
+async def test_lock_waiter_retries_until_the_cluster_responds(node):
     async def barrier(_consistency) -> None:
         if failures:
             raise failures.pop()
 
-    failures, node.inside.proposer.barrier = [errors.NoLeader("no leader is known")], barrier
+    failures = [errors.NoLeader("no leader is known")]
+    node.inside.proposer.barrier = barrier
     async with NodeClient(node.url) as client, Session(client, 10_000) as session:
         assert (await Lock(session, b"lock").acquire(), failures) == (1, [])
 
 
 @pytest.mark.long
-async def test_a_session_outlives_nodes_that_fall_silent_at_its_grant_and_at_a_renewal(node):
+async def test_session_survives_timeouts_during_grant_and_renewal(node):
     addrs = [node.url] * 2
-    async with answering(stays=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
+    async with fake_node(keep_open=True) as hung, Client([hung.address, *addrs], timeout_ms=2_400) as client:
         async with Session(client, 3_000) as session:
-            assert len(node.commands) == 2, "after a slow grant it is renewed at once"
+            assert len(node.commands) == 2, "a slow grant is followed by an immediate renewal"
             node.held = held = asyncio.Event()
             await within(30, lambda: len(node.commands) == 3)
             node.held = None

@@ -5,21 +5,22 @@ import json
 
 import pytest
 
-ZONE, HOME = "/v1/zones/dyn.test", "hostname=home.dyn.test"
+ZONE = "/v1/zones/dyn.test"
+HOME = "hostname=home.dyn.test"
 API = "/api/v1/servers/localhost/zones/dyn.test"
 CHANGES = ("/v1/dry-run/zones/dyn.test/records", ZONE + "/records")
-ALLOWED = {f"PATCH {API}", f"PUT {API}/notify", f"PUT {API}/rectify", *(f"POST {each}" for each in CHANGES)}
+ALLOWED = {f"PATCH {API}", f"PUT {API}/notify", f"PUT {API}/rectify", *(f"POST {path}" for path in CHANGES)}
 RECORDS = "$TTL 300\n@ SOA ns h 1 2 3 4 5\n@ NS ns.test.\nhome A 192.0.2.1\n AAAA ::1:1\nwww.lan CNAME home\n"
 SEVERAL = "hostname=home,dyn.test,a.no.test,www.lan.dyn.test,a.lan.dyn.test,HOME.dyn.test.&ip=192.0.2.1"
-RIGHTS = {"write": ["zone:*"], "only": ["home.dyn.test A,AAAA", "*.lan.dyn.test A", "all.dyn.test"]}
+PERMISSIONS = {"write": ["zone:*"], "only": ["home.dyn.test A,AAAA", "*.lan.dyn.test A", "all.dyn.test"]}
 
 
 @pytest.fixture
 async def node(nodes):
-    """`update` sends a query with the node's `token`."""
+    """Return a node whose `update` method sends a DynDNS query, by default with `node.token`."""
     node = await nodes.start(trusted_proxies=["127.0.0.1"], DYNDNS_BURST=8, DYNDNS_PER_S=0.001)
     assert (await node.request("POST", ZONE + "/import", RECORDS.encode())).status == 200
-    node.token = (await node.put("/v1/tokens/router", json.dumps(RIGHTS).encode())).json["token"]
+    node.token = (await node.put("/v1/tokens/router", json.dumps(PERMISSIONS).encode())).json["token"]
 
     async def update(query, password=node.token, method="GET", **headers):
         basic = base64.b64encode(f"home.dyn.test:{password}".encode()).decode()
@@ -30,7 +31,7 @@ async def node(nodes):
 
 
 @pytest.mark.parametrize(
-    ("query", "answer", "addresses"),
+    ("query", "response", "addresses"),
     [
         (f"{HOME}&myip=192.0.2.1&wildcard=ON", "nochg 192.0.2.1", "192.0.2.1 ::1:1"),
         (f"{HOME}&myip=::1:2,192.0.2.2", "good 192.0.2.2,::1:2", "192.0.2.2 ::1:2"),
@@ -43,13 +44,13 @@ async def node(nodes):
         (HOME + ",a.lan.dyn.test" * 20, "numhost", "192.0.2.1 ::1:1"),
     ],
 )
-async def test_an_update_changes_the_families_that_it_names(node, query, answer, addresses):
-    assert (await node.update(query, X_Forwarded_For="198.51.100.7")).body.decode() == answer + "\n"
+async def test_update_changes_only_the_given_address_families(node, query, response, addresses):
+    assert (await node.update(query, X_Forwarded_For="198.51.100.7")).body.decode() == response + "\n"
     records = (await node.get(ZONE + "/records?name=home")).json["records"]
-    assert [data for each in records for data in each["data"]] == addresses.split()
+    assert [data for rrset in records for data in rrset["data"]] == addresses.split()
 
 
-async def test_bad_updates_change_nothing_and_count_for_their_client(node):
+async def test_invalid_updates_change_nothing_and_are_rate_limited(node):
     node.commands.clear()
     for refused in (await node.get(f"/nic/update?{HOME}"), await node.update(HOME, node.token[:-1])):
         assert (refused.status, refused.body) == (401, b"badauth\n")
@@ -66,27 +67,35 @@ async def test_bad_updates_change_nothing_and_count_for_their_client(node):
 async def test_a_token_with_rules_changes_only_its_records(node):
     bearer = {"Authorization": f"Bearer {node.token}"}
 
-    async def ask(method, path, body=None):
+    async def request_status(method, path, body=None):
         data = b"" if body is None else json.dumps(body).encode()
         return (await node.request(method, path, data, **bearer)).status
 
     first = {"op": "set", "name": "home", "type": "A", "data": ["192.0.2.2"]}
     for status, name, rrtype in (
-        *((403, *each) for each in (("home", "TXT"), ("home", None), ("lan", "A"), ("a.lan", "ALIAS"))),
-        *((200, *each) for each in (("HOME", "aaaa"), ("a.b.lan", "TYPE1"), ("all", None))),
+        *((403, *case) for case in (("home", "TXT"), ("home", None), ("lan", "A"), ("a.lan", "ALIAS"))),
+        *((200, *case) for case in (("HOME", "aaaa"), ("a.b.lan", "TYPE1"), ("all", None))),
     ):
         changes = [first, {"op": "delete", "name": name, "type": rrtype}]
-        assert [await ask("POST", path, {"changes": changes}) for path in CHANGES] == [status] * 2, changes
+        assert [await request_status("POST", path, {"changes": changes}) for path in CHANGES] == [
+            status
+        ] * 2, changes
         rrsets = [{"name": f"{name}.dyn.test.", "type": rrtype, "changetype": "DELETE"}]
         if rrtype:
-            assert await ask("PATCH", API, {"rrsets": rrsets}) == {200: 204, 403: 422}[status], (name, rrtype)
+            assert await request_status("PATCH", API, {"rrsets": rrsets}) == {200: 204, 403: 422}[status], (
+                name,
+                rrtype,
+            )
     node.commands.clear()
-    for each in node.inside.http.router.handlers:
-        path = each.path.format_map({part.name: "dyn.test" for part in each.in_path})
-        if each.method != "GET" and "/zones" in path and f"{each.method} {path}" not in ALLOWED:
-            assert "may not" in (await node.request(each.method, path, b"{}", **bearer)).body.decode(), path
+    for route in node.inside.http.router.handlers:
+        path = route.path.format_map({part.name: "dyn.test" for part in route.in_path})
+        if route.method != "GET" and "/zones" in path and f"{route.method} {path}" not in ALLOWED:
+            assert "may not" in (await node.request(route.method, path, b"{}", **bearer)).body.decode(), path
     assert not node.commands
-    assert await ask("PUT", API + "/notify") == 200
-    assert await ask("GET", ZONE + "/export") == 200
-    for wrong in ({"read": ["zone:*"], "only": ["a.test"]}, {"write": ["zone:*"], "only": ["a.*.test"]}):
-        assert (await node.put("/v1/tokens/wrong", json.dumps(wrong).encode())).error == (400, "bad_request")
+    assert await request_status("PUT", API + "/notify") == 200
+    assert await request_status("GET", ZONE + "/export") == 200
+    for invalid in ({"read": ["zone:*"], "only": ["a.test"]}, {"write": ["zone:*"], "only": ["a.*.test"]}):
+        assert (await node.put("/v1/tokens/wrong", json.dumps(invalid).encode())).error == (
+            400,
+            "bad_request",
+        )

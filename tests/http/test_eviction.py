@@ -11,7 +11,7 @@ from tests.support.http.relay_node import RelayNode
 from tests.support.state.real_node import set_limit
 from tests.support.state.signed_packets import NOW_US, A, packet, signed, somebody
 
-BOUND = 40
+MAX_PACKETS = 40
 FULL = (507, "full")
 FLOODER = "203.0.113.7"
 FLOODS = {
@@ -29,8 +29,8 @@ class Relay:
     def __init__(self, client: RelayNode) -> None:
         self.client = client
         self._numbers = count(1)
-        duties = (duty for part in client.node.parts.listed for duty in part.leader_tasks())
-        self._duty = next(duty for duty in duties if duty.name == "packet eviction")
+        tasks = (task for part in client.node.parts.listed for task in part.leader_tasks())
+        self._eviction_task = next(task for task in tasks if task.name == "packet eviction")
 
     def new_owner(self) -> Identity:
         return somebody(next(self._numbers))
@@ -45,11 +45,11 @@ class Relay:
         return owner
 
     async def add_users(self, users: int) -> list[Identity]:
-        """Each is in a network of its own."""
+        """Add users, each in a separate network."""
         networks = [next(self._numbers) for _ in range(users)]
         return [await self.add(f"2001:db9:{network:x}::1") for network in networks]
 
-    async def flood(self, address_of=FLOODS["address"], keys: int = 2 * BOUND) -> list[Identity]:
+    async def flood(self, address_of=FLOODS["address"], keys: int = 2 * MAX_PACKETS) -> list[Identity]:
         owners = []
         for number in range(keys):
             owners.append(await self.add(address_of(number)))
@@ -59,7 +59,7 @@ class Relay:
         return owners
 
     async def add_in_bulk(self, packets: int, source: bytes | None) -> list[Identity]:
-        """Without a source, they are stored as released versions store them."""
+        """Add packets directly. Without `source`, they are stored as released versions store them."""
         owners = [self.new_owner() for _ in range(packets)]
         payload = packet().payload
         put = PacketsPut(tuple((owner.endpoint_id, payload) for owner in owners))
@@ -67,7 +67,7 @@ class Relay:
         return owners
 
     async def evict(self) -> None:
-        await self._duty.run(0, 0)
+        await self._eviction_task.run(0, 0)
 
     def lost(self, owners: list[Identity]) -> int:
         return sum(self.client.node.packets.get(owner.endpoint_id) is None for owner in owners)
@@ -83,7 +83,7 @@ def start_relay(start, monkeypatch):
     set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 1)
 
     async def start_relay(**settings) -> Relay:
-        settings = {"max_packets": BOUND, "puts_per_address": 0, **settings}
+        settings = {"max_packets": MAX_PACKETS, "puts_per_address": 0, **settings}
         return Relay(await start(proxies=["127.0.0.1"], **settings))
 
     return start_relay
@@ -96,25 +96,25 @@ async def relay(start_relay) -> Relay:
 
 @pytest.mark.parametrize("kind", FLOODS)
 async def test_flood_evicts_its_own_keys(relay, kind):
-    users = await relay.add_users(BOUND // 2)
+    users = await relay.add_users(MAX_PACKETS // 2)
     await relay.flood(FLOODS[kind])
     users += await relay.add_users(3)
     await relay.evict()
     assert relay.lost(users) == 0
-    assert relay.stored() == BOUND
+    assert relay.stored() == MAX_PACKETS
 
 
 async def test_new_users_displace_an_earlier_flood(relay):
-    await relay.flood(keys=BOUND)
+    await relay.flood(keys=MAX_PACKETS)
     users = []
-    for _ in range(BOUND // 2):
+    for _ in range(MAX_PACKETS // 2):
         users += await relay.add_users(1)
         await relay.evict()
     assert relay.lost(users) == 0
 
 
 async def test_established_network_may_be_larger_than_the_flood(relay):
-    office = [await relay.add("192.0.2.1") for _ in range(BOUND * 2 // 3)]
+    office = [await relay.add("192.0.2.1") for _ in range(MAX_PACKETS * 2 // 3)]
     await relay.flood()
     assert relay.lost(office) == 0
 
@@ -134,19 +134,19 @@ async def test_neighbour_of_the_flooding_address_stays(relay):
 
 async def test_renewing_does_not_protect_a_flood(relay):
     users = await relay.add_users(10)
-    for number, owner in enumerate(await relay.flood(keys=BOUND - 10)):
+    for number, owner in enumerate(await relay.flood(keys=MAX_PACKETS - 10)):
         renewal = packet(by=owner, later_us=1).payload
         assert (await relay.put(owner, f"10.0.{number}.1", renewal)).status == 204
     users += await relay.add_users(10)
     await relay.evict()
     assert relay.lost(users) == 0
-    assert relay.stored() == BOUND
+    assert relay.stored() == MAX_PACKETS
 
 
 async def test_renewal_that_races_with_eviction_stays_evictable(relay):
     owner = await relay.add(FLOODER)
     eviction = PacketsEvict((owner.endpoint_id,))
-    relay.client.meanwhile.append(eviction)
+    relay.client.concurrent_writes.append(eviction)
     assert (await relay.put(owner, FLOODER, packet(by=owner, later_us=1).payload)).status == 204
     assert (await relay.client.write(eviction)).removed == 1
 
@@ -154,43 +154,43 @@ async def test_renewal_that_races_with_eviction_stays_evictable(relay):
 @pytest.mark.parametrize("kind", ["tombstone", "conditional"])
 async def test_every_kind_of_put_is_evictable(relay, kind):
     users = await relay.add_users(10)
-    for _ in range(BOUND):
+    for _ in range(MAX_PACKETS):
         owner = relay.new_owner()
         if kind == "tombstone":
-            answer = await relay.put(owner, FLOODER, signed(bytes(12), NOW_US, owner))
+            response = await relay.put(owner, FLOODER, signed(bytes(12), NOW_US, owner))
         else:
-            answer = await relay.put(owner, FLOODER, If_None_Match="*")
-        assert answer.status == 204
+            response = await relay.put(owner, FLOODER, If_None_Match="*")
+        assert response.status == 204
     await relay.evict()
     assert relay.lost(users) == 0
-    assert relay.stored() == BOUND
+    assert relay.stored() == MAX_PACKETS
 
 
 async def test_operators_tombstone_stays(relay):
-    owner = (await relay.flood(keys=BOUND))[-1]
+    owner = (await relay.flood(keys=MAX_PACKETS))[-1]
     assert (await relay.client.request("DELETE", f"/v1/packets/{owner.z32}")).status == 204
     await relay.add_users(5)
     await relay.evict()
-    assert relay.stored() == BOUND
+    assert relay.stored() == MAX_PACKETS
     assert (await relay.put(owner, FLOODER)).error == (409, "older")
 
 
 async def test_allowed_key_stays(relay):
-    owner = (await relay.flood(keys=BOUND))[-1]
+    owner = (await relay.flood(keys=MAX_PACKETS))[-1]
     await relay.add_users(5)
     assert (await relay.client.put(f"/v1/packets/allowed/{owner.z32}", b"")).status == 204
     await relay.evict()
     assert relay.lost([owner]) == 0
-    assert relay.stored() == BOUND
+    assert relay.stored() == MAX_PACKETS
 
 
 async def test_packets_of_released_versions_stay(relay):
-    users = await relay.add_in_bulk(BOUND, None)
+    users = await relay.add_in_bulk(MAX_PACKETS, None)
     await relay.flood(keys=10)
     users += await relay.add_users(1)
     await relay.evict()
     assert relay.lost(users) == 0
-    assert relay.stored() <= BOUND + BOUND // 10
+    assert relay.stored() <= MAX_PACKETS + MAX_PACKETS // 10
 
 
 async def test_max_mib_evicts_no_more_than_was_added(start_relay):
@@ -259,14 +259,14 @@ async def test_gaps_evict_at_the_end_of_the_headroom(start_relay, monkeypatch):
 async def test_full_store_slows_down_only_the_flooding_address(start_relay, monkeypatch):
     set_limit(monkeypatch, "PKARR_HEADROOM_ADDRESS_RATE", (0.001, 2))
     relay = await start_relay()
-    await relay.flood(keys=BOUND + 2)
+    await relay.flood(keys=MAX_PACKETS + 2)
     assert (await relay.put(relay.new_owner(), FLOODER)).error == FULL
     assert (await relay.put(relay.new_owner(), "203.0.113.8")).status == 204
 
 
 async def test_new_keys_are_refused_beyond_the_headroom(relay, monkeypatch):
     set_limit(monkeypatch, "PKARR_HEADROOM_MIN_PACKETS", 0)
-    await relay.add_in_bulk(BOUND + BOUND // 10, None)
+    await relay.add_in_bulk(MAX_PACKETS + MAX_PACKETS // 10, None)
     assert (await relay.put(relay.new_owner(), "192.0.2.1")).error == FULL
 
 
@@ -277,12 +277,12 @@ async def test_tiny_bound_has_no_headroom(start_relay):
 
 
 async def test_eviction_is_reported(relay):
-    owner = (await relay.flood(keys=BOUND))[-1]
+    owner = (await relay.flood(keys=MAX_PACKETS))[-1]
     watch = await relay.client.stream(f"/v1/packets/watch?key={owner.z32}")
     await relay.client.write(PacketPut(bytes(32), packet().payload))
     with capture_logs() as logged:
         await relay.evict()
-    event = await watch.news()
+    event = await watch.next_change()
     assert (event.name, event.data["keys"]) == ("evicted", [owner.z32])
     assert await relay.client.metric("pkarr_evicted_total") == 1
     assert [entry["event"] for entry in logged] == ["packets_evicted"]

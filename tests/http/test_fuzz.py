@@ -1,4 +1,4 @@
-"""Random and mutated requests: never a 5xx, never a crash, nothing left behind."""
+"""Random and mutated requests must not cause a 5xx, a crash or a leak."""
 
 import asyncio
 import gc
@@ -7,11 +7,13 @@ import re
 from collections.abc import Iterator
 
 from aspen.config.sections import PkarrConfig
-from tests.support.http.http_fakes import Client, Line, within
+from tests.support.http.http_fakes import Client, Connection, within
 from tests.support.state.signed_packets import ALICE, MESSAGE, PACKET, PATH, PAYLOAD, signed
 
-SEED, LANES = 20_261_121, 20
-BODIES, REQUESTS = 3_000, 2_000
+SEED = 20_261_121
+WORKERS = 20
+BODIES = 3_000
+REQUESTS = 2_000
 HOST = b"Host: localhost\r\n"
 JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
 DATE = b"Tue, 14 Nov 2023 22:13:20 GMT"
@@ -30,7 +32,7 @@ STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3}) ")
 
 
 def mutated(rng: random.Random, data: bytes) -> bytes:
-    """A few small accidents."""
+    """Return `data` with a few small random mutations."""
     octets = bytearray(data)
     for _ in range(rng.randint(1, 4)):
         position = rng.randrange(len(octets) + 1)
@@ -51,47 +53,49 @@ def mutated(rng: random.Random, data: bytes) -> bytes:
 
 
 def bodies(rng: random.Random) -> Iterator[bytes]:
-    """Payloads: mutated, random, and well signed over mutated messages."""
+    """Yield mutated payloads, random payloads, and validly signed mutated messages."""
     for _ in range(BODIES // 3):
         yield mutated(rng, PACKET.payload)
         yield rng.randbytes(rng.randint(0, 1_200))
         yield signed(mutated(rng, MESSAGE)[:1_000], PACKET.timestamp_us - rng.randint(0, 9))
 
 
-async def test_bodies(nodes):
+async def test_fuzzed_packet_bodies(nodes):
     node = await nodes.start(pkarr=PkarrConfig(puts_per_key=0))
     work = bodies(random.Random(SEED))
 
-    async def lane(client: Client) -> None:
+    async def worker(client: Client) -> None:
         for body in work:
-            answer = await client.put(PATH, body)
-            assert answer.status == 204 or answer.error[0] in (400, 409, 413)
+            response = await client.put(PATH, body)
+            assert response.status == 204 or response.error[0] in (400, 409, 413)
         await client.close()
 
-    await asyncio.gather(*(lane(Client(node.address)) for _ in range(LANES)))
+    await asyncio.gather(*(worker(Client(node.address)) for _ in range(WORKERS)))
     await within(30, lambda: node.connections == 0)
 
 
-async def test_whole_requests(nodes):
+async def test_fuzzed_requests(nodes):
     node = await nodes.start(pkarr=PkarrConfig(puts_per_key=0))
-    rng, statuses, tasks = random.Random(SEED + 1), set(), len(asyncio.all_tasks())
+    rng = random.Random(SEED + 1)
+    statuses = set()
+    tasks = len(asyncio.all_tasks())
     work = (
         mutated(rng, rng.choice(HEADS)) if rng.random() < 0.9 else rng.randbytes(rng.randint(1, 300))
         for _ in range(REQUESTS)
     )
 
-    async def lane() -> None:
+    async def worker() -> None:
         for data in work:
-            line = await Line.open(node.address)
-            await line.send(data)
-            line.writer.write_eof()
-            answers = await line.reader.read()
-            await line.close()
-            for status in STATUS_LINE.findall(answers):
+            conn = await Connection.open(node.address)
+            await conn.send(data)
+            conn.writer.write_eof()
+            responses = await conn.reader.read()
+            await conn.close()
+            for status in STATUS_LINE.findall(responses):
                 statuses.add(int(status))
-                assert int(status) < 500, (data, answers)
+                assert int(status) < 500, (data, responses)
 
-    await asyncio.gather(*(lane() for _ in range(LANES)))
+    await asyncio.gather(*(worker() for _ in range(WORKERS)))
     await within(30, lambda: node.connections == 0)
     assert {200, 204, 400, 404} <= statuses
     gc.collect()

@@ -1,6 +1,6 @@
 """HTTP/2 gives each generated request the response that HTTP/1.1 gives.
 
-Requests are made from the node's own `/openapi.json`, so new routes are covered. For a longer run, set
+Requests are generated from the node's own `/openapi.json`, so new routes are covered. For a longer run, set
 `ASPEN_PARITY_REQUESTS` and `ASPEN_PARITY_SEED`.
 """
 
@@ -25,8 +25,8 @@ from aspen.limits import (
     KV_VALUE_BYTES,
     PKARR_PAYLOAD_BYTES,
 )
-from tests.support.http.http2_client import TOKEN, Http2, http2, secured
-from tests.support.http.http_fakes import Line
+from tests.support.http.http2_client import TOKEN, Http2, connect_tls, http2
+from tests.support.http.http_fakes import Connection
 from tests.support.state.signed_packets import ALICE, BOB, PATH, PAYLOAD, later
 
 REQUESTS = int(os.environ.get("ASPEN_PARITY_REQUESTS", "250"))
@@ -131,7 +131,7 @@ BODIES = [
     QUERY,
     PAYLOAD,
 ]
-BODY_SIZES = [1, 16_384, 16_385, 65_535, 65_536]  # around the sizes of a frame and of a window
+BODY_SIZES = [1, 16_384, 16_385, 65_535, 65_536]  # Around the frame size and the window size.
 BODY_LIMITS = [
     ("PUT", PATH, PKARR_PAYLOAD_BYTES),
     ("POST", "/dns-query", DNS_TCP_MESSAGE_BYTES),
@@ -147,7 +147,7 @@ class Request:
     headers: list[tuple[str, str]] = field(default_factory=list)
     body: bytes | None = None
     chunked: bool = False
-    """Whether the body comes without `content-length`."""
+    """If True, the body is sent without `content-length`."""
     trailers: list[tuple[str, str]] = field(default_factory=list)
 
     def __str__(self) -> str:
@@ -162,8 +162,8 @@ class Response(NamedTuple):
     body: bytes
 
     @classmethod
-    def of(cls, status: int, fields: list[tuple[str, str]], body: bytes) -> "Response":
-        """Normalize what may differ. Of an event stream, only the first event is kept."""
+    def normalized(cls, status: int, fields: list[tuple[str, str]], body: bytes) -> "Response":
+        """Build a response without its volatile parts. Only the first event of a stream is kept."""
         headers = []
         for name, value in fields:
             if name == "x-request-id" and GENERATED_ID.fullmatch(value):
@@ -183,7 +183,7 @@ def is_event_stream(fields: list[tuple[str, str]]) -> bool:
     return ("content-type", "text/event-stream") in fields
 
 
-# --- generating requests ----------------------------------------------------------------------
+# --- Generating requests ----------------------------------------------------------------------------
 
 
 def generate(rng: random.Random, paths: dict[str, Any]) -> Request:
@@ -192,12 +192,12 @@ def generate(rng: random.Random, paths: dict[str, Any]) -> Request:
         method, target, limit = rng.choice(BODY_LIMITS)
         headers = [("authorization", f"Bearer {TOKEN}"), ("content-type", "application/dns-message")]
         request = Request(method, target, "localhost", headers, rng.randbytes(limit + rng.randrange(2)))
-    elif kind < 0.2:  # what iroh sends
+    elif kind < 0.2:  # The request that iroh sends.
         request = Request("PUT", PATH, "localhost", body=later(rng.randrange(1_000)))
     else:
         request = request_for_route(rng, paths)
     for name in rng.choices(list(HEADER_VALUES), k=rng.choice([0, 0, 1, 2, 5])):
-        if name != "cookie" or name not in dict(request.headers):  # HTTP/1.1 allows only one
+        if name != "cookie" or name not in dict(request.headers):  # HTTP/1.1 allows only one Cookie header.
             request.headers.append((name, rng.choice(HEADER_VALUES[name])))
     if request.body is not None:
         request.chunked = rng.random() < 0.3
@@ -216,7 +216,7 @@ def request_for_route(rng: random.Random, paths: dict[str, Any]) -> Request:
     path = rng.choice([*paths, *["/v1/kv/{key}", "/pkarr/{key}", "/dns-query"] * 5])
     method, operation = rng.choice([item for item in paths[path].items() if item[0] != "parameters"])
     target = re.sub(r"\{\w+\}", lambda _: rng.choice(SEGMENTS), path)
-    names = [each["name"] for each in operation.get("parameters", ()) if each["in"] == "query"]
+    names = [parameter["name"] for parameter in operation.get("parameters", ()) if parameter["in"] == "query"]
     if names and rng.random() < 0.5:
         target += f"?{rng.choice(names)}={rng.choice(PARAMETER_VALUES)}"
     if rng.random() < 0.1:
@@ -258,7 +258,7 @@ def approach_a_limit(rng: random.Random, request: Request) -> None:
             request.headers[-1] = ("y", "y" * (HTTP_HEAD_BYTES + offset - len(http1_head(request))))
 
 
-# --- sending them -----------------------------------------------------------------------------
+# --- Sending requests -------------------------------------------------------------------------------
 
 
 def field_lines(fields: list[tuple[str, str]]) -> bytes:
@@ -266,7 +266,7 @@ def field_lines(fields: list[tuple[str, str]]) -> bytes:
 
 
 def is_chunked(request: Request) -> bool:
-    """HTTP/2 can't tell an empty body without a length from no body."""
+    """Return True if HTTP/1.1 needs chunking. In HTTP/2, an empty unsized body equals no body."""
     return request.chunked and bool(request.body or request.trailers)
 
 
@@ -283,29 +283,32 @@ async def over_http1(node, request: Request) -> Response:
     if is_chunked(request):
         chunk = b"%x\r\n%b\r\n" % (len(body), body) if body else b""
         body = chunk + b"0\r\n" + field_lines(request.trailers)
-    line = await secured(node, http1_head(request) + body, "http/1.1")
+    conn = await connect_tls(node, http1_head(request) + body, "http/1.1")
     try:
-        return await read_http1_response(line, request.method)
+        return await read_http1_response(conn, request.method)
     finally:
-        await line.close()
+        await conn.close()
 
 
-async def read_http1_response(line: Line, method: str) -> Response:
+async def read_http1_response(conn: Connection, method: str) -> Response:
     status = 100
     while status == 100:
-        status_line, *lines = (await line.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")[:-2]
+        status_line, *lines = (await conn.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")[:-2]
         status = int(status_line.split()[1])
-    fields = [(name.lower(), value.strip()) for name, _, value in (each.partition(":") for each in lines)]
+    fields = [
+        (name.lower(), value.strip())
+        for name, _, value in (header_line.partition(":") for header_line in lines)
+    ]
     headers = dict(fields)
     if method == "HEAD":
         body = b""
     elif is_event_stream(fields):
-        body = await line.reader.readexactly(int(await line.reader.readline(), 16))
+        body = await conn.reader.readexactly(int(await conn.reader.readline(), 16))
     elif "transfer-encoding" in headers:
-        body = await line.chunks()
+        body = await conn.chunks()
     else:
-        body = await line.reader.readexactly(int(headers.get("content-length", 0)))
-    return Response.of(status, fields, body)
+        body = await conn.reader.readexactly(int(headers.get("content-length", 0)))
+    return Response.normalized(status, fields, body)
 
 
 async def over_http2(peer: Http2, request: Request) -> Response:
@@ -324,13 +327,16 @@ async def over_http2(peer: Http2, request: Request) -> Response:
     if not stream.closed:
         peer.h2.reset_stream(stream.id, ErrorCodes.CANCEL)
     assert stream.reset is None or stream.ended, f"{request} was reset with {stream.reset!r}"
-    return Response.of(stream.status, stream.fields, stream.body)
+    return Response.normalized(stream.status, stream.fields, stream.body)
 
 
 @pytest.mark.long
 async def test_generated_requests_get_the_same_response(nodes):
-    """Each request is sent three times, by alternating protocols. If the first and the last response differ,
-    the request has changed something or reads a clock, and the values in the second may differ as well."""
+    """Send each request three times, alternating the protocols.
+
+    If the first and third responses differ, the request changed state or read a clock, so only the shapes of
+    the responses are compared.
+    """
     node = await nodes.start_https(admin_token=TOKEN, pkarr=PkarrConfig(puts_per_key=0))
     peer = await http2(node)
     paths = json.loads((await peer.request("/openapi.json")).body)["paths"]

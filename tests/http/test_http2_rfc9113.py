@@ -1,4 +1,4 @@
-"""HTTP/2 (RFC 9113): flow control, stream errors that spare other streams, and the end of a connection."""
+"""HTTP/2 (RFC 9113): flow control, isolation of stream errors, and connection shutdown."""
 
 import asyncio
 import json
@@ -86,55 +86,55 @@ async def peer(node):
 
 
 async def finish(peer, upload) -> int:
-    """End a PUT that was begun earlier, and return its status."""
+    """Finish the body of an open PUT and return the response status."""
     peer.h2.end_stream(upload.id)
-    return (await peer.answer(upload)).status
+    return (await peer.response(upload)).status
 
 
-# --- requests and responses -------------------------------------------------------------------
+# --- Requests and responses -------------------------------------------------------------------------
 
 
 async def test_requests_share_a_connection(peer, node):
     node.failure = RuntimeError("a bug")
     assert (await peer.request(KEY, **OPERATOR)).error == (500, "internal")
-    for stream in [peer.ask("/healthz") for _ in range(50)]:
-        await peer.answer(stream)
+    for stream in [peer.start_request("/healthz") for _ in range(50)]:
+        await peer.response(stream)
         assert json.loads(stream.body)["ready"]
     assert node.connections == 1
 
 
 async def test_bodies_interleave(peer):
-    halting = peer.put(b"one ", end=False)
+    paused = peer.put(b"one ", end=False)
     large = peer.put(b"", end=False)
     await peer.upload(large, LARGE)
-    assert (await peer.answer(large)).status == 200
+    assert (await peer.response(large)).status == 200
     assert (await peer.request(KEY, **OPERATOR)).body == LARGE
-    peer.h2.send_data(halting.id, b"two", end_stream=True, pad_length=7)
-    await peer.answer(halting)
+    peer.h2.send_data(paused.id, b"two", end_stream=True, pad_length=7)
+    await peer.response(paused)
     assert (await peer.request(KEY, **OPERATOR)).body == b"one two"
 
 
 async def test_packet_may_arrive_after_its_headers(peer):
-    stream = peer.ask(PATH, "PUT", end=False, content_length=str(len(PAYLOAD)))
+    stream = peer.start_request(PATH, "PUT", end=False, content_length=str(len(PAYLOAD)))
     await peer.request("/healthz")
     await peer.upload(stream, PAYLOAD)
-    assert (await peer.answer(stream)).status == 204
+    assert (await peer.response(stream)).status == 204
 
 
 async def test_expect_gets_100_continue(peer):
     stream = peer.put(b"", end=False, expect="100-continue", content_length="1")
     await peer.until(lambda: stream.interim)
     await peer.upload(stream, b"x")
-    await peer.answer(stream)
+    await peer.response(stream)
     assert (stream.interim, stream.status) == ([100], 200)
 
 
 async def test_frames_may_be_split_anywhere(peer):
-    stream = peer.ask("/healthz")
+    stream = peer.start_request("/healthz")
     for byte in peer.h2.data_to_send():
-        await peer.line.send(bytes([byte]))
+        await peer.conn.send(bytes([byte]))
         await asyncio.sleep(0)
-    assert (await peer.answer(stream)).status == 200
+    assert (await peer.response(stream)).status == 200
 
 
 async def test_long_response_headers_use_continuation(peer, monkeypatch):
@@ -151,31 +151,31 @@ async def test_client_may_shrink_its_hpack_table(peer):
 async def test_5_2_response_waits_for_its_window(peer, node):
     await node.set(k=LARGE)
     peer.opens_windows = False
-    stream = peer.ask(KEY, **OPERATOR)
+    stream = peer.start_request(KEY, **OPERATOR)
     await peer.until(lambda: len(stream.body) == 65_535)
     assert (await peer.request("/healthz", "HEAD")).ended
     peer.h2.increment_flow_control_window(2_000_000)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
-    assert (await peer.answer(stream)).body == LARGE
+    assert (await peer.response(stream)).body == LARGE
 
 
 async def test_unsent_responses_are_bounded(nodes, peer, node):
     nodes.limit(HTTP2_UNSENT_BYTES=8 * len(LARGE))
     await node.set(k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
-    stalled = [peer.ask(KEY, **OPERATOR) for _ in range(8)]
+    stalled = [peer.start_request(KEY, **OPERATOR) for _ in range(8)]
     await peer.until(lambda: all(stream.fields for stream in stalled))
     reader = await http2(node)
     assert (await reader.request(KEY, **OPERATOR)).body == LARGE
-    await peer.request("/healthz", "HEAD")  # behind the reset
+    await peer.request("/healthz", "HEAD")  # This response arrives after the reset.
     assert [stream.reset for stream in stalled if stream.closed] == [ErrorCodes.CANCEL]
 
 
 async def test_download_shares_the_connection_window(peer, node):
     await node.set(k=LARGE)
     peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 2_000_000})
-    first = peer.ask(KEY, **OPERATOR)
-    second = peer.ask(KEY, **OPERATOR)
+    first = peer.start_request(KEY, **OPERATOR)
+    second = peer.start_request(KEY, **OPERATOR)
     await peer.until(lambda: first.ended or second.ended)
     assert min(len(first.body), len(second.body)) > len(LARGE) // 2
 
@@ -189,11 +189,11 @@ async def test_8_1_refused_body_is_not_awaited(nodes):
 
 async def test_refused_body_may_still_be_sent(nodes):
     peer = await http2(await nodes.start_https(admin_token=TOKEN, HTTP_DISCARD_MS=60_000))
-    stream = await peer.answer(peer.ask(KEY, "PUT", end=False, content_length=str(len(LARGE))))
+    stream = await peer.response(peer.start_request(KEY, "PUT", end=False, content_length=str(len(LARGE))))
     assert stream.status == 401
     await peer.upload(stream, LARGE)
     peer.send_raw(frame(GOAWAY, 0, bytes(8)))
-    assert (await peer.ended(), stream.reset) == (ErrorCodes.NO_ERROR, None)
+    assert (await peer.wait_closed(), stream.reset) == (ErrorCodes.NO_ERROR, None)
 
 
 async def test_deadlines(nodes):
@@ -201,26 +201,26 @@ async def test_deadlines(nodes):
     node = await nodes.start_https(admin_token=TOKEN, **times)
     await node.set(k=LARGE)
     peer = await http2(node)
-    assert (await peer.answer(peer.put(b"x", end=False))).error == (408, "timeout")
+    assert (await peer.response(peer.put(b"x", end=False))).error == (408, "timeout")
     peer.opens_windows = False
     assert (await peer.request(KEY, **OPERATOR)).reset == ErrorCodes.CANCEL
-    assert await peer.ended() == ErrorCodes.NO_ERROR
+    assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 
 
 async def test_incomplete_header_block_times_out(nodes):
     peer = await http2(await nodes.start_https(HTTP_HEAD_MS=300))
     await peer.request("/healthz")
     peer.send_raw(frame(HEADERS, 3, b"\x82"))
-    assert await peer.ended() == ErrorCodes.NO_ERROR
+    assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 
 
-# --- stream errors ----------------------------------------------------------------------------
+# --- Stream errors ----------------------------------------------------------------------------------
 
 
 async def test_8_1_1_malformed_head_is_a_stream_error(peer):
     bystander = peer.put(b"x", end=False)
     for case, fields in MALFORMED_HEADS.items():
-        stream = await peer.answer(peer.open(fields))
+        stream = await peer.response(peer.open(fields))
         assert (stream.error, stream.reset) == ((400, "bad_request"), ErrorCodes.PROTOCOL_ERROR), case
     assert await finish(peer, bystander) == 200
 
@@ -232,7 +232,7 @@ async def test_8_1_1_wrong_content_length_writes_nothing(peer, node, length, res
     await peer.upload(stream, b"abc"[: int(length)], end=False)
     await peer.request("/healthz")
     await peer.upload(stream, rest)
-    assert (await peer.answer(stream)).reset == ErrorCodes.PROTOCOL_ERROR
+    assert (await peer.response(stream)).reset == ErrorCodes.PROTOCOL_ERROR
     assert (await peer.request(KEY, **OPERATOR)).status == 404
     assert not node.commands
 
@@ -241,7 +241,7 @@ async def test_8_1_malformed_trailers_are_a_stream_error(peer, node):
     for fields, flags in (([("x", "a")], 0), ([TARGET], END_STREAM), ([("X", "a")], END_STREAM)):
         stream = peer.put(b"x", end=False)
         peer.send_raw_headers(stream.id, fields, flags)
-        assert (await peer.answer(stream)).reset == ErrorCodes.PROTOCOL_ERROR
+        assert (await peer.response(stream)).reset == ErrorCodes.PROTOCOL_ERROR
     assert not node.commands
 
 
@@ -256,56 +256,56 @@ async def test_bad_frame_on_a_stream_is_a_stream_error(peer):
     ):
         stream = await peer.subscribe()
         peer.send_raw(frame(frame_type, stream.id, payload, END_HEADERS))
-        assert (await peer.answer(stream)).reset == code
+        assert (await peer.response(stream)).reset == code
     assert await finish(peer, bystander) == 200
 
 
-async def test_rejected_streams_keep_hpack_in_step(peer):
-    rejected = peer.ask("/healthz", end=False, te="gzip", x_request_id="from-headers")
+async def test_rejected_streams_keep_hpack_in_sync(peer):
+    rejected = peer.start_request("/healthz", end=False, te="gzip", x_request_id="from-headers")
     peer.h2.send_headers(rejected.id, [("x-request-id", "from-trailers")], end_stream=True)
-    for request_id in ("from-headers", "from-trailers"):  # they are now sent as indexes
+    for request_id in ("from-headers", "from-trailers"):  # Both values are now sent as table indexes.
         assert (await peer.request("/healthz", x_request_id=request_id)).headers["x-request-id"] == request_id
 
 
 async def test_rejected_bodies_return_to_the_connection_window(peer):
     for _ in range(10):
-        await peer.answer(peer.put(bytes(16_000), te="gzip"))
-    assert (await peer.answer(peer.put(bytes(16_000)))).status == 200
+        await peer.response(peer.put(bytes(16_000), te="gzip"))
+    assert (await peer.response(peer.put(bytes(16_000)))).status == 200
 
 
 async def test_oversized_head_gets_431(peer):
     bystander = peer.put(b"x", end=False)
     assert (await peer.request("/healthz", x="y" * (HTTP_HEAD_BYTES + 5_000))).status == 431
-    assert (await peer.answer(peer.open([*HEALTH, *[("x", "y" * 3_000)] * 90]))).status == 431
+    assert (await peer.response(peer.open([*HEALTH, *[("x", "y" * 3_000)] * 90]))).status == 431
     assert await finish(peer, bystander) == 200
 
 
 async def test_5_1_2_streams_beyond_the_limit_are_refused(peer):
-    streams = [peer.ask("/healthz") for _ in range(HTTP2_STREAMS + 2 * HTTP2_RESETS)]
+    streams = [peer.start_request("/healthz") for _ in range(HTTP2_STREAMS + 2 * HTTP2_RESETS)]
     await peer.until(lambda: all(stream.closed for stream in streams))
     assert {stream.status for stream in streams[:HTTP2_STREAMS]} == {200}
     assert {stream.reset for stream in streams[HTTP2_STREAMS:]} == {ErrorCodes.REFUSED_STREAM}
     assert (await peer.request("/healthz")).status == 200
 
 
-# --- cancellation -----------------------------------------------------------------------------
+# --- Cancellation -----------------------------------------------------------------------------------
 
 
 def cancel_requests(peer, count: int) -> None:
     for _ in range(count):
-        peer.h2.reset_stream(peer.ask("/healthz").id, ErrorCodes.CANCEL)
+        peer.h2.reset_stream(peer.start_request("/healthz").id, ErrorCodes.CANCEL)
 
 
-async def test_cancelled_request_begins_no_write(peer, node):
+async def test_cancelled_request_starts_no_write(peer, node):
     node.held = asyncio.Event()
     cancelled = peer.put(b"gone", "/v1/kv/gone")
     kept = peer.put(b"there")
     peer.flush()
     await within(30, lambda: len(node.commands) == 2)
     peer.h2.reset_stream(cancelled.id, ErrorCodes.CANCEL)
-    await peer.request("/healthz")  # behind the reset
+    await peer.request("/healthz")  # This request is processed after the reset.
     node.held.set()
-    assert (await peer.answer(kept)).status == 200
+    assert (await peer.response(kept)).status == 200
     assert (await peer.request("/v1/kv/gone", **OPERATOR)).status == 404
 
 
@@ -316,11 +316,11 @@ async def test_event_stream_ends_with_its_client(peer, node, nodes):
         while (await peer.request("/v1/watch", "HEAD", **OPERATOR)).status != 200:
             pass
     await peer.subscribe()
-    await peer.line.close()
-    await node.admitted(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
+    await peer.conn.close()
+    await node.wait_for_admission(get("/v1/watch", f"Authorization: Bearer {TOKEN}\r\n"))
 
 
-async def test_completed_requests_earn_cancellations(nodes, node):
+async def test_completed_requests_refill_the_reset_budget(nodes, node):
     nodes.limit(HTTP2_RESETS=5, HTTP2_RESETS_PER_S=0)
     peer = await http2(node)
     for _ in range(30):
@@ -328,7 +328,7 @@ async def test_completed_requests_earn_cancellations(nodes, node):
         assert (await peer.request("/healthz")).status == 200
 
 
-async def test_time_earns_cancellations(turn_clock, peer):
+async def test_reset_budget_refills_over_time(turn_clock, peer):
     for _ in range(2):
         cancel_requests(peer, HTTP2_RESETS)
         assert (await peer.request("/healthz")).status == 200
@@ -340,26 +340,26 @@ async def test_rapid_reset_ends_the_connection_gracefully(peer):
     cancel_requests(peer, 2 * HTTP2_RESETS)
     await peer.until(lambda: peer.goaway is not None)
     assert await finish(peer, bystander) == 200
-    assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
+    assert await peer.wait_closed() == ErrorCodes.ENHANCE_YOUR_CALM
 
 
 async def test_provoked_resets_count_as_cancellations(peer):
     for _ in range(2 * HTTP2_RESETS):
-        peer.send_raw(frame(WINDOW_UPDATE, peer.ask("/healthz").id, bytes(4)))
-    assert await peer.ended() == ErrorCodes.ENHANCE_YOUR_CALM
+        peer.send_raw(frame(WINDOW_UPDATE, peer.start_request("/healthz").id, bytes(4)))
+    assert await peer.wait_closed() == ErrorCodes.ENHANCE_YOUR_CALM
 
 
-# --- the end of a connection ------------------------------------------------------------------
+# --- Connection shutdown ----------------------------------------------------------------------------
 
 
 async def test_6_8_open_streams_outlive_the_clients_goaway(peer, node):
     await node.set(large=LARGE)
     upload = peer.put(b"x", end=False)
-    download = peer.ask("/v1/kv/large", **OPERATOR)
+    download = peer.start_request("/v1/kv/large", **OPERATOR)
     peer.send_raw(frame(GOAWAY, 0, bytes(8)))
     assert await finish(peer, upload) == 200
-    assert (await peer.answer(download)).body == LARGE
-    assert await peer.ended() == ErrorCodes.NO_ERROR
+    assert (await peer.response(download)).body == LARGE
+    assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 
 
 async def test_6_8_stopping_node_sends_goaway_first(peer, node):
@@ -367,7 +367,7 @@ async def test_6_8_stopping_node_sends_goaway_first(peer, node):
     upload = peer.put(b"x", end=False)
     events = await peer.subscribe()
     peer.opens_windows = False
-    download = peer.ask("/v1/kv/large", **OPERATOR)
+    download = peer.start_request("/v1/kv/large", **OPERATOR)
     await peer.until(lambda: download.body)
     stopping = asyncio.create_task(node.stop())
     await peer.until(lambda: peer.goaway is not None)
@@ -375,10 +375,10 @@ async def test_6_8_stopping_node_sends_goaway_first(peer, node):
     assert (await peer.request("/healthz")).reset == ErrorCodes.REFUSED_STREAM
     peer.h2.increment_flow_control_window(len(LARGE))
     assert await finish(peer, upload) == 200
-    assert (await peer.answer(events)).ended
+    assert (await peer.response(events)).ended
     peer.h2.increment_flow_control_window(len(LARGE), download.id)
-    assert (await peer.answer(download)).body == LARGE
-    await peer.ended()
+    assert (await peer.response(download)).body == LARGE
+    await peer.wait_closed()
     await stopping
 
 
@@ -393,7 +393,7 @@ async def test_longest_idle_connection_is_evicted_with_goaway(nodes):
     oldest.h2.ping(b"not busy")
     await oldest.until(lambda: oldest.pings_acknowledged)
     assert (await (await http2(node)).request("/healthz")).status == 200
-    assert (await oldest.ended(), oldest.last_stream_id) == (ErrorCodes.NO_ERROR, 1)
+    assert (await oldest.wait_closed(), oldest.last_stream_id) == (ErrorCodes.NO_ERROR, 1)
     assert (await busy.request("/healthz")).status == 200
     assert (await newer.request("/healthz")).status == 200
 
@@ -402,8 +402,8 @@ async def test_refused_connection_gets_goaway(nodes):
     node = await nodes.start_https(admin_token=TOKEN, HTTP_CONNECTIONS=1)
     await (await http2(node)).subscribe()
     refused = await http2(node)
-    refused.ask("/healthz")
-    assert (await refused.ended(), refused.last_stream_id) == (ErrorCodes.NO_ERROR, 0)
+    refused.start_request("/healthz")
+    assert (await refused.wait_closed(), refused.last_stream_id) == (ErrorCodes.NO_ERROR, 0)
 
 
 async def test_broken_framing_is_a_connection_error(node):
@@ -424,11 +424,11 @@ async def test_broken_framing_is_a_connection_error(node):
     ):
         peer = await http2(node)
         peer.send_raw(garbage)
-        assert await peer.ended() == code, garbage[:20]
+        assert await peer.wait_closed() == code, garbage[:20]
 
 
 def random_frames(rng: random.Random, stream_ids: list[int]) -> bytes:
-    """A request, or any frame on one of the latest streams. None of them is a connection error."""
+    """Return a new request or a random frame for a recent stream, but never a connection error."""
     encode = hpack.Encoder().encode
     stream_id = rng.choice(stream_ids[-4:])
     end = rng.choice([0, END_STREAM])
@@ -453,7 +453,7 @@ def random_frames(rng: random.Random, stream_ids: list[int]) -> bytes:
             return frame(SETTINGS, 0, setting) + frame(WINDOW_UPDATE, 0, (100_000).to_bytes(4))
 
 
-async def test_random_frames_spare_the_connection(nodes, node, peer, caplog):
+async def test_random_frames_do_not_break_the_connection(nodes, node, peer, caplog):
     nodes.limit(HTTP2_RESETS_PER_S=10**9)
     await node.set(large=LARGE[:100_000])
     await peer.request("/healthz")
@@ -463,12 +463,12 @@ async def test_random_frames_spare_the_connection(nodes, node, peer, caplog):
     with capture_logs() as logs:
         for _ in range(600):
             frames = [random_frames(rng, stream_ids) for _ in range(rng.randint(1, 4))]
-            await peer.line.send(b"".join(frames) + frame(PING, 0, bytes(8)))
+            await peer.conn.send(b"".join(frames) + frame(PING, 0, bytes(8)))
             frame_type = None
             while frame_type != PING:
                 frame_type = (await peer.read_raw())[3]
                 assert frame_type != GOAWAY
-        await peer.line.close()
+        await peer.conn.close()
         await within(30, lambda: node.connections == 0)
     assert not [entry for entry in logs if entry["log_level"] == "error"]
-    assert not caplog.records  # the event loop logs exceptions in callbacks
+    assert not caplog.records  # The event loop would log exceptions raised in callbacks.

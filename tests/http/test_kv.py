@@ -1,4 +1,4 @@
-"""The key-value routes: answers as released, any bytes as keys, conditions, pages, consistency, errors."""
+"""The key-value routes: compatibility, binary keys, conditions, pagination, consistency and errors."""
 
 import base64
 import json
@@ -19,8 +19,8 @@ from aspen.state.kv.commands import KvSet
 OCTETS = "application/octet-stream"
 A = "YQ=="
 
-# Requests and answers, byte for byte as the released version (commit 2ed70e5) gave them in this order.
-# A capital after `$` stands for the number of a lease.
+# Requests and responses, byte for byte as the released version (commit 2ed70e5) gave them.
+# `$A` and `$B` stand for lease IDs.
 TRANSCRIPT = """\
 PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}
 PUT /v1/kv/e → 200 {"revision":2,"changed":1}
@@ -69,32 +69,32 @@ def b64(octets: bytes) -> str:
     return base64.b64encode(octets).decode()
 
 
-async def ask(node, request: str):
-    """`METHOD target body`."""
+async def send(node, request: str):
+    """Send a request written as `METHOD target body`."""
     method, target, *body = request.split(" ", 2)
     return await node.request(method, target, body[0].encode() if body else None)
 
 
-async def converse(node, transcript: str) -> None:
-    """Each line is a request, and the status and the body of its answer; `…` stands for the rest."""
+async def check_transcript(node, transcript: str) -> None:
+    """Check a transcript of `request → status body` lines, in which `…` matches any text."""
     leases: dict[str, str] = {}
     for line in transcript.strip().splitlines():
         request, expected = Template(line).safe_substitute(leases).split(" → ")
-        answer = await ask(node, request)
-        told = f"{answer.status} {answer.body.decode()}"
+        response = await send(node, request)
+        actual = f"{response.status} {response.body.decode()}"
         pattern = re.sub(r"\\\$(\w)", r"(?P<\1>[0-9]+)", re.escape(expected)).replace("…", ".*")
-        found = re.fullmatch(pattern, told)
-        assert found, (request, told)
-        leases |= found.groupdict()
+        match = re.fullmatch(pattern, actual)
+        assert match, (request, actual)
+        leases |= match.groupdict()
 
 
 async def keys(node, query: str) -> list[bytes]:
     return [base64.b64decode(entry["key"]) for entry in (await node.get(f"/v1/kv?{query}")).json["entries"]]
 
 
-async def test_every_answer_is_that_of_the_released_version(nodes, node):
+async def test_responses_match_the_released_version(nodes, node):
     nodes.set_date(0)
-    await converse(node, TRANSCRIPT)
+    await check_transcript(node, TRANSCRIPT)
     for query, changes in (("from=7", CHANGES), ("from=7&keys_only=true", KEYS)):
         watch = await node.stream(f"/v1/watch?{query}")
         assert await watch.block() == b"retry: 1000"
@@ -131,9 +131,9 @@ GET /v1/kv/a?revision=11 → 409 {"error":"future_revision"…
 """
 
 
-async def test_conditions_transactions_and_numbers(node, monkeypatch):
+async def test_conditions_transactions_and_counters(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
-    await converse(node, CONDITIONS)
+    await check_transcript(node, CONDITIONS)
 
 
 LEASE = """
@@ -149,15 +149,15 @@ GET /v1/kv/a → 404 …
 """
 
 
-async def test_the_life_of_a_lease(nodes, node):
+async def test_lease_lifecycle(nodes, node):
     nodes.set_date(0)
     lease = str((await node.post("/v1/leases", {"ttl_ms": 5_000})).json["lease"])
     await node.put(f"/v1/kv/a?lease={lease}", b"")
     nodes.set_date(1_000)
-    await converse(node, LEASE.replace("$L", lease))
+    await check_transcript(node, LEASE.replace("$L", lease))
 
 
-async def test_headers_tell_how_new_an_answer_is_and_a_value_comes_raw_if_asked(node):
+async def test_raw_values_and_freshness_headers(node):
     for value in (b"", bytes(range(256)) * (limits.KV_VALUE_BYTES // 256)):
         assert (await node.put("/v1/kv/k", value)).status == 200
         raw = await node.get("/v1/kv/k", Accept=OCTETS)
@@ -174,10 +174,10 @@ async def test_headers_tell_how_new_an_answer_is_and_a_value_comes_raw_if_asked(
         assert (await node.get(target)).headers["aspen-revision"] == "2"
 
 
-async def test_any_bytes_are_a_key_and_bound_a_range_and_any_escapes_are_undone_or_refused(node):
-    of_urls = b"/", b"a/b/c", b"//", b"%2F", b"%", b" ", b"+", b"a+b c", b"?x=1#y", b".", b"..", b"a/../b"
+async def test_binary_keys_and_percent_encoding(node):
+    url_like = b"/", b"a/b/c", b"//", b"%2F", b"%", b" ", b"+", b"a+b c", b"?x=1#y", b".", b"..", b"a/../b"
     binary = b"\0", bytes(range(256)), b"\xff\xfe", "grüße".encode(), b"\r\nHost: evil"
-    for key in (*of_urls, *binary, b"k" * limits.KV_KEY_BYTES):
+    for key in (*url_like, *binary, b"k" * limits.KV_KEY_BYTES):
         path = "/v1/kv/" + quote(key, safe="")
         await node.put(path, key)
         entry = (await node.get(path)).json
@@ -197,41 +197,52 @@ async def test_any_bytes_are_a_key_and_bound_a_range_and_any_escapes_are_undone_
         assert (await node.get(f"/v1/kv/text{text}")).error[0] in (400, 404)
 
 
-async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(node):
-    async def refused(status: int, code: str, start: str, *ends: str | dict) -> None:
+async def test_invalid_requests_are_rejected_without_a_proposal(node):
+    async def assert_rejected(status: int, code: str, start: str, *ends: str | dict) -> None:
         for end in ends or [""]:
             request = start + (end if isinstance(end, str) else f" {json.dumps(end)}")
-            assert (await ask(node, request)).error == (status, code), request[:200]
+            assert (await send(node, request)).error == (status, code), request[:200]
 
-    query, invalid, unread = (partial(refused, 400, c) for c in ("bad_query", "invalid_request", "bad_json"))
-    pair, put, get = {"key": A, "value": ""}, {"op": "put", "key": A, "value": ""}, {"op": "get", "key": A}
-    too_long, too_many = "/v1/kv/" + "k" * (limits.KV_KEY_BYTES + 1), limits.KV_BATCH_KEYS + 1
-    await refused(400, "empty_key", "", "PUT /v1/kv/", "GET /v1/kv/", "DELETE /v1/kv/", "GET /v1/watch?key=")
-    await refused(400, "empty_key", "POST /v1/kv", {"pairs": [pair | {"key": ""}]})
-    await refused(400, "empty_key", "POST /v1/txn", {"success": [get | {"key": ""}]})
-    await refused(400, "key_too_large", "", f"PUT {too_long} x", f"GET {too_long}")
-    await refused(400, "bad_escape", "PUT /v1/kv/a", "%2 x", "%zz x")
-    await refused(403, "reserved_key", "", "PUT /v1/kv/_system:x x", "DELETE /v1/kv/%5Fsystem:x")
-    await refused(404, "not_found", "GET /v1/", "kvs", "")
-    await refused(405, "method_not_allowed", "", "PATCH /v1/kv/a x", "OPTIONS /v1/kv/a")
-    await refused(413, "value_too_large", "PUT /v1/kv/k ", "x" * (limits.KV_VALUE_BYTES + 1))
-    await refused(413, "too_large", "POST /v1/kv ", "x" * (limits.HTTP_BODY_BYTES + 1))
-    await refused(413, "batch_too_large", "POST /v1/kv", " ", {"pairs": []}, {"pairs": [pair] * too_many})
-    await refused(413, "batch_too_large", "POST /v1/txn", {"success": [get] * 101})
-    await refused(413, "batch_too_large", "POST /v1/leases/keepalive", {"leases": []})
-    await query("PUT /v1/kv/a?", "ttl=5", "if_value=1&ttl_ms=5000", "if_mod_revision=x", f"ttl_ms={10**14}")
-    await query("GET /v1/kv/a?consist", "ency=perhaps", "ancy=stale", "ency=stale&consistency=stale")
-    await query("GET /v1/kv?limit=", "0", str(limits.KV_SCAN_MAX + 1), "many", "-1", "9" * 5_000)
-    await query("GET /v1/kv?", "&" * 5_000, "%ff=1", "prefix=a&start=b", "order=up", "keys_only=1")
-    await query("GET /v1/kv?", "prefix=" + "a" * 501, f"count_only=true&limit={limits.KV_COUNT_MAX + 1}")
-    await query("GET /v1/kv?cursor=", "nonsense", "", "lgHEAMDCwsI&prefix=a")
-    await query("DELETE /v1/kv", "", "?prefix=a&start=b")
-    await query("GET /v1/watch?", "from=x", "key=a&prefix=b")
-    await unread("POST /v1/kv ", "[]", "[" * 100_000)
-    await unread("POST /v1/kv", {"pairs": [pair | {"key": "no base64!"}]}, {"pairs": [pair | {"ttl": 5}]})
-    await unread("POST /v1/kv/a", {"delta": 1.5}, {"delta": 1, "x": 1})
-    await unread("POST /v1/txn", {"success": [get | {"op": "steal"}]})
-    await unread("POST /v1/leases", {})
+    bad_query, invalid, bad_json = (
+        partial(assert_rejected, 400, c) for c in ("bad_query", "invalid_request", "bad_json")
+    )
+    pair = {"key": A, "value": ""}
+    put = {"op": "put", "key": A, "value": ""}
+    get = {"op": "get", "key": A}
+    too_long = "/v1/kv/" + "k" * (limits.KV_KEY_BYTES + 1)
+    too_many = limits.KV_BATCH_KEYS + 1
+    await assert_rejected(
+        400, "empty_key", "", "PUT /v1/kv/", "GET /v1/kv/", "DELETE /v1/kv/", "GET /v1/watch?key="
+    )
+    await assert_rejected(400, "empty_key", "POST /v1/kv", {"pairs": [pair | {"key": ""}]})
+    await assert_rejected(400, "empty_key", "POST /v1/txn", {"success": [get | {"key": ""}]})
+    await assert_rejected(400, "key_too_large", "", f"PUT {too_long} x", f"GET {too_long}")
+    await assert_rejected(400, "bad_escape", "PUT /v1/kv/a", "%2 x", "%zz x")
+    await assert_rejected(403, "reserved_key", "", "PUT /v1/kv/_system:x x", "DELETE /v1/kv/%5Fsystem:x")
+    await assert_rejected(404, "not_found", "GET /v1/", "kvs", "")
+    await assert_rejected(405, "method_not_allowed", "", "PATCH /v1/kv/a x", "OPTIONS /v1/kv/a")
+    await assert_rejected(413, "value_too_large", "PUT /v1/kv/k ", "x" * (limits.KV_VALUE_BYTES + 1))
+    await assert_rejected(413, "too_large", "POST /v1/kv ", "x" * (limits.HTTP_BODY_BYTES + 1))
+    await assert_rejected(
+        413, "batch_too_large", "POST /v1/kv", " ", {"pairs": []}, {"pairs": [pair] * too_many}
+    )
+    await assert_rejected(413, "batch_too_large", "POST /v1/txn", {"success": [get] * 101})
+    await assert_rejected(413, "batch_too_large", "POST /v1/leases/keepalive", {"leases": []})
+    await bad_query(
+        "PUT /v1/kv/a?", "ttl=5", "if_value=1&ttl_ms=5000", "if_mod_revision=x", f"ttl_ms={10**14}"
+    )
+    await bad_query("GET /v1/kv/a?consist", "ency=perhaps", "ancy=stale", "ency=stale&consistency=stale")
+    await bad_query("GET /v1/kv?limit=", "0", str(limits.KV_SCAN_MAX + 1), "many", "-1", "9" * 5_000)
+    await bad_query("GET /v1/kv?", "&" * 5_000, "%ff=1", "prefix=a&start=b", "order=up", "keys_only=1")
+    await bad_query("GET /v1/kv?", "prefix=" + "a" * 501, f"count_only=true&limit={limits.KV_COUNT_MAX + 1}")
+    await bad_query("GET /v1/kv?cursor=", "nonsense", "", "lgHEAMDCwsI&prefix=a")
+    await bad_query("DELETE /v1/kv", "", "?prefix=a&start=b")
+    await bad_query("GET /v1/watch?", "from=x", "key=a&prefix=b")
+    await bad_json("POST /v1/kv ", "[]", "[" * 100_000)
+    await bad_json("POST /v1/kv", {"pairs": [pair | {"key": "no base64!"}]}, {"pairs": [pair | {"ttl": 5}]})
+    await bad_json("POST /v1/kv/a", {"delta": 1.5}, {"delta": 1, "x": 1})
+    await bad_json("POST /v1/txn", {"success": [get | {"op": "steal"}]})
+    await bad_json("POST /v1/leases", {})
     assert (await node.post("/v1/kv", b"\xff")).error == (400, "bad_json")
     await invalid("PUT /v1/kv/a?", "if_value=1&if_mod_revision=1", "ttl_ms=1", "ttl_ms=5000&lease=1")
     await invalid("POST /v1/kv/a", {"delta": 2**63})
@@ -244,23 +255,23 @@ async def test_each_bad_request_says_what_is_wrong_and_is_not_proposed(node):
     await invalid("POST /v1/leases/keepalive", {"leases": [0]})
     await invalid("GET /v1/leases/", "0", "x")
     assert node.commands == []
-    await refused(404, "lease_not_found", "", "PUT /v1/kv/a?lease=999", "POST /v1/leases/999")
-    await refused(404, "lease_not_found", "DELETE /v1/leases/999")
+    await assert_rejected(404, "lease_not_found", "", "PUT /v1/kv/a?lease=999", "POST /v1/leases/999")
+    await assert_rejected(404, "lease_not_found", "DELETE /v1/leases/999")
     pairs = [{"key": b64(b"%d" % n), "value": ""} for n in range(100)]
     assert (await node.post("/v1/kv", {"pairs": pairs})).json == {"revision": 1, "changed": 100}
     assert isinstance(node.commands[-1], KvSet)
 
 
-async def test_a_write_under_an_idempotency_key_is_done_once(node):
-    first, again = [await node.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
-    assert first.json == again.json == {"revision": 1, "value": 1}
-    assert ("aspen-replayed" in first.headers, again.headers["aspen-replayed"]) == (False, "true")
+async def test_idempotency_key_deduplicates_a_write(node):
+    first, replayed = [await node.post("/v1/kv/n", {}, Idempotency_Key="x") for _ in range(2)]
+    assert first.json == replayed.json == {"revision": 1, "value": 1}
+    assert ("aspen-replayed" in first.headers, replayed.headers["aspen-replayed"]) == (False, "true")
     assert (await node.put("/v1/kv/n", b"9", Idempotency_Key="x")).error == (409, "request_reused")
     assert (await node.put("/v1/kv/n", b"9", Idempotency_Key="y" * 129)).error == (400, "invalid_request")
     assert (await node.get("/v1/kv")).json["revision"] == 1
 
 
-async def test_scans_of_all_shapes(node):
+async def test_scans_by_prefix_range_and_order(node):
     await node.set(**dict.fromkeys(("k0", "k1", "k2", "k3", "k4", "k5", "z"), b"v"))
     assert await keys(node, "prefix=k&limit=2&after=k1") == [b"k2", b"k3"]
     assert await keys(node, "prefix=k&limit=2&after=k4") == [b"k5"]
@@ -274,7 +285,7 @@ async def test_scans_of_all_shapes(node):
     assert (await node.get(f"/v1/kv?cursor={counted['cursor']}")).json["count"] == 4
 
 
-async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command(node, monkeypatch):
+async def test_pages_share_a_snapshot_and_range_deletes_are_batched(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
     old = [(b"p%d" % n, b"old") for n in range(10)]
     async with Client([node.url]) as kv:
@@ -286,37 +297,38 @@ async def test_pages_are_of_one_moment_and_a_range_is_deleted_command_by_command
         assert [(page.revision, page.more) for page in pages] == [*3 * [(1, True)], (1, False)]
         for read in (pages, [await kv.kv_scan(b"p", revision=1)]):
             assert [(entry.key, entry.value) for page in read for entry in page.entries] == old
-        await converse(node, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}')
+        await check_transcript(node, 'DELETE /v1/kv?prefix=p → 200 {"revision":5,"changed":2,"more":true}')
         assert ((await kv.kv_delete_prefix(b"p")).changed, await keys(node, "")) == (10, [b"q"])
 
 
-async def test_a_cursor_too_old_says_so(node, monkeypatch):
+async def test_compacted_cursor_gets_410(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 2)
     await node.set(a=b"", b=b"", c=b"")
     cursor = (await node.get("/v1/kv?limit=1")).json["cursor"]
     for n in range(5):
         await node.set(a=b"%d" % n)
-    answer = await node.get(f"/v1/kv?cursor={cursor}")
-    assert (answer.error, answer.json["revision"]) == ((410, "compacted"), 4)
+    response = await node.get(f"/v1/kv?cursor={cursor}")
+    assert (response.error, response.json["revision"]) == ((410, "compacted"), 4)
     assert (await node.get("/v1/kv/a?revision=1")).error == (410, "compacted")
     assert (await node.get("/v1/kv/a?revision=4")).json["value"] == b64(b"2")
 
 
 @pytest.mark.parametrize("consistency", ["consistent", "stale"])
-async def test_a_client_reads_on_after_a_node_of_another_history(node, monkeypatch, consistency):
-    """Such as one that was started with a restored backup by mistake."""
+async def test_client_recovers_from_a_revision_of_another_history(node, monkeypatch, consistency):
+    """This happens after a request to a node that was started from a restored backup by mistake."""
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
     await node.set(a=b"1")
     async with Client([node.url], monotonic=True) as long_lived:
-        long_lived.revision = limits.SET_BACK_GAP + 1  # from the foreign node
+        long_lived.revision = limits.SET_BACK_GAP + 1  # As if received from that node.
         assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
         with pytest.raises(ClientCompacted):
             await anext(long_lived.kv_watch(start=limits.SET_BACK_GAP + 2))
-        assert (await Services(long_lived).instances("web")).revision == 1  # takes no `min_revision`
+        # This route doesn't accept `min_revision`.
+        assert (await Services(long_lived).instances("web")).revision == 1
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/k", "/v1/kv"])
-async def test_reads_are_linearizable_unless_asked_otherwise_or_else_503(node, target):
+async def test_reads_are_linearizable_by_default_and_fail_with_503(node, target):
     await node.set(k=b"")
     for query in ("", "?consistency=consistent", "?consistency=leader"):
         await node.get(target + query)
@@ -325,7 +337,7 @@ async def test_reads_are_linearizable_unless_asked_otherwise_or_else_503(node, t
     codes = "no_leader", "overloaded", "outcome_unknown", "not_leader"
     for node.failure, code in zip(failures, codes, strict=True):
         for request in ("PUT /v1/kv/k x", "DELETE /v1/kv/k", f"GET {target}"):
-            answer = await ask(node, request)
-            assert (answer.error, "retry-after" in answer.headers) == ((503, code), True)
-            assert answer.json.get("leader_id") == (3 if code == "not_leader" else None)
+            response = await send(node, request)
+            assert (response.error, "retry-after" in response.headers) == ((503, code), True)
+            assert response.json.get("leader_id") == (3 if code == "not_leader" else None)
     assert (await node.get(f"{target}?consistency=stale")).status == 200

@@ -1,4 +1,4 @@
-"""Long work gives the event loop back: how often, and to whom; counted, not timed."""
+"""Long-running work yields to the event loop. The tests count the yields instead of timing them."""
 
 import asyncio
 from unittest.mock import Mock, patch
@@ -11,66 +11,70 @@ from tests.support.http.http_fakes import within
 ZONE = "/v1/zones/example.com"
 
 
-async def test_work_rests_as_long_as_it_took_within_bounds(nodes):
+async def test_pause_matches_work_time_within_limits(nodes):
     node = await nodes.start(ZONE_EXPORT_LINES=1)
     await node.post(ZONE + "/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\na TXT x\nb TXT x\nc TXT x\nd TXT x\n")
-    rests = nodes.count_rests(0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0, PACE_SLICE_MS / 1_000)
+    pauses = nodes.record_pauses(0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0, PACE_SLICE_MS / 1_000)
     await node.get(ZONE + "/export")
-    assert rests == pytest.approx([0.0012, 0.005, PACE_REST_MS / 1_000, PACE_SLICE_MS / 1_000])
+    assert pauses == pytest.approx([0.0012, 0.005, PACE_REST_MS / 1_000, PACE_SLICE_MS / 1_000])
 
 
-@pytest.mark.parametrize("waste", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
-async def test_an_import_rests_though_there_are_no_records(nodes, node, waste):
-    rests = nodes.count_rests()
-    await node.post(ZONE + "/import", waste * (20 * MASTER_PIECE_BYTES // len(waste)))
-    assert len(rests) >= 20
+@pytest.mark.parametrize("filler", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
+async def test_import_yields_even_without_records(nodes, node, filler):
+    pauses = nodes.record_pauses()
+    await node.post(ZONE + "/import", filler * (20 * MASTER_PIECE_BYTES // len(filler)))
+    assert len(pauses) >= 20
 
 
-async def test_an_export_and_a_check_rest_between_their_pieces(nodes, node):
-    names = 4 * ZONE_EXPORT_LINES - 2  # with $ORIGIN and two records at the apex, four pieces
+async def test_export_and_check_yield_between_batches(nodes, node):
+    names = 4 * ZONE_EXPORT_LINES - 2  # With $ORIGIN and the two apex records, this makes four batches.
     file = b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\n" + b"".join(b"h%d TXT x\n" % i for i in range(names - 1))
     await node.post(ZONE + "/import", file)
-    rests = nodes.count_rests()
-    assert ((await node.get(ZONE + "/export")).body.count(b"\n"), len(rests)) == (4 * ZONE_EXPORT_LINES, 4)
+    pauses = nodes.record_pauses()
+    assert ((await node.get(ZONE + "/export")).body.count(b"\n"), len(pauses)) == (4 * ZONE_EXPORT_LINES, 4)
     assert (await node.get(ZONE + "/check")).json["problems"] == 0
-    assert len(rests) == 4 + -(-names // ZONE_CHECK_NAMES)
+    assert len(pauses) == 4 + -(-names // ZONE_CHECK_NAMES)
 
 
-async def watching(node, key: str, count: int):
+async def open_watches(node, key: str, count: int):
     watches = [await node.stream(f"/v1/watch?key={key}") for _ in range(count)]
     assert [(await watch.event()).name for watch in watches] == ["progress"] * count
     return watches
 
 
-async def test_watchers_are_woken_some_at_a_time_in_order_and_keep_their_place(nodes):
-    """A change that isn't for a watch must not carry it past one that is, and that it hasn't been told."""
-    node, rested = await nodes.start(WATCHERS_WOKEN=3), asyncio.Event()
-    watches, heard = await watching(node, "a", 9) + await watching(node, "b", 3), []
-    rests = nodes.count_rests(until=rested)
+async def test_watchers_wake_in_ordered_batches_without_missing_events(nodes):
+    """An unrelated change must not advance a watch past a relevant change that it has yet to receive."""
+    node = await nodes.start(WATCHERS_WOKEN=3)
+    resume = asyncio.Event()
+    watches = await open_watches(node, "a", 9) + await open_watches(node, "b", 3)
+    received = []
+    pauses = nodes.record_pauses(until=resume)
 
-    async def hear(watch) -> None:
-        heard.append((await watch.event()).id)
+    async def receive(watch) -> None:
+        received.append((await watch.event()).id)
 
-    hearing = asyncio.gather(*map(hear, watches))
+    receiving = asyncio.gather(*map(receive, watches))
     await node.set(a=b"")
-    await within(30, lambda: len(heard) >= 3)
-    for _ in range(5):  # before all have heard of the first
+    await within(30, lambda: len(received) >= 3)
+    for _ in range(5):  # These writes happen before all watchers have seen the first.
         await node.set(b=b"")
-    assert (heard, len(rests)) == ([1] * 3, 1)
-    rested.set()
-    await hearing
-    await within(30, lambda: len(rests) >= 4)
-    assert (heard, len(rests)) == ([1] * 9 + [2] * 3, 4)
+    assert (received, len(pauses)) == ([1] * 3, 1)
+    resume.set()
+    await receiving
+    await within(30, lambda: len(pauses) >= 4)
+    assert (received, len(pauses)) == ([1] * 9 + [2] * 3, 4)
 
 
-async def test_an_event_makes_neither_a_task_nor_a_timer(nodes):
-    """A write makes some."""
-    node, loop = await nodes.start(WATCHERS_WOKEN=100), asyncio.get_running_loop()
-    watches = await watching(node, "k", 100)
-    tasks, timers = Mock(wraps=loop.create_task), Mock(wraps=loop.call_at)
+async def test_events_create_no_tasks_or_timers(nodes):
+    """The writes themselves create a few."""
+    node = await nodes.start(WATCHERS_WOKEN=100)
+    loop = asyncio.get_running_loop()
+    watches = await open_watches(node, "k", 100)
+    tasks = Mock(wraps=loop.create_task)
+    timers = Mock(wraps=loop.call_at)
     with patch.multiple(loop, create_task=tasks, call_at=timers):
         for revision in range(1, 6):
             await node.set(k=b"")
             for watch in watches:
-                assert b"id: %d\n" % revision in await watch.line.reader.readuntil(b"\n\n")
+                assert b"id: %d\n" % revision in await watch.conn.reader.readuntil(b"\n\n")
     assert tasks.call_count + timers.call_count < 5 * 100 / 2

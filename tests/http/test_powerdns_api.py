@@ -1,4 +1,4 @@
-"""The PowerDNS API of a real node. `powerdns_requests` has what its clients send."""
+"""The PowerDNS API of a real node. `powerdns_requests` lists the requests that its clients send."""
 
 import socket
 
@@ -27,8 +27,10 @@ from tests.support.http.powerdns_requests import (
 )
 from tests.support.state.real_node import HOST, node_in_thread, url_of
 
-BEARER, OWN = {"Authorization": f"Bearer {TOKEN}"}, f"/v1/zones/{NAME}"
-CREATE, BARE = Row("", f"POST {ZONES}", 201, NEW), NEW | {"nameservers": []}
+BEARER = {"Authorization": f"Bearer {TOKEN}"}
+OWN = f"/v1/zones/{NAME}"
+CREATE = Row("", f"POST {ZONES}", 201, NEW)
+BARE = NEW | {"nameservers": []}
 OTHER = Row("", f"POST {ZONES}", 201, NEW | {"name": "other.test."})
 
 
@@ -39,45 +41,54 @@ def url(tmp_path):
 
 
 def send(url, *rows, key=TOKEN):
-    """Returns the last answer."""
+    """Send and check each row, and return the last response."""
     for row in rows:
-        pdns.check(row, answer := pdns.ask(url, key, row))
-    return answer
+        pdns.check(row, response := pdns.ask(url, key, row))
+    return response
 
 
 def admin(url, request, **body):
     method, path = request.split()
-    answer = requests.request(method, url + path, json=body or None, headers=BEARER, timeout=60)
-    assert answer.ok, answer.text
-    return answer.json()
+    response = requests.request(method, url + path, json=body or None, headers=BEARER, timeout=60)
+    assert response.ok, response.text
+    return response.json()
 
 
-def test_clients_get_what_they_rely_on(url):
+def test_recorded_client_requests_succeed(url):
     send(url, *pdns.ROWS)
 
 
-def test_a_key_that_is_sent_must_be_valid_and_counts_below_api_only(url, tmp_path):
+def test_api_key_must_be_valid_and_applies_only_under_api(url, tmp_path):
     for key in ("", "wrong"):
         send(url, Row("", f"GET {ZONES}", 401, has="X-API-Key"), key=key)
     assert requests.get(f"{url}/v1/zones", headers={"X-API-Key": TOKEN}, timeout=60).status_code == 401
-    with node_in_thread(tmp_path / "without a token") as beside:
+    with node_in_thread(tmp_path / "without a token") as running:
         for key, status in ("", 200), ("wrong", 401), ("gone." + "x" * 43, 401):
-            send(url_of(beside.node), Row(key, f"GET {ZONES}", status), key=key)
+            send(url_of(running.node), Row(key, f"GET {ZONES}", status), key=key)
 
 
-def test_a_limited_token_sees_and_does_what_it_may(url):
+def test_limited_token_is_restricted_to_its_zones(url):
     send(url, CREATE, OTHER)
     reader = admin(url, "PUT /v1/tokens/reader", read=[f"zone:{NAME}"])["token"]
     writer = admin(url, "PUT /v1/tokens/writer", write=[f"zone:{NAME}"])["token"]
     for key in reader, writer:
         send(
             url,
-            Row("its zone", f"GET {ZONES}", has=[{"name": NAME}]),
-            Row("no other", f"GET {ZONES}?zone=other.test.", has=[]),
-            Row("nor found", f"GET {pdns.SERVER}/search-data?q={NS}", has=[{"zone": NAME}]),
-            *(Row("nor known", f"{method} {ZONES}/other.test.", 404) for method in ("GET", "DELETE")),
-            Row("no new one", f"POST {ZONES}", 422, NEW, r"zone:\*"),
-            Row("no primaries", f"PUT {ZONE}", 422, {"kind": "Slave", "masters": [HOST]}, "may not write"),
+            Row("lists its own zone", f"GET {ZONES}", has=[{"name": NAME}]),
+            Row("lists no other zone", f"GET {ZONES}?zone=other.test.", has=[]),
+            Row("search omits other zones", f"GET {pdns.SERVER}/search-data?q={NS}", has=[{"zone": NAME}]),
+            *(
+                Row("other zones get 404", f"{method} {ZONES}/other.test.", 404)
+                for method in ("GET", "DELETE")
+            ),
+            Row("can't create zones", f"POST {ZONES}", 422, NEW, r"zone:\*"),
+            Row(
+                "can't set primaries",
+                f"PUT {ZONE}",
+                422,
+                {"kind": "Slave", "masters": [HOST]},
+                "may not write",
+            ),
             key=key,
         )
     send(url, refused("it only reads", has="may not write"), key=reader)
@@ -86,18 +97,19 @@ def test_a_limited_token_sees_and_does_what_it_may(url):
     send(url, patch("", WWW), refused("another name", has="never"), Row("", f"DELETE {ZONE}", 422), key=key)
 
 
-def test_whole_zones_with_default_name_servers_and_alias(url):
+def test_zone_creation_with_default_name_servers_and_alias(url):
     send(url, Row("", f"POST {ZONES}", 422, BARE, "aspen zone defaults"))
     for line in "zone defaults --ns NS.example.net", "zone defaults":
-        done = CliRunner().invoke(app, line.split(), env={"ASPEN_ADDR": url, "ASPEN_ADMIN_TOKEN": TOKEN})
-        assert NS in done.stdout.splitlines()
-    address, loop = rrset("app", "A", "192.0.2.1"), rrset("app", "ALIAS", f"app.{NAME}")
+        result = CliRunner().invoke(app, line.split(), env={"ASPEN_ADDR": url, "ASPEN_ADMIN_TOKEN": TOKEN})
+        assert NS in result.stdout.splitlines()
+    address = rrset("app", "A", "192.0.2.1")
+    loop = rrset("app", "ALIAS", f"app.{NAME}")
     two_lines = rrset("a", "A", "192.0.2.1\nb A 192.0.2.2")
     outside = rrset("lb", "ALIAS", "example.net.") | {"changetype": "DELETE"}
     file = "@ 60 SOA a.test. h 1 2 3 4 5\n@ 60 NS a.test.\nlb 60 ALIAS example.net."
     send(
         url,
-        Row("in a master file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster serves"),
+        Row("in a zone file", f"POST {ZONES}", 422, BARE | {"zone": file}, "the cluster serves"),
         Row(
             "changetype is ignored", f"POST {ZONES}", 422, BARE | {"rrsets": [outside]}, "the cluster serves"
         ),
@@ -112,18 +124,18 @@ def test_whole_zones_with_default_name_servers_and_alias(url):
         patch("and back", pdns.ALIAS),
         holds("its addresses are hidden", "app", pdns.ALIAS),
         Row("all is replaced", f"PUT {ZONE}", 204, {"rrsets": pdns.WHOLE}),
-        holds("the pdns.ALIAS too", "app"),
+        holds("including the ALIAS", "app"),
         Row("unknown for every method", f"POST {pdns.SERVER}x/zones", 404),
     )
 
 
-def test_keys(url):
+def test_cryptokeys(url):
     send(url, CREATE, Row("", f"POST {ZONE}/cryptokeys", 422, {"privatekey": "x"}, "dnssec-key import"))
-    wanted = {"keytype": "ksk", "algorithm": "ed25519"}
-    key = send(url, Row("", f"POST {ZONE}/cryptokeys", 201, wanted, {"algorithm": "ED25519"})).json()
+    new_key = {"keytype": "ksk", "algorithm": "ed25519"}
+    key = send(url, Row("", f"POST {ZONE}/cryptokeys", 201, new_key, {"algorithm": "ED25519"})).json()
     path = f"{ZONE}/cryptokeys/{key['id']}"
     assert key["ds"][0] == admin(url, f"GET {OWN}/dnssec")["ds"].lower()
-    send(url, Row("", f"GET {path}", has=key), Row("", f"POST {ZONE}/cryptokeys", 422, wanted, "rollover"))
+    send(url, Row("", f"GET {path}", has=key), Row("", f"POST {ZONE}/cryptokeys", 422, new_key, "rollover"))
     send(url, Row("", f"PUT {path}", 204, {"active": True}), Row("", f"PUT {path}", 422, {"active": False}))
     send(url, Row("", f"DELETE {path}", 204))
     for dnssec in True, False:
@@ -131,29 +143,29 @@ def test_keys(url):
         send(url, Row("", f"PUT {ZONE}", 204, {"dnssec": dnssec}))
 
 
-def test_a_zone_follows_notifies_and_is_released(url, tmp_path):
-    told = socket.socket(type=socket.SOCK_DGRAM)
-    with told, node_in_thread(tmp_path / "primary", admin_token=TOKEN) as primary:
+def test_secondary_zone_is_transferred_promoted_and_notifies(url, tmp_path):
+    notify_socket = socket.socket(type=socket.SOCK_DGRAM)
+    with notify_socket, node_in_thread(tmp_path / "primary", admin_token=TOKEN) as primary:
         send(other := url_of(primary.node), CREATE)
         admin(other, f"PATCH {OWN}", settings={"transfer_acl": [HOST]})
-        copy = {"kind": "Slave", "masters": ["{}:{}".format(*primary.node.dns.address)]}
-        send(url, Row("", f"POST {ZONES}", 201, BARE | copy, copy), refused("a copy", has=HOST))
+        secondary = {"kind": "Slave", "masters": ["{}:{}".format(*primary.node.dns.address)]}
+        send(url, Row("", f"POST {ZONES}", 201, BARE | secondary, secondary), refused("a copy", has=HOST))
         send(url, Row("", f"PUT {ZONE}/axfr-retrieve"))
         send(url, Row("", f"PUT {ZONE}", 204, {"kind": "Native"}), patch("", WWW))
-        told.bind((HOST, 0))
-        told.settimeout(60)
-        admin(url, f"PATCH {OWN}", settings={"notify": ["{}:{}".format(*told.getsockname())]})
+        notify_socket.bind((HOST, 0))
+        notify_socket.settimeout(60)
+        admin(url, f"PATCH {OWN}", settings={"notify": ["{}:{}".format(*notify_socket.getsockname())]})
         for _ in "the new secondary", "the request":
-            data, sender = told.recvfrom(512)
+            data, sender = notify_socket.recvfrom(512)
             message = dns.message.from_wire(data)
             assert message.opcode() == dns.opcode.NOTIFY
-            told.sendto(dns.message.make_response(message).to_wire(), sender)
+            notify_socket.sendto(dns.message.make_response(message).to_wire(), sender)
             send(url, Row("", f"PUT {ZONE}/notify"))
 
 
 @pytest.mark.long
-def test_thousands_of_rrsets_are_one_change_and_a_search_is_bounded(url, monkeypatch):
-    many = [rrset(f"host{at}", "A", "192.0.2.1", "192.0.2.2") for at in range(5_000)]
+def test_large_patch_is_atomic_and_search_is_limited(url, monkeypatch):
+    many = [rrset(f"host{number}", "A", "192.0.2.1", "192.0.2.2") for number in range(5_000)]
     send(url, CREATE, refused("the last is wrong", *many, rrset("host0", "CNAME", NS), has="host0"))
     send(url, patch("", *many))
     zone = send(url, Row("", f"GET {ZONE}", has={"serial": 2})).json()

@@ -1,4 +1,4 @@
-"""A write whose client is gone isn't begun; one whose client only sends no more is, and answered."""
+"""A write is dropped if its client has disconnected, but served if the client has only half-closed."""
 
 import asyncio
 import socket
@@ -19,40 +19,40 @@ async def node(nodes):
     return await nodes.start(admin_token=TOKEN)
 
 
-def sent(address: tuple[str, int], version: str = "1.1") -> socket.socket:
-    """A client that the server hears of only when this turn of the loop is over, as after a pause."""
+def send_put(address: tuple[str, int], version: str = "1.1") -> socket.socket:
+    """Send a PUT synchronously, so that the server sees it only in the next event loop iteration."""
     client = socket.create_connection(address)
     client.sendall(PUT.format(version, TOKEN).encode())
     return client
 
 
 @pytest.mark.parametrize("how", ["closed", "reset"])
-async def test_who_has_closed_the_connection_gets_nothing_written(node, how):
-    with structlog.testing.capture_logs() as told:
-        client = sent(node.address)
+async def test_write_is_dropped_after_the_client_disconnects(node, how):
+    with structlog.testing.capture_logs() as logs:
+        client = send_put(node.address)
         if how == "reset":
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         client.close()
-        assert (await node.get("/healthz")).status == 200  # accepted after the other
+        assert (await node.get("/healthz")).status == 200  # This connection is accepted after the closed one.
         await within(30, lambda: (bool(node.commands) or how == "reset") and node.connections == 1)
-    assert [line for line in told if line["log_level"] == "error" or "request" in line["event"]] == []
+    assert [entry for entry in logs if entry["log_level"] == "error" or "request" in entry["event"]] == []
     assert (await node.get("/v1/kv/k", Authorization=f"Bearer {TOKEN}")).status == 404
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-async def test_who_sends_no_more_is_served_and_reads_a_whole_answer(node, version):
-    with sent(node.address, version) as client:
+async def test_half_closed_client_gets_a_complete_response(node, version):
+    with send_put(node.address, version) as client:
         client.shutdown(socket.SHUT_WR)
         client.settimeout(30)
-        answer = await asyncio.to_thread(lambda: b"".join(iter(lambda: client.recv(65_536), b"")))
-    assert answer.startswith(f"HTTP/{version} 200 OK\r\n".encode())
-    assert answer.endswith(b'{"revision":1,"changed":1}')
+        response = await asyncio.to_thread(lambda: b"".join(iter(lambda: client.recv(65_536), b"")))
+    assert response.startswith(f"HTTP/{version} 200 OK\r\n".encode())
+    assert response.endswith(b'{"revision":1,"changed":1}')
     assert len(node.commands) == 1
 
 
-async def test_only_the_first_byte_of_a_long_answer_is_sent_ahead(node):
-    """Whether aiohttp writes it in parts depends on the version of Python."""
+async def test_only_the_first_byte_of_a_long_response_is_sent_early(node):
+    """Whether aiohttp splits the response into several writes depends on the Python version."""
     await node.set(k=bytes(30_000))
-    line = await node.sent(PUT.format("1.1", TOKEN).replace("/k ", "/k?if_value=1 ").encode())
-    line.writer.write_eof()
-    assert (await line.reader.read()).startswith(b"HTTP/1.1 409 ")
+    conn = await node.connect(PUT.format("1.1", TOKEN).replace("/k ", "/k?if_value=1 ").encode())
+    conn.writer.write_eof()
+    assert (await conn.reader.read()).startswith(b"HTTP/1.1 409 ")

@@ -1,5 +1,7 @@
-"""Real proxies in front of real nodes: what they forward is never an administrator's, and the manual's
-configurations serve what it says."""
+"""Real reverse proxies in front of real nodes.
+
+Proxied requests never get admin access, and the configurations in the manual work as documented.
+"""
 
 import http.client
 import os
@@ -61,18 +63,18 @@ PROXIES = {
     "haproxy": ("haproxy", HAPROXY, "", ["-db", "-f", "FOLDER/main"]),
     "traefik": ("nobody", "", TRAEFIK_SITE, TRAEFIK),
 }
-"""Name → packaged user, main file, file of the site with the program's defaults, arguments."""
+"""Maps each proxy to its packaged user, main config, default site config and arguments."""
 SHIPPED = {
     "nginx": ROOT / "deploy" / "nginx" / "nginx.conf",
     "haproxy": ROOT / "deploy" / "haproxy" / "haproxy.cfg",
 }
 CLIENT_ADDRESSES = (f"127.1.{number // 250}.{number % 250 + 1}" for number in count())
-"""Each of these addresses may publish one packet at the node `behind`."""
+"""Each of these addresses may publish one packet to the `backend` node."""
 
 
 @contextmanager
 def proxy(name: str, user: str, node_port: int, site: str = "", main: str = "") -> Iterator[int]:
-    """Runs a proxy as this user and yields its port. `site` and `main` replace the default files."""
+    """Run a proxy as `user` and yield its port. `site` and `main` replace the default files."""
     if shutil.which(name) is None:
         pytest.skip(f"needs {name}")
     _, default_main, default_site, arguments = PROXIES[name]
@@ -90,7 +92,7 @@ def proxy(name: str, user: str, node_port: int, site: str = "", main: str = "") 
         process = subprocess.Popen(
             [name, *map(filled_in, arguments)],
             env=os.environ | {"HOME": folder, "XDG_DATA_HOME": folder, "XDG_CONFIG_HOME": folder},
-            user="root" if name == "nginx" else user,  # nginx gives up root's rights by itself
+            user="root" if name == "nginx" else user,  # nginx drops its root privileges itself.
             preexec_fn=end_with_parent,
         )
         try:
@@ -108,25 +110,26 @@ def is_open(port: int) -> bool:
 
 @contextmanager
 def node(folder: Path, **settings: str) -> Iterator[NodeProcess]:
-    one = NodeProcess(1, folder)
-    one.init, one.settings = True, settings
+    process = NodeProcess(1, folder)
+    process.init = True
+    process.settings = settings
     try:
-        one.start()
-        one.wait_ready()
-        yield one
+        process.start()
+        process.wait_ready()
+        yield process
     finally:
-        one.end_whatever_is_left()
+        process.end_whatever_is_left()
 
 
 @pytest.fixture(scope="module")
 def default(tmp_path_factory):
-    with node(tmp_path_factory.mktemp("default") / "node") as one:
-        yield one
+    with node(tmp_path_factory.mktemp("default") / "node") as process:
+        yield process
 
 
 @pytest.fixture(scope="module")
-def behind(tmp_path_factory):
-    """A node with the manual's settings."""
+def backend(tmp_path_factory):
+    """Yield a node with the settings from the manual."""
     text = (ROOT / "docs" / "how-to/reverse-proxy.md").read_text("utf-8")
     block = text.partition("## Configure the node")[2].partition("```toml\n")[2].partition("```")[0]
     settings = tomllib.loads(block)
@@ -135,32 +138,34 @@ def behind(tmp_path_factory):
     environment = {f"ASPEN_PKARR_{name}": value for name, value in limits.items()}
     environment["ASPEN_ADMIN_ADDR"] = f"{HOST}:{free_port()}"
     environment["ASPEN_TRUSTED_PROXIES"] = ",".join(settings["trusted_proxies"])
-    with node(tmp_path_factory.mktemp("behind") / "node", **environment) as one:
-        yield one
+    with node(tmp_path_factory.mktemp("behind") / "node", **environment) as process:
+        yield process
 
 
 @pytest.mark.parametrize("name", PROXIES)
 @pytest.mark.parametrize("as_root", [False, True])
-def test_what_a_proxy_forwards_is_never_an_administrator_s(request, name, as_root):
-    # Those that run as root and add no header need the manual's settings.
+def test_proxied_requests_never_get_admin_access(request, name, as_root):
+    # Proxies that run as root and add no header need the settings from the manual.
     looks_like_root = as_root and name in ("nginx", "haproxy")
-    one = request.getfixturevalue("behind" if looks_like_root else "default")
-    denied = f"/v1/packets/denied/{one.identity.z32}"
-    with proxy(name, "root" if as_root else PROXIES[name][0], one.http_port) as port:
+    process = request.getfixturevalue("backend" if looks_like_root else "default")
+    denied = f"/v1/packets/denied/{process.identity.z32}"
+    with proxy(name, "root" if as_root else PROXIES[name][0], process.http_port) as port:
         wait_until(lambda: http_request(port, "GET", "/healthz").status == 200, "public routes are served")
         for path in ("/v1/zones", "/metrics", "/cluster-ticket", denied):
             method = "PUT" if path == denied else "GET"
-            answer = http_request(port, method, path, b"x" * (method == "PUT"), {"Host": "localhost"})
+            body = b"x" if method == "PUT" else b""
+            response = http_request(port, method, path, body, {"Host": "localhost"})
             expected = (404, "not_found") if looks_like_root else (403, "no_operator")
-            assert (answer.status, answer.json["error"]) == expected, (method, path)
+            assert (response.status, response.json["error"]) == expected, (method, path)
 
 
 class Https(http.client.HTTPSConnection):
-    """A client at one of this machine's addresses, of a site of this name."""
+    """An HTTPS client for `NAME` that connects from the given loopback address."""
 
     def __init__(self, port: int, address: str = HOST) -> None:
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.tls.check_hostname, self.tls.verify_mode = False, ssl.CERT_NONE
+        self.tls.check_hostname = False
+        self.tls.verify_mode = ssl.CERT_NONE
         super().__init__(NAME, port, timeout=30, context=self.tls, source_address=(address, 0))
 
     def connect(self) -> None:
@@ -168,29 +173,29 @@ class Https(http.client.HTTPSConnection):
         self.sock = self.tls.wrap_socket(plain, server_hostname=NAME)
 
 
-def ask(client: Https, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
+def send_request(client: Https, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
     with closing(client):
         client.request(method, path, body, {name.replace("_", "-"): text for name, text in headers.items()})
         response = client.getresponse()
         return Answer(response.status, {}, response.read())
 
 
-def shakes_hands(port: int) -> bool:
+def serves_https(port: int) -> bool:
     with suppress(ssl.SSLError):
-        return ask(Https(port), "GET", "/healthz").status == 200
+        return send_request(Https(port), "GET", "/healthz").status == 200
     return False
 
 
 def publish(port: int, address: str = "", **headers: str) -> int:
-    """Publishes a new key over a new connection, as iroh does, and returns the status."""
+    """Publish a new key over a new connection, as iroh does, and return the status."""
     packet = sign("behind a proxy")
     client = Https(port, address or next(CLIENT_ADDRESSES))
-    return ask(client, "PUT", packet.path, packet.payload, **headers).status
+    return send_request(client, "PUT", packet.path, packet.payload, **headers).status
 
 
 def resolve(port: int, name: str) -> Answer:
     query = dns.message.make_query(name, "TXT").to_wire()
-    return ask(Https(port), "POST", "/dns-query", query, Content_Type="application/dns-message")
+    return send_request(Https(port), "POST", "/dns-query", query, Content_Type="application/dns-message")
 
 
 class Tap(socketserver.ThreadingTCPServer):
@@ -227,8 +232,8 @@ class Tap(socketserver.ThreadingTCPServer):
 
 
 @pytest.fixture
-def tap(behind):
-    with Tap(behind.http_port) as server:
+def tap(backend):
+    with Tap(backend.http_port) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
         server.shutdown()
@@ -247,8 +252,8 @@ def certificates(tmp_path_factory):
 
 
 @pytest.fixture
-def documented(certificates):
-    """Starts a proxy with the manual's configuration, moved to loopback and a temporary folder."""
+def start_documented(certificates):
+    """Return a function that starts a proxy with the manual's configuration, adapted to loopback."""
 
     def start(name: str, node_port: int, backup_port: int = 0) -> int:
         if name == "caddy":
@@ -276,7 +281,7 @@ def documented(certificates):
             for old, new in replacements.items():
                 main = main.replace(old, new)
             port = stack.enter_context(proxy(name, "root", node_port, main=main))
-        wait_until(partial(shakes_hands, port), "the proxy serves HTTPS")
+        wait_until(partial(serves_https, port), "the proxy serves HTTPS")
         return port
 
     with ExitStack() as stack:
@@ -290,31 +295,34 @@ def test_manual_shows_the_shipped_files(request):
 
 
 @pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
-def test_proxy_serves_public_routes_only(documented, behind, name):
-    port = documented(name, behind.http_port)
+def test_proxy_serves_public_routes_only(start_documented, backend, name):
+    port = start_documented(name, backend.http_port)
     packet = sign("behind a proxy")
-    assert ask(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status == 204
-    assert ask(Https(port), "GET", packet.path).body == packet.payload
+    assert send_request(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status == 204
+    assert send_request(Https(port), "GET", packet.path).body == packet.payload
     assert "behind a proxy" in dns.message.from_wire(resolve(port, packet.name()).body).to_text()
-    assert ask(Https(port), "GET", "/readyz").status == 200
-    assert ask(Https(port), "GET", "/v1/zones").status == 404
+    assert send_request(Https(port), "GET", "/readyz").status == 200
+    assert send_request(Https(port), "GET", "/v1/zones").status == 404
 
 
 @pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
-def test_proxy_streams_events(documented, behind, name):
-    port = documented(name, behind.http_port)
+def test_proxy_streams_events(start_documented, backend, name):
+    port = start_documented(name, backend.http_port)
     packet = sign("watched")
     with closing(Https(port)) as watch:
         watch.request("GET", f"/v1/packets/watch?key={packet.z32}")
         events = watch.getresponse()
         assert events.readline().startswith(b"retry: ")
-        assert ask(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status == 204
+        assert (
+            send_request(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status
+            == 204
+        )
         assert b"event: stored\n" in iter(events.readline, b"")
 
 
 @pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
-def test_limits_count_the_real_client_address(documented, behind, name):
-    port = documented(name, behind.http_port)
+def test_limits_count_the_real_client_address(start_documented, backend, name):
+    port = start_documented(name, backend.http_port)
     address = next(CLIENT_ADDRESSES)
     assert publish(port, address) == 204
     assert publish(port, address, Forwarded="for=192.0.2.1") == 429
@@ -323,16 +331,16 @@ def test_limits_count_the_real_client_address(documented, behind, name):
 
 
 @pytest.mark.parametrize("name", SHIPPED)
-def test_clients_share_upstream_connections(documented, tap, name):
-    port = documented(name, tap.port)
+def test_clients_share_upstream_connections(start_documented, tap, name):
+    port = start_documented(name, tap.port)
     for _ in range(50):
         assert publish(port) == 204
     assert 1 <= len(tap.put_connections) <= 2 * THREADS
 
 
 @pytest.mark.parametrize("name", SHIPPED)
-def test_put_is_retried_when_the_node_closes_an_idle_connection(documented, tap, name):
-    port = documented(name, tap.port)
+def test_put_is_retried_when_the_node_closes_an_idle_connection(start_documented, tap, name):
+    port = start_documented(name, tap.port)
     tap.close_next_reused = True
     statuses = {publish(port) for _ in range(10)}
     assert not tap.close_next_reused
@@ -340,8 +348,8 @@ def test_put_is_retried_when_the_node_closes_an_idle_connection(documented, tap,
 
 
 @pytest.mark.parametrize("name", SHIPPED)
-def test_dns_query_is_retried_when_the_node_closes_an_idle_connection(documented, tap, name):
-    port = documented(name, tap.port)
+def test_dns_query_is_retried_when_the_node_closes_an_idle_connection(start_documented, tap, name):
+    port = start_documented(name, tap.port)
     tap.close_next_reused = True
     statuses = {resolve(port, "aspen.local").status for _ in range(10)}
     assert not tap.close_next_reused
@@ -349,30 +357,32 @@ def test_dns_query_is_retried_when_the_node_closes_an_idle_connection(documented
 
 
 @pytest.mark.parametrize("name", SHIPPED)
-def test_backup_takes_over_from_a_stopped_node(documented, behind, name):
-    port = documented(name, free_port(), backup_port=behind.http_port)
+def test_backup_takes_over_from_a_stopped_node(start_documented, backend, name):
+    port = start_documented(name, free_port(), backup_port=backend.http_port)
     assert publish(port) == 204
 
 
 @pytest.fixture(scope="module")
 def unready(tmp_path_factory):
     """A node that answers HTTP but belongs to no cluster."""
-    one = NodeProcess(2, tmp_path_factory.mktemp("unready") / "node")
+    process = NodeProcess(2, tmp_path_factory.mktemp("unready") / "node")
     try:
-        one.start()
-        one.wait_answers()
-        yield one
+        process.start()
+        process.wait_answers()
+        yield process
     finally:
-        one.end_whatever_is_left()
+        process.end_whatever_is_left()
 
 
-def test_haproxy_avoids_an_unready_node(documented, unready, behind):
-    port = documented("haproxy", unready.http_port, backup_port=behind.http_port)
-    wait_until(lambda: ask(Https(port), "GET", "/readyz").status == 200, "the health check has failed")
+def test_haproxy_avoids_an_unready_node(start_documented, unready, backend):
+    port = start_documented("haproxy", unready.http_port, backup_port=backend.http_port)
+    wait_until(
+        lambda: send_request(Https(port), "GET", "/readyz").status == 200, "the health check has failed"
+    )
     assert publish(port) == 204
 
 
-def test_haproxy_falls_back_to_an_unready_node(documented, unready, capfd):
-    port = documented("haproxy", unready.http_port)
+def test_haproxy_falls_back_to_an_unready_node(start_documented, unready, capfd):
+    port = start_documented("haproxy", unready.http_port)
     wait_until(lambda: "aspen/local is DOWN" in capfd.readouterr().err, "the health check has failed")
-    assert ask(Https(port), "GET", "/healthz").status == 200
+    assert send_request(Https(port), "GET", "/healthz").status == 200

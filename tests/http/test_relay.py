@@ -1,4 +1,4 @@
-"""The pkarr relay as its clients see it: every status, header and reason. Bodies: test_http_connections."""
+"""The pkarr relay's statuses, headers and error reasons. test_connections covers request bodies."""
 
 import asyncio
 from types import SimpleNamespace
@@ -27,16 +27,17 @@ from tests.support.state.signed_packets import (
 )
 
 BARE = f"/{ALICE.z32}"
-DATE, BEFORE = "Tue, 14 Nov 2023 22:13:20 GMT", "Tue, 14 Nov 2023 22:13:19 GMT"
-"""Of `PAYLOAD`, and a second earlier."""
-NEXT, THIRD = later(1), later(2)
+DATE = "Tue, 14 Nov 2023 22:13:20 GMT"  # The timestamp of `PAYLOAD`.
+BEFORE = "Tue, 14 Nov 2023 22:13:19 GMT"
+NEXT = later(1)
+THIRD = later(2)
 NO_RECORDS = build_message(KEY, [])
 FORGET_ALL = PacketsExpire(2**62, 2**62)
 
 
 @pytest.fixture
-async def stocked(client):
-    """A client of a relay that has `PAYLOAD`."""
+async def seeded(client):
+    """Return a client of a pkarr relay that already stores `PAYLOAD`."""
     assert (await client.put(PATH, PAYLOAD)).status == 204
     return client
 
@@ -45,7 +46,7 @@ async def stocked(client):
 
 
 @pytest.mark.parametrize("path", [PATH, BARE])
-async def test_a_packet_is_acknowledged_once_it_is_replicated_and_comes_out(client, path):
+async def test_put_is_acknowledged_after_replication(client, path):
     client.open.clear()
     putting = asyncio.create_task(client.put(path, PAYLOAD))
     await within(30, lambda: client.written == [PAYLOAD])
@@ -53,12 +54,12 @@ async def test_a_packet_is_acknowledged_once_it_is_replicated_and_comes_out(clie
     assert not putting.done()
     client.open.set()
     assert (await putting).status == 204
-    answer = await client.get(path)
-    assert (answer.status, answer.body) == (200, PAYLOAD)
+    response = await client.get(path)
+    assert (response.status, response.body) == (200, PAYLOAD)
 
 
-async def test_rare_records_are_taken_and_those_that_dns_clients_cannot_read_are_named(client):
-    def answering(rrtype: int, rdata: str) -> bytes:
+async def test_rare_types_are_accepted_and_unreadable_records_rejected(client):
+    def payload_with(rrtype: int, rdata: str) -> bytes:
         message = build_message(KEY, [f"www TYPE65280 \\# {len(rdata) // 2} {rdata}"])
         return signed(message.replace(b"\xff\0\0\1", rrtype.to_bytes(2, "big") + b"\0\1"), NOW_US + rrtype)
 
@@ -67,42 +68,42 @@ async def test_rare_records_are_taken_and_those_that_dns_clients_cannot_read_are
         (43, "ec450802abcd", "DS \\# 6 ec450802abcd`: invalid DS data: digest length inconsistent"),
         (108, "abcd", "EUI48 \\# 2 abcd`: invalid EUI48 data"),
     ):
-        answer = await client.put(PATH, answering(rrtype, rdata))
-        assert answer.error == (400, "dns")
+        response = await client.put(PATH, payload_with(rrtype, rdata))
+        assert response.error == (400, "dns")
         start = f"DNS clients can't read the record `www.{ALICE.z32}. 30 IN {shown}"
-        assert answer.json["reason"].startswith(start)
+        assert response.json["reason"].startswith(start)
     assert not client.commands
     for rrtype, rdata in ((65, "000100"), (108, "0a0b0c0d0e0f"), (65_280, "abcd")):
-        assert (await client.put(PATH, answering(rrtype, rdata))).status == 204
+        assert (await client.put(PATH, payload_with(rrtype, rdata))).status == 204
 
 
-async def test_the_same_packet_costs_a_log_entry_only_when_it_was_not_seen_for_long(stocked):
+async def test_identical_packet_is_logged_only_when_renewal_is_due(seeded):
     renew_ms = PKARR_RETENTION_MS // PKARR_RENEW_PART
-    for stocked.later_ms, entries in ((0, 1), (renew_ms - 1, 1), (renew_ms, 2)):
-        assert (await stocked.put(PATH, PAYLOAD)).status == 204
-        assert len(stocked.commands) == entries
+    for seeded.later_ms, entries in ((0, 1), (renew_ms - 1, 1), (renew_ms, 2)):
+        assert (await seeded.put(PATH, PAYLOAD)).status == 204
+        assert len(seeded.commands) == entries
 
 
-async def test_an_older_packet_is_refused_by_the_replica_its_tombstones_or_the_cluster(stocked):
+async def test_older_packet_is_rejected_by_replica_tombstone_or_cluster(seeded):
     async def refusal(payload: bytes) -> tuple[int, str, int]:
-        answer = await stocked.put(PATH, payload)
-        return *answer.error, answer.json["stored_timestamp_us"] - NOW_US
+        response = await seeded.put(PATH, payload)
+        return *response.error, response.json["stored_timestamp_us"] - NOW_US
 
     assert await refusal(later(-1)) == (409, "older", 0)
-    await stocked.put(PATH, signed(NO_RECORDS, NOW_US + 2))
+    await seeded.put(PATH, signed(NO_RECORDS, NOW_US + 2))
     assert await refusal(NEXT) == (409, "older", 2)
-    assert ((await stocked.get(PATH)).error, len(stocked.commands)) == ((404, "not_found"), 2)
-    stocked.meanwhile = [PacketPut(KEY, later(5))]
+    assert ((await seeded.get(PATH)).error, len(seeded.commands)) == ((404, "not_found"), 2)
+    seeded.concurrent_writes = [PacketPut(KEY, later(5))]
     assert await refusal(later(3)) == (409, "older", 5)
 
 
-async def test_of_equal_timestamps_the_larger_message_wins(client):
+async def test_larger_message_wins_on_equal_timestamps(client):
     small, large = (signed(build_message(KEY, [f"@ A 192.0.2.{n}"])) for n in (1, 2))
-    assert [(await client.put(PATH, each)).status for each in (small, large, small)] == [204, 204, 409]
+    assert [(await client.put(PATH, payload)).status for payload in (small, large, small)] == [204, 204, 409]
 
 
 @pytest.mark.parametrize("prefix", ["/pkarr/", "/"])
-async def test_each_bad_put_says_what_is_wrong(client, prefix):
+async def test_invalid_puts_get_specific_errors(client, prefix):
     good = ALICE.z32
     misspelt = [good.upper(), good[:-1], good + "y", "", good[:-1] + "b", "l" + good[1:], "%79" * 52]
     no_curve_point = "9" * 51 + "o"
@@ -112,33 +113,34 @@ async def test_each_bad_put_says_what_is_wrong(client, prefix):
         (good, "timestamp", signed(MESSAGE, 2**63 - 1)),
         (good, "timestamp", later(PKARR_FUTURE_MS * 1_000 + 1)),
     ):
-        answer = await client.put(prefix + key, body)
-        assert answer.error == (413 if len(body) > 1_072 else 400, code), (key, body)
-        assert answer.headers["access-control-allow-origin"] == "*"
+        response = await client.put(prefix + key, body)
+        assert response.error == (413 if len(body) > 1_072 else 400, code), (key, body)
+        assert response.headers["access-control-allow-origin"] == "*"
     assert client.commands == []
     assert (await client.put(prefix + good, later(PKARR_FUTURE_MS * 1_000))).status == 204
-    assert (await client.get(PATH)).headers["last-modified"] == DATE  # never a date in the future
+    assert (await client.get(PATH)).headers["last-modified"] == DATE  # Last-Modified is never in the future.
 
 
-async def test_what_the_cluster_cannot_do_now_is_503_and_a_bug_is_not_told(client):
+async def test_cluster_errors_give_503_and_bugs_are_not_disclosed(client):
     failures = {"no_leader": NoLeader, "overloaded": Overloaded, "outcome_unknown": OutcomeUnknown}
     for code, failure in (failures | {"storage": StorageError}).items():
         client.failure = failure("why")
-        answer = await client.put(PATH, PAYLOAD)
-        assert answer.error == (503, code)
-        assert int(answer.headers["retry-after"]) >= 1
-    client.failure, client.answer = None, Rejected("unlikely")
+        response = await client.put(PATH, PAYLOAD)
+        assert response.error == (503, code)
+        assert int(response.headers["retry-after"]) >= 1
+    client.failure = None
+    client.response = Rejected("unlikely")
     assert (await client.put(PATH, PAYLOAD)).error == (400, "rejected")
     client.failure = ZeroDivisionError("a secret of the implementation")
-    answer = await client.put(PATH, PAYLOAD)
-    assert answer.error == (500, "internal")
-    assert b"secret" not in answer.body
+    response = await client.put(PATH, PAYLOAD)
+    assert response.error == (500, "internal")
+    assert b"secret" not in response.body
 
 
-# --- conditions on a PUT (RFC 9110 §13): compare and swap, decided in the log -----------------
+# --- Conditional PUTs (RFC 9110 §13): compare-and-swap, decided in the log --------------------------
 
-CONDITIONS = [  # header, values, status if `PAYLOAD` is stored, status if nothing is
-    ("If-Match", ["ETAG", '"x", ETAG', "*", f"{NOW_US}"], 204, 412),  # pkarr 3.5 to 6 send a timestamp
+CONDITIONS = [  # Header, values, status if `PAYLOAD` is stored, status if nothing is stored.
+    ("If-Match", ["ETAG", '"x", ETAG', "*", f"{NOW_US}"], 204, 412),  # pkarr 3.5 to 6 send a timestamp.
     ("If-Match", ["W/ETAG", f"{NOW_US - 1}", f"{NOW_US + 1}", '"nonsense"', "nonsense", ""], 412, 412),
     ("If-None-Match", ["*", "ETAG", "W/ETAG", f"{NOW_US}"], 412, 204),
     ("If-None-Match", ['"x"'], 204, 204),
@@ -148,100 +150,103 @@ CONDITIONS = [  # header, values, status if `PAYLOAD` is stored, status if nothi
 
 
 @pytest.mark.parametrize(("name", "values", "stored", "absent"), CONDITIONS)
-async def test_a_packet_is_taken_if_its_condition_holds(client, name, values, stored, absent):
+async def test_packet_is_accepted_if_its_precondition_holds(client, name, values, stored, absent):
     for value in values:
         await client.put(PATH, PAYLOAD)
         condition = {name: value.replace("ETAG", (await client.get(PATH)).headers["etag"])}
-        answer = await client.put(PATH, NEXT, **condition)
-        assert answer.status == stored, value
+        response = await client.put(PATH, NEXT, **condition)
+        assert response.status == stored, value
         assert (await client.get(PATH)).body == (NEXT if stored == 204 else PAYLOAD)
         if stored == 412:
-            assert (answer.json["error"], answer.json["stored_timestamp_us"]) == ("modified", NOW_US)
-            assert name in answer.json["reason"]
+            assert (response.json["error"], response.json["stored_timestamp_us"]) == ("modified", NOW_US)
+            assert name in response.json["reason"]
         await client.write(FORGET_ALL)
         assert (await client.put(PATH, NEXT, **condition)).status == absent, value
         await client.write(FORGET_ALL)
 
 
-async def test_which_of_dates_tags_and_the_age_of_a_packet_decides(stocked):
+async def test_precedence_of_dates_etags_and_timestamps(seeded):
     late = {"If_Unmodified_Since": BEFORE}
-    assert (await stocked.put(PATH, NEXT, If_None_Match='"x"', **late)).status == 412
-    assert (await stocked.put(PATH, NEXT, If_Match=f"{NOW_US}", **late)).status == 204
-    assert (await stocked.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204  # it is there already
-    assert (await stocked.put(PATH, PAYLOAD, If_Match=f"{NOW_US + 1}")).error == (409, "older")
-    assert (await stocked.put(PATH, PAYLOAD, If_Match=f"{NOW_US}")).error == (412, "modified")
+    assert (await seeded.put(PATH, NEXT, If_None_Match='"x"', **late)).status == 412
+    assert (await seeded.put(PATH, NEXT, If_Match=f"{NOW_US}", **late)).status == 204
+    # The packet is already stored.
+    assert (await seeded.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
+    assert (await seeded.put(PATH, PAYLOAD, If_Match=f"{NOW_US + 1}")).error == (409, "older")
+    assert (await seeded.put(PATH, PAYLOAD, If_Match=f"{NOW_US}")).error == (412, "modified")
 
 
-async def test_what_was_unpublished_is_no_packet_but_has_its_timestamp(stocked):
-    await stocked.put(PATH, signed(NO_RECORDS, NOW_US + 1))
-    assert (await stocked.put(PATH, THIRD, If_Match="*")).status == 412
-    assert (await stocked.put(PATH, THIRD, If_Match=f"{NOW_US + 1}")).status == 204
-    await stocked.put(PATH, signed(NO_RECORDS, NOW_US + 3))
-    assert (await stocked.put(PATH, later(4), If_None_Match="*")).status == 204
+async def test_tombstone_counts_as_absent_but_keeps_its_timestamp(seeded):
+    await seeded.put(PATH, signed(NO_RECORDS, NOW_US + 1))
+    assert (await seeded.put(PATH, THIRD, If_Match="*")).status == 412
+    assert (await seeded.put(PATH, THIRD, If_Match=f"{NOW_US + 1}")).status == 204
+    await seeded.put(PATH, signed(NO_RECORDS, NOW_US + 3))
+    assert (await seeded.put(PATH, later(4), If_None_Match="*")).status == 204
 
 
-async def test_of_two_that_replace_the_same_packet_one_loses(stocked):
-    stocked.open.clear()
-    puts = (Client(stocked.address).put(PATH, each, If_Match=f"{NOW_US}") for each in (NEXT, THIRD))
+async def test_only_one_concurrent_replacement_wins(seeded):
+    seeded.open.clear()
+    puts = (Client(seeded.address).put(PATH, payload, If_Match=f"{NOW_US}") for payload in (NEXT, THIRD))
     both = asyncio.gather(*puts)
-    await within(30, lambda: len(stocked.commands) == 3)
-    stocked.open.set()
-    assert sorted(answer.status for answer in await both) == [204, 412]
-    assert [type(command) for command in stocked.commands[1:]] == [PacketReplace] * 2
+    await within(30, lambda: len(seeded.commands) == 3)
+    seeded.open.set()
+    assert sorted(response.status for response in await both) == [204, 412]
+    assert [type(command) for command in seeded.commands[1:]] == [PacketReplace] * 2
 
 
-async def test_a_replica_that_lags_catches_up_before_it_refuses(client):
-    client.meanwhile = [PacketPut(KEY, PAYLOAD)]
+async def test_lagging_replica_catches_up_before_rejecting(client):
+    client.concurrent_writes = [PacketPut(KEY, PAYLOAD)]
     assert (await client.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
     assert client.barriers == [Consistency.CONSISTENT]
 
 
-async def test_while_a_member_is_older_timestamps_decide(stocked):
+async def test_mixed_version_cluster_falls_back_to_timestamps(seeded):
     async def at_level_1(command):
         if isinstance(without_sources(command), PacketReplace):
             raise LevelTooLow("not every member runs a version that knows them")
-        return await stocked.propose(command)
+        return await seeded.propose(command)
 
-    stocked.node.proposer.propose = at_level_1
-    assert (await stocked.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
-    assert (await stocked.put(PATH, THIRD, If_Match=f"{NOW_US}")).status == 412
-    await stocked.write(FORGET_ALL)
-    assert (await stocked.put(PATH, THIRD, If_None_Match="*")).status == 204
-    assert stocked.commands[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
+    seeded.node.proposer.propose = at_level_1
+    assert (await seeded.put(PATH, NEXT, If_Match=f"{NOW_US}")).status == 204
+    assert (await seeded.put(PATH, THIRD, If_Match=f"{NOW_US}")).status == 412
+    await seeded.write(FORGET_ALL)
+    assert (await seeded.put(PATH, THIRD, If_None_Match="*")).status == 204
+    assert seeded.commands[1:] == [PacketPut(KEY, NEXT, NOW_US), PacketPut(KEY, THIRD, 0)]
 
 
-async def test_a_date_goes_into_the_log(client):
+async def test_date_precondition_is_checked_in_the_log(client):
     assert (await client.put(PATH, PAYLOAD, If_Unmodified_Since=DATE)).status == 204
     assert client.commands == [PacketPut(KEY, PAYLOAD, NOW_US + 999_999)]
-    client.meanwhile = [PacketPut(KEY, later(2_000_000))]
-    answer = await client.put(PATH, later(3_000_000), If_Unmodified_Since=DATE)
-    assert (*answer.error, answer.json["stored_timestamp_us"]) == (412, "modified", NOW_US + 2_000_000)
+    client.concurrent_writes = [PacketPut(KEY, later(2_000_000))]
+    response = await client.put(PATH, later(3_000_000), If_Unmodified_Since=DATE)
+    assert (*response.error, response.json["stored_timestamp_us"]) == (412, "modified", NOW_US + 2_000_000)
 
 
-# --- other methods ----------------------------------------------------------------------------
+# --- Other methods ----------------------------------------------------------------------------------
 
 
-async def test_get_and_head_tell_the_content_type_the_age_of_a_packet_and_how_fresh_the_replica_is(stocked):
-    iroh, pkarr = "application/x-pkarr-signed-packet", "application/pkarr.org/relays#payload"
-    for path, own, other in ((PATH, iroh, pkarr), (BARE, pkarr, iroh)):
-        for accept, media_type in (("*/*", own), ("text/html", own), (other, other)):
-            status, headers, _ = await stocked.get(path, Accept=accept)
+async def test_get_and_head_report_type_age_and_freshness(seeded):
+    iroh = "application/x-pkarr-signed-packet"
+    pkarr = "application/pkarr.org/relays#payload"
+    for path, default_type, other in ((PATH, iroh, pkarr), (BARE, pkarr, iroh)):
+        for accept, media_type in (("*/*", default_type), ("text/html", default_type), (other, other)):
+            status, headers, _ = await seeded.get(path, Accept=accept)
             assert (status, headers["content-type"], headers["vary"]) == (200, media_type, "Accept")
     freshness = SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7, has_data=True)
-    stocked.node.proposer.freshness = lambda: freshness
-    got, head = await stocked.get(PATH), await stocked.request("HEAD", PATH)
-    of_each = {"date": "", "x-request-id": ""}
-    assert (head.status, head.headers | of_each) == (200, got.headers | of_each)
+    seeded.node.proposer.freshness = lambda: freshness
+    got = await seeded.get(PATH)
+    head = await seeded.request("HEAD", PATH)
+    volatile = {"date": "", "x-request-id": ""}
+    assert (head.status, head.headers | volatile) == (200, got.headers | volatile)
     headers = got.headers
     assert (headers["last-modified"], headers["cache-control"]) == (DATE, "public, max-age=30")
     assert (headers["etag"][0], headers["access-control-allow-origin"]) == ('"', "*")
     assert "ETag" in headers["access-control-expose-headers"]
     fresh = [headers[f"aspen-{name}"] for name in ("applied-index", "known-leader", "last-contact-ms")]
     assert fresh == ["42", "1", "7"]
-    assert (await stocked.request("HEAD", f"/pkarr/{BOB.z32}")).status == 404
+    assert (await seeded.request("HEAD", f"/pkarr/{BOB.z32}")).status == 404
 
 
-async def test_max_age_is_the_lowest_ttl_and_has_a_minimum_at_the_pkarr_relays_path(client):
+async def test_max_age_is_the_lowest_ttl_with_a_minimum_on_the_bare_path(client):
     cases = [([0], 0, 300), ([7], 7, 300), ([3_600, 4_000], 3_600, 3_600), ([604_800], 86_400, 86_400)]
     for number, (ttls, seconds, bare_seconds) in enumerate(cases):
         message = build_message(KEY, [f"a{ttl} {ttl} A 192.0.2.1" for ttl in ttls])
@@ -261,32 +266,32 @@ async def test_conditional_gets_never_hide_another_packet_of_the_same_second(cli
         *(({"If_None_Match": tags}, 200) for tags in ('"x"', "garbage")),
         *(({"If_Modified_Since": date}, 200) for date in (BEFORE, "yesterday")),
         ({"If_Modified_Since": DATE}, 304),
-        ({"If_None_Match": '"x"', "If_Modified_Since": DATE}, 200),  # the tag decides
+        ({"If_None_Match": '"x"', "If_Modified_Since": DATE}, 200),  # The ETag takes precedence.
     ):
-        answer = await client.get(PATH, **headers)
-        assert (answer.status, answer.headers["etag"]) == (status, etag), headers
+        response = await client.get(PATH, **headers)
+        assert (response.status, response.headers["etag"]) == (status, etag), headers
     await client.put(PATH, NEXT)
     assert (await client.get(PATH, If_None_Match=etag)).body == NEXT
 
 
-async def test_gets_of_nothing(client):
+async def test_missing_packet_gets_404_and_invalid_key_400(client):
     key = BOB.z32
     for error, paths in (
         ((404, "not_found"), [f"/pkarr/{key}", f"/{key}", "/favicon.ico", "/nothing/here", f"/{key}/more"]),
         ((400, "key"), ["/pkarr/short", f"/pkarr/{key.upper()}", f"/{key.upper()}", f"/{key[:-1]}"]),
     ):
         for path in paths:
-            answer = await client.get(path)
-            assert (answer.error, answer.headers["access-control-allow-origin"]) == (error, "*"), path
+            response = await client.get(path)
+            assert (response.error, response.headers["access-control-allow-origin"]) == (error, "*"), path
 
 
-async def test_a_browser_may_ask_what_is_allowed_and_other_methods_are_refused(client):
+async def test_cors_preflight_and_unsupported_methods(client):
     methods = "GET, HEAD, OPTIONS, PUT"
-    asking = {"Origin": "https://example.org", "Access_Control_Request_Method": "PUT"}
+    preflight = {"Origin": "https://example.org", "Access_Control_Request_Method": "PUT"}
     for path in (PATH, BARE):
-        status, headers, _ = await client.request("OPTIONS", path, **asking)
+        status, headers, _ = await client.request("OPTIONS", path, **preflight)
         allowed = [headers[f"access-control-allow-{name}"] for name in ("origin", "methods", "headers")]
         assert (status, allowed) == (204, ["*", methods, "*"])
     for method in ("POST", "DELETE", "PATCH", "TRACE", "PROPFIND"):
-        answer = await client.request(method, PATH)
-        assert (*answer.error, answer.headers["allow"]) == (405, "method_not_allowed", methods)
+        response = await client.request(method, PATH)
+        assert (*response.error, response.headers["allow"]) == (405, "method_not_allowed", methods)

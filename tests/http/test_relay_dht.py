@@ -1,4 +1,4 @@
-"""What PUTs send to the DHT, and what the relay reports of it (pkarr's relay specification)."""
+"""PUTs are republished to the DHT, and the result is reported as pkarr's relay specification requires."""
 
 import pytest
 
@@ -39,7 +39,7 @@ SECOND_PUTS = {
 
 @pytest.fixture
 async def dht(monkeypatch):
-    """Three nodes. Nothing times out."""
+    """Yield three DHT nodes, with timeouts long enough never to fire."""
     for name in ("QUERY", "LOOKUP", "REPORT"):
         set_limit(monkeypatch, f"DHT_{name}_MS", 30_000)
     set_limit(monkeypatch, "DHT_REPEAT_MS", 3_600_000)
@@ -56,8 +56,8 @@ async def client(dht, start):
 
 
 async def count(client, payload: bytes, **headers: str) -> tuple[int, str | None]:
-    answer = await client.put(BARE, payload, **headers)
-    return answer.status, answer.headers.get(COUNT)
+    response = await client.put(BARE, payload, **headers)
+    return response.status, response.headers.get(COUNT)
 
 
 @pytest.mark.parametrize("path", [PATH, BARE])
@@ -74,7 +74,7 @@ async def test_packets_that_share_an_entry_are_published(dht, client):
     for owner in owners[:2]:
         await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
     packets = [packet(later_us=1, by=owner) for owner in owners]
-    await client.together(*(put(each.payload, f"/pkarr/{each.z32}") for each in packets))
+    await client.send_together(*(put(each.payload, f"/pkarr/{each.z32}") for each in packets))
     await within(30, lambda: set(dht[0].keys) == {owner.endpoint_id for owner in owners})
 
 
@@ -86,7 +86,7 @@ async def test_refused_put_is_not_published(dht, client):
     assert dht[0].puts == [NOW_US, NOW_US + 2]
 
 
-async def test_count_is_that_of_this_put(dht, client):
+async def test_stored_node_count_reflects_this_put(dht, client):
     assert await count(client, PAYLOAD) == (204, "3")
     dht[1].put_error = 202
     assert await count(client, PAYLOAD) == (204, "2")
@@ -128,8 +128,8 @@ async def test_replay_does_not_block_the_owner(dht, client):
 @pytest.mark.parametrize("payload", [PAYLOAD, EMPTY], ids=["records", "empty"])
 async def test_newer_packet_gives_409_and_is_served(dht, client, payload):
     dht[1].item = item_fields(NEWER)
-    answer = await client.put(BARE, payload)
-    assert (answer.error, answer.json["stored_timestamp_us"]) == ((409, "older"), NEWER.timestamp_us)
+    response = await client.put(BARE, payload)
+    assert (response.error, response.json["stored_timestamp_us"]) == ((409, "older"), NEWER.timestamp_us)
     assert (await client.get(BARE + "?policy=CacheOnly")).body == NEWER.payload
     assert [node.puts for node in dht] == [[], [], []]
 
@@ -149,9 +149,9 @@ async def test_newer_invalid_item_gives_409(dht, client):
 async def test_invalid_item_gives_404_with_its_sequence(dht, client, query):
     dht[0].item = item_fields(PACKET)
     dht[1].item = small_dht.signed_item(ALICE, b"no packet", NOW_US + 1)
-    for _ in range(2):  # the second answer may be cached
-        answer = await client.get(BARE + query)
-        assert (answer.status, answer.headers[INVALID]) == (404, str(NOW_US + 1))
+    for _ in range(2):  # The second response may come from the cache.
+        response = await client.get(BARE + query)
+        assert (response.status, response.headers[INVALID]) == (404, str(NOW_US + 1))
 
 
 @pytest.mark.parametrize(("sequence", "status"), [(NOW_US, 200), (NOW_US + 1, 404)])

@@ -1,4 +1,4 @@
-"""What the relay lets through (rates, lists, room), what operators can do, and where it looks for packets."""
+"""The pkarr relay's rate limits, key lists, capacity limits, admin routes and DHT fallback."""
 
 import asyncio
 import base64
@@ -15,14 +15,15 @@ from aspen.pkarr.core.krpc import item_fields
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
 from aspen.state.settings import SettingDelete, SettingPut
-from tests.support.http.http_fakes import Line, within
+from tests.support.http.http_fakes import Connection, within
 from tests.support.http.relay_node import put
 from tests.support.pkarr import small_dht
 from tests.support.state import signed_packets
 from tests.support.state.real_node import set_limit
 from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, PATH, PAYLOAD, later, packet
 
-PROXY, CLIENT = "127.0.0.1", "198.51.100.9"
+PROXY = "127.0.0.1"
+CLIENT = "198.51.100.9"
 BOBS = (f"/{BOB.z32}", packet(by=BOB).payload)
 ADMIN = f"/v1/packets/{ALICE.z32}"
 NETWORK_ONLY = PATH + "?policy=NetworkOnly"
@@ -30,8 +31,8 @@ NOT_FOUND = (404, "not_found")
 NO_LEADER = NoLeader("no leader is known")
 
 
-def few(*limits: str, burst: int = 2) -> dict[str, float]:
-    """Settings of limits that allow a burst, and then one request in 1,000 seconds."""
+def tight_limits(*limits: str, burst: int = 2) -> dict[str, float]:
+    """Return rate limit settings that allow a burst and then one request per 1,000 seconds."""
     return dict.fromkeys(limits, 0.001) | {f"{limit}_burst": burst for limit in limits}
 
 
@@ -40,33 +41,33 @@ async def statuses(client, *payloads: bytes, **headers: str) -> list[int]:
 
 
 async def source(client, target: str) -> tuple[bytes, str]:
-    answer = await client.get(target)
-    return answer.body, answer.headers["aspen-source"]
+    response = await client.get(target)
+    return response.body, response.headers["aspen-source"]
 
 
-# --- rates ------------------------------------------------------------------------------------
+# --- Rate limits ------------------------------------------------------------------------------------
 
 
-async def test_an_address_or_a_v6_network_that_publishes_too_often_waits(start):
-    client = await start(proxies=[PROXY], **few("puts_per_address"))
+async def test_puts_are_limited_per_address_or_ipv6_network(start):
+    client = await start(proxies=[PROXY], **tight_limits("puts_per_address"))
     one = {"X_Forwarded_For": "192.0.2.1"}
-    assert await statuses(client, b"garbage", b"garbage", **one) == [400, 400]  # what is wrong counts too
-    answer = await client.put(PATH, PAYLOAD, **one)
-    assert (answer.error, client.commands) == ((429, "rate_limited"), [])
-    assert 500 < int(answer.headers["retry-after"]) <= 1_000
-    assert answer.headers["access-control-allow-origin"] == "*"
-    assert "Retry-After" in answer.headers["access-control-expose-headers"]
+    assert await statuses(client, b"garbage", b"garbage", **one) == [400, 400]  # Invalid requests count too.
+    response = await client.put(PATH, PAYLOAD, **one)
+    assert (response.error, client.commands) == ((429, "rate_limited"), [])
+    assert 500 < int(response.headers["retry-after"]) <= 1_000
+    assert response.headers["access-control-allow-origin"] == "*"
+    assert "Retry-After" in response.headers["access-control-expose-headers"]
     assert await statuses(client, PAYLOAD, X_Forwarded_For="192.0.2.2") == [204]
-    assert (await client.get(PATH, **one)).status == 200  # reading is another matter
+    assert (await client.get(PATH, **one)).status == 200  # GETs have a separate limit.
     for host, status in ((":1", 204), (":2", 204), (":3", 429), ("0:1::3", 204)):
         assert await statuses(client, PAYLOAD, X_Forwarded_For=f"2001:db8:{host}") == [status]
     for host, status in (("fe80::1%eth0", 204), ("fe80::ffff:0:0:2", 204), ("fe80::3%1", 429)):
         assert await statuses(client, PAYLOAD, X_Forwarded_For=host) == [status]
 
 
-async def test_this_machine_is_exempt_unless_told_otherwise_and_refusals_are_counted(start):
-    per_address = few("puts_per_address") | few("gets_per_address", burst=3)
-    client = await start(**few("puts_per_key", "puts_in_all"), **per_address)
+async def test_loopback_is_exempt_by_default_and_rejections_are_counted(start):
+    per_address = tight_limits("puts_per_address") | tight_limits("gets_per_address", burst=3)
+    client = await start(**tight_limits("puts_per_key", "puts_in_all"), **per_address)
     assert await statuses(client, *map(later, range(-4, 0))) == [204] * 4
     assert [(await client.get(PATH)).status for _ in range(4)] == [200] * 4
     client = await start(limit_loopback=True, **per_address)
@@ -76,28 +77,29 @@ async def test_this_machine_is_exempt_unless_told_otherwise_and_refusals_are_cou
         assert await client.metric(f'pkarr_rate_limited_total{{limit="{limit}"}}') == count
 
 
-async def test_a_key_is_limited_by_its_own_good_packets_only(start):
-    client = await start(limit_loopback=True, **few("puts_per_key"))
+async def test_only_valid_new_packets_count_against_a_key(start):
+    client = await start(limit_loopback=True, **tight_limits("puts_per_key"))
     assert await statuses(client, *[BOBS[1]] * 3, PAYLOAD, later(1)) == [400, 400, 400, 204, 204]
-    answer = await client.put(PATH, later(2))
-    assert answer.error == (429, "rate_limited")
-    assert "under this key" in answer.json["reason"]
-    assert await statuses(client, later(1), later(1), PAYLOAD) == [204, 204, 409]  # these cost no log entry
+    response = await client.put(PATH, later(2))
+    assert response.error == (429, "rate_limited")
+    assert "under this key" in response.json["reason"]
+    assert await statuses(client, later(1), later(1), PAYLOAD) == [204, 204, 409]  # These need no log entry.
     assert len(client.written) == 2
 
 
-async def test_all_together_are_limited_and_who_waits_has_a_turn(start):
-    client = await start(proxies=[PROXY], **few("puts_in_all"))
-    answers = [await client.put(PATH, later(n), Forwarded=f"for=192.0.2.{n}") for n in range(3)]
-    assert (answers[0].status, answers[1].status, answers[2].error) == (204, 204, (429, "rate_limited"))
+async def test_global_limit_applies_and_buckets_refill(start):
+    client = await start(proxies=[PROXY], **tight_limits("puts_in_all"))
+    responses = [await client.put(PATH, later(n), Forwarded=f"for=192.0.2.{n}") for n in range(3)]
+    assert (responses[0].status, responses[1].status, responses[2].error) == (204, 204, (429, "rate_limited"))
     client = await start(limit_loopback=True, puts_per_address=0, puts_per_key=100, puts_per_key_burst=1)
     async with asyncio.timeout(30):
         while len(client.written) < 3:
             await client.put(PATH, later(len(client.written)))
 
 
-X, F = "X-Forwarded-For: ", "Forwarded: "
-HOPS = {  # the client → the headers of requests from the proxy
+X = "X-Forwarded-For: "
+F = "Forwarded: "
+HOPS = {  # Maps each client address to proxy headers that must resolve to it.
     PROXY: [
         *("Via: none", F, f"{X}{CLIENT}, nonsense"),
         *(f"{F}for={CLIENT}, {last}" for last in ("for=unknown", "for=_hidden", "host=x")),
@@ -114,34 +116,38 @@ HOPS = {  # the client → the headers of requests from the proxy
 }
 
 
-async def test_the_client_is_the_right_most_whom_no_proxy_of_ours_is(start):
+async def test_client_is_the_rightmost_untrusted_hop(start):
     async def status(fields: str, sender: str = PROXY) -> int:
-        line = await Line.open(relay.address, local_addr=(sender, 0))
-        await line.send(f"GET {PATH} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n\r\n".encode())
-        return (await line.answer()).status
+        conn = await Connection.open(relay.address, local_addr=(sender, 0))
+        await conn.send(f"GET {PATH} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n\r\n".encode())
+        return (await conn.response()).status
 
-    proxies, one = [PROXY, "10.0.0.0/8", "fd00::/48"], few("gets_per_address", burst=1)
-    for client, requests in HOPS.items():  # they find its bucket empty, and all others are full
+    proxies = [PROXY, "10.0.0.0/8", "fd00::/48"]
+    one = tight_limits("gets_per_address", burst=1)
+    for client, requests in HOPS.items():  # Only this client's bucket is empty, so a 429 identifies it.
         relay = await start(proxies=proxies, limit_loopback=True, **one)
         assert await status(X + client) == 404
         assert [fields for fields in requests if await status(fields) != 429] == []
-    forged = (X + CLIENT, f"{F}for=1.1.1.1")  # anyone can write that
+    forged = (X + CLIENT, f"{F}for=1.1.1.1")  # Headers from an untrusted sender are ignored.
     assert [await status(fields, "127.0.0.2") for fields in forged] == [404, 429]
 
 
-async def test_repeated_records_but_the_first_wait_until_one_moment(turn_clock, start, monkeypatch):
-    def at_once(delay_s: float, *arguments, **options):
-        is_until_then = round(delay_s * 1_000) == -client.later_ms % 500
-        waited.extend([client.later_ms] * is_until_then)
-        return call_later(0 if is_until_then else delay_s, *arguments, **options)
+async def test_renewals_wait_for_the_next_interval_boundary(turn_clock, start, monkeypatch):
+    def skip_wait(delay_s: float, *arguments, **options):
+        ends_at_boundary = round(delay_s * 1_000) == -client.later_ms % 500
+        if ends_at_boundary:
+            waited.append(client.later_ms)
+        return call_later(0 if ends_at_boundary else delay_s, *arguments, **options)
 
-    client, loop, waited = await start(future_secs=7_200), asyncio.get_running_loop(), []
+    client = await start(future_secs=7_200)
+    loop = asyncio.get_running_loop()
+    waited = []
     await client.put(PATH, later(-1))
     call_later = loop.call_later
-    monkeypatch.setattr(loop, "call_later", at_once)
+    monkeypatch.setattr(loop, "call_later", skip_wait)
     for number, client.later_ms in enumerate((7, 8, 401, 503, 1_003, 1_502, -3_600_013)):
         assert await statuses(client, later(number)) == [204]
-    assert waited == [8, 401, 503, 1_502, -3_600_013]  # a clock that was set back keeps nobody for longer
+    assert waited == [8, 401, 503, 1_502, -3_600_013]  # A backward clock step doesn't lengthen the wait.
 
 
 async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkeypatch):
@@ -149,35 +155,35 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
     client = await start()
     client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
     assert await statuses(client, later(1), later(2)) == [204, 204]
-    lines = []
+    conns = []
     async with asyncio.timeout(30):
         for number in (3, 4, 5):
-            lines.append(await client.sent(put(later(number))))
+            conns.append(await client.connect(put(later(number))))
             while await client.metric('pkarr_put_stage_seconds_count{stage="verify"}') < number:
                 pass
     turn_clock(20)
-    assert [(await line.answer()).status for line in lines] == [204] * 3
+    assert [(await conn.response()).status for conn in conns] == [204] * 3
     assert len(client.commands) == 3
 
 
-async def test_repeated_records_are_dropped_if_their_client_leaves_meanwhile(turn_clock, start, monkeypatch):
+async def test_pending_renewal_is_dropped_if_its_client_disconnects(turn_clock, start, monkeypatch):
     set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 20_000)
     client = await start()
     client.later_ms = -(NOW_US // 1_000) % 20_000 + 1
     assert await statuses(client, later(1), later(2)) == [204, 204]
-    line = await client.sent(put(later(3)))
+    conn = await client.connect(put(later(3)))
     async with asyncio.timeout(30):
         while await client.metric('pkarr_put_stage_seconds_count{stage="verify"}') < 3:
             pass
-    await line.close()
-    await client.get("/healthz")  # by now the node has read that it has left
+    await conn.close()
+    await client.get("/healthz")  # By now the node has noticed the disconnect.
     turn_clock(20)
     await within(30, lambda: len(client.commands) == 3)
     assert (await client.put(*BOBS)).status == 204
     assert (await client.get(PATH)).body == later(2)
 
 
-# --- lists, room and time ---------------------------------------------------------------------
+# --- Key lists, capacity and time -------------------------------------------------------------------
 
 
 async def test_configured_lists_of_keys(start):
@@ -188,17 +194,19 @@ async def test_configured_lists_of_keys(start):
         assert ((await client.put(*BOBS)).status, client.written) == (204, [BOBS[1]])
 
 
-async def test_an_operator_denies_a_key_forgives_it_and_allows_only_some_keys(client):
-    route, setting, why = f"/v1/packets/denied/{ALICE.z32}", f"pkarr/denied/{ALICE.z32}", "abuse, see case 7"
+async def test_operator_manages_the_deny_and_allow_lists(client):
+    route = f"/v1/packets/denied/{ALICE.z32}"
+    setting = f"pkarr/denied/{ALICE.z32}"
+    reason = "abuse, see case 7"
     assert (await client.put(route[:-1], b"")).error == (400, "key")
     assert (await client.put(route, b"\xff")).error == (400, "bad_reason")
     assert (await client.put(route, b"x" * (PKARR_REASON_BYTES + 1))).error == (413, "too_large")
-    assert (await client.put(route, why.encode())).status == 204
-    answer = await client.put(PATH, PAYLOAD)
-    assert (*answer.error, answer.json["reason"]) == (403, "denied", why)
-    assert (await client.get("/v1/packets/denied")).json == {"keys": {ALICE.z32: why}}
+    assert (await client.put(route, reason.encode())).status == 204
+    response = await client.put(PATH, PAYLOAD)
+    assert (*response.error, response.json["reason"]) == (403, "denied", reason)
+    assert (await client.get("/v1/packets/denied")).json == {"keys": {ALICE.z32: reason}}
     assert (await client.request("DELETE", route)).status == 204
-    assert client.commands == [SettingPut(setting, why.encode()), SettingDelete(setting)]
+    assert client.commands == [SettingPut(setting, reason.encode()), SettingDelete(setting)]
     assert (await client.request("DELETE", route)).error == NOT_FOUND
     assert await statuses(client, PAYLOAD) == [204]
     assert (await client.put(f"/v1/packets/allowed/{BOB.z32}", b"")).status == 204
@@ -210,7 +218,7 @@ async def test_an_operator_denies_a_key_forgives_it_and_allows_only_some_keys(cl
 
 
 @pytest.mark.parametrize(("setting", "most"), [("max_packets", "1 packets"), ("max_mib", "1 MiB of packets")])
-async def test_a_full_relay_takes_no_new_keys_while_a_member_is_older(start, setting, most):
+async def test_full_mixed_version_cluster_rejects_new_keys(start, setting, most):
     client = await start(**{setting: 1})
     await client.write(SettingPut(CLUSTER_SETTING, b"5"))
     assert await statuses(client, PAYLOAD) == [204]
@@ -224,34 +232,34 @@ async def test_a_full_relay_takes_no_new_keys_while_a_member_is_older(start, set
             assert (
                 await client.put(f"/{owner.z32}", signed_packets.signed(large[72:], identity=owner))
             ).status == 204
-    answer = await client.put(*BOBS)
-    assert (answer.error, f"stores at most {most}" in answer.json["reason"]) == ((507, "full"), True)
-    assert await statuses(client, later(1)) == [204]  # those that are there go on
+    response = await client.put(*BOBS)
+    assert (response.error, f"stores at most {most}" in response.json["reason"]) == ((507, "full"), True)
+    assert await statuses(client, later(1)) == [204]  # Existing keys can still be updated.
 
 
-async def test_the_future_is_as_near_as_configured(start):
+async def test_future_timestamp_tolerance_is_configurable(start):
     client = await start(future_secs=1)
     assert (await client.put(PATH, later(1_000_001))).error == (400, "timestamp")
     assert await statuses(client, later(1_000_000)) == [204]
 
 
-async def test_strict_a_packet_is_served_while_a_record_of_it_lives(start):
+async def test_strict_ttl_serves_a_packet_until_its_last_record_expires(start):
     client = await start(strict_ttl=True)
     await client.put(PATH, packet("@ 10 A 192.0.2.1", "a 40 A 192.0.2.1").payload)
     for client.later_ms, max_age in ((0, 10), (4_000, 6), (40_000, 0), (40_001, None)):
-        answer = await client.get(PATH)
+        response = await client.get(PATH)
         expected = (404, None) if max_age is None else (200, f"public, max-age={max_age}")
-        assert (answer.status, answer.headers.get("cache-control")) == expected
+        assert (response.status, response.headers.get("cache-control")) == expected
 
 
-async def test_an_operator_looks_at_a_packet_has_it_taken_apart_and_deletes_it(client):
+async def test_operator_inspects_and_deletes_a_packet(client):
     assert (await client.get(ADMIN)).error == (await client.request("DELETE", ADMIN)).error == NOT_FOUND
     await client.put(PATH, PAYLOAD)
     facts = {"key": ALICE.z32, "timestamp_us": NOW_US, "last_seen_ms": NOW_US // 1_000, "state": "live"}
     assert (await client.get(ADMIN)).json == facts | {"payload": base64.b64encode(PAYLOAD).decode()}
     fields = (await client.get(ADMIN + "?fields=true")).json["fields"]
-    places = [(field["offset"], field["size"], field["name"]) for field in fields[:2]]
-    assert places == [(0, 64, "signature"), (64, 8, "timestamp")]
+    layout = [(field["offset"], field["size"], field["name"]) for field in fields[:2]]
+    assert layout == [(0, 64, "signature"), (64, 8, "timestamp")]
     assert not any("problem" in field for field in fields)
     await client.write(PacketPut(KEY, signed_packets.edited(71, b"\1")))
     assert "signature is not valid" in (await client.get(ADMIN + "?fields=true")).json["fields"][0]["problem"]
@@ -263,18 +271,18 @@ async def test_an_operator_looks_at_a_packet_has_it_taken_apart_and_deletes_it(c
     assert await statuses(client, later(1), later(2)) == [409, 204]
 
 
-# --- the replica, the cluster and the network -------------------------------------------------
+# --- Lookups in the replica, the cluster and the DHT ------------------------------------------------
 
 
 @pytest.fixture
 async def dht(monkeypatch):
-    """Its only node. Failures and missing keys are forgotten at once, and nothing is given up on."""
+    """Yield a single DHT node. Failures and misses aren't cached, and nothing times out."""
     for name, value in {"NEGATIVE": 0, "UNREACHABLE": 0, "QUERY": 30_000, "REPORT": 30_000}.items():
         set_limit(monkeypatch, f"DHT_{name}_MS", value)
     async with small_dht.running(small_dht.HOST) as (_, (node,)):
         bootstrap = {"dht_bootstrap_nodes": ["{}:{}".format(*node.address)]}
-        node.asked = bootstrap | {"enable_dht_fallback": True}
-        node.told = bootstrap | {"enable_dht_publish": True}
+        node.fallback_settings = bootstrap | {"enable_dht_fallback": True}
+        node.publish_settings = bootstrap | {"enable_dht_publish": True}
         yield node
 
 
@@ -282,8 +290,8 @@ async def lookups(client) -> float:
     return await client.metric("dht_lookups_total")
 
 
-async def test_without_a_network_every_policy_has_the_replica(dht, start):
-    for client in (await start(), await start(dht.told)):
+async def test_every_policy_uses_the_replica_without_dht_fallback(dht, start):
+    for client in (await start(), await start(dht.publish_settings)):
         await client.put(PATH, PAYLOAD)
         for query in ("", "?utm_source=x", "?policy=CacheOnly", "?policy=CacheFirst", "?policy=NetworkOnly"):
             client.barriers.clear()
@@ -297,8 +305,8 @@ async def test_without_a_network_every_policy_has_the_replica(dht, start):
     assert await lookups(client) == 0
 
 
-async def test_what_the_replica_lacks_comes_from_the_network(dht, start):
-    client = await start(dht.asked)
+async def test_missing_packet_is_fetched_from_the_dht(dht, start):
+    client = await start(dht.fallback_settings)
     for dht.refuses, error in ((True, (503, "network_unreachable")), (False, NOT_FOUND)):
         assert (await client.get(PATH)).error == error
     dht.item = item_fields(PACKET)
@@ -307,11 +315,11 @@ async def test_what_the_replica_lacks_comes_from_the_network(dht, start):
         assert await source(client, target) == (PAYLOAD, "network")
         etag = (await client.get(target)).headers["etag"]
         assert (await client.get(target, If_None_Match=etag)).status == 304
-    assert client.commands == []  # it isn't replicated
+    assert client.commands == []  # The packet isn't replicated.
 
 
-async def test_what_is_over_is_hidden_until_the_network_or_a_put_brings_it_back(dht, start):
-    client = await start(dht.asked, retention_secs=60)
+async def test_expired_packet_is_hidden_until_fetched_or_republished(dht, start):
+    client = await start(dht.fallback_settings, retention_secs=60)
     await client.put(PATH, PAYLOAD)
     for client.later_ms, status, state in ((60_000, 200, "live"), (60_001, 404, "expired")):
         assert ((await client.get(PATH)).status, (await client.get(ADMIN)).json["state"]) == (status, state)
@@ -321,26 +329,31 @@ async def test_what_is_over_is_hidden_until_the_network_or_a_put_brings_it_back(
     assert (len(client.written), await source(client, PATH)) == (2, (PAYLOAD, "replica"))
 
 
-async def test_the_network_is_asked_only_if_it_must_and_the_more_recent_wins(dht, start):
-    client = await start(dht.asked)
+async def test_dht_is_queried_only_when_needed_and_the_newer_packet_wins(dht, start):
+    client = await start(dht.fallback_settings)
     await client.put(PATH, PAYLOAD)
     dht.item = item_fields(packet(later_us=-1))
     assert ((await client.get(PATH)).body, await lookups(client)) == (PAYLOAD, 0)
     assert (await source(client, NETWORK_ONLY), await lookups(client)) == ((PAYLOAD, "replica"), 1)
     await client.write(PacketDelete(KEY))
-    dht.item = item_fields(PACKET)  # what was deleted does not come back
+    dht.item = item_fields(PACKET)  # A deleted packet must not come back.
     for target in (NETWORK_ONLY, PATH):
-        answer = await client.get(target)
-        assert (answer.error, answer.json["timestamp_us"], await lookups(client)) == (NOT_FOUND, NOW_US, 2)
+        response = await client.get(target)
+        assert (response.error, response.json["timestamp_us"], await lookups(client)) == (
+            NOT_FOUND,
+            NOW_US,
+            2,
+        )
     dht.item = item_fields(newer := packet(later_us=1))
     assert (await source(client, NETWORK_ONLY), client.written) == ((newer.payload, "network"), [PAYLOAD])
     await client.put(PATH, later(2))
-    dht.item, client.failure = item_fields(newer := packet(later_us=3)), NO_LEADER
+    dht.item = item_fields(newer := packet(later_us=3))
+    client.failure = NO_LEADER
     assert await source(client, NETWORK_ONLY) == (newer.payload, "network")
 
 
-async def test_who_asks_the_network_is_denied_a_packet_only_by_all(dht, start):
-    client = await start(dht.asked)
+async def test_network_only_gives_404_only_if_every_source_confirms(dht, start):
+    client = await start(dht.fallback_settings)
     cases = [(True, None, (503, "network_unreachable")), (False, NO_LEADER, (503, "no_leader"))]
     for dht.refuses, client.failure, error in (*cases, (False, None, NOT_FOUND)):
         assert (await client.get(NETWORK_ONLY)).error == error
@@ -348,11 +361,11 @@ async def test_who_asks_the_network_is_denied_a_packet_only_by_all(dht, start):
     for dht.refuses, client.failure, _ in cases:
         assert (await client.get(NETWORK_ONLY)).body == PAYLOAD
     dht.refuses = True
-    assert (await client.get(NETWORK_ONLY)).status == 503  # what this replica has may be old
+    assert (await client.get(NETWORK_ONLY)).status == 503  # This replica may be stale.
 
 
-async def test_what_is_found_elsewhere_is_replicated_by_the_rules_of_a_put(dht, start):
-    storing = dht.asked | {"store_dht_results": True}
+async def test_dht_results_are_stored_under_the_put_rules(dht, start):
+    storing = dht.fallback_settings | {"store_dht_results": True}
     client = await start(storing, max_packets=1)
     for found in (*(packet(later_us=n) for n in (0, 0, -1, 1, PKARR_FUTURE_MS * 1_000 + 1)), packet(by=BOB)):
         dht.item = item_fields(found)
@@ -363,7 +376,7 @@ async def test_what_is_found_elsewhere_is_replicated_by_the_rules_of_a_put(dht, 
 
 
 async def test_packet_from_the_dht_is_evictable(dht, start):
-    client = await start(dht.asked | {"store_dht_results": True})
+    client = await start(dht.fallback_settings | {"store_dht_results": True})
     dht.item = item_fields(PACKET)
     assert (await client.get(NETWORK_ONLY)).status == 200
     await within(30, lambda: client.node.packets.get(KEY))
@@ -371,9 +384,10 @@ async def test_packet_from_the_dht_is_evictable(dht, start):
 
 
 @pytest.mark.parametrize("by_dns", [False, True])
-async def test_a_more_recent_packet_of_a_key_that_is_served_is_taken_up(dht, start, by_dns):
-    """Though nothing else that is found there is stored, and not while resolvers may still have it."""
-    client, query = await start(dht.asked), dns.message.make_query(f"_iroh.{ALICE.z32}.aspen.test", "TXT")
+async def test_stored_packet_is_refreshed_from_the_dht(dht, start, by_dns):
+    """This happens even without `store_dht_results`, but only once resolvers' caches have expired."""
+    client = await start(dht.fallback_settings)
+    query = dns.message.make_query(f"_iroh.{ALICE.z32}.aspen.test", "TXT")
     host, port = client.node.dns_address
     await client.put(PATH, PAYLOAD)
     dht.item = item_fields(newer := packet(later_us=1))

@@ -1,13 +1,13 @@
-"""`/v1/search` and `/v1/tokens/self`: each token gets what it may read."""
+"""`/v1/search` and `/v1/tokens/self` return only what the token may read."""
 
 import json
 
 
-async def bearer(node, name: str, **rights: list[str]) -> str:
-    return "Bearer " + (await node.put(f"/v1/tokens/{name}", json.dumps(rights).encode())).json["token"]
+async def bearer(node, name: str, **permissions: list[str]) -> str:
+    return "Bearer " + (await node.put(f"/v1/tokens/{name}", json.dumps(permissions).encode())).json["token"]
 
 
-async def test_a_search_keeps_to_rights_and_says_where_it_stopped(nodes):
+async def test_search_respects_permissions_and_reports_truncation(nodes):
     node = await nodes.start(SEARCH_HITS=2)
     for name in ("needle.test", "needles.test"):
         await node.post("/v1/zones", {"name": name, "nameservers": ["ns.example."]})
@@ -17,16 +17,16 @@ async def test_a_search_keeps_to_rights_and_says_where_it_stopped(nodes):
         ("all", ["keys:", "zone:*"], ["a/1", "a/b/%FF"], ["zones", "keys"]),
         ("none", ["cluster"], [], []),
     ):
-        found = (
+        results = (
             await node.get("/v1/search?q=neeDle", Authorization=await bearer(node, name, read=read))
         ).json
-        assert [hit["within"] for hit in found["hits"] if hit["kind"] == "key"] == keys
-        assert (len(found["hits"]) - len(keys), found["stopped"]) == (2 * bool(stopped), stopped)
+        assert [hit["within"] for hit in results["hits"] if hit["kind"] == "key"] == keys
+        assert (len(results["hits"]) - len(keys), results["stopped"]) == (2 * bool(stopped), stopped)
     for query in ("", "?q=%20", "?q=" + "a" * 256):
         assert (await node.get(f"/v1/search{query}")).status == 400
 
 
-async def test_a_token_learns_its_own_rights_and_may_be_named_self(node):
+async def test_token_reads_its_own_permissions_and_may_be_named_self(node):
     assert (await node.get("/v1/tokens/self")).json["admin"]
     limited = await bearer(node, "self", write=["zone:a.test"], only=["a.test TXT"])
     own = (await node.get("/v1/tokens/self", Authorization=limited)).json

@@ -1,4 +1,4 @@
-"""Registered services over HTTP, and the client that keeps one registered."""
+"""The service registry's HTTP routes, and the client that keeps an instance registered."""
 
 import asyncio
 import json
@@ -22,36 +22,36 @@ WAIT = b"GET /v1/services/web?after=%d&wait_ms=60000 HTTP/1.1\r\nHost: localhost
 
 
 async def store(node, pairs: dict[str, bytes], **options: int) -> Any:
-    """Keys under the prefix of services, as another program would write them."""
+    """Write keys directly under the services prefix, as another program might."""
     keys = [(f"aspen/services/{name}".encode(), value) for name, value in pairs.items()]
-    return [await node.write(*keys[at : at + 100], **options) for at in range(0, len(keys), 100)][-1]
+    return [await node.write(*keys[index : index + 100], **options) for index in range(0, len(keys), 100)][-1]
 
 
-async def shown(node, query: str = "", *fields: str) -> list[Any]:
+async def list_instances(node, query: str = "", *fields: str) -> list[Any]:
     instances = (await node.get(f"/v1/services/web{query}")).json["instances"]
-    return [itemgetter("id", *fields)(each) for each in instances]
+    return [itemgetter("id", *fields)(item) for item in instances]
 
 
 async def drain(node, name: str, drained: object) -> Any:
     return await node.request("PATCH", f"/v1/services/web/{name}", json.dumps({"drained": drained}).encode())
 
 
-async def test_those_who_wait_hold_up_nobody_and_hear_of_a_change_or_that_the_server_stops(nodes):
+async def test_long_polls_take_no_request_slot_and_end_on_change_or_shutdown(nodes):
     node = await nodes.start(HTTP_IN_FLIGHT=1)
-    line = await node.sent(WAIT % 0)
-    await within(30, lambda: bool(node.barriers))  # from then on it waits
+    conn = await node.connect(WAIT % 0)
+    await within(30, lambda: bool(node.barriers))  # The request is now waiting.
     first = (await node.put("/v1/services/web/a", INSTANCE)).json
-    assert [each["id"] for each in (await line.answer()).json["instances"]] == ["a"]
+    assert [item["id"] for item in (await conn.response()).json["instances"]] == ["a"]
     assert (await node.put("/v1/services/web/a", INSTANCE)).json["lease"] == first["lease"]
-    assert await shown(node, "?after=1&wait_ms=50") == ["a"], "renewed: nothing has changed"
+    assert await list_instances(node, "?after=1&wait_ms=50") == ["a"], "a renewal is not a change"
     node.barriers.clear()
-    await line.send(WAIT % 1)
+    await conn.send(WAIT % 1)
     await within(30, lambda: bool(node.barriers))
-    answer, _ = await asyncio.gather(line.answer(), node.stop())
-    assert answer.json["revision"] == 1
+    response, _ = await asyncio.gather(conn.response(), node.stop())
+    assert response.json["revision"] == 1
 
 
-async def test_what_is_no_instance_is_refused_or_left_out(node):
+async def test_invalid_instances_are_rejected_or_omitted(node):
     for path, fields, reason in (
         ("web/a", {"addresses": []}, "addresses"),
         ("web/a", {"addresses": ["example.com"]}, "not an IP address"),
@@ -65,10 +65,10 @@ async def test_what_is_no_instance_is_refused_or_left_out(node):
         refused = await node.put(f"/v1/services/{path}", json.dumps(json.loads(INSTANCE) | fields).encode())
         assert (refused.status, reason in refused.json["reason"]) == (400, True), reason
     await store(node, {"web/a/b": INSTANCE, "web/c": INSTANCE, "web/d": b"not json", "web/e": b"{}"})
-    assert await shown(node) == ["c"]
+    assert await list_instances(node) == ["c"]
 
 
-async def test_more_instances_than_dns_would_look_at_are_refused(node):
+async def test_instances_beyond_the_limit_are_rejected(node):
     await store(node, {f"web/i{number}": INSTANCE for number in range(SERVICE_INSTANCES)})
     assert (await node.put("/v1/services/web/more", INSTANCE)).error[1] == "too_many"
     assert (await node.put("/v1/services/web/i0", INSTANCE)).status == 200
@@ -77,32 +77,36 @@ async def test_more_instances_than_dns_would_look_at_are_refused(node):
 
 async def test_the_list_has_all_services(node):
     count = KV_SCAN_MAX + 100
-    await store(node, {f"s{at // 7:05}/i{at}": INSTANCE for at in range(count)})
+    await store(node, {f"s{index // 7:05}/i{index}": INSTANCE for index in range(count)})
     services = (await node.get("/v1/services")).json["services"]
-    assert [each["name"] for each in services] == [f"s{at:05}" for at in range(len(services))]
-    assert sum(each["instances"] for each in services) == count
+    assert [item["name"] for item in services] == [f"s{index:05}" for index in range(len(services))]
+    assert sum(item["instances"] for item in services) == count
 
 
-async def test_an_answer_for_many_is_as_new_as_one_for_one(node):
+async def test_instance_lists_are_never_stale(node):
     tagged = b'{"addresses":["192.0.2.7"],"tags":["blue"],"passing":false}'
     await store(node, {"web/a": INSTANCE, "web/b": tagged})
-    assert await shown(node, "", "lease") == [("a", 0), ("b", 0)]
-    assert (await shown(node, "?passing=true"), await shown(node, "?tag=blue")) == (["a"], ["b"])
+    assert await list_instances(node, "", "lease") == [("a", 0), ("b", 0)]
+    assert (await list_instances(node, "?passing=true"), await list_instances(node, "?tag=blue")) == (
+        ["a"],
+        ["b"],
+    )
     await node.set(other=b"")
     assert (await node.get("/v1/services/web")).json["revision"] == 2
     leased = (await store(node, {"web/b": tagged}, ttl_ms=60_000)).lease
-    assert await shown(node, "", "lease") == [("a", 0), ("b", leased)]
+    assert await list_instances(node, "", "lease") == [("a", 0), ("b", leased)]
     passing = (await node.get("/v1/services/web?passing=true")).json
     assert (passing["revision"], len(passing["instances"])) == (3, 1)
 
 
 @pytest.mark.parametrize("ahead_ms", [0, 60_000, -60_000])
-async def test_an_owner_has_its_instance_while_it_renews_it(nodes, node, ahead_ms, monkeypatch):
-    """The date may jump: only the time that passes on the node counts."""
+async def test_owner_keeps_its_instance_while_renewing(nodes, node, ahead_ms, monkeypatch):
+    """Ownership uses the monotonic clock, so a wall clock jump has no effect."""
     now_ms = time.monotonic_ns() // 1_000_000
     monkeypatch.setattr(time, "monotonic_ns", lambda: now_ms * 1_000_000)
     nodes.set_date(0)
-    path, other = "/v1/services/web/a", b'{"addresses":["192.0.2.8"]}'
+    path = "/v1/services/web/a"
+    other = b'{"addresses":["192.0.2.8"]}'
     assert (await node.put(path, INSTANCE, Aspen_Owner="one")).status == 200
     now_ms += 5_000
     nodes.set_date(ahead_ms)
@@ -117,7 +121,7 @@ async def test_an_owner_has_its_instance_while_it_renews_it(nodes, node, ahead_m
     assert (await node.request("DELETE", path, Aspen_Owner="one")).status == 404
     assert (await node.get("/v1/services/web")).json["instances"][0]["addresses"] == ["192.0.2.8"]
     assert (await node.request("DELETE", path, Aspen_Owner="two")).status == 200
-    for owner in ("one", "", "two"):  # without an owner the last request counts
+    for owner in ("one", "", "two"):  # A request without an owner overwrites any instance.
         assert (await node.put(path, INSTANCE, Aspen_Owner=owner)).status == 200
     assert [(await node.request("DELETE", path)).status for _ in range(2)] == [200, 404]
     assert (await node.put(path, INSTANCE, Aspen_Owner="not a label")).error == (400, "bad_request")
@@ -126,22 +130,22 @@ async def test_an_owner_has_its_instance_while_it_renews_it(nodes, node, ahead_m
 async def test_a_drained_instance_stays_drained_while_it_is_renewed(node):
     for name in ("a", "a-b", "drained"):
         assert (await node.put(f"/v1/services/web/{name}", INSTANCE)).json["drained"] is False
-    assert await shown(node, "?passing=true") == ["a", "a-b", "drained"]
-    told = {"service": "web", "id": "a", "revision": 4, "drained": True}
-    assert (await drain(node, "a", True)).json == told
+    assert await list_instances(node, "?passing=true") == ["a", "a-b", "drained"]
+    expected = {"service": "web", "id": "a", "revision": 4, "drained": True}
+    assert (await drain(node, "a", True)).json == expected
     assert (await node.request("DELETE", "/v1/services/web/a")).status == 200
     for body in (INSTANCE, b'{"addresses":["192.0.2.8"]}'):
         assert (await node.put("/v1/services/web/a", body)).json["drained"] is True
         states = [("a", False, True), ("a-b", True, False), ("drained", True, False)]
-        assert await shown(node, "", "passing", "drained") == states
-        assert await shown(node, "?passing=true") == ["a-b", "drained"]
-        assert [each["passing"] for each in (await node.get("/v1/services")).json["services"]] == [2]
+        assert await list_instances(node, "", "passing", "drained") == states
+        assert await list_instances(node, "?passing=true") == ["a-b", "drained"]
+        assert [item["passing"] for item in (await node.get("/v1/services")).json["services"]] == [2]
     for name, drained, status in (("a", "no", 400), ("a", False, 200), ("a", False, 404), ("b", True, 404)):
         assert (await drain(node, name, drained)).status == status
-    assert await shown(node, "?passing=true") == ["a", "a-b", "drained"]
+    assert await list_instances(node, "?passing=true") == ["a", "a-b", "drained"]
 
 
-async def test_prometheus_is_told_of_every_instance(node):
+async def test_prometheus_discovery_lists_every_instance(node):
     assert (await node.get("/v1/prometheus/services")).json == []
     both = b'{"addresses":["2001:db8::1","192.0.2.7"],"port":80,"tags":["blue","metrics"]}'
     failing = b'{"addresses":["192.0.2.7"],"passing":false}'
@@ -150,12 +154,12 @@ async def test_prometheus_is_told_of_every_instance(node):
     labels = {"service": "web", "id": "a", "tags": ",blue,metrics,", "health": "passing"}
     labels = {f"__meta_aspen_{name}": value for name, value in labels.items()}
     assert groups[0] == {"targets": ["[2001:db8::1]:80"], "labels": labels}
-    others = [(each["targets"], each["labels"]["__meta_aspen_health"]) for each in groups[1:]]
+    others = [(item["targets"], item["labels"]["__meta_aspen_health"]) for item in groups[1:]]
     assert others == [(["192.0.2.7"], "failing"), (["192.0.2.7"], "drained")]
 
 
-class Registered(KvCalls):
-    """A cluster that takes every registration, and has lost the instance when it is to be removed."""
+class FakeCluster(KvCalls):
+    """A fake cluster that accepts every registration and answers the final DELETE with 404."""
 
     in_dns = ""
 
@@ -170,15 +174,17 @@ class Registered(KvCalls):
     ("failures", "successes", "checked", "in_dns"),
     [(1, 1, "+-+--+", "+-+--+"), (2, 3, "+-+--+-+++-", "++++-----++"), (3, 2, "-+-++", "----+")],
 )
-async def test_an_instance_leaves_and_returns_after_so_many_checks(failures, successes, checked, in_dns):
-    results, cluster = iter(checked), Registered()
+async def test_instance_health_follows_the_check_thresholds(failures, successes, checked, in_dns):
+    results = iter(checked)
+    cluster = FakeCluster()
 
     async def check() -> str | None:
-        return {"+": None, "-": "down"}[next(results)]  # ends with StopIteration: RuntimeError
+        # When exhausted, StopIteration becomes a RuntimeError.
+        return {"+": None, "-": "down"}[next(results)]
 
     counts = {"failures": failures, "successes": successes}
     keeping = Services(cluster).keep("web", "a", ServiceInstance(("192.0.2.7",)), check, ttl_ms=3, **counts)
-    with pytest.raises(RuntimeError):  # that the instance is gone already is no error at the end
+    with pytest.raises(RuntimeError):  # The 404 on deregistration must not mask this error.
         await keeping
     assert cluster.in_dns == in_dns
 
@@ -191,13 +197,15 @@ async def test_a_check_leaves_no_processes(tmp_path, ends):
     await within(30, lambda: not command.exists() or not command.read_bytes())
 
 
-async def test_a_check_ends_although_a_process_of_another_session_keeps_its_output_open(tmp_path):
-    left = tmp_path / "pid"
-    check = check_of(f"setsid sh -c 'echo $$ > {left}; exec sleep 600'; :", ServiceInstance(("192.0.2.7",)))
+async def test_check_ends_even_if_a_detached_process_holds_its_output(tmp_path):
+    pid_file = tmp_path / "pid"
+    check = check_of(
+        f"setsid sh -c 'echo $$ > {pid_file}; exec sleep 600'; :", ServiceInstance(("192.0.2.7",))
+    )
     checking = asyncio.ensure_future(check())
-    await within(30, lambda: left.exists() and left.read_text())
+    await within(30, lambda: pid_file.exists() and pid_file.read_text())
     try:
         checking.cancel()
         await within(30, checking.done)
     finally:
-        os.kill(int(left.read_text()), signal.SIGKILL)
+        os.kill(int(pid_file.read_text()), signal.SIGKILL)

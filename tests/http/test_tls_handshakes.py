@@ -5,32 +5,32 @@ import socket
 import ssl
 from contextlib import suppress
 
-from tests.support.http.http_fakes import Line
+from tests.support.http.http_fakes import Connection
 from tests.support.http.served_node import get
 
 
-def trusting(node) -> ssl.SSLContext:
+def trusting_context(node) -> ssl.SSLContext:
     return ssl.create_default_context(cafile=node.inside.config.data_path / "tls" / "self-signed.pem")
 
 
-async def first_flight(node, source: str) -> Line:
-    """A connection from `source` that has sent its ClientHello."""
+async def first_flight(node, source: str) -> Connection:
+    """Return a connection from `source` that has sent its ClientHello."""
     outgoing = ssl.MemoryBIO()
     client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
     with suppress(ssl.SSLWantReadError):
         client.do_handshake()
-    line = await Line.open(node.https_address, local_addr=(source, 0))
-    await line.send(outgoing.read())
-    return line
+    conn = await Connection.open(node.https_address, local_addr=(source, 0))
+    await conn.send(outgoing.read())
+    return conn
 
 
-async def test_a_health_checker_passes_the_queue_of_handshakes(nodes):
+async def test_health_checker_skips_the_handshake_queue(nodes):
     node = await nodes.start_https(TLS_NEW_BATCH=1, TLS_HANDSHAKE_MS=600_000)
-    context = trusting(node)
+    context = trusting_context(node)
     options = {"ssl": context, "server_hostname": "localhost", "local_addr": ("127.2.0.1", 0)}
-    check = await Line.open(node.https_address, **options)
+    check = await Connection.open(node.https_address, **options)
     await check.send(get("/healthz"))
-    assert (await check.answer()).status == 200
+    assert (await check.response()).status == 200
 
     nodes.limit(TLS_NEW_BATCH=0)  # New handshakes stay queued.
     crowd = [await first_flight(node, f"127.1.0.{number}") for number in range(1, 6)]
@@ -38,7 +38,7 @@ async def test_a_health_checker_passes_the_queue_of_handshakes(nodes):
     await node.get("/")  # By now the node has read them all.
     nodes.limit(TLS_NEW_BATCH=1)
     crowd.append(await first_flight(node, "127.1.0.6"))
-    replies = [asyncio.create_task(line.reader.read(1)) for line in (checker, *crowd)]
+    replies = [asyncio.create_task(conn.reader.read(1)) for conn in (checker, *crowd)]
     first, _ = await asyncio.wait(replies, timeout=30, return_when=asyncio.FIRST_COMPLETED)
     assert replies[0] in first
     assert all(await asyncio.gather(*replies))
@@ -46,21 +46,21 @@ async def test_a_health_checker_passes_the_queue_of_handshakes(nodes):
 
 async def test_a_full_listener_drops_the_oldest_queued_handshake(nodes):
     node = await nodes.start_https(TLS_HANDSHAKES=4, TLS_HANDSHAKE_MS=600_000)
-    begun = await first_flight(node, "127.1.0.1")
-    assert await begun.reader.read(1)
+    in_progress = await first_flight(node, "127.1.0.1")
+    assert await in_progress.reader.read(1)
     nodes.limit(TLS_NEW_BATCH=0)
     queued = []
     for number in range(2, 6):
         queued.append(await first_flight(node, f"127.1.0.{number}"))
         await node.get("/")
-    assert await queued[0].ended()
-    await begun.reader.read(65_536)
-    assert not begun.reader.at_eof()
+    assert await queued[0].wait_closed()
+    await in_progress.reader.read(65_536)
+    assert not in_progress.reader.at_eof()
 
 
 async def test_a_client_resumes_its_session(nodes):
     node = await nodes.start_https()
-    context = trusting(node)
+    context = trusting_context(node)
 
     def request(session):
         plain = socket.create_connection(node.https_address, 30)

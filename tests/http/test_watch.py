@@ -1,4 +1,4 @@
-"""Watching: every change once and in order; resumed, compacted, slow; by clients of a node and of several."""
+"""Key watches deliver every change once and in order, across resumption, compaction and failover."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -23,45 +23,47 @@ async def write(node, *numbers: int) -> None:
 
 
 async def take(changes: AsyncIterator[Changes], count: int) -> list[Changes]:
-    """The next batches of changes, without signs of life."""
-    found: list[Changes] = []
+    """Return the next `count` batches of changes, skipping heartbeats."""
+    received: list[Changes] = []
     async with asyncio.timeout(30):
-        while len(found) < count:
-            if (told := await anext(changes)).changes:
-                found.append(told)
-    return found
+        while len(received) < count:
+            if (batch := await anext(changes)).changes:
+                received.append(batch)
+    return received
 
 
 async def test_changes_come_as_they_happen(node, client):
     await node.set(a=b"before")
     changes = client.kv_watch(b"a")
     first = await anext(changes)
-    assert (first.revision, first.changes) == (1, ()), "where the watch begins"
+    assert (first.revision, first.changes) == (1, ()), "the first batch gives the start revision"
     await node.set(a=b"1", ab=b"2", b=b"not this one")
     await node.set(b=b"nor this")
     await client.kv_batch([], [b"a", b"b"])
     batches = await take(changes, 2)
-    found = [(told.revision, c.type, c.key, c.value, c.version) for told in batches for c in told.changes]
-    assert found == [(2, "put", b"a", b"1", 2), (2, "put", b"ab", b"2", 1), (4, "delete", b"a", b"", 0)]
+    received = [
+        (batch.revision, c.type, c.key, c.value, c.version) for batch in batches for c in batch.changes
+    ]
+    assert received == [(2, "put", b"a", b"1", 2), (2, "put", b"ab", b"2", 1), (4, "delete", b"a", b"", 0)]
 
 
-async def test_a_watch_goes_on_from_a_revision(node, client):
+async def test_watch_resumes_from_a_revision(node, client):
     await write(node, *range(50))
     changes = client.kv_watch(key=b"k", start=21)
-    found = await take(changes, 30)
-    assert [told.revision for told in found] == list(range(21, 51))
+    received = await take(changes, 30)
+    assert [batch.revision for batch in received] == list(range(21, 51))
     await node.set(k=b"50")
     assert (await take(changes, 1))[0].changes[0].value == b"50"
-    soon = client.kv_watch(start=52)
-    assert (await anext(soon)).revision == 51
+    upcoming = client.kv_watch(start=52)
+    assert (await anext(upcoming)).revision == 51
     await node.set(k=b"51")
-    assert (await take(soon, 1))[0].revision == 52
+    assert (await take(upcoming, 1))[0].revision == 52
     resumed = await node.stream("/v1/watch?prefix=k", Last_Event_ID="50")
     assert (await resumed.event())[::2] == ("changes", 51)
 
 
-async def test_who_has_seen_more_than_the_whole_cluster_has_is_told(node, client):
-    """Its state was set back. A replica that merely lags has it after a barrier."""
+async def test_watch_from_a_future_revision_is_rejected(node, client):
+    """The cluster was rolled back. A replica that is only lagging catches up at the read barrier."""
     await node.set(k=b"1")
     with pytest.raises(ClientUnavailable) as refused:
         await anext(client.kv_watch(start=4))
@@ -80,23 +82,26 @@ async def test_a_watch_that_starts_too_early_is_refused(node, client, monkeypatc
     with pytest.raises(ClientCompacted) as refused:
         await anext(client.kv_watch(start=5))
     assert refused.value.revision == 7
-    assert [told.revision for told in await take(client.kv_watch(start=8), 3)] == [8, 9, 10]
+    assert [batch.revision for batch in await take(client.kv_watch(start=8), 3)] == [8, 9, 10]
 
 
-async def test_many_watch_the_same_and_each_sees_its_part(node, client):
+async def test_each_watcher_sees_only_its_prefix(node, client):
     watches = [client.kv_watch(b"%d/" % (n % 4)) for n in range(40)]
     await asyncio.gather(*(anext(watch) for watch in watches))
     for tens in range(0, 100, 10):
         pairs = [(b"%d/x" % (n % 4), b"%d" % n) for n in range(tens, tens + 10)]
         await asyncio.gather(*(node.write(pair, (b"other", b"")) for pair in pairs))
-    for part, found in enumerate(await asyncio.gather(*(take(watch, 25) for watch in watches))):
-        assert [told.changes[0].value for told in found] == [b"%d" % n for n in range(part % 4, 100, 4)]
-        assert all(len(told.changes) == 1 for told in found)
+    for number, received in enumerate(await asyncio.gather(*(take(watch, 25) for watch in watches))):
+        assert [batch.changes[0].value for batch in received] == [
+            b"%d" % n for n in range(number % 4, 100, 4)
+        ]
+        assert all(len(batch.changes) == 1 for batch in received)
 
 
-async def test_a_client_of_two_nodes_goes_on_when_one_ends(nodes):
-    """The second has the data of the first, as a replica would."""
-    one, second = await nodes.start("data"), f"127.0.0.1:{free_port()}"
+async def test_watch_fails_over_to_another_node(nodes):
+    """The second node reuses the first one's data directory, standing in for a replica."""
+    one = await nodes.start("data")
+    second = f"127.0.0.1:{free_port()}"
     async with Client([one.url, second]) as client:
         changes = client.kv_watch()
         await anext(changes)
@@ -105,10 +110,10 @@ async def test_a_client_of_two_nodes_goes_on_when_one_ends(nodes):
         await one.stop()
         await write(await nodes.start("data", http_addr=second), *range(5, 10))
         after = await take(changes, 5)
-        assert [told.changes[0].value for told in before + after] == [b"%d" % n for n in range(10)]
+        assert [batch.changes[0].value for batch in before + after] == [b"%d" % n for n in range(10)]
 
 
-async def test_a_watch_far_behind_reads_the_history_or_is_told_that_it_is_gone(nodes, node):
+async def test_lagging_watch_reads_the_history_or_gets_410(nodes, node):
     nodes.limit(KV_WATCH_RECENT=4)
     quick = await node.stream("/v1/watch?key=k")
     await quick.event()
@@ -124,16 +129,17 @@ async def test_a_watch_far_behind_reads_the_history_or_is_told_that_it_is_gone(n
     assert (await node.stream("/v1/watch?from=1")).head.error == (410, "compacted")
 
 
-async def test_a_watch_of_other_keys_is_told_nothing_but_moves_on(nodes):
+async def test_unrelated_writes_only_advance_progress(nodes):
     node = await nodes.start(HTTP_HEARTBEAT_MS=20)
-    watch, rests = await node.stream("/v1/watch?prefix=mine"), nodes.count_rests()
+    watch = await node.stream("/v1/watch?prefix=mine")
+    pauses = nodes.record_pauses()
     await watch.event()
     await write(node, *range(5))
-    while (told := await watch.event()).id < 5:
-        assert told.name == "progress"
-    assert (told.name, told.id, rests) == ("progress", 5, []), "nobody was woken"
+    while (event := await watch.event()).id < 5:
+        assert event.name == "progress"
+    assert (event.name, event.id, pauses) == ("progress", 5, []), "no watcher was woken"
     await node.set(mine=b"")
-    assert ((await watch.news()).id, (await watch.event())[::2]) == (6, ("progress", 6))
+    assert ((await watch.next_change()).id, (await watch.event())[::2]) == (6, ("progress", 6))
 
 
 async def test_watches_are_bounded(nodes):
@@ -141,4 +147,4 @@ async def test_watches_are_bounded(nodes):
     watch = await node.stream()
     assert (watch.head.status, (await node.stream()).head.error[1]) == (200, "too_many")
     await watch.close()
-    await node.admitted(get("/v1/watch"))
+    await node.wait_for_admission(get("/v1/watch"))

@@ -1,4 +1,4 @@
-"""Zones and their TSIG keys over HTTP: what authors do, and what they are told when it won't do."""
+"""Managing zones, records and TSIG keys over HTTP, and the errors for invalid requests."""
 
 from base64 import b64decode, b64encode
 from unittest.mock import call
@@ -11,12 +11,13 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import OutcomeUnknown
 from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_SLICE, ZONE_STEP_RECORDS
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
-from tests.support.http.http_fakes import Line, within
+from tests.support.http.http_fakes import Connection, within
 from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import ZONE, ZoneNode, op, zone_node
 from tests.support.state.zone_world import add, n
 
-APEX, A = n("example.com."), op("add", "www", "A", "192.0.2.1")
+APEX = n("example.com.")
+A = op("add", "www", "A", "192.0.2.1")
 
 
 @pytest.fixture
@@ -31,14 +32,14 @@ async def zone(node):
 
 
 async def ttls(node: ZoneNode) -> dict[str, int]:
-    """Of address records, by the first label of their name."""
+    """Return the TTL of each A record, keyed by the first label of its name."""
     return {r["name"].split(".")[0]: r["ttl"] for r in (await node.get(ZONE + "/records?type=A"))["records"]}
 
 
-async def listed(node: ZoneNode, path: str, what: str = "zones") -> tuple[list[str], bool]:
-    """The names in a page, and whether there are more."""
+async def listed(node: ZoneNode, path: str, field_name: str = "zones") -> tuple[list[str], bool]:
+    """Return the names on a page, and whether there are more pages."""
     page = await node.get(path)
-    return [each["name"] for each in page[what]], page["more"]
+    return [item["name"] for item in page[field_name]], page["more"]
 
 
 async def test_a_zone_is_created_shown_configured_and_deleted(node):
@@ -78,8 +79,8 @@ async def test_a_long_list_comes_in_pages(node):
 async def test_records_are_set_added_deleted_and_listed(node, zone):
     www = op("set", "www", "A", "192.0.2.1", "192.0.2.2", ttl=300)
     text = op("set", "t.example.com.", "TXT", '"one string" two')
-    done = await node.change(www, op("add", "@", "MX", "10 mail"), text)
-    assert done.json == {"zone": "example.com.", "serial": 2, "changed": 4}
+    result = await node.change(www, op("add", "@", "MX", "10 mail"), text)
+    assert result.json == {"zone": "example.com.", "serial": 2, "changed": 4}
     shown = await node.get(ZONE + "/records")
     assert [(r["name"], r["type"], r["data"]) for r in shown["records"]][1:] == [
         ("example.com.", "SOA", ["ns1.example.com. hostmaster.example.com. 2 7200 900 1209600 3"]),
@@ -98,11 +99,11 @@ async def test_records_are_set_added_deleted_and_listed(node, zone):
     await node.change(op("delete", "t"), op("delete", "@", "MX"))
     assert [r["type"] for r in (await node.get(ZONE + "/records"))["records"]] == ["NS", "SOA", "A", "A"]
     assert (await node.change(op("delete", "none"))).json["changed"] == 0
-    done = await node.change(op("set", "@", "SOA", "ns1 new.hostmaster 1 1h 10m 2w 60"))
-    assert done.json == {"zone": "example.com.", "serial": 5, "changed": 1}
+    result = await node.change(op("set", "@", "SOA", "ns1 new.hostmaster 1 1h 10m 2w 60"))
+    assert result.json == {"zone": "example.com.", "serial": 5, "changed": 1}
 
 
-async def test_added_records_keep_the_ttl_that_there_is(node):
+async def test_added_records_keep_the_existing_ttl(node):
     assert (await node.create(ttl=0, settings={"default_ttl_s": 0})).json["settings"]["default_ttl_s"] == 0
     await node.change({**A, "ttl": 30}, {**A, "name": "new"})
     assert await ttls(node) == {"ns1": 300, "www": 30, "new": 0}
@@ -112,7 +113,7 @@ async def test_added_records_keep_the_ttl_that_there_is(node):
     assert await ttls(node) == {"ns1": 300, "www": 0, "new": 2**31 - 1}
 
 
-async def test_a_text_needs_no_quotes(node):
+async def test_txt_data_needs_no_quotes(node):
     policy = "v=DMARC1; p=none; rua=mailto:x@example.com"
     await node.create(records=[{"name": "_dmarc", "type": "TXT", "data": [policy], "ttl": 300}])
     await node.change(op("set", "@", "CAA", "0 issue ca.example; policy=ev"))
@@ -122,7 +123,7 @@ async def test_a_text_needs_no_quotes(node):
     assert (await node.change(op("delete", "_dmarc", "TXT", policy))).json["changed"] == 1
 
 
-async def test_while_the_cluster_is_at_level_1_records_are_changed_as_far_as_that_goes(node):
+async def test_feature_level_1_allows_only_basic_record_changes(node):
     node.level = 1
     await node.create()
     assert (await node.change({**A, "ttl": 90})).json["changed"] == 1
@@ -136,8 +137,8 @@ async def test_while_the_cluster_is_at_level_1_records_are_changed_as_far_as_tha
     assert (await ttls(node), type(node.commands[-1])) == ({"ns1": 300, "www": 30}, ZoneEdit)
 
 
-async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node, zone):
-    for rule, says, *changes in (
+async def test_rule_violation_gets_422_with_the_record_and_rule(node, zone):
+    for rule, message, *changes in (
         ("cname-alone", "www.example.com. is an alias", A, op("add", "www", "CNAME", "ns1")),
         ("cname-at-apex", "`@ IN CNAME x`", op("add", "@", "CNAME", "x")),
         ("ttl", "0 to 2147483647", {**A, "ttl": 2**31}),
@@ -157,14 +158,15 @@ async def test_what_breaks_a_rule_is_422_with_the_record_and_the_rule(node, zone
     ):
         refused = await node.change(op("add", "fine", "A", "192.0.2.9"), *changes)
         assert (*refused.error, refused.json["rule"]) == (422, "rule_broken", rule), changes
-        assert says in refused.json["reason"]
+        assert message in refused.json["reason"]
     assert (await node.get(ZONE))["serial"] == 1
 
 
-async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node, zone):
+async def test_only_an_rrset_that_differs_from_its_precondition_conflicts(node, zone):
     soa = (await node.get(ZONE + "/records?type=SOA"))["records"][0]
     await node.change(A, op("set", "shop", "ALIAS", "ns1", ttl=60))
-    new, now = op("set", "new", "A", "192.0.2.9", was={}), {"data": ["192.0.2.1"], "ttl": 3600}
+    new = op("set", "new", "A", "192.0.2.9", was={})
+    now = {"data": ["192.0.2.1"], "ttl": 3600}
     for was in ({}, {**now, "ttl": 60}, {**now, "data": ["192.0.2.1", "192.0.2.2"]}):
         refused = await node.change(new, op("delete", "www", "A", was=was))
         [conflict] = refused.json["conflicts"]
@@ -178,18 +180,18 @@ async def test_only_an_rrset_that_differs_from_its_was_is_a_conflict(node, zone)
     assert list(await ttls(node)) == ["new", "ns1", "other"]
 
 
-async def test_a_dry_run_warns_of_what_the_change_brings(node, zone):
+async def test_dry_run_reports_only_new_warnings(node, zone):
     await node.change(A, op("add", "@", "MX", "10 www"), op("add", "@", "MX", "20 old"))
-    for change, said in (
+    for change, expected in (
         (op("add", "@", "MX", "30 backup"), ["30 backup.example.com."]),
         (op("delete", "www"), ["10 www.example.com."]),
         (op("add", "@", "TXT", "harmless"), []),
     ):
         found = await node.change(change, zone="/v1/dry-run/zones/example.com")
-        assert [each["reason"].partition(":")[0] for each in found.json["warnings"]] == said
+        assert [item["reason"].partition(":")[0] for item in found.json["warnings"]] == expected
 
 
-async def test_requests_that_make_no_sense_are_refused(node, zone):
+async def test_invalid_requests_are_rejected(node, zone):
     assert (await node.change({**A, "data": ["192.0.2.1"] * (ZONE_STEP_RECORDS + 1)})).status == 413
     assert (await node.change(op("delete", "www", was={}))).status == 422
     assert (await node.change()).status == 413
@@ -208,7 +210,7 @@ async def test_requests_that_make_no_sense_are_refused(node, zone):
     assert (await node.create("x.", nameservers=[], records=[])).json["rule"] == "ns"
 
 
-async def test_all_of_it_is_in_the_openapi_document(node):
+async def test_zone_routes_are_in_the_openapi_document(node):
     paths = (await node.get("/openapi.json"))["paths"]
     shown = {path: set(item) & {"get", "post", "patch", "delete"} for path, item in paths.items()}
     below = {"": "get patch delete", "/primaries": "post delete", "/catalog": "post", "/export": "get"}
@@ -219,23 +221,24 @@ async def test_all_of_it_is_in_the_openapi_document(node):
     assert {path: methods for path, methods in shown.items() if "/v1/zones" in path} == expected
 
 
-async def test_a_check_counts_all_and_tells_the_first_problems_before_warnings(node, zone):
+async def test_check_counts_all_findings_and_lists_problems_first(node, zone):
     fine = {"zone": "example.com.", "serial": 1, "problems": 0, "warnings": 0, "findings": [], "more": 0}
     assert await node.get(ZONE + "/check") == fine
     names = [f"a{number:03}.example.com." for number in range(ZONE_CHECK_FINDINGS + 2)]
     stored = [ZoneRecord(n(name), 15, 300, b"\0\1\6nobody" + APEX) for name in names]
     stored.append(ZoneRecord(b"\3sub" + APEX, 43, 300, bytes.fromhex("ec45080200")))
-    await node.propose(ZoneUpdate(APEX, (), tuple(map(add, stored))))  # as an earlier version let it in
-    told = await node.get(ZONE + "/check?consistency=stale")
-    assert (told["serial"], told["problems"], told["warnings"], told["more"]) == (2, 1, len(names), 3)
-    first, *others = [(each["level"], each["name"], each["rule"]) for each in told["findings"]]
+    # An earlier version accepted these records.
+    await node.propose(ZoneUpdate(APEX, (), tuple(map(add, stored))))
+    report = await node.get(ZONE + "/check?consistency=stale")
+    assert (report["serial"], report["problems"], report["warnings"], report["more"]) == (2, 1, len(names), 3)
+    first, *others = [(item["level"], item["name"], item["rule"]) for item in report["findings"]]
     assert first == ("problem", "sub.example.com.", "rdata")
     assert others == [("warning", name, "no-address") for name in names[:-3]]
     assert (await node.change(op("delete", "sub", "DS", "\\# 5 ec45080200"))).json["changed"] == 1
     assert (await node.get(ZONE + "/check"))["problems"] == 0
 
 
-# --- master files ---------------------------------------------------------------------------------
+# --- Zone files -------------------------------------------------------------------------------------
 
 IMPORT = ZONE + "/import"
 FILE = b"""$TTL 300
@@ -250,9 +253,9 @@ def hosts(count: int) -> bytes:
     return b"".join(b"h%d A 192.0.2.1\n" % i for i in range(count))
 
 
-async def test_a_master_file_is_imported_and_exported(node, monkeypatch):
-    done = await node.send("POST", IMPORT + "?replace=false", FILE)
-    assert (done.status, done.json) == (200, {"zone": "example.com.", "serial": 40, "changed": 4})
+async def test_zone_file_is_imported_and_exported(node, monkeypatch):
+    result = await node.send("POST", IMPORT + "?replace=false", FILE)
+    assert (result.status, result.json) == (200, {"zone": "example.com.", "serial": 40, "changed": 4})
     exported = await node.send("GET", ZONE + "/export")
     assert exported.headers["content-type"].startswith("text/dns")
     assert exported.body == (
@@ -262,20 +265,20 @@ async def test_a_master_file_is_imported_and_exported(node, monkeypatch):
     )
     assert (await node.send("POST", IMPORT + "?replace=false", FILE)).status == 409
     monkeypatch.setattr("aspen.limits.ZONE_STAGE_RETRY_MS", 1)
-    untold = [OutcomeUnknown("nobody knows")] * 3  # such chunks are proposed again
+    lost_results = [OutcomeUnknown("nobody knows")] * 3  # Chunks with an unknown outcome are proposed again.
 
-    async def applied_but_not_told(command):
+    async def apply_and_lose_result(command):
         result = await node.propose(command)
-        if untold and isinstance(command, ZoneChunk):
-            raise untold.pop()
+        if lost_results and isinstance(command, ZoneChunk):
+            raise lost_results.pop()
         return result
 
-    node.instead = applied_but_not_told
+    node.instead = apply_and_lose_result
     replaced = await node.send("POST", IMPORT, FILE + hosts(1_100))
-    assert (replaced.json["serial"], replaced.json["changed"], untold) == (41, 1_104, [])
+    assert (replaced.json["serial"], replaced.json["changed"], lost_results) == (41, 1_104, [])
 
 
-async def test_an_import_that_won_t_do_or_is_cut_short_leaves_everything_as_it_was(node):
+async def test_invalid_or_interrupted_import_changes_nothing(node):
     await node.send("POST", IMPORT, FILE)
     before = await node.get(ZONE)
     for more, line, rule in (
@@ -289,45 +292,47 @@ async def test_an_import_that_won_t_do_or_is_cut_short_leaves_everything_as_it_w
         assert refused.json["reason"].startswith(f"line {line}: ")
         assert (await node.get(ZONE), (await node.get(IMPORT))["imports"]) == (before, [])
     node.commands.clear()
-    line = await Line.open(address := node.node.http.address)
+    conn = await Connection.open(address := node.node.http.address)
     head = f"POST {IMPORT} HTTP/1.1\r\nHost: {address[0]}:{address[1]}\r\nContent-Length: 9999999\r\n\r\n"
-    await line.send(head.encode() + FILE + hosts(1_200))
+    await conn.send(head.encode() + FILE + hosts(1_200))
     await within(30, lambda: len(node.commands) > 1)
-    (under_way,) = (await node.get(IMPORT))["imports"]
-    assert under_way["records"] > 500
-    await line.close()
+    (in_progress,) = (await node.get(IMPORT))["imports"]
+    assert in_progress["records"] > 500
+    await conn.close()
     assert await node.get(ZONE) == before
 
 
 @pytest.mark.parametrize(("level", "command"), [(1, ZoneStage), (2, ZoneChunk)])
 async def test_an_import_gives_an_rrset_its_lowest_ttl(node, level, command):
     node.level = level
-    done = await node.send("POST", IMPORT, FILE + b"www 300 A 192.0.2.2\nns1 7 A 192.0.2.54\n")
-    assert (done.status, done.json["changed"], type(node.commands[0])) == (200, 6, command)
+    result = await node.send("POST", IMPORT, FILE + b"www 300 A 192.0.2.2\nns1 7 A 192.0.2.54\n")
+    assert (result.status, result.json["changed"], type(node.commands[0])) == (200, 6, command)
     assert await ttls(node) == {"ns1": 7, "www": 30}
 
 
-async def test_what_bind_knot_and_nsd_load_is_imported_with_warnings_and_can_be_deleted(node):
+async def test_records_that_other_servers_load_are_imported_with_warnings(node):
     more = b"@ MX 10 192.0.2.1.\n@ MX 20 192.0.2.2\nd DNAME example.net.\nd NS ns.d\nns.d A 192.0.2.54\n"
     more += b"$TTL 2147483648\na 4294967295 A 192.0.2.1\nb A 192.0.2.2"
-    told = {w["line"]: w["reason"] for w in (await node.send("POST", IMPORT, FILE + more)).json["warnings"]}
+    warnings = {
+        w["line"]: w["reason"] for w in (await node.send("POST", IMPORT, FILE + more)).json["warnings"]
+    }
     too_long = "the TTL is more than 2147483647 seconds and was set to 0 (RFC 2181 §8)"
-    assert all("is the address" in told.pop(line) for line in (6, 7))
-    assert told.pop(9).startswith("the name has both DNAME and NS:")
-    assert told == {12: too_long, 13: too_long}
+    assert all("is the address" in warnings.pop(line) for line in (6, 7))
+    assert warnings.pop(9).startswith("the name has both DNAME and NS:")
+    assert warnings == {12: too_long, 13: too_long}
     assert await ttls(node) == {"a": 0, "b": 0, "ns": 300, "ns1": 300, "www": 30}
-    found = [(each["level"], each["rule"]) for each in (await node.get(ZONE + "/check"))["findings"]]
+    found = [(item["level"], item["rule"]) for item in (await node.get(ZONE + "/check"))["findings"]]
     assert found == [("warning", rule) for rule in ("target-address", "target-address", "dname-and-ns")]
     for gone in (op("delete", "@", "MX", "10 192.0.2.1."), op("delete", "d", "DNAME")):
         assert (await node.change(gone)).json["changed"] == 1
 
 
-async def test_large_names_are_changed_one_by_one_and_split_the_chunks_of_an_import(node, monkeypatch):
+async def test_large_names_split_import_chunks_and_limit_batch_changes(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 15_000)
-    # Name after name, and again from the first on: every chunk has records of all of them.
+    # Cycle through the names, so that every chunk has records for all of them.
     texts = [f'n{name} TXT "{number} {"x" * 100}"\n' for number in range(100) for name in range(10)]
-    done = await node.send("POST", IMPORT, FILE + "".join(texts).encode())
-    assert (done.status, done.json["changed"]) == (200, 1_004)
+    result = await node.send("POST", IMPORT, FILE + "".join(texts).encode())
+    assert (result.status, result.json["changed"]) == (200, 1_004)
     sequences = [command.sequence for command in node.commands if isinstance(command, ZoneChunk)]
     assert sequences == list(range(len(sequences)))
     assert len(sequences) > 5
@@ -336,16 +341,17 @@ async def test_large_names_are_changed_one_by_one_and_split_the_chunks_of_an_imp
     more = [op("add", f"n{name}", "TXT", "y") for name in range(3)]
     refused = await node.change(*more)
     assert (*refused.error, "fewer names at a time" in refused.json["reason"]) == (413, "limit", True)
-    assert [(await node.change(each)).status for each in more] == [200] * 3
+    assert [(await node.change(item)).status for item in more] == [200] * 3
 
 
 # --- TSIG keys ------------------------------------------------------------------------------------
 
-KEYS, KEY = "/v1/tsig-keys", "/v1/tsig-keys/transfer.example"
+KEYS = "/v1/tsig-keys"
+KEY = "/v1/tsig-keys/transfer.example"
 SECRET = b64encode(bytes(range(32))).decode()
 
 
-async def test_a_key_that_is_given_is_never_shown_and_one_that_is_made_up_once(node):
+async def test_supplied_secret_is_never_shown_and_a_generated_one_only_once(node):
     shown = {"name": "transfer.example.", "algorithm": "hmac-sha512"}
     with structlog.testing.capture_logs() as logs:
         added = await node.send("PUT", KEY, {"algorithm": "hmac-sha512", "secret": SECRET})
@@ -353,22 +359,22 @@ async def test_a_key_that_is_given_is_never_shown_and_one_that_is_made_up_once(n
     assert SECRET not in repr(logs)
     assert (await node.send("PUT", KEY)).error == (409, "key_exists")
     assert await node.knows("transfer.example", SECRET, "hmac-sha512")
-    made_up = await node.send("PUT", KEYS + "/Transfer.Example.?replace=true")
-    secret = b64decode(made_up.json["secret"])
-    assert (made_up.status, await node.knows("transfer.example", secret), len(secret)) == (201, True, 32)
+    generated = await node.send("PUT", KEYS + "/Transfer.Example.?replace=true")
+    secret = b64decode(generated.json["secret"])
+    assert (generated.status, await node.knows("transfer.example", secret), len(secret)) == (201, True, 32)
     assert secret != bytes(range(32))
     assert [(await node.send("DELETE", KEY)).status for _ in range(2)] == [200, 404]
     assert await node.get(KEYS) == {"keys": []}
 
 
-async def test_a_key_brought_along_may_have_an_old_algorithm_by_any_of_its_names(node):
+async def test_imported_key_may_use_a_legacy_algorithm_name(node):
     for named in ("hmac-sha1", "HMAC-SHA224", "hmac-md5", "HMAC-MD5.SIG-ALG.REG.INT."):
         added = await node.send("PUT", KEY + "?replace=true", {"algorithm": named, "secret": SECRET})
         (stored,) = (await node.get(KEYS))["keys"]
         assert added.json["algorithm"] == stored["algorithm"] == named.lower().split(".")[0]
 
 
-async def test_what_is_no_key_is_refused_and_the_secret_not_repeated(node):
+async def test_invalid_key_is_rejected_without_echoing_the_secret(node):
     secrets = (b64encode(b"short").decode(), b64encode(bytes(600)).decode(), "not base64!")
     bodies = [{"secret": secret} for secret in secrets]
     bodies += [{"algorithm": "hmac-md4", "secret": SECRET}, {"secrets": SECRET}]
@@ -379,7 +385,7 @@ async def test_what_is_no_key_is_refused_and_the_secret_not_repeated(node):
         assert not any(secret in refused.body.decode() for secret in (SECRET, *secrets))
 
 
-async def test_keys_that_a_zone_names_and_that_do_not_exist(node, monkeypatch):
+async def test_missing_tsig_keys_are_reported(node, monkeypatch):
     set_limit(monkeypatch, "NOTIFY_TRIES", 0)
     await node.send("PUT", KEYS + "/There.example")
     settings = {"transfer_keys": ["there.example", "absent"], "update_keys": ["absent"]}

@@ -11,7 +11,7 @@ import h2.config
 import h2.connection
 from h2 import events
 
-from tests.support.http.http_fakes import Line
+from tests.support.http.http_fakes import Connection
 
 TOKEN = "t" * 20
 KEY = "/v1/kv/k"
@@ -36,7 +36,7 @@ def pseudo_headers(path: str | bytes, method: str | bytes = "GET") -> Fields:
 
 @dataclass
 class Stream:
-    """What has come back on a stream."""
+    """The response received so far on one stream."""
 
     id: int
     interim: list[int] = field(default_factory=list)
@@ -63,10 +63,10 @@ class Stream:
 
 
 class Http2:
-    """It sends and reads only while it waits, so the requests made in between arrive together."""
+    """An HTTP/2 client that does I/O only while waiting, so requests made in between arrive together."""
 
-    def __init__(self, line: Line) -> None:
-        self.line = line
+    def __init__(self, conn: Connection) -> None:
+        self.conn = conn
         config = h2.config.H2Configuration(
             header_encoding="utf-8", validate_outbound_headers=False, normalize_outbound_headers=False
         )
@@ -81,14 +81,14 @@ class Http2:
         self._unsent = b""
 
     def send_raw(self, data: bytes) -> None:
-        """Queue bytes behind the frames of `h2`, without its knowledge."""
+        """Queue raw bytes after the pending frames, bypassing the `h2` state machine."""
         self._unsent += self.h2.data_to_send() + data
 
     def send_raw_headers(self, stream_id: int, fields: Fields, flags: int) -> None:
         self.send_raw(frame(HEADERS, stream_id, self.h2.encoder.encode(fields), flags | END_HEADERS))
 
     def flush(self) -> None:
-        self.line.writer.write(self._unsent + self.h2.data_to_send())
+        self.conn.writer.write(self._unsent + self.h2.data_to_send())
         self._unsent = b""
 
     def open(self, fields: Fields, *, end: bool = True) -> Stream:
@@ -97,8 +97,10 @@ class Http2:
         self.h2.send_headers(stream.id, fields, end_stream=end)
         return stream
 
-    def ask(self, path: str, method: str = "GET", body: bytes = b"", end: bool = True, **headers) -> Stream:
-        """The body must fit into one frame."""
+    def start_request(
+        self, path: str, method: str = "GET", body: bytes = b"", end: bool = True, **headers
+    ) -> Stream:
+        """Queue a request without waiting for its response. The body must fit into one frame."""
         fields = [(name.replace("_", "-"), value) for name, value in headers.items()]
         stream = self.open([*pseudo_headers(path, method), *fields], end=end and not body)
         if body:
@@ -124,22 +126,22 @@ class Http2:
                 await self._read_frame()
 
     async def read_raw(self) -> bytes:
-        """The next frame. Its fourth byte is the type."""
-        header = await self.line.reader.readexactly(FRAME_HEADER_BYTES)
-        return header + await self.line.reader.readexactly(int.from_bytes(header[:3]))
+        """Read the next frame. Its fourth byte is the frame type."""
+        header = await self.conn.reader.readexactly(FRAME_HEADER_BYTES)
+        return header + await self.conn.reader.readexactly(int.from_bytes(header[:3]))
 
     async def _read_frame(self) -> None:
         data = await self.read_raw()
         payload = data[FRAME_HEADER_BYTES:]
-        if data[3] == GOAWAY:  # `h2` would reject all frames after it
+        if data[3] == GOAWAY:  # `h2` would reject all frames after a GOAWAY.
             if self.goaway is None:
                 self.last_stream_id = int.from_bytes(payload[:4])
                 self.goaway = int.from_bytes(payload[4:8])
             return
         for event in self.h2.receive_data(data):
-            self._note(event)
+            self._handle_event(event)
 
-    def _note(self, event: Any) -> None:
+    def _handle_event(self, event: Any) -> None:
         if isinstance(event, events.InformationalResponseReceived):
             self.streams[event.stream_id].interim.append(int(dict(event.headers)[":status"]))
         elif isinstance(event, events.ResponseReceived):
@@ -155,23 +157,23 @@ class Http2:
         elif isinstance(event, events.PingAckReceived):
             self.pings_acknowledged += 1
 
-    async def answer(self, stream: Stream) -> Stream:
+    async def response(self, stream: Stream) -> Stream:
         await self.until(lambda: stream.closed)
         return stream
 
     async def request(self, *arguments: Any, **options: Any) -> Stream:
-        return await self.answer(self.ask(*arguments, **options))
+        return await self.response(self.start_request(*arguments, **options))
 
     def put(self, body: bytes, path: str = KEY, **options: Any) -> Stream:
-        return self.ask(path, "PUT", body, **OPERATOR, **options)
+        return self.start_request(path, "PUT", body, **OPERATOR, **options)
 
     async def subscribe(self) -> Stream:
-        stream = self.ask("/v1/watch", **OPERATOR)
+        stream = self.start_request("/v1/watch", **OPERATOR)
         await self.until(lambda: b"event: progress" in stream.body)
         return stream
 
-    async def ended(self) -> int | None:
-        """Wait until the server closes the connection. Returns the error code of its GOAWAY."""
+    async def wait_closed(self) -> int | None:
+        """Wait until the server closes the connection, and return the error code of its GOAWAY."""
         try:
             await self.until(lambda: False)
         except (asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
@@ -179,13 +181,13 @@ class Http2:
         return self.goaway
 
 
-async def secured(node, data: bytes = b"", *protocols: str) -> Line:
+async def connect_tls(node, data: bytes = b"", *protocols: str) -> Connection:
     context = ssl.create_default_context(cafile=node.inside.config.data_path / "tls" / "self-signed.pem")
     context.set_alpn_protocols(protocols)
-    line = await Line.open(node.https_address, ssl=context, server_hostname="localhost")
-    line.writer.write(data)
-    return line
+    conn = await Connection.open(node.https_address, ssl=context, server_hostname="localhost")
+    conn.writer.write(data)
+    return conn
 
 
 async def http2(node) -> Http2:
-    return Http2(await secured(node, b"", "h2", "http/1.1"))
+    return Http2(await connect_tls(node, b"", "h2", "http/1.1"))

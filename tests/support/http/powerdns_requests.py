@@ -1,7 +1,8 @@
-"""What clients of PowerDNS send, in one table, and what each relies on in the answer.
+"""A table of the requests that PowerDNS clients send, and what each client relies on in the response.
 
 Send the rows in order, to any nodes of a cluster: `for row in ROWS: check(row, ask(url, key, row))`.
-The cluster must have its level. They need no default name servers, and delete the zones that they create.
+The cluster must have reached its feature level. The rows need no default name servers, and they delete the
+zones that they create.
 """
 
 import json
@@ -15,9 +16,12 @@ from tests.support.state.real_node import level_raised, node_in_thread, url_of
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 SERVER = "/api/v1/servers/localhost"
-NAME, NS = "pdns.test.", "ns.example.net."
-ZONES, ZONE = f"{SERVER}/zones", f"{SERVER}/zones/{NAME}"
-REVERSE, SOA = "0/26.2.0.192.in-addr.arpa.", f"{NS} hostmaster.{NAME} 7 7200 900 1209600 60"
+NAME = "pdns.test."
+NS = "ns.example.net."
+ZONES = f"{SERVER}/zones"
+ZONE = f"{SERVER}/zones/{NAME}"
+REVERSE = "0/26.2.0.192.in-addr.arpa."
+SOA = f"{NS} hostmaster.{NAME} 7 7200 900 1209600 60"
 
 
 class Row(NamedTuple):
@@ -27,7 +31,7 @@ class Row(NamedTuple):
     status: int = 200
     body: Any = None
     has: Any = None
-    """A part of the answer's JSON, or an expression that its text matches."""
+    """A subset of the response's JSON, or a regular expression that its text must match."""
     accept: str = "*/*"
 
 
@@ -50,7 +54,7 @@ def holds(why: str, name: str, *rrsets: dict[str, Any]) -> Row:
     return Row(why, f"GET {ZONE}?rrset_name={name}.{NAME}", has={"rrsets": shown})
 
 
-FORMS = [  # in the order of their types' numbers
+FORMS = [  # Sorted by type number.
     rrset("forms", "MX", "10 mail.example.com."),
     rrset("forms", "TXT", r'"v=DMARC1; \"a\" \\" "b"'),
     rrset("forms", "AAAA", "2001:db8::1"),
@@ -65,14 +69,18 @@ FORMS = [  # in the order of their types' numbers
 ]
 NEW = {"name": NAME, "kind": "Native", "nameservers": [NS], "soa_edit_api": "", "dnsssec": False}
 LISTED = {"id": NAME, "name": NAME, "url": ZONE, "kind": "Native", "masters": [], "dnssec": False}
-CHALLENGE, WWW = rrset("_acme-challenge", "TXT", '"one"', '"two"'), rrset("www", "A", "192.0.2.1")
-CNAME, ALIAS = rrset("www", "CNAME", "example.net."), rrset("app", "ALIAS", f"forms.{NAME}")
-DELETE, KEY = {"changetype": "DELETE"}, {"keytype": "csk", "active": True, "published": True}
+CHALLENGE = rrset("_acme-challenge", "TXT", '"one"', '"two"')
+WWW = rrset("www", "A", "192.0.2.1")
+CNAME = rrset("www", "CNAME", "example.net.")
+ALIAS = rrset("app", "ALIAS", f"forms.{NAME}")
+DELETE = {"changetype": "DELETE"}
+KEY = {"keytype": "csk", "active": True, "published": True}
 LEGO = {"kind": "Master", "records": [{"content": '"one"', "name": "x", "type": "TXT", "ttl": 1}]}
 COMMENTED = {"comments": [{"content": "x", "account": ""}]}
 DISABLED = {"records": [{"content": "192.0.2.1", "disabled": True}]}
 SUBNET = {"name": REVERSE, "kind": "master", "rrsets": [rrset("", "NS", NS, ttl=3600) | {"name": REVERSE}]}
-SUBNET_ID, TEXT = REVERSE.replace("/", "=2F"), f"{NAME} 300 IN SOA {SOA}\n{NAME} 300 IN NS {NS}\n"
+SUBNET_ID = REVERSE.replace("/", "=2F")
+TEXT = f"{NAME} 300 IN SOA {SOA}\n{NAME} 300 IN NS {NS}\n"
 WHOLE = [rrset("", "SOA", SOA), rrset("", "NS", NS), WWW]
 
 ROWS = [
@@ -98,28 +106,28 @@ ROWS = [
     patch("Caddy sends all, and null", WWW | {"comments": None}, name="", type="Zone", nameservers=[]),
     Row("Terraform reads one RRset", f"GET {ZONE}?rrset_name=www.{NAME}&rrset_type=A", has={"rrsets": [WWW]}),
     patch("dnscontrol sends all at once", *FORMS),
-    holds("dnscontrol and octoDNS cut the texts at blanks", "forms", *FORMS),
+    holds("dnscontrol and octoDNS split record data at spaces", "forms", *FORMS),
     patch("external-dns replaces A by CNAME; octoDNS sends the old records", WWW | DELETE, CNAME),
     holds("PowerDNS-Admin compares whole RRsets", "www", CNAME),
     patch("external-dns writes ALIAS with other records", ALIAS, CHALLENGE | {"records": []}),
     holds("external-dns must not see its addresses", "app", ALIAS),
-    holds("no records are no RRset", "_acme-challenge"),
+    holds("an RRset without records is deleted", "_acme-challenge"),
     patch("Proxmox deletes what isn't there", rrset("gone", "A", changetype="delete")),
-    refused("CNAME is alone", WWW, has="www"),
-    refused("an RRset comes once", CNAME, CNAME, has="www"),
-    refused("a name is in the zone", WWW | {"name": "example.org."}, has="example.org"),
-    refused("a name is absolute", WWW | {"name": "www"}, has="www"),
-    refused("a name in data too", rrset("mx", "MX", "10 mail"), has="10 mail"),
+    refused("a CNAME excludes other types", WWW, has="www"),
+    refused("an RRset may appear only once", CNAME, CNAME, has="www"),
+    refused("a name must be in the zone", WWW | {"name": "example.org."}, has="example.org"),
+    refused("a name must be absolute", WWW | {"name": "www"}, has="www"),
+    refused("a name in record data must be absolute", rrset("mx", "MX", "10 mail"), has="10 mail"),
     refused("lego shows the text", rrset("bad", "A", "192.0.2"), has="192.0.2"),
-    refused("no client extends", CNAME | {"changetype": "EXTEND"}, has="(?i)changetype"),
-    holds("all or none", "never"),
+    refused("no client uses EXTEND", CNAME | {"changetype": "EXTEND"}, has="(?i)changetype"),
+    holds("a rejected patch changes nothing", "never"),
     Row("changes are a list", f"PATCH {ZONE}", 422, {}),
     Row("PowerDNS-Admin finds records", f"GET {SERVER}/search-data?q=WW?.pdns.*", has=[{"type": "CNAME"}]),
     Row("and data", f"GET {SERVER}/search-data?q=2001:db8::1&max=1", has=[{"zone_id": NAME}]),
     Row("and zones", f"GET {SERVER}/search-data?q=pdns.test&object_type=zone", has=[{"name": NAME}]),
     Row("PowerDNS-Admin exports", f"GET {ZONE}/export", has=f"www.{NAME}\t300\tIN\tCNAME\texample.net.\n"),
     Row("as JSON too", f"GET {ZONE}/export", has=r'^{"zone": ?".*\\tMX\\t10 mail', accept="application/json"),
-    Row("only a copy is retrieved", f"PUT {ZONE}/axfr-retrieve", 422),
+    Row("only a secondary zone is retrieved", f"PUT {ZONE}/axfr-retrieve", 422),
     Row("Terraform needs 204", f"PUT {ZONE}", 204, {"kind": "Native", "account": "", "api_rectify": False}),
     Row("dnscontrol looks for keys", f"GET {ZONE}/cryptokeys", has=[]),
     Row("dnscontrol signs", f"POST {ZONE}/cryptokeys", 201, KEY, KEY | {"flags": 257, "bits": 256}),
@@ -133,7 +141,7 @@ ROWS = [
     Row("and then 404", f"DELETE {ZONE}", 404),
     Row("octoDNS sends RRsets", f"POST {ZONES}", 201, SUBNET | {"soa_edit_api": ""}, {"id": SUBNET_ID}),
     Row("and escapes the slash", f"DELETE {ZONES}/{SUBNET_ID}", 204),
-    Row("a master file", f"POST {ZONES}", 201, NEW | {"nameservers": [], "zone": TEXT}, {"serial": 7}),
+    Row("a zone file", f"POST {ZONES}", 201, NEW | {"nameservers": [], "zone": TEXT}, {"serial": 7}),
     Row("deleted again", f"DELETE {ZONE}", 204),
     Row("with its own SOA", f"POST {ZONES}", 201, NEW | {"nameservers": [], "rrsets": WHOLE}, {"serial": 7}),
     Row("nothing is left", f"DELETE {ZONE}", 204),
@@ -142,10 +150,10 @@ ROWS = [
 
 @contextmanager
 def one_node(folder):
-    """The URL of a node that has `TOKEN`."""
-    with node_in_thread(folder, admin_token=TOKEN) as beside:
-        beside.run(level_raised(beside.node))
-        yield url_of(beside.node)
+    """Run a node with `TOKEN` as its admin token, and yield its URL."""
+    with node_in_thread(folder, admin_token=TOKEN) as running:
+        running.run(level_raised(running.node))
+        yield url_of(running.node)
 
 
 def ask(url: str, key: str, row: Row) -> requests.Response:
@@ -154,20 +162,21 @@ def ask(url: str, key: str, row: Row) -> requests.Response:
     return requests.request(method, url + path, json=row.body, headers=headers, timeout=60)
 
 
-def check(row: Row, answer: requests.Response) -> None:
-    assert answer.status_code == row.status, (row.why, answer.text)
+def check(row: Row, response: requests.Response) -> None:
+    assert response.status_code == row.status, (row.why, response.text)
     if row.status == 204:
-        assert not answer.content, row.why
+        assert not response.content, row.why
     elif not row.request.endswith("/export"):
-        assert answer.headers["Content-Type"] == "application/json", row.why  # Caddy compares all of it
-        assert row.status < 400 or {"error"} <= set(answer.json()) <= {"error", "errors"}, row.why
+        # Caddy compares the whole header.
+        assert response.headers["Content-Type"] == "application/json", row.why
+        assert row.status < 400 or {"error"} <= set(response.json()) <= {"error", "errors"}, row.why
     if isinstance(row.has, str):
-        assert re.search(row.has, answer.text), (row.why, answer.text)
+        assert re.search(row.has, response.text), (row.why, response.text)
     elif row.has is not None:
-        assert _part(json.loads(answer.text), row.has) == row.has, (row.why, answer.text)
+        assert _project(json.loads(response.text), row.has) == row.has, (row.why, response.text)
 
 
-def _part(whole: Any, like: Any) -> Any:
-    if isinstance(like, dict):
-        return {name: _part(whole[name], like[name]) for name in like if name in whole}
-    return [*map(_part, whole, like), *whole[len(like) :]] if isinstance(like, list) else whole
+def _project(whole: Any, template: Any) -> Any:
+    if isinstance(template, dict):
+        return {name: _project(whole[name], template[name]) for name in template if name in whole}
+    return [*map(_project, whole, template), *whole[len(template) :]] if isinstance(template, list) else whole

@@ -1,4 +1,4 @@
-"""A real node as its HTTP clients see it, and the ways to make it misbehave."""
+"""A real node as seen by its HTTP clients, with hooks for injecting faults."""
 
 import asyncio
 import itertools
@@ -25,7 +25,7 @@ from aspen.state.commands import validate_command
 from aspen.state.kv.commands import KvSet
 from aspen.tcp.clients import Clients
 from aspen.telemetry.tracing import CURRENT
-from tests.support.http.http_fakes import Answer, Client, EventLine, Line, within
+from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, within
 from tests.support.state.real_node import COOKIE, config_of, real_node, set_limit
 
 _LIMITED_AS = Clients.limited_as
@@ -35,65 +35,71 @@ def get(target: str, fields: str = "") -> bytes:
     return f"GET {target} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\n".encode()
 
 
-class Lines(Client):
-    """A client that also opens further connections."""
+class RawClient(Client):
+    """A client that can also open additional raw connections."""
 
-    async def sent(self, data: bytes = b"") -> Line:
-        """A new connection on which this was sent."""
-        line = await Line.open(self.address)
-        await line.send(data)
-        return line
+    async def connect(self, data: bytes = b"") -> Connection:
+        """Open a new connection, send `data` and return the connection."""
+        conn = await Connection.open(self.address)
+        await conn.send(data)
+        return conn
 
     async def exchange(self, data: bytes) -> Answer:
         async with asyncio.timeout(30):
-            return await (await self.sent(data)).answer()
+            return await (await self.connect(data)).response()
 
-    async def admitted(self, data: bytes = get("/")) -> Line:
-        """A new connection, as soon as the server has room for it and its request."""
+    async def wait_for_admission(self, data: bytes = get("/")) -> Connection:
+        """Retry on new connections until the server answers `data` with 200. Return that connection."""
         async with asyncio.timeout(30):
             while True:
-                line = await self.sent(data)
+                conn = await self.connect(data)
                 with suppress(ConnectionError, asyncio.IncompleteReadError):
-                    if (await line.answer()).status == 200:
-                        return line
-                await line.close()
+                    if (await conn.response()).status == 200:
+                        return conn
+                await conn.close()
                 await asyncio.sleep(0.005)
 
-    async def stream(self, target: str = "/v1/watch", **headers: str) -> EventLine:
-        return await EventLine.open(self.address, target, **headers)
+    async def stream(self, target: str = "/v1/watch", **headers: str) -> EventStream:
+        return await EventStream.open(self.address, target, **headers)
 
 
-def hand_on(proposal: Any, then: Any) -> None:
-    """Give its result or error to `then`, as the proposer's `submit` does."""
+def forward_result(proposal: Any, then: Any) -> None:
+    """Pass the proposal's result or error to `then`, as the proposer's `submit` does."""
     task = asyncio.create_task(proposal)
     task.add_done_callback(lambda _: task.cancelled() or then(task.exception() or task.result()))
 
 
-class Served(Lines):
-    """A client of a node. It also knows what requests have asked of the node's proposer."""
+class ServedNode(RawClient):
+    """A client of a node that also records the proposals and read barriers caused by requests."""
 
     def __init__(self, node: Node) -> None:
         host, port = node.http.address
         super().__init__(("127.0.0.1" if host == "0.0.0.0" else host, port))
-        self.inside, self.url, self.stop = node, f"http://127.0.0.1:{port}", node.shutdown
-        self.admin_address, self.https_address = node.http.admin_address, node.http.https_address
+        self.inside = node
+        self.url = f"http://127.0.0.1:{port}"
+        self.stop = node.shutdown
+        self.admin_address = node.http.admin_address
+        self.https_address = node.http.https_address
         self.commands: list[Any] = []
         self.barriers: list[str] = []
-        self.failure: Exception | None = None  # raised by their proposals and barriers
-        self.held: asyncio.Event | None = None  # proposals wait for it
-        self._propose, self._barrier = node.proposer.propose, node.proposer.barrier
-        node.proposer.propose, node.proposer.barrier = self._proposing, self._waiting
-        self._submit, node.proposer.submit = node.proposer.submit, self._submitting
+        self.failure: Exception | None = None  # If set, those proposals and barriers raise it.
+        self.held: asyncio.Event | None = None  # If set, proposals wait for this event.
+        self._propose = node.proposer.propose
+        self._barrier = node.proposer.barrier
+        node.proposer.propose = self._proposing
+        node.proposer.barrier = self._waiting
+        self._submit = node.proposer.submit
+        node.proposer.submit = self._submitting
 
     def _submitting(self, command: Any, trace: Any, then: Any) -> None:
         if self.held is None and self.failure is None:
             self.commands.append(command)
             self._submit(command, trace, then)
         else:
-            hand_on(self._proposing(command, of_request=True), then)
+            forward_result(self._proposing(command, of_request=True), then)
 
     async def _proposing(self, command: Any, *, of_request: bool = False) -> Any:
-        if CURRENT.get() is None and not of_request:  # the node's own work
+        if CURRENT.get() is None and not of_request:  # A proposal by the node itself.
             return await self._propose(command)
         validate_command(command)
         self.commands.append(command)
@@ -110,12 +116,12 @@ class Served(Lines):
             if self.failure is not None:
                 raise self.failure
 
-    async def held_up(self, data: bytes) -> Line:
-        """A new connection, whose request has come as far as its proposal. That waits for `held`."""
+    async def send_and_hold(self, data: bytes) -> Connection:
+        """Send a request on a new connection, and return once its proposal is blocked on `held`."""
         self.held = asyncio.Event()
-        line = await self.sent(data)
+        conn = await self.connect(data)
         await within(30, lambda: bool(self.commands))
-        return line
+        return conn
 
     async def write(self, *pairs: tuple[bytes, bytes], **options: int) -> Any:
         """Set keys in one revision, as a client of another member would."""
@@ -130,96 +136,108 @@ class Served(Lines):
 
     @property
     def routed_paths(self) -> list[str]:
-        """Without their parameters."""
-        return [each.path.partition("{")[0] for each in self.inside.http.router.handlers]
+        """The path of each route, up to its first parameter."""
+        return [route.path.partition("{")[0] for route in self.inside.http.router.handlers]
 
     def reload(self, **settings: Any) -> None:
         reload(self.inside, self.inside.config.replace(**settings))
 
     def leave_store(self) -> None:
-        """Readers lose their transactions, as before a snapshot replaces the store."""
+        """Abort all read transactions, as happens before a snapshot replaces the store."""
         for give_up in self.inside.consensus.store.before_leaving:
             give_up()
 
-    def note_changes(self) -> list[tuple[Any, ...]]:
-        """From now on changes and checks of the cluster are only listed; changes raise `failure`."""
+    def record_changes(self) -> list[tuple[Any, ...]]:
+        """Record membership changes and checks instead of running them. Changes raise `failure` if set."""
         changes = []
 
-        async def note(*what: Any) -> None:
-            changes.append(what)
+        async def note(*args: Any) -> None:
+            changes.append(args)
             if self.failure is not None:
                 raise self.failure
 
-        async def check(*what: int) -> CheckReport:
-            changes.append(("check", *what))
+        async def check(*args: int) -> CheckReport:
+            changes.append(("check", *args))
             return CheckReport(42, False, (MemberCheck(1, "alike", "ab"), MemberCheck(2, "silent", None)))
 
         for name in ("add_learner", "promote", "remove", "change_membership", "transfer_leader"):
             setattr(self.inside.control, name, partial(note, name.replace("_", "-")))
-        self.inside.control.found, self.inside.check = partial(note, "init"), check
+        self.inside.control.found = partial(note, "init")
+        self.inside.check = check
         return changes
 
 
 class Nodes:
-    """Starts nodes, and changes the world in which they run."""
+    """Starts nodes and patches their environment."""
 
     def __init__(self, folder: Path, stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._folder, self._stack, self._patch = folder, stack, monkeypatch
+        self._folder = folder
+        self._stack = stack
+        self._patch = monkeypatch
         self._numbers = itertools.count()
-        self.limit(TCP_EVICTION_GRACE_MS=600_000)  # Only what is tested ends a stalled connection.
+        # Keep eviction from closing stalled connections unless a test wants it.
+        self.limit(TCP_EVICTION_GRACE_MS=600_000)
 
-    async def start(self, name: str = "", **settings: Any) -> Served:
-        """Settings in capitals are constants of `aspen.limits`. The same `name` has the same data."""
-        bounds = {key: settings.pop(key) for key in [*settings] if key.isupper()}
-        self.limit(**{key: value for key, value in bounds.items() if not key.startswith("HTTP_")})
-        self._patch.setattr("aspen.node.http.HttpLimits", partial(http_limits, bounds))
+    async def start(self, name: str = "", **settings: Any) -> ServedNode:
+        """Start a node. Upper-case settings override `aspen.limits`. Reusing `name` reuses its data."""
+        overrides = {key: settings.pop(key) for key in [*settings] if key.isupper()}
+        self.limit(**{key: value for key, value in overrides.items() if not key.startswith("HTTP_")})
+        self._patch.setattr("aspen.node.http.HttpLimits", partial(http_limits, overrides))
         folder = self._folder / (name or str(next(self._numbers)))
-        return Served(await self._stack.enter_async_context(real_node(folder, **settings)))
+        return ServedNode(await self._stack.enter_async_context(real_node(folder, **settings)))
 
-    async def start_https(self, host: str = "127.0.0.1", port: int = 0, **settings: Any) -> Served:
+    async def start_https(self, host: str = "127.0.0.1", port: int = 0, **settings: Any) -> ServedNode:
         https = HttpsConfig(host=host, port=port, domains=["localhost"], enable_dot=False, enable_doq=False)
         return await self.start(dns={"https_config": https}, **settings)
 
     async def start_with_admin_socket(self, bound: socket.socket) -> None:
-        """As if systemd had opened it."""
+        """Start a node with an admin socket passed in as by systemd socket activation."""
         config = config_of(self._folder / "given", node_id=1, cookie=COOKIE)
         await self._stack.enter_async_context(await bootstrap_node(config, GivenSockets([("admin", bound)])))
 
-    def limit(self, **bounds: float) -> None:
+    def limit(self, **overrides: float) -> None:
         """Change constants of `aspen.limits`, also in the modules that have imported them."""
-        for name, value in bounds.items():
+        for name, value in overrides.items():
             self._patch.setattr(limits, name, value)
             set_limit(self._patch, name, value)
 
     def set_date(self, ms: int) -> None:
-        """The nodes' date stands still, so long after an arbitrary one."""
+        """Freeze the wall clock at `ms` after an arbitrary base time."""
         self._patch.setattr(time, "time_ns", lambda: (4_000_000_000_000 + ms) * 1_000_000)
 
     def clients_come_from(self, address: str) -> None:
-        """Those of this machine have no limit of their own."""
+        """Treat all clients as coming from `address`, since loopback clients have no per-client limit."""
         self._patch.setattr(Clients, "limited_as", lambda clients, _: _LIMITED_AS(clients, address))
 
-    def feel(self, *checks: tuple[str, str, str], **able: bool) -> None:
-        """The health of nodes that start after the first call: name, status and reason of each check."""
-        self._health = Health(tuple(Check(name, HealthState(s), why) for name, s, why in checks), **able)
+    def fake_health(self, *checks: tuple[str, str, str], **flags: bool) -> None:
+        """Fake the health of nodes started after the first call. Each check is (name, status, reason)."""
+        self._health = Health(
+            tuple(Check(name, HealthState(s), reason) for name, s, reason in checks), **flags
+        )
         self._patch.setattr(NodeHealth, "health", lambda _: self._health)
 
-    def count_rests(self, *steps_s: float, until: asyncio.Event | None = None) -> list[float]:
-        """The rests of long work whose steps take so long, and then 2 ms. They last `until` it is set."""
+    def record_pauses(self, *steps_s: float, until: asyncio.Event | None = None) -> list[float]:
+        """Record the pauses of paced work whose steps take `steps_s` and then 2 ms each.
+
+        If `until` is given, each pause lasts until that event is set.
+        """
         took_s = itertools.chain(steps_s, itertools.repeat(0.002))
-        rests, now = [], (at for step_s in took_s for at in (-step_s, 0.0))
+        pauses = []
+        now = (at for step_s in took_s for at in (-step_s, 0.0))
 
         async def sleep(seconds: float) -> None:
-            rests.append(seconds)
+            pauses.append(seconds)
             await asyncio.sleep(0)
             if until is not None:
                 await until.wait()
 
         for module in ("zones.edit.importing", "zones.routes.routes", "http.server.sse"):
             self._patch.setattr(f"aspen.{module}.Pace", lambda: Pace(lambda: next(now), sleep))
-        return rests
+        return pauses
 
 
-def http_limits(bounds: dict[str, int], **others: Any) -> service.HttpLimits:
-    given = {name[5:].lower(): value for name, value in bounds.items() if name.startswith("HTTP_")}
-    return service.HttpLimits(**others | given)
+def http_limits(overrides: dict[str, int], **others: Any) -> service.HttpLimits:
+    http_overrides = {
+        name[5:].lower(): value for name, value in overrides.items() if name.startswith("HTTP_")
+    }
+    return service.HttpLimits(**others | http_overrides)
