@@ -41,12 +41,12 @@ class Book:
         )
         sealed = gossip.seal(announcement, peer.sign)
         messages = gossip.NeighbourReply(True), gossip.Gossip(gossip.message_id(sealed), sealed)
-        heard = self.node.discovery.gossip.known
+        known = self.node.discovery.gossip.known
         assert self.gossiper.channel.send(
             self.node.identity.endpoint_id, [*map(gossip.encode_message, messages)]
         )
         await until(
-            lambda: peer.endpoint_id in heard and heard[peer.endpoint_id].announcement == announcement
+            lambda: peer.endpoint_id in known and known[peer.endpoint_id].announcement == announcement
         )
 
     async def add_member(self, port: int, peer: Identity = PEER) -> None:

@@ -115,7 +115,7 @@ async def test_progress_does_not_skip_a_pending_event(turn_clock, member, monkey
 
 
 async def test_batched_packets_are_one_event(member):
-    both = tuple((each.public_key, each.payload) for each in (put(5, A), put(7, A, by=BOB)))
+    both = tuple((item.public_key, item.payload) for item in (put(5, A), put(7, A, by=BOB)))
     await member.apply(put(1, A), PacketsPut(both), put(6, A))
     watch = await member.open(ALL, 0)
     single_key = await member.open(ONE, 2)
@@ -160,7 +160,7 @@ async def test_bad_requests_are_refused(member):
 
 async def test_watches_are_limited_per_address_and_cleaned_up(member):
     def is_remembered() -> bool:
-        return any(type(each) is dict and owner.endpoint_id in each for each in gc.get_objects())
+        return any(type(item) is dict and owner.endpoint_id in item for item in gc.get_objects())
 
     owner = somebody(4_711)
     same_client = {"X_Forwarded_For": "192.0.2.1"}

@@ -74,7 +74,7 @@ async def test_packets_that_share_an_entry_are_published(dht, client):
     for owner in owners[:2]:
         await client.write(PacketPut(owner.endpoint_id, packet(by=owner).payload))
     packets = [packet(later_us=1, by=owner) for owner in owners]
-    await client.send_together(*(put(each.payload, f"/pkarr/{each.z32}") for each in packets))
+    await client.send_together(*(put(item.payload, f"/pkarr/{item.z32}") for item in packets))
     await within(30, lambda: set(dht[0].keys) == {owner.endpoint_id for owner in owners})
 
 

@@ -90,7 +90,7 @@ def test_valid_packet_starts_a_connection_and_certifies_the_listener():
     assert not pair.listener.is_unstarted
     pair.settle()
     assert pair.dialler.certified_key == pair.identity.endpoint_id
-    (completed,) = (each for each in pair.events(pair.dialler) if isinstance(each, HandshakeCompleted))
+    (completed,) = (item for item in pair.events(pair.dialler) if isinstance(item, HandshakeCompleted))
     assert completed.alpn_protocol == "x/1"
 
 
@@ -204,7 +204,7 @@ def test_reset_tokens_are_reproducible(pair):
     assert pair.dialler.peer_reset_token == token
     issued = pair.dialler._peer_cid_available
     assert issued
-    assert all(each.stateless_reset_token == ResetTokens(pair.identity).token(each.cid) for each in issued)
+    assert all(item.stateless_reset_token == ResetTokens(pair.identity).token(item.cid) for item in issued)
     assert ResetTokens(Identity.generate()).token(pair.listener.host_cid) != token
 
 

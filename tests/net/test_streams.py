@@ -123,7 +123,7 @@ async def test_abort_raises_at_the_other_end_and_keeps_the_connection(a, b, ends
     await assert_aborted(far.receive())
     far.close()
     await until(lambda: a.resource_counts().streams == b.resource_counts().streams == 0)
-    assert [each.dialled for each in a.endpoint.connections()] == [True]
+    assert [connection.dialled for connection in a.endpoint.connections()] == [True]
 
 
 async def test_aborted_stream_releases_its_flow_control_credit(a, b, ends):

@@ -57,9 +57,9 @@ async def test_tcp_delivers_frames_and_streams_encrypted_and_in_order(wire, pair
     for start in range(0, len(frames), 100):
         assert a.send(b, *frames[start : start + 100])
         await asyncio.sleep(0)
-    heard = [await soon(b.inbox.get()) for _ in frames]
-    assert [frame for _, frame in heard] == frames
-    assert {(peer.node_id, peer.endpoint_id) for peer, _ in heard} == {(1, a.id)}
+    received = [await soon(b.inbox.get()) for _ in frames]
+    assert [frame for _, frame in received] == frames
+    assert {(peer.node_id, peer.endpoint_id) for peer, _ in received} == {(1, a.id)}
     assert sum(map(len, wire.carried)) > sum(map(len, frames))  # All frames went over TCP.
 
     ours, theirs = await a.open_stream_to(b)
@@ -130,7 +130,7 @@ async def test_quic_is_used_without_a_tcp_listener_or_the_setting(start_peer, a,
         await dialler.add_peer(listener).deliver_to(listener)
         await assert_aborted(dialler.request_tcp_offer())
         await dialler.deliver_to(listener)
-        assert not any(each.uses_tcp for each in dialler.endpoint.connections())
+        assert not any(connection.uses_tcp for connection in dialler.endpoint.connections())
 
 
 async def test_tcp_connection_closes_with_the_quic_connection(pair):

@@ -41,7 +41,7 @@ def rrset(name: str, kind: str, *contents: str, **more: Any) -> dict[str, Any]:
 
 
 def patch(why: str, *rrsets: dict[str, Any], status: int = 204, has: Any = None, **more: Any) -> Row:
-    body = {"rrsets": [{"changetype": "REPLACE", **each} for each in rrsets], **more}
+    body = {"rrsets": [{"changetype": "REPLACE", **item} for item in rrsets], **more}
     return Row(why, f"PATCH {ZONE}", status, body, has)
 
 
@@ -50,7 +50,7 @@ def refused(why: str, *rrsets: dict[str, Any], has: str) -> Row:
 
 
 def holds(why: str, name: str, *rrsets: dict[str, Any]) -> Row:
-    shown = [{**each, "comments": []} for each in rrsets]
+    shown = [{**item, "comments": []} for item in rrsets]
     return Row(why, f"GET {ZONE}?rrset_name={name}.{NAME}", has={"rrsets": shown})
 
 
