@@ -31,6 +31,10 @@ def put_request(number: int, *records: str, fields: str = "") -> bytes:
 
 
 def verifying_process() -> int:
+    """Return the PID of the verifier.
+
+    Keep the word "verifier" out of test names: they reach other command lines through `tmp_path`.
+    """
     children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
     (pid,) = (
         pid_text for pid_text in children if "verifier" in Path(f"/proc/{pid_text}/cmdline").read_text()
@@ -102,7 +106,7 @@ async def test_tombstones_and_mixed_version_puts_are_not_batched(client):
 
 @pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
 @pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGSTOP])
-async def test_verifier_process_starts_under_load_and_is_restarted(start, monkeypatch, signal_number):
+async def test_verifying_process_starts_under_load_and_is_restarted(start, monkeypatch, signal_number):
     async def publish(first: int) -> None:
         responses = await client.send_together(
             put(edited(71, b"\1")), *map(put_request, range(first, first + 9))
@@ -128,7 +132,7 @@ async def test_verifier_process_starts_under_load_and_is_restarted(start, monkey
 
 
 @pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
-def test_verifier_process_may_die_while_idle(tmp_path, monkeypatch):
+def test_verifying_process_may_die_while_idle(tmp_path, monkeypatch):
     """This test uses uvloop, which raises on a write to a closed pipe."""
 
     async def publish_twice() -> list[int]:
@@ -146,7 +150,7 @@ def test_verifier_process_may_die_while_idle(tmp_path, monkeypatch):
 
 
 @pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
-async def test_stray_verifier_output_is_not_taken_as_a_result(start, monkeypatch, tmp_path):
+async def test_stray_subprocess_output_is_not_taken_as_a_result(start, monkeypatch, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("print('instrumentation loaded', flush=True)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     client = await start(dns={"workers": 1})
