@@ -1,22 +1,29 @@
-// Requests to the node that served the page, and to no other: `json` and `get` read, `send` changes, `watch` follows.
-// Where the node wants a token, the page asks for it. It goes into a header, never into a URL, and is kept in memory
-// or, if so wished, until the tab is closed.
+// HTTP client for the node that served the page: `json` and `get` read, `send` writes, and `watch` streams
+// events.
+//
+// If the node requires a token, the user is prompted for one. The token is sent in a header, never in a URL.
+// It is kept in memory or, if the user chooses, in session storage.
 
-import { askToken } from "./token.js";
+import { promptForToken } from "./token.js";
 
-const KEPT = "aspen-token";
-const READ_MS = 10_000;
-const WRITE_MS = 60_000;
-const AGAIN_MS = 500;
-const NOT_BEGUN = ["no_leader", "not_leader", "overloaded"]; // nothing was changed, and it may work soon
-const UNKNOWN = "it isn’t known whether the change was made. Look before you try again";
+const TOKEN_STORAGE_KEY = "aspen-token";
+const READ_TIMEOUT_MS = 10_000;
+const WRITE_TIMEOUT_MS = 60_000;
+const RETRY_DELAY_MS = 500;
+// The request had no effect and may succeed soon.
+const RETRYABLE_CODES = ["no_leader", "not_leader", "overloaded"];
+const UNKNOWN_OUTCOME_HINT = "the change may or may not have been applied. Check before you try again";
 
-let token = kept();
-let asking = null;
-let declined = false;
+let token = loadToken();
+let pendingSignIn = null;
+let isSignInDeclined = false;
 
-/** What a node answers that is no success: `code` for programs, `reason` for people, `body` with all details.
-    `status` is 0 without an answer. After the code `outcome_unknown` a change may have been made; after others not. */
+/**
+ * A failed request. `code` is the API's error code, `reason` its message, and `body` the whole response.
+ * `status` is 0 if there was no response.
+ *
+ * A write may have been applied if the code is `outcome_unknown`. Any other code means that it was not.
+ */
 export class ApiError extends Error {
   constructor(status, code, reason, body) {
     super(reason);
@@ -24,134 +31,148 @@ export class ApiError extends Error {
   }
 }
 
-function kept() {
+function loadToken() {
   try {
-    return sessionStorage.getItem(KEPT);
+    return sessionStorage.getItem(TOKEN_STORAGE_KEY);
   } catch {
     return null;
   }
 }
 
-/** Whether a token is in use. */
+/** Return true if a token is in use. */
 export function hasToken() {
   return token !== null;
 }
 
-/** Use a token from now on (null: none), and remember it until the tab is closed if `keep`. */
+/** Use a token (or null for none) from now on. If `keep` is true, save it in session storage. */
 export function useToken(text, keep) {
-  [token, declined] = [text, false];
+  token = text;
+  isSignInDeclined = false;
   try {
-    if (keep) sessionStorage.setItem(KEPT, text);
-    else sessionStorage.removeItem(KEPT);
+    if (keep) sessionStorage.setItem(TOKEN_STORAGE_KEY, text);
+    else sessionStorage.removeItem(TOKEN_STORAGE_KEY);
   } catch {
-    // Then it lasts as long as the page.
+    // Storage is unavailable, so the token lasts until the page is reloaded.
   }
 }
 
-/** Ask for a token, in one dialog for all requests that wait. */
-export function signIn(wrong = false) {
-  asking ??= askToken(wrong).then((answer) => {
-    asking = null;
+/** Prompt for a token. Concurrent requests share a single dialog. */
+export function signIn(wasRejected = false) {
+  pendingSignIn ??= promptForToken(wasRejected).then((answer) => {
+    pendingSignIn = null;
     if (answer) useToken(answer.token, answer.keep);
-    else declined = true;
+    else isSignInDeclined = true;
   });
-  return asking;
+  return pendingSignIn;
 }
 
-async function once(path, { signal, patience, headers, also = [], method, body }) {
-  const used = token;
-  const signals = [signal, patience && AbortSignal.timeout(patience)].filter(Boolean);
+async function sendOnce(path, { signal, timeoutMs, headers, allowedStatuses = [], method, body }) {
+  const usedToken = token;
+  const signals = [signal, timeoutMs && AbortSignal.timeout(timeoutMs)].filter(Boolean);
   const response = await fetch(path, {
     method,
     body,
     signal: AbortSignal.any(signals),
-    headers: used === null ? headers : { ...headers, Authorization: `Bearer ${used}` },
+    headers: usedToken === null ? headers : { ...headers, Authorization: `Bearer ${usedToken}` },
     cache: "no-store",
     redirect: "error",
   }).catch((error) => {
     signal?.throwIfAborted();
-    const reason = error.name === "TimeoutError" ? "didn’t answer in time" : "can’t be reached";
+    const reason = error.name === "TimeoutError" ? "timed out" : "is unreachable";
     throw new ApiError(0, "unreachable", `the node ${reason}`);
   });
-  if (response.ok || also.includes(response.status)) return response;
-  if (response.status === 401 && used === token && !declined) await signIn(used !== null);
-  if (response.status === 401 && used !== token) return once(...arguments);
-  const told = await response.json().catch(() => ({}));
-  const reason = told.reason ?? `the node answered ${response.status}`;
-  throw new ApiError(response.status, told.error ?? "error", reason, told);
+  if (response.ok || allowedStatuses.includes(response.status)) return response;
+  if (response.status === 401 && usedToken === token && !isSignInDeclined) await signIn(usedToken !== null);
+  if (response.status === 401 && usedToken !== token) return sendOnce(...arguments);
+  const details = await response.json().catch(() => ({}));
+  const reason = details.reason ?? `the node responded with status ${response.status}`;
+  throw new ApiError(response.status, details.error ?? "error", reason, details);
 }
 
-/** Repeats a request while `again(error)` holds and its patience lasts. */
-async function patiently(path, options, again) {
-  const until = Date.now() + Math.min(options.patience, WRITE_MS); // nobody expects an import half an hour later
+/** Retry a request until it succeeds, `shouldRetry(error)` returns false, or the timeout expires. */
+async function sendWithRetries(path, options, shouldRetry) {
+  // Even an import with a long timeout must not start half an hour late.
+  const deadline = Date.now() + Math.min(options.timeoutMs, WRITE_TIMEOUT_MS);
   for (;;) {
     try {
-      return await once(path, options);
+      return await sendOnce(path, options);
     } catch (error) {
-      if (!again(error) || Date.now() >= until) throw error;
+      if (!shouldRetry(error) || Date.now() >= deadline) throw error;
     }
-    await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+    await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
   }
 }
 
-/** The response to a GET, after a leader's change if need be. Options: `signal`, `headers`, `patience` in milliseconds,
-    and `also`, statuses that are answers too. */
+/**
+ * Send a GET and return the response, retrying during a leader election.
+ *
+ * The options are `signal`, `headers`, `timeoutMs`, and `allowedStatuses` (error statuses to return instead
+ * of throwing).
+ */
 export function get(path, options) {
-  return patiently(path, { patience: READ_MS, ...options }, ({ code }) => NOT_BEGUN.includes(code));
+  return sendWithRetries(path, { timeoutMs: READ_TIMEOUT_MS, ...options }, ({ code }) =>
+    RETRYABLE_CODES.includes(code),
+  );
 }
 
-/** The answer to a GET, as JSON. */
+/** Send a GET and return the parsed JSON body. */
 export async function json(path, options) {
   return (await get(path, options)).json();
 }
 
-/** Change something: `send("PUT", path, body)` gives the answer's JSON, or null. A plain object is sent as JSON; text,
-    bytes and files as they are. It waits out a leader's change. A write that may have been made is sent again only if
-    it is `repeatable`, or has an Idempotency-Key, as those of the key-value store get here. Other options as of `get`. */
+/**
+ * Send a write, such as `send("PUT", path, body)`, and return the parsed JSON body or null. A plain object is
+ * sent as JSON. Text, bytes and files are sent unchanged.
+ *
+ * The request is retried during a leader election. If its outcome is unknown, it is retried only if it is
+ * `repeatable` or has an idempotency key, which is added to every key-value write. The other options are the
+ * same as for `get`.
+ */
 export async function send(method, path, body, { repeatable = false, ...options } = {}) {
-  const [isJson, isKeyed] = [body?.constructor === Object, /^\/v1\/kv\b/.test(path)];
+  const isJson = body?.constructor === Object;
+  const hasIdempotencyKey = /^\/v1\/kv\b/.test(path);
   const headers = { ...(isJson && { "Content-Type": "application/json" }), ...options.headers };
-  if (isKeyed) headers["Idempotency-Key"] = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  if (hasIdempotencyKey) headers["Idempotency-Key"] = crypto.getRandomValues(new Uint32Array(4)).join("-");
   const request = {
-    patience: WRITE_MS,
+    timeoutMs: WRITE_TIMEOUT_MS,
     ...options,
     method,
     headers,
     body: isJson ? JSON.stringify(body) : body,
   };
-  let isOpen = false; // whether an attempt may have had its effect
-  const again = ({ status, code }) => {
-    // `error` is the code of an answer that isn't the node's, but a proxy's.
+  let mayHaveApplied = false;
+  const shouldRetry = ({ status, code }) => {
+    // A response without an Aspen error code (the fallback `error`) comes from a proxy.
     const isUnknown = status === 0 || code === "outcome_unknown" || (status >= 500 && code === "error");
-    isOpen ||= isUnknown;
-    return isUnknown ? repeatable || isKeyed : NOT_BEGUN.includes(code);
+    mayHaveApplied ||= isUnknown;
+    return isUnknown ? repeatable || hasIdempotencyKey : RETRYABLE_CODES.includes(code);
   };
-  const response = await patiently(path, request, again).catch((error) => {
-    if (!isOpen || (error.status >= 400 && error.status < 500)) throw error;
-    throw new ApiError(error.status, "outcome_unknown", `${error.reason}; ${UNKNOWN}`);
+  const response = await sendWithRetries(path, request, shouldRetry).catch((error) => {
+    if (!mayHaveApplied || (error.status >= 400 && error.status < 500)) throw error;
+    throw new ApiError(error.status, "outcome_unknown", `${error.reason}; ${UNKNOWN_OUTCOME_HINT}`);
   });
   if (!response.headers.get("Content-Type")?.includes("json")) return null;
   return response.json().catch(() => {
-    throw new ApiError(0, "outcome_unknown", `the node’s answer broke off; ${UNKNOWN}`);
+    throw new ApiError(0, "outcome_unknown", `the node’s response was cut off; ${UNKNOWN_OUTCOME_HINT}`);
   });
 }
 
-/** Events of a stream (HTML Living Standard §9.2.6), as long as it lasts: `{name, id, data}`. */
-async function* events(path, { signal, from }) {
+/** Yield server-sent events as `{name, id, data}` until the stream ends (HTML Living Standard §9.2.6). */
+async function* readEvents(path, { signal, lastEventId }) {
   const headers = {
     Accept: "text/event-stream",
-    ...(from === undefined ? {} : { "Last-Event-ID": String(from) }),
+    ...(lastEventId === undefined ? {} : { "Last-Event-ID": String(lastEventId) }),
   };
-  const response = await get(path, { signal, patience: 0, headers });
+  const response = await get(path, { signal, timeoutMs: 0, headers });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
+  let partialLine = "";
   let event = { name: "message", data: [] };
   try {
     for (;;) {
       const { done, value } = await reader.read();
       if (done) return;
-      const lines = (rest + value).split("\n");
-      rest = lines.pop();
+      const lines = (partialLine + value).split("\n");
+      partialLine = lines.pop();
       for (const line of lines) {
         const [, field, text] = /^([^:]*):? ?(.*)$/.exec(line);
         if (line === "") {
@@ -167,31 +188,36 @@ async function* events(path, { signal, from }) {
   }
 }
 
-/** Watch as long as `signal` lets: `on(event)` for each from `since` on (else from now), going on where it was after
-    a break; `state` hears how it stands. What may have been forgotten meanwhile is passed over, and `state` told. */
-export async function watch(path, { signal, since, on, state }) {
-  let from = since === undefined ? undefined : Math.max(0, since - 1);
-  let wait = 1_000;
+/**
+ * Call `onEvent(event)` for each event from revision `since` (by default, from now) until `signal` is
+ * aborted. `onState(state, error)` reports the state of the connection.
+ *
+ * After a disconnect, the watch resumes from the last event. If that revision has been compacted, it reports
+ * the error to `onState` and resumes from the present.
+ */
+export async function watch(path, { signal, since, onEvent, onState }) {
+  let lastEventId = since === undefined ? undefined : Math.max(0, since - 1);
+  let backoffMs = 1_000;
   while (!signal.aborted) {
     try {
-      state("connecting");
-      for await (const event of events(path, { signal, from })) {
+      onState("connecting");
+      for await (const event of readEvents(path, { signal, lastEventId })) {
         if (event.name === "end") throw new ApiError(200, event.data.error, event.data.reason, event.data);
-        if (event.id !== undefined) from = event.id;
-        wait = 1_000;
-        state("live");
-        on(event);
+        if (event.id !== undefined) lastEventId = event.id;
+        backoffMs = 1_000;
+        onState("live");
+        onEvent(event);
       }
     } catch (error) {
       if (signal.aborted) return;
-      if (error.code === "compacted") from = undefined;
+      if (error.code === "compacted") lastEventId = undefined;
       if (error.status === 400 || error.status === 401 || error.status === 403) {
-        state("ended", error);
+        onState("ended", error);
         return;
       }
-      state("broken", error);
+      onState("broken", error);
     }
-    await new Promise((resolve) => setTimeout(resolve, wait));
-    wait = Math.min(wait * 2, 15_000);
+    await new Promise((resolve) => setTimeout(resolve, backoffMs));
+    backoffMs = Math.min(backoffMs * 2, 15_000);
   }
 }

@@ -1,88 +1,103 @@
-// Which page is open: the part of the URL behind # says it.
+// The router, which opens the page named by the URL fragment.
 //
-// A page is a module with `title` and `mount(element, {signal, go, rest, query, escaped})`, which may be async.
-// `signal` ends when the page is left, `go(hash)` opens another until then, `rest` is the address behind the page's
-// name, `query` its URLSearchParams and `escaped` their text. The page's h1 gets the focus and names the browser's tab.
+// A page is a module that exports `title` and `mount(element, context)`, which may be async. The context
+// contains:
+//
+//   signal    aborted when the user leaves the page
+//   go(hash)  navigates to another page, unless the user has already left
+//   rest      the path after the page's name
+//   query     the query as URLSearchParams
+//   escaped   the raw query string
+//
+// The page's h1 receives the focus and becomes the document title.
 
 import * as cluster from "./cluster/cluster.js";
-import { empty, failed, h, heading, show } from "./dom.js";
+import { emptyState, errorState, h, heading, show } from "./dom.js";
 import { startHeader } from "./header.js";
 import * as keys from "./keys/keys.js";
 import { live } from "./live.js";
 import * as packets from "./packets/packets.js";
-import { holder, mayRead, readable } from "./rights.js";
+import { identity, mayRead, readableResources } from "./rights.js";
 import * as search from "./search.js";
 import * as services from "./services/services.js";
 import * as zones from "./zones/list.js";
 
-/** Each page, its address in the header, and whether the token may read anything of it. */
+/** For each page: its module, its link in the header, and a check that the token may open it. */
 const PAGES = {
-  zones: [zones, "#/zones", () => readable("zone").length > 0],
-  services: [services, "#/services", () => readable("service").length > 0],
-  keys: [keys, "#/keys/", () => readable("key").length > 0],
+  zones: [zones, "#/zones", () => readableResources("zone").length > 0],
+  services: [services, "#/services", () => readableResources("service").length > 0],
+  keys: [keys, "#/keys/", () => readableResources("key").length > 0],
   packets: [packets, "#/packets", () => mayRead("packets")],
   cluster: [cluster, "#/cluster", () => mayRead("cluster")],
-  search: [search, null, () => holder.name !== ""],
+  search: [search, null, () => identity.name !== ""],
 };
 
 const main = document.querySelector("main");
-let leaving = new AbortController();
-let openedFor = null;
+let pageController = new AbortController();
+let openedIdentity = null;
 
 function go(hash) {
-  if (location.hash === hash) open(true);
+  if (location.hash === hash) openPage(true);
   else location.hash = hash;
 }
 
-async function open(takesFocus) {
-  const listed = Object.values(PAGES).filter(([, href, mayOpen]) => href && mayOpen());
+async function openPage(takesFocus) {
+  const navPages = Object.values(PAGES).filter(([, href, mayOpen]) => href && mayOpen());
   const [, path, escaped = ""] = /^#?\/?([^?]*)(?:\?(.*))?$/.exec(location.hash);
   const [name, ...rest] = path.split("/");
-  const moved = { "": listed[0]?.[1], peers: "#/cluster/load" }[name];
-  if (moved) return (history.replaceState(null, "", moved), open(takesFocus));
+  const redirect = { "": navPages[0]?.[1], peers: "#/cluster/load" }[name];
+  if (redirect) {
+    history.replaceState(null, "", redirect);
+    return openPage(takesFocus);
+  }
   const [page, , mayOpen] = Object.hasOwn(PAGES, name) ? PAGES[name] : [];
-  const isOtherHolder = openedFor !== null && JSON.parse(openedFor).name !== holder.name;
-  if (isOtherHolder && page && !mayOpen() && listed.length) return go(listed[0][1]);
-  const link = ([{ title }, href], at) =>
-    h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": at + 1 }, title);
-  show(document.getElementById("nav"), listed.map(link));
+  const hasIdentityChanged = openedIdentity !== null && JSON.parse(openedIdentity).name !== identity.name;
+  if (hasIdentityChanged && page && !mayOpen() && navPages.length) return go(navPages[0][1]);
+  const link = ([{ title }, href], index) =>
+    h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": index + 1 }, title);
+  show(document.getElementById("nav"), navPages.map(link));
 
-  openedFor = JSON.stringify(holder);
-  leaving.abort();
-  const { signal } = (leaving = new AbortController());
+  openedIdentity = JSON.stringify(identity);
+  pageController.abort();
+  const { signal } = (pageController = new AbortController());
   const root = h("div", { class: `view-${name}` });
-  // A page may draw its title later, or anew.
-  const titled = new MutationObserver(() => {
+  // A page may render its title late, or replace it.
+  const titleObserver = new MutationObserver(() => {
     const title = root.querySelector("h1");
     document.title = `${title?.textContent ?? page?.title} · Aspen`;
     if (takesFocus && [document.body, main].includes(document.activeElement))
       title?.focus({ preventScroll: true });
   });
-  titled.observe(root, { childList: true, subtree: true });
-  signal.addEventListener("abort", () => titled.disconnect());
+  titleObserver.observe(root, { childList: true, subtree: true });
+  signal.addEventListener("abort", () => titleObserver.disconnect());
   show(main, root);
-  if (takesFocus) (main.focus(), window.scrollTo(0, 0));
+  if (takesFocus) {
+    main.focus();
+    window.scrollTo(0, 0);
+  }
 
-  const instead = (title, ...why) => show(root, heading(title), empty(...why));
-  if (!holder.name) return instead("Aspen", "Nothing can be shown yet", "The line above says why.");
-  if (!page) return instead("There is no such page", "Choose one of those at the top");
-  if (!mayOpen()) return instead(page.title, `The token ${holder.name} may not read this page`);
+  const showPlaceholder = (title, ...details) => show(root, heading(title), emptyState(...details));
+  if (!identity.name) return showPlaceholder("Aspen", "Nothing to show yet", "See the message above.");
+  if (!page) return showPlaceholder("Page not found", "Choose a page from the navigation bar");
+  if (!mayOpen())
+    return showPlaceholder(page.title, `The token ${identity.name} has no permission to view this page`);
   const query = new URLSearchParams(escaped);
-  const onward = (hash) => signal.aborted || go(hash);
+  const goUnlessLeft = (hash) => signal.aborted || go(hash);
   try {
-    return await page.mount(root, { signal, go: onward, rest: rest.join("/"), query, escaped });
+    return await page.mount(root, { signal, go: goUnlessLeft, rest: rest.join("/"), query, escaped });
   } catch (error) {
-    const why = failed("This page can’t be shown", error, () => open(true));
-    return signal.aborted || show(root, heading(page.title), why);
+    const details = errorState("Could not load this page", error, () => openPage(true));
+    return signal.aborted || show(root, heading(page.title), details);
   }
 }
 
-/** A token that ends leaves the page as it is, so that nothing that was typed is lost. */
-function openForHolder() {
-  if (openedFor === null || (holder.name && openedFor !== JSON.stringify(holder))) open(false);
+/** Reopen the page for a new token. If the token has merely expired, keep the page and its unsaved input. */
+function reopenIfIdentityChanged() {
+  if (openedIdentity === null || (identity.name && openedIdentity !== JSON.stringify(identity)))
+    openPage(false);
 }
 
 startHeader(go);
-window.addEventListener("hashchange", () => openedFor !== null && open(true));
-live.follow(openForHolder);
+window.addEventListener("hashchange", () => openedIdentity !== null && openPage(true));
+live.subscribe(reopenIfIdentityChanged);
 live.start();

@@ -1,85 +1,105 @@
-// What stands around a change: the button, the difference and the bar before it is saved, the message afterwards.
+// Components for making changes: action buttons, diffs, the save bar, and the toast that reports the result.
 
-import { badge, h, refocus, say, setText, show } from "./dom.js";
-import { busy } from "./form.js";
-import { counted, sentence } from "./format.js";
+import { announce, badge, h, refocus, setText, show } from "./dom.js";
+import { runBusy } from "./form.js";
+import { pluralize, toSentence } from "./format.js";
 
-const LINES = 500; // of a difference
-const STAYS_MS = 1_000; // a message that is so new belongs to the page that is being opened
+const MAX_DIFF_LINES = 500;
+const TOAST_GRACE_MS = 1_000; // A toast this recent survives navigation, because it belongs to the new page.
 
-const told = document.getElementById("told");
-let toldAt = 0;
+const toast = document.getElementById("toast");
+let toastShownAt = 0;
 
-/** Show and speak what was done, until the next message or page. `undo` makes a button, which Ctrl+Z presses too.
-    `kind` is that of a badge. */
-export function tell(text, { undo, kind = "well" } = {}) {
-  const before = document.activeElement;
+/**
+ * Show a toast and announce it to screen readers. It stays until the next toast or page. If `undo` is given,
+ * the toast has an Undo button, bound to Ctrl+Z. `kind` is a badge kind.
+ */
+export function notify(text, { undo, kind = "well" } = {}) {
+  const previousFocus = document.activeElement;
   const close = () => {
-    if (told.contains(document.activeElement)) refocus(told.contains(before) ? null : before);
-    told.hidden = true;
+    if (toast.contains(document.activeElement)) refocus(toast.contains(previousFocus) ? null : previousFocus);
+    toast.hidden = true;
   };
-  const back = undo && button("Undo", () => (close(), undo()), { class: "plain", "data-shortcut": "Ctrl+z" });
-  if (told.contains(before)) refocus();
-  show(told, h("p", null, badge(kind, text)), back, button("Close", close, { class: "plain" }));
-  [told.hidden, toldAt] = [false, Date.now()];
-  say(undo ? `${text} Undo with Control Z.` : text);
+  const undoButton =
+    undo &&
+    button(
+      "Undo",
+      () => {
+        close();
+        return undo();
+      },
+      { class: "plain", "data-shortcut": "Ctrl+z" },
+    );
+  if (toast.contains(previousFocus)) refocus();
+  show(toast, h("p", null, badge(kind, text)), undoButton, button("Close", close, { class: "plain" }));
+  toast.hidden = false;
+  toastShownAt = Date.now();
+  announce(undo ? `${text} Press Control Z to undo.` : text);
 }
 
-window.addEventListener("hashchange", () => (told.hidden ||= Date.now() - toldAt > STAYS_MS));
+window.addEventListener("hashchange", () => (toast.hidden ||= Date.now() - toastShownAt > TOAST_GRACE_MS));
 
-/** Do `work`, and tell if it fails. */
+/** Run `work`, and show a toast if it fails. */
 export async function attempt(work) {
   try {
     await work();
   } catch (error) {
-    if (error.name !== "AbortError") tell(sentence(error.message), { kind: "bad" });
+    if (error.name !== "AbortError") notify(toSentence(error.message), { kind: "bad" });
   }
 }
 
-/** A button that attempts `work`, one at a time. Classes: `primary`, `danger`, `small`, `plain`. With `data-shortcut`,
-    such as "n" or "Ctrl+s", that key presses it while it is seen. */
+/**
+ * Create a button that runs `work` through `attempt`, and ignores clicks while it runs. Its classes can be
+ * `primary`, `danger`, `small` and `plain`. The property `data-shortcut`, such as "n" or "Ctrl+s", binds a
+ * key to the button while it is visible.
+ */
 export function button(text, work, properties) {
-  const onclick = ({ currentTarget }) => attempt(() => busy(currentTarget, work));
+  const onclick = ({ currentTarget }) => attempt(() => runBusy(currentTarget, work));
   return h("button", { type: "button", onclick, ...properties }, text);
 }
 
-/** What goes and what comes. A line is `[sign, text]` or `[sign, name, type, value]`; signs are "-", "+" and " ". */
-export function difference(lines, label = "What changes") {
+/** Render a diff. Each line is `[sign, text]` or `[sign, name, type, value]`; the sign is "-", "+" or " ". */
+export function diffList(lines, label = "Diff") {
   const line = ([sign, ...cells]) => {
     const [kind, mark] = { "-": ["removed", "−"], "+": ["added", "+"] }[sign] ?? ["quiet", " "];
     const parts = [mark, ...cells].map((cell) => h("span", null, cell, " "));
     return h("li", { class: kind }, parts);
   };
-  const more = lines.length > LINES && line([" ", `and ${counted(lines.length - LINES, "more line")}`]);
+  const more =
+    lines.length > MAX_DIFF_LINES &&
+    line([" ", `and ${pluralize(lines.length - MAX_DIFF_LINES, "more line")}`]);
   const properties = { class: "difference", tabindex: "0", "aria-label": label };
-  return h("ul", properties, lines.slice(0, LINES).map(line), more);
+  return h("ul", properties, lines.slice(0, MAX_DIFF_LINES).map(line), more);
 }
 
-/** The bar of unsaved changes: put `element` last in the page. Ctrl+S saves; what `save` throws is shown in the bar. */
-export class Dock {
+/**
+ * The bar that shows unsaved changes. Put `element` last in the page. Errors from `save` appear in the bar.
+ */
+export class SaveBar {
   constructor({ save, discard }) {
     this.title = h("h2", { tabindex: "-1" });
     this.content = h("div");
     this.problem = h("p", { class: "problem", role: "alert" });
-    const saving = async () => {
+    const onSave = async () => {
       setText(this.problem, "");
-      await save().catch((error) => setText(this.problem, sentence(error.message)));
+      await save().catch((error) => setText(this.problem, toSentence(error.message)));
     };
-    this.save = button("Save", saving, { class: "primary", "data-shortcut": "Ctrl+s" });
+    this.save = button("Save", onSave, { class: "primary", "data-shortcut": "Ctrl+s" });
     this.buttons = h("div", { class: "buttons" }, button("Discard", discard), this.save);
-    const properties = { class: "dock", "aria-label": "Changes to save", hidden: true };
+    const properties = { class: "dock", "aria-label": "Unsaved changes", hidden: true };
     this.element = h("section", properties, this.title, this.content, this.problem, this.buttons);
   }
 
-  /** `show("2 changes, not saved yet", [difference(…), warnings], "Save 2 changes")`; with null, nothing can be saved. */
+  /** Show the bar. `action` is the label of the save button, or null to hide the button. */
   show(title, content, action = "Save") {
     setText(this.title, title);
     show(this.content, content);
     setText(this.save, action ?? "");
-    [this.save.hidden, this.element.hidden] = [action === null, false];
+    this.save.hidden = action === null;
+    this.element.hidden = false;
   }
 
-  /** The focus, if it was in the bar, goes to `next`, or else to the page's title. */
+  /** Hide the bar. If it had the focus, focus `next` or else the page title. */
   hide(next) {
     if (this.element.contains(document.activeElement)) refocus(next);
     setText(this.problem, "");

@@ -1,19 +1,28 @@
-// What opens above a page: dialogs and menus.
+// Modal dialogs and pop-up menus.
 
-import { attempt, tell } from "./changes.js";
-import { h, refocus, roving } from "./dom.js";
+import { attempt, notify } from "./changes.js";
+import { h, refocus, rovingFocus } from "./dom.js";
 import { form } from "./form.js";
 
-let made = 0;
+let idCounter = 0;
 
-/** A dialog with `content`. Its button `action` calls `run`; if that throws, the dialog stays and says why (see `form`).
-    Gives what `run` returned (true for nothing), or null if it was dismissed. Without `action` it has only "Close".
-    A change that was sent can't be recalled: if the dialog is dismissed meanwhile, this still gives its result.
-    `run` gets a signal of the dismissal. Further options: `danger`, `wide`, `cancel` (that button's text), and `signal`, which closes it. */
+/**
+ * Open a modal dialog. The button labelled `action` calls `run(signal)`, whose signal is aborted if the
+ * dialog is dismissed. If `run` throws, the dialog stays open and shows the error. Without `action`, the
+ * dialog has only a Close button.
+ *
+ * Resolves to the result of `run` (true if it returns nothing), or to null if the dialog was dismissed. A
+ * request can't be recalled, so a dialog dismissed during `run` still resolves to its result.
+ *
+ * The other options are `danger`, `wide`, `cancel` (the label of that button), and `signal`, which closes the
+ * dialog.
+ */
 export function dialog(title, content, { action, run, danger, wide, cancel, signal } = {}) {
-  const [id, opener] = [`dialog-${++made}`, document.activeElement];
+  const id = `dialog-${++idCounter}`;
+  const opener = document.activeElement;
   const dismissed = new AbortController();
-  let [result, running] = [null, null];
+  let result = null;
+  let running = null;
   const close = () => element.close();
   const buttons = [
     h("button", { type: "button", onclick: close }, cancel ?? (action ? "Cancel" : "Close")),
@@ -41,7 +50,7 @@ export function dialog(title, content, { action, run, danger, wide, cancel, sign
       element.remove();
       if (document.activeElement === document.body) refocus(opener);
       if (running) {
-        tell(`“${action}” has begun already, and goes on.`, { kind: "warn" });
+        notify(`“${action}” is already in progress and will continue.`, { kind: "warn" });
         await attempt(async () => (result = (await running) ?? true));
       }
       resolve(result);
@@ -49,25 +58,32 @@ export function dialog(title, content, { action, run, danger, wide, cancel, sign
   });
 }
 
-/** A button that opens a menu of `[text, work]`; items that are false are left out, and without any there is no button.
-    `items` may be a function, which is asked at each opening. What `work` throws is told. `properties` are the button's. */
+/**
+ * Create a button that opens a menu. `items` is a list of `[text, work]`, or a function that returns one each
+ * time the menu opens. Falsy items are skipped, and the result is null if none remain. Errors from `work`
+ * appear in a toast. `properties` are set on the button.
+ */
 export function menuButton(label, items, properties) {
-  const now = () => (typeof items === "function" ? items() : items).filter(Boolean);
-  if (!now().length) return null;
-  const list = h("div", { class: "menu", role: "menu", popover: "auto", id: `menu-${++made}` });
-  const opens = { type: "button", "aria-haspopup": "menu", popovertarget: list.id };
-  const button = h("button", { ...opens, ...properties }, label);
-  const item = ([text, work], at) => {
-    const onclick = () => (list.hidePopover(), button.focus(), attempt(work));
-    return h("button", { type: "button", role: "menuitem", autofocus: at === 0, onclick }, text);
+  const currentItems = () => (typeof items === "function" ? items() : items).filter(Boolean);
+  if (!currentItems().length) return null;
+  const list = h("div", { class: "menu", role: "menu", popover: "auto", id: `menu-${++idCounter}` });
+  const triggerProperties = { type: "button", "aria-haspopup": "menu", popovertarget: list.id };
+  const button = h("button", { ...triggerProperties, ...properties }, label);
+  const item = ([text, work], index) => {
+    const onclick = () => {
+      list.hidePopover();
+      button.focus();
+      return attempt(work);
+    };
+    return h("button", { type: "button", role: "menuitem", autofocus: index === 0, onclick }, text);
   };
   list.addEventListener("beforetoggle", ({ newState }) => {
-    if (newState === "open") list.replaceChildren(...now().map(item));
+    if (newState === "open") list.replaceChildren(...currentItems().map(item));
   });
   list.addEventListener("keydown", (event) => {
     if (event.key === "Tab") list.hidePopover();
-    event.stopPropagation(); // a table around it has keys of its own
+    event.stopPropagation(); // An enclosing table has its own key bindings.
   });
-  roving(list, "button");
+  rovingFocus(list, "button");
   return h("span", null, button, list);
 }

@@ -1,11 +1,12 @@
-// Elements from values, and the parts that only show something. All text becomes text nodes: nothing here, or anywhere
-// in this folder, parses HTML. Parts that do something are in form.js, dialog.js and changes.js.
+// DOM helpers and presentational components. Interactive components are in form.js, dialog.js and changes.js.
+//
+// Strings always become text nodes. The dashboard never parses HTML.
 
-import { sentence } from "./format.js";
+import { toSentence } from "./format.js";
 
-const SVG = "http://www.w3.org/2000/svg";
+const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
-const present = (children) => children.flat(4).filter((child) => (child ?? false) !== false);
+const flattenChildren = (children) => children.flat(4).filter((child) => (child ?? false) !== false);
 
 function fill(element, properties, children) {
   for (const [name, value] of Object.entries(properties ?? {})) {
@@ -16,24 +17,26 @@ function fill(element, properties, children) {
   return show(element, children);
 }
 
-/** An HTML element: `h("td", {class: "number"}, 5)`. Children that are null, undefined or false are left out. */
+/** Create an HTML element, as in `h("td", {class: "number"}, 5)`. Null, undefined and false are skipped. */
 export function h(tag, properties, ...children) {
   return fill(document.createElement(tag), properties, children);
 }
 
-/** An SVG element. */
-export function s(tag, properties, ...children) {
-  return fill(document.createElementNS(SVG, tag), properties, children);
+/** Create an SVG element. */
+export function svgElement(tag, properties, ...children) {
+  return fill(document.createElementNS(SVG_NAMESPACE, tag), properties, children);
 }
 
-/** Put `children` in place of what an element holds. */
+/** Replace the element's children. */
 export function show(element, ...children) {
-  element.replaceChildren(...present(children));
+  element.replaceChildren(...flattenChildren(children));
   return element;
 }
 
-/** As `show`, but what is there already stays, and changes where it differs: so focus and selection stay too.
-    For elements without listeners of their own. */
+/**
+ * Like `show`, but patch the existing nodes, which preserves focus and selection. Event listeners are not
+ * patched, so use `redraw` for content that has any.
+ */
 export function update(element, ...children) {
   patch(element, show(element.cloneNode(false), ...children));
 }
@@ -48,41 +51,44 @@ function patch(old, fresh) {
     if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes)
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
-  after.forEach((child, at) => (before[at] ? patch(before[at], child) : old.append(child)));
+  const before = [...old.childNodes];
+  const after = [...fresh.childNodes];
+  after.forEach((child, index) => (before[index] ? patch(before[index], child) : old.append(child)));
   before.slice(after.length).forEach((child) => child.remove());
   return undefined;
 }
 
-/** As `show(element, make())`, but only if `data` has changed and no menu is open there. The focus goes to the element
-    with the same `data-key`. For elements with listeners. */
-export function redraw(element, data, make) {
+/**
+ * Call `show(element, render())` if `data` has changed and the element has no open menu. The focus moves to
+ * the new element with the same `data-key`.
+ */
+export function redraw(element, data, render) {
   const text = JSON.stringify(data);
-  if (element.drawn === text || element.querySelector(":popover-open")) return;
-  element.drawn = text;
+  if (element.renderedState === text || element.querySelector(":popover-open")) return;
+  element.renderedState = text;
   const focused = element.contains(document.activeElement) && document.activeElement;
-  show(element, make());
+  show(element, render());
   if (focused) refocus(element.querySelector(`[data-key="${CSS.escape(focused.dataset.key)}"]`));
 }
 
-/** Give the focus to an element; if it is gone, to the page's title. */
+/** Focus an element, or the page title if the element has been removed. */
 export function refocus(element) {
   (element?.isConnected ? element : document.querySelector("h1"))?.focus({ preventScroll: true });
 }
 
-/** Change an element's text only if it is another: screen readers and selections stay undisturbed. */
+/** Set an element's text only if it differs, so as not to disturb screen readers and selections. */
 export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Tell screen readers, politely; the same text again is told again. */
-export function say(text) {
+/** Announce text to screen readers. The region is cleared first so that repeated text is announced again. */
+export function announce(text) {
   const region = document.getElementById("say");
   region.textContent = "";
   setTimeout(() => (region.textContent = text), 50);
 }
 
-/** What a page begins with: its title, what stands beside it (a sentence or badges), and buttons at the right. */
+/** Render a page header: the title, a subtitle or badges, and buttons on the right. */
 export function heading(title, state, ...buttons) {
   const end = h("div", { class: "buttons" }, buttons);
   return h(
@@ -94,84 +100,89 @@ export function heading(title, state, ...buttons) {
   );
 }
 
-/** The way back, above a heading: `crumbs(["Zones", "#/zones"])`. */
-export function crumbs(...places) {
-  const links = places.map(([text, href]) => h("li", null, h("a", { href }, text)));
-  return h("nav", { class: "crumbs", "aria-label": "Where you are" }, h("ol", null, links));
+/** Render breadcrumbs, as in `breadcrumbs(["Zones", "#/zones"])`. */
+export function breadcrumbs(...entries) {
+  const links = entries.map(([text, href]) => h("li", null, h("a", { href }, text)));
+  return h("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, h("ol", null, links));
 }
 
-/** Tabs as links: `[[text, href], …]`, of which `current` is the href that is open. */
-export function tabLinks(label, parts, current) {
+/** Render tabs as links. Each tab is `[text, href]`, and `current` is the href of the active tab. */
+export function tabLinks(label, tabs, current) {
   const link = ([text, href]) => h("a", { href, "aria-current": href === current && "page" }, text);
-  return h("nav", { class: "parts", "aria-label": label }, parts.filter(Boolean).map(link));
+  return h("nav", { class: "parts", "aria-label": label }, tabs.filter(Boolean).map(link));
 }
 
-/** A table: `columns` are `[title, classes]`; `rows` are lists of cells, or what `row` has made. On a phone rows become
-    blocks; tables.css says what the classes do. */
+/**
+ * Render a table. Each column is `[title, classes]`, and each row is a list of cells or a result of `row`.
+ * See tables.css for the classes, which control the layout on narrow screens.
+ */
 export function table(caption, columns, rows, properties) {
   const title = ([text, kind]) => h("th", { class: kind, scope: "col" }, h("span", null, text));
   const head = h("thead", null, h("tr", null, columns.map(title)));
   const body = rows.filter(Boolean).map((cells) => (Array.isArray(cells) ? row(columns, cells) : cells));
-  const named = h("caption", { class: "hidden" }, caption);
-  return h("div", { class: "box" }, h("table", properties, named, head, h("tbody", null, body)));
+  const captionElement = h("caption", { class: "hidden" }, caption);
+  return h("div", { class: "box" }, h("table", properties, captionElement, head, h("tbody", null, body)));
 }
 
-/** One row of such a table; cells may be text, nodes or lists of them. */
+/** Render a table row. A cell can be text, a node, or a list of either. */
 export function row(columns, cells, properties) {
-  const cell = (content, at) => h("td", { class: columns[at][1], "data-title": columns[at][0] }, content);
+  const cell = (content, index) =>
+    h("td", { class: columns[index][1], "data-title": columns[index][0] }, content);
   return h("tr", properties, cells.map(cell));
 }
 
-/** Pairs of a name and what it is. */
-export function facts(pairs, kind = "facts") {
+/** Render `[name, value]` pairs as a description list. */
+export function detailList(pairs, kind = "facts") {
   const pair = ([name, value]) => h("div", null, h("dt", null, name), h("dd", null, value));
   return h("dl", { class: kind }, pairs.filter(Boolean).map(pair));
 }
 
-/** A line in small print, such as why a button is missing. */
+/** Render a line of small print, such as the reason why a button is missing. */
 export function note(...text) {
   return h("p", { class: "note quiet" }, text);
 }
 
-/** What stands in a place until its data comes. Tests wait until there is none. */
-export function loading() {
+/** Render a loading placeholder. The browser tests wait until no element is `aria-busy`. */
+export function loadingState() {
   return h("p", { class: "quiet", "aria-busy": "true" }, "Loading…");
 }
 
-/** What a place says that has nothing to show: what is so, and what to do. */
-export function empty(title, ...advice) {
+/** Render an empty state, with a title and optional advice. */
+export function emptyState(title, ...advice) {
   return h("div", { class: "empty" }, h("strong", null, title), h("div", null, advice));
 }
 
-/** What a place says where something failed. */
-export function failed(what, error, again) {
-  const retry = again && h("p", { class: "buttons" }, h("button", { onclick: again }, "Try again"));
-  const why = h("p", null, sentence(error.message));
-  return h("div", { class: "empty failed", role: "alert" }, h("strong", null, what), why, retry);
+/** Render an error, with a retry button if `onRetry` is given. */
+export function errorState(what, error, onRetry) {
+  const retry = onRetry && h("p", { class: "buttons" }, h("button", { onclick: onRetry }, "Try again"));
+  const message = h("p", null, toSentence(error.message));
+  return h("div", { class: "empty failed", role: "alert" }, h("strong", null, what), message, retry);
 }
 
-/** A state as a word with a mark before it (`well`, `warn`, `bad`, `off`): no meaning by colour alone. */
+/**
+ * Render a status badge of kind `well`, `warn`, `bad` or `off`. Each kind has a shape as well as a colour.
+ */
 export function badge(kind, text, title) {
   return h("span", { class: `badge ${kind}`, title }, text);
 }
 
-/** What stands beside a value, less loudly. */
+/** Render secondary text after a value. */
 export function aside(text) {
   return [" ", h("span", { class: "aside" }, text)];
 }
 
-/** A long identifier, cut where there is no room; whole to whoever selects or hears it. */
-export function id(text, href) {
+/** Render a long identifier, truncated to fit. Selection and screen readers still get the full text. */
+export function truncatedId(text, href) {
   const shown = h("span", { class: "id", title: text }, text);
   return href ? h("a", { class: "id-link", href }, shown) : shown;
 }
 
-/** A button "Copy". `what` completes its name for screen readers; `text` may be a function. */
-export function copier(text, what, kind = "plain") {
+/** Create a Copy button. `text` may be a function, and `what` completes the button's accessible name. */
+export function copyButton(text, what, kind = "plain") {
   const onclick = async ({ currentTarget: button }) => {
     const copied = await copy(typeof text === "function" ? text() : text, button);
-    button.textContent = copied ? "Copied" : "Can’t copy here";
-    say(`${button.textContent}: ${what}`);
+    button.textContent = copied ? "Copied" : "Copy failed";
+    announce(`${button.textContent}: ${what}`);
     setTimeout(() => (button.textContent = "Copy"), 1_500);
   };
   return h("button", { type: "button", class: kind, "aria-label": `Copy ${what}`, onclick }, "Copy");
@@ -182,7 +193,7 @@ async function copy(text, button) {
     await navigator.clipboard.writeText(text);
     return true;
   } catch {
-    // Browsers have `clipboard` only on HTTPS and loopback pages.
+    // The Clipboard API is only available over HTTPS and on loopback addresses.
     const field = h("textarea", { class: "hidden" }, text);
     button.after(field);
     field.select();
@@ -193,39 +204,42 @@ async function copy(text, button) {
   }
 }
 
-/** Text to take elsewhere, with what it is for: a command, lines for another server, a token. */
-export function command(purpose, text, what = "the command") {
-  const box = h("div", { class: "command" }, h("code", null, text), copier(text, what, "small"));
+/** Render copyable text, such as a command or a token, below a sentence that introduces it. */
+export function codeBlock(purpose, text, what = "the command") {
+  const box = h("div", { class: "command" }, h("code", null, text), copyButton(text, what, "small"));
   return h("div", null, h("p", null, purpose), box);
 }
 
-/** Have the browser save bytes as a file. */
+/** Download bytes as a file. */
 export function download(bytes, name, type = "application/octet-stream") {
   const url = URL.createObjectURL(new Blob([bytes], { type }));
   h("a", { href: url, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(url), 10_000);
 }
 
-/** Up, Down, Home and End move between the elements that `selector` finds; Tab sees one of them. Returns what to
-    call when there are others. */
-export function roving(container, selector, { horizontal = false } = {}) {
-  const [back, on] = horizontal ? ["ArrowLeft", "ArrowRight"] : ["ArrowUp", "ArrowDown"];
+/**
+ * Make the elements that match `selector` a single tab stop, navigated with the arrow keys, Home and End.
+ * Returns a function to call after the elements have changed.
+ */
+export function rovingFocus(container, selector, { horizontal = false } = {}) {
+  const [previousKey, nextKey] = horizontal ? ["ArrowLeft", "ArrowRight"] : ["ArrowUp", "ArrowDown"];
   const items = () => [...container.querySelectorAll(selector)];
-  const mark = (chosen) => items().forEach((item) => (item.tabIndex = item === chosen ? 0 : -1));
+  const setTabStop = (active) => items().forEach((item) => (item.tabIndex = item === active ? 0 : -1));
   container.addEventListener("focusin", (event) => {
     const item = event.target.closest(selector);
-    if (item) mark(item);
+    if (item) setTabStop(item);
   });
   container.addEventListener("keydown", (event) => {
     const all = items();
-    const at = all.indexOf(event.target.closest(selector));
-    if (at < 0) return;
-    const next = { [back]: at - 1, [on]: at + 1, Home: 0, End: all.length - 1 }[event.key];
+    const index = all.indexOf(event.target.closest(selector));
+    if (index < 0) return;
+    const next = { [previousKey]: index - 1, [nextKey]: index + 1, Home: 0, End: all.length - 1 }[event.key];
     if (next === undefined) return;
     event.preventDefault();
     all[Math.max(0, Math.min(next, all.length - 1))].focus();
   });
-  const refresh = () => mark(items().find((item) => item.getAttribute("tabindex") === "0") ?? items()[0]);
+  const refresh = () =>
+    setTabStop(items().find((item) => item.getAttribute("tabindex") === "0") ?? items()[0]);
   refresh();
   return refresh;
 }

@@ -1,49 +1,49 @@
-// Fields with their labels, hints and errors, and forms that say why they failed.
+// Form fields with labels, hints and validation errors.
 
 import { h, setText } from "./dom.js";
-import { sentence } from "./format.js";
+import { toSentence } from "./format.js";
 
-let made = 0;
+let idCounter = 0;
 
-/** A text field for names and addresses, which the browser shouldn't correct. */
+/** Create an input with autocompletion and spell checking disabled, as suits names and addresses. */
 export function input(properties) {
   return h("input", { autocomplete: "off", autocapitalize: "none", spellcheck: "false", ...properties });
 }
 
-/** A choice among texts. */
+/** Create a drop-down list. */
 export function select(texts) {
   const options = texts.map((text) => h("option", null, text));
   return h("select", null, options);
 }
 
-/** A control (input, select, textarea) under its label, with a hint and room for an error. Typing removes the error. */
+/** Wrap a control with its label, a hint, and space for an error. Typing clears the error. */
 export function field(label, control, hint) {
-  const id = (control.id ||= `field-${++made}`);
+  const id = (control.id ||= `field-${++idCounter}`);
   control.setAttribute("aria-describedby", `${id}-problem ${id}-hint`);
   control.problem = h("p", { id: `${id}-problem`, class: "note problem", role: "alert" });
-  control.addEventListener("input", () => complain(control, ""), { capture: true });
-  const advice = h("p", { id: `${id}-hint`, class: "note quiet" }, hint);
-  return h("div", { class: "field" }, h("label", { for: id }, label), control, control.problem, advice);
+  control.addEventListener("input", () => setFieldError(control, ""), { capture: true });
+  const hintElement = h("p", { id: `${id}-hint`, class: "note quiet" }, hint);
+  return h("div", { class: "field" }, h("label", { for: id }, label), control, control.problem, hintElement);
 }
 
-/** Say at a `field`'s control what is wrong with it; "": nothing. */
-export function complain(control, text) {
+/** Show an error below the control of a `field`. An empty string clears it. */
+export function setFieldError(control, text) {
   control.setAttribute("aria-invalid", Boolean(text));
-  setText(control.problem, text && sentence(text));
+  setText(control.problem, text && toSentence(text));
 }
 
-/** What the `run` of a form or dialog throws to blame one `field`, which gets the message and the focus. */
-export function mistake(control, text) {
+/** Create an error for a form's `run` to throw. The form shows it at `control` and moves the focus there. */
+export function fieldError(control, text) {
   return Object.assign(new Error(text), { control });
 }
 
-/** A checkbox or radio button, `input({type: "checkbox"})`, with its label. */
-export function check(label, control) {
+/** Wrap a checkbox or radio button in its label. */
+export function labelledCheck(label, control) {
   return h("label", { class: "check" }, control, h("span", null, label));
 }
 
-/** Do `work` unless the button's earlier work still runs. The button isn't disabled, since it would lose the focus. */
-export async function busy(button, work) {
+/** Run `work` unless the button is still busy. Disabling the button instead would make it lose the focus. */
+export async function runBusy(button, work) {
   if (button.hasAttribute("aria-busy")) return;
   button.setAttribute("aria-busy", "true");
   try {
@@ -53,16 +53,17 @@ export async function busy(button, work) {
   }
 }
 
-/** A form: `content`, then `buttons`, of which the one of type "submit" calls `run`. What that throws is shown, and
-    what was typed stays. */
+/**
+ * Create a form that calls `run` on submit. If `run` throws, the form shows the error and keeps its input.
+ */
 export function form(content, buttons, run) {
   const problem = h("p", { class: "problem", role: "alert" });
   const onsubmit = (event) => {
     event.preventDefault();
     setText(problem, "");
-    busy(event.submitter ?? event.target, run).catch(({ control, message }) => {
-      if (!control) return setText(problem, sentence(message));
-      complain(control, message);
+    runBusy(event.submitter ?? event.target, run).catch(({ control, message }) => {
+      if (!control) return setText(problem, toSentence(message));
+      setFieldError(control, message);
       return control.focus();
     });
   };

@@ -1,70 +1,82 @@
-// What is on every page: the search, the cluster's state, who you are, and the keys of the keyboard.
+// The page header: search, cluster status, the user menu, and keyboard shortcuts.
 
 import { hasToken, signIn, useToken } from "./api.js";
 import { button } from "./changes.js";
 import { dialog, menuButton } from "./dialog.js";
-import { facts, h, redraw, say, setText, update } from "./dom.js";
-import { sentence } from "./format.js";
+import { announce, detailList, h, redraw, setText, update } from "./dom.js";
+import { toSentence } from "./format.js";
 import { live } from "./live.js";
-import { holder, mayRead } from "./rights.js";
+import { identity, mayRead } from "./rights.js";
 
 const SHORTCUTS = [
-  ["/", "Search everything"],
-  ["1 … 5", "Open the pages at the top"],
+  ["/", "Search"],
+  ["1 … 5", "Switch pages"],
   ["n", "Add a record"],
   ["↑ ↓", "Move between rows"],
   ["Enter", "Edit or open the row"],
-  ["Esc", "Put the row back"],
+  ["Esc", "Revert the row"],
   ["Del", "Delete the record"],
   ["Ctrl+S", "Save"],
-  ["Ctrl+Z", "Undo what was just done"],
-  ["?", "This list"],
+  ["Ctrl+Z", "Undo the last action"],
+  ["?", "Show keyboard shortcuts"],
 ];
-const THEMES = { light: "Light theme", dark: "Dark theme", "": "Theme of the system" };
+const THEMES = { light: "Light theme", dark: "Dark theme", "": "System theme" };
 
-const [main, banner, lookup] = ["main", "banner", "lookup-text"].map((id) => document.getElementById(id));
-const pulse = h("a");
-const who = h("span", null, "Menu");
-let spoken = null;
+const [main, banner, searchInput] = ["main", "banner", "lookup-text"].map((id) =>
+  document.getElementById(id),
+);
+const statusBadge = h("a");
+const menuLabel = h("span", null, "Menu");
+let lastAnnounced = null;
 
-function choose(theme) {
+function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   try {
     localStorage.setItem("aspen-theme", theme);
   } catch {
-    // It lasts as long as the page.
+    // Storage is unavailable, so the theme lasts until the page is reloaded.
   }
 }
 
-function shortcuts() {
-  dialog("Keyboard shortcuts", facts(SHORTCUTS.map(([key, what]) => [h("kbd", null, key), what])));
+function showShortcuts() {
+  dialog(
+    "Keyboard shortcuts",
+    detailList(SHORTCUTS.map(([key, description]) => [h("kbd", null, key), description])),
+  );
 }
 
-async function useAnother() {
+async function switchToken() {
   await signIn();
-  live.now();
+  live.pollNow();
 }
 
-function items() {
+function menuItems() {
   const others = Object.keys(THEMES).filter(
-    (each) => each !== (document.documentElement.dataset.theme ?? ""),
+    (item) => item !== (document.documentElement.dataset.theme ?? ""),
   );
   return [
-    ...others.map((theme) => [THEMES[theme], () => choose(theme)]),
-    ["Keyboard shortcuts", shortcuts],
-    ["Use a token…", useAnother],
-    hasToken() && ["Forget token", () => (useToken(null), location.reload())],
+    ...others.map((theme) => [THEMES[theme], () => setTheme(theme)]),
+    ["Keyboard shortcuts", showShortcuts],
+    ["Sign in with a token…", switchToken],
+    hasToken() && [
+      "Sign out",
+      () => {
+        useToken(null);
+        return location.reload();
+      },
+    ],
   ];
 }
 
-/** `[kind of badge, words, the same for phones]` */
-function state({ status, health, error }) {
+/** Return the cluster status as `[badge kind, label, short label]`. */
+function clusterState({ status, health, error }) {
   if (error) return error.status ? ["off", "not signed in"] : ["bad", "unreachable"];
   const members = status?.members ?? [];
-  const silent = members.filter((member) => !member.heard).length;
+  const unreachable = members.filter((member) => !member.reachable).length;
   if (health.checks.some((check) => check.name === "leader" && check.status !== "healthy"))
     return ["bad", "no leader"];
-  if (silent) return ["warn", `${silent} of ${members.length} members silent`, `${silent} silent`];
+  if (unreachable)
+    return ["warn", `${unreachable} of ${members.length} members unreachable`, `${unreachable} down`];
   const diskFaults = members.filter((member) => member.disk_fault).length;
   if (diskFaults) return ["warn", `disk fault on ${diskFaults} of ${members.length} members`, "disk fault"];
   const diverged = members.filter((member) => member.diverged).length;
@@ -75,48 +87,57 @@ function state({ status, health, error }) {
 }
 
 function draw() {
-  const [kind, words, word = words] = state(live);
-  pulse.className = `pulse badge ${kind}`;
-  if (mayRead("cluster")) pulse.href = "#/cluster";
-  else pulse.removeAttribute("href");
-  update(pulse, h("span", { class: "wide-only" }, words), h("span", { class: "narrow-only" }, word));
-  if (spoken !== null && spoken !== words) say(`The cluster: ${words}`);
-  spoken = words;
-  setText(who, holder.admin ? "admin" : holder.name || "Menu");
+  const [kind, label, shortLabel = label] = clusterState(live);
+  statusBadge.className = `pulse badge ${kind}`;
+  if (mayRead("cluster")) statusBadge.href = "#/cluster";
+  else statusBadge.removeAttribute("href");
+  update(
+    statusBadge,
+    h("span", { class: "wide-only" }, label),
+    h("span", { class: "narrow-only" }, shortLabel),
+  );
+  if (lastAnnounced !== null && lastAnnounced !== label) announce(`Cluster status: ${label}`);
+  lastAnnounced = label;
+  setText(menuLabel, identity.admin ? "admin" : identity.name || "Menu");
 
   const { status, message } = live.error ?? {};
-  let text = words === "no leader" ? "The cluster has no leader at the moment. Changes wait for one." : "";
-  if (status === 401) text = hasToken() ? "This node doesn’t accept your token." : "This node needs a token.";
+  let text =
+    label === "no leader" ? "The cluster has no leader. Changes will wait until one is elected." : "";
+  if (status === 401) text = hasToken() ? "This node rejected your token." : "This node requires a token.";
   else if (message)
-    text = sentence(message) + (status ? "" : " The page keeps trying; what it shows may be old.");
+    text = toSentence(message) + (status ? "" : " Retrying. The data shown may be out of date.");
   banner.hidden = !text;
-  redraw(banner, text, () => [text, [401, 403].includes(status) && button("Enter a token", useAnother)]);
+  redraw(banner, text, () => [text, [401, 403].includes(status) && button("Sign in", switchToken)]);
 }
 
-function pressed(event) {
+function onKeyDown(event) {
   const key = event.ctrlKey || event.metaKey ? `Ctrl+${event.key}` : event.key;
-  if (key === "Escape" && event.target === lookup) main.focus();
+  if (key === "Escape" && event.target === searchInput) main.focus();
   const isTyping = event.target.closest("input, select, textarea") && key !== "Ctrl+s";
   if (isTyping || event.altKey || event.defaultPrevented || document.querySelector("dialog[open]")) return;
-  const marked = [...document.querySelectorAll("[data-shortcut]")];
-  const target = marked.find((each) => each.dataset.shortcut === key && each.checkVisibility());
-  if (key === "/") (lookup.focus(), lookup.select());
-  else if (key === "?") shortcuts();
+  const candidates = [...document.querySelectorAll("[data-shortcut]")];
+  const target = candidates.find((item) => item.dataset.shortcut === key && item.checkVisibility());
+  if (key === "/") {
+    searchInput.focus();
+    searchInput.select();
+  } else if (key === "?") showShortcuts();
   else if (target) target.click();
   else return;
   event.preventDefault();
 }
 
 export function startHeader(go) {
-  document.getElementById("tools").append(pulse, menuButton(who, items, { class: "small", id: "who" }));
-  document.addEventListener("keydown", pressed);
-  lookup.form.addEventListener("submit", (event) => {
+  document
+    .getElementById("tools")
+    .append(statusBadge, menuButton(menuLabel, menuItems, { class: "small", id: "who" }));
+  document.addEventListener("keydown", onKeyDown);
+  searchInput.form.addEventListener("submit", (event) => {
     event.preventDefault();
-    if (lookup.value.trim()) go(`#/search?q=${encodeURIComponent(lookup.value.trim())}`);
+    if (searchInput.value.trim()) go(`#/search?q=${encodeURIComponent(searchInput.value.trim())}`);
   });
   document.getElementById("skip").addEventListener("click", (event) => {
     event.preventDefault();
     main.focus();
   });
-  live.follow(draw);
+  live.subscribe(draw);
 }

@@ -1,86 +1,88 @@
-// What the node says of itself and of whoever asks, every two seconds while somebody looks: `live.follow` hears each
-// round. `live.status` and `live.metrics` are null for a token that may not read the cluster.
+// Polls the node's status, health and metrics, and the token's permissions, while the page is visible.
+// `live.status` and `live.metrics` are null if the token has no permission to read the cluster.
 
 import { get, json } from "./api.js";
-import { learn, mayRead } from "./rights.js";
+import { mayRead, setIdentity } from "./rights.js";
 
-export const EVERY_MS = 2_000;
-export const SPAN_MS = 300_000;
+export const POLL_INTERVAL_MS = 2_000;
+export const HISTORY_MS = 300_000;
 
-/** Prometheus' text format, as far as this node writes it: name → [{labels, value}]. */
+/** Parse the subset of the Prometheus text format that Aspen emits. Maps each name to `[{labels, value}]`. */
 function parseMetrics(text) {
   const families = new Map();
   for (const line of text.split("\n")) {
-    const found = /^([a-zA-Z_:][\w:]*)(?:\{(.*)\})? (\S+)/.exec(line);
-    if (!found) continue;
+    const match = /^([a-zA-Z_:][\w:]*)(?:\{(.*)\})? (\S+)/.exec(line);
+    if (!match) continue;
     const labels = {};
-    for (const [, name, value] of (found[2] ?? "").matchAll(/(\w+)="((?:[^"\\]|\\.)*)"/g))
+    for (const [, name, value] of (match[2] ?? "").matchAll(/(\w+)="((?:[^"\\]|\\.)*)"/g))
       labels[name] = value.replace(/\\(.)/g, (_, escaped) => (escaped === "n" ? "\n" : escaped));
-    const samples = families.get(found[1]) ?? [];
-    samples.push({ labels, value: Number(found[3]) });
-    families.set(found[1], samples);
+    const samples = families.get(match[1]) ?? [];
+    samples.push({ labels, value: Number(match[3]) });
+    families.set(match[1], samples);
   }
   return families;
 }
 
-/** The value of a metric that has no labels, or of those of its samples that `where` takes, summed. */
-export function value(metrics, name, where = () => true) {
+/** Return the sum of a metric's samples whose labels satisfy `where`, or undefined if there are none. */
+export function metricValue(metrics, name, where = () => true) {
   const samples = metrics?.get(name)?.filter(({ labels }) => where(labels));
   return samples?.length ? samples.reduce((sum, sample) => sum + sample.value, 0) : undefined;
 }
 
-/** The node's latest answers and the samples that plots are made of. */
+/** The latest poll results, and the recent samples used for charts. */
 class Live {
   status = null;
   health = null;
   metrics = null;
   error = null;
-  answeredAt = 0;
+  updatedAt = 0;
   samples = [];
   #listeners = new Set();
   #timer = 0;
-  #asking = false;
+  #isPolling = false;
 
-  /** Call `listener` after each round, until `signal` is aborted. */
-  follow(listener, signal) {
+  /** Call `listener` after each poll, until `signal` is aborted. */
+  subscribe(listener, signal) {
     if (signal?.aborted) return;
     this.#listeners.add(listener);
     signal?.addEventListener("abort", () => this.#listeners.delete(listener));
-    if (this.answeredAt || this.error) listener();
+    if (this.updatedAt || this.error) listener();
   }
 
   start() {
-    document.addEventListener("visibilitychange", () => this.now());
-    this.now();
+    document.addEventListener("visibilitychange", () => this.pollNow());
+    this.pollNow();
   }
 
-  /** Ask at once, and then again and again. */
-  now() {
+  /** Poll immediately, then continue at the regular interval. */
+  pollNow() {
     clearTimeout(this.#timer);
-    if (document.hidden || this.#asking) return;
-    this.#asking = true;
-    this.#round().finally(() => {
-      this.#asking = false;
-      if (!document.hidden) this.#timer = setTimeout(() => this.now(), EVERY_MS);
+    if (document.hidden || this.#isPolling) return;
+    this.#isPolling = true;
+    this.#poll().finally(() => {
+      this.#isPolling = false;
+      if (!document.hidden) this.#timer = setTimeout(() => this.pollNow(), POLL_INTERVAL_MS);
     });
   }
 
-  async #round(isRepeated = false) {
+  async #poll(isRetry = false) {
     try {
-      learn(await json("/v1/tokens/self"));
+      setIdentity(await json("/v1/tokens/self"));
       const [health, status, metrics] = await Promise.all([
-        json("/health", { also: [503] }),
+        json("/health", { allowedStatuses: [503] }),
         mayRead("cluster") ? json("/v1/cluster/status") : null,
-        mayRead("cluster") ? get("/metrics").then(async (answer) => parseMetrics(await answer.text())) : null,
+        mayRead("cluster")
+          ? get("/metrics").then(async (response) => parseMetrics(await response.text()))
+          : null,
       ]);
-      Object.assign(this, { status, health, metrics, error: null, answeredAt: Date.now() });
+      Object.assign(this, { status, health, metrics, error: null, updatedAt: Date.now() });
       const at = performance.now();
-      this.samples = [...this.samples.filter((sample) => sample.at > at - SPAN_MS), { at, metrics }];
+      this.samples = [...this.samples.filter((sample) => sample.at > at - HISTORY_MS), { at, metrics }];
     } catch (error) {
-      // Another token may have been entered between the requests.
-      if (error.status === 403 && !isRepeated) return this.#round(true);
+      // The user may have switched tokens between the requests.
+      if (error.status === 403 && !isRetry) return this.#poll(true);
       this.error = error;
-      if (error.status === 401 || error.status === 403) learn(null);
+      if (error.status === 401 || error.status === 403) setIdentity(null);
     }
     for (const listener of [...this.#listeners]) listener();
   }

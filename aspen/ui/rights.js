@@ -1,68 +1,77 @@
-// What the holder of this token may do, as /v1/tokens/self says. It decides which buttons are there; the node checks
-// every request itself. Pages are opened once the rights are known, and again when another token is used.
+// The permissions of the current token, from /v1/tokens/self. They only decide which pages and buttons are
+// shown. The node still authorizes every request.
 //
-//   mayRead("zone", "example.com")   mayWrite("zone", "example.com")   the zone as a whole; "*": all zones, new ones too
-//   mayWrite("record", "example.com", "www.example.com", "A")          without name and type: some of its records
-//   mayRead("key", "config/a")       a key, or all keys with this prefix; one character per octet
-//   mayWrite("service", "web")       without a name: all services
-//   mayRead("packets")   mayRead("cluster")   mayWrite("admin")        the last: members, tokens, TSIG keys
+// `mayRead` and `mayWrite` take the same arguments:
+//
+//   ("zone", "example.com")    a whole zone, or "*" for all zones, including new ones
+//   ("record", "example.com", "www.example.com", "A")
+//                              one RRset; without name and type, at least one RRset of the zone
+//   ("key", "config/a")        a key, or all keys with this prefix (one character per byte)
+//   ("service", "web")         one service; without a name, all services
+//   ("packets"), ("cluster")   pkarr packets; the cluster status
+//   ("admin")                  members, tokens and TSIG keys
 
-import { bare, keyTyped } from "./format.js";
+import { keyFromText, stripDot } from "./format.js";
 
-const NOBODY = { name: "", admin: false, read: [], write: [], only: [] };
-const SERVICES = "aspen/services/";
+const ANONYMOUS = { name: "", admin: false, read: [], write: [], only: [] };
+const SERVICES_PREFIX = "aspen/services/";
 
-/** `{name, admin, read, write, only}`; without a name, no token is valid (any more). */
-export let holder = NOBODY;
+/** The current user as `{name, admin, read, write, only}`. The name is empty if there is no valid token. */
+export let identity = ANONYMOUS;
 
-export function learn(told) {
-  holder = { ...NOBODY, ...told };
+export function setIdentity(response) {
+  identity = { ...ANONYMOUS, ...response };
 }
 
-export function mayRead(kind, ...what) {
-  return holder.admin || includes([...holder.read, ...holder.write], kind, ...what);
+export function mayRead(kind, ...args) {
+  return identity.admin || covers([...identity.read, ...identity.write], kind, ...args);
 }
 
-export function mayWrite(kind, ...what) {
-  if (holder.admin) return true;
-  if (kind === "cluster" || !includes(holder.write, kind, ...what)) return false;
-  if (!holder.only.length || !["zone", "record"].includes(kind)) return true;
-  const [, name, type] = what;
+export function mayWrite(kind, ...args) {
+  if (identity.admin) return true;
+  if (kind === "cluster" || !covers(identity.write, kind, ...args)) return false;
+  if (!identity.only.length || !["zone", "record"].includes(kind)) return true;
+  const [, name, type] = args;
   if (kind === "zone" || name === undefined) return kind === "record";
   const types = type === "ALIAS" ? ["A", "AAAA"] : [type];
-  return types.every((each) => holder.only.some((rule) => permits(rule, bare(name).toLowerCase(), each)));
+  return types.every((item) =>
+    identity.only.some((rule) => ruleAllows(rule, stripDot(name).toLowerCase(), item)),
+  );
 }
 
-/** As `mayWrite` for "zone" and "record", given the zone as the API shows it: the catalog reaches all zones. */
-export function mayWriteIn(zone, kind, ...what) {
-  return mayWrite(kind, zone.name, ...what) && (!zone.catalog || mayWrite("zone", "*"));
+/** Like `mayWrite`, for a zone object from the API. A catalog zone requires permission for all zones. */
+export function mayWriteIn(zone, kind, ...args) {
+  return mayWrite(kind, zone.name, ...args) && (!zone.catalog || mayWrite("zone", "*"));
 }
 
-/** What it may read of one kind: zones, prefixes of keys, or services. "*" is all zones, "" all keys or services. */
-export function readable(kind) {
-  if (holder.admin) return [kind === "zone" ? "*" : ""];
-  const all = [...holder.read, ...holder.write];
-  if (kind === "zone") return named(all, "zone:");
-  const prefixes = named(all, "keys:").map(keyTyped);
+/** List the readable zones, key prefixes or services. "*" means all zones, and "" all keys or services. */
+export function readableResources(kind) {
+  if (identity.admin) return [kind === "zone" ? "*" : ""];
+  const all = [...identity.read, ...identity.write];
+  if (kind === "zone") return stripPrefix(all, "zone:");
+  const prefixes = stripPrefix(all, "keys:").map(keyFromText);
   if (kind === "key") return prefixes;
   if (mayRead("service")) return [""];
-  return named(prefixes, SERVICES).flatMap((rest) => /^([^/]+)\/?$/.exec(rest)?.[1] ?? []);
+  return stripPrefix(prefixes, SERVICES_PREFIX).flatMap((rest) => /^([^/]+)\/?$/.exec(rest)?.[1] ?? []);
 }
 
-function named(resources, start) {
-  return resources.filter((each) => each.startsWith(start)).map((each) => each.slice(start.length));
+function stripPrefix(resources, prefix) {
+  return resources.filter((item) => item.startsWith(prefix)).map((item) => item.slice(prefix.length));
 }
 
-function includes(resources, kind, name = "") {
+function covers(resources, kind, name = "") {
   if (kind === "zone" || kind === "record")
-    return named(resources, "zone:").some((zone) => zone === "*" || zone === bare(name).toLowerCase());
-  if (kind === "service") return includes(resources, "key", SERVICES + (name && `${name}/`));
-  if (kind === "key") return named(resources, "keys:").some((prefix) => name.startsWith(keyTyped(prefix)));
+    return stripPrefix(resources, "zone:").some(
+      (zone) => zone === "*" || zone === stripDot(name).toLowerCase(),
+    );
+  if (kind === "service") return covers(resources, "key", SERVICES_PREFIX + (name && `${name}/`));
+  if (kind === "key")
+    return stripPrefix(resources, "keys:").some((prefix) => name.startsWith(keyFromText(prefix)));
   return resources.includes(kind);
 }
 
-/** As aspen/dns/zones/update_rules.py. */
-function permits(rule, name, type) {
+/** Return true if a record rule matches. Mirrors aspen/dns/zones/update_rules.py. */
+function ruleAllows(rule, name, type) {
   const [pattern, ...types] = rule.split(/[ ,]+/);
   if (types.length && !types.includes(type)) return false;
   if (pattern.startsWith("*")) return name.endsWith(pattern.slice(1));

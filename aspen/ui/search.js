@@ -1,136 +1,162 @@
-// Where a text is: in zones, records, services, keys and packets.
+// The Search page, which finds text in zones, records, services, keys and packets.
 
 import { json } from "./api.js";
-import { aside, badge, empty, failed, h, heading, id, loading, note, roving, show, table } from "./dom.js";
-import { bare, counted, keyOf, keyText, keyTyped } from "./format.js";
+import {
+  aside,
+  badge,
+  emptyState,
+  errorState,
+  h,
+  heading,
+  loadingState,
+  note,
+  rovingFocus,
+  show,
+  table,
+  truncatedId,
+} from "./dom.js";
+import { keyFromText, keyFromUrl, keyText, pluralize, stripDot } from "./format.js";
 import { PUBLIC_KEY } from "./packets/packets.js";
 import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
-import { inLetters, nameIn } from "./zones/records/names.js";
-import { shown } from "./zones/records/values.js";
+import { displayNameIn, toUnicode } from "./zones/records/names.js";
+import { displayRdata } from "./zones/records/values.js";
 
 export const title = "Search";
 
-const PATIENCE_MS = 30_000;
-const LONGEST = 255; // characters that the node searches for
-const FIRST = 10; // hits of each kind, so that many records don't push the keys out of sight
-const MARKS = { passing: "well", failing: "bad", drained: "off" };
+const SEARCH_TIMEOUT_MS = 30_000;
+const MAX_QUERY_CHARS = 255;
+const INITIAL_HITS = 10; // Per section, so that many records don't push the other sections out of view.
+const HEALTH_BADGES = { passing: "well", failing: "bad", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
-const list = new Intl.ListFormat("en-GB");
+const listFormat = new Intl.ListFormat("en-GB");
 
-const zone = ({ within }) => zonePage(within);
-const inZone = ({ name, within }) => nameIn({ name: within }, name);
-const nameOf = (name) => inLetters(bare(name));
+const zoneLink = ({ within }) => zonePage(within);
+const hitName = ({ name, within }) => displayNameIn({ name: within }, name);
+const displayName = (name) => toUnicode(stripDot(name));
 const folder = (key) => key.slice(0, key.lastIndexOf("/") + 1);
 
-/** For each kind of hit: its title, the titles of its columns, and where a hit leads. */
+/** For each kind of hit: the section title, the column titles, and a function that returns the hit's link. */
 const KINDS = {
-  zone: ["Zones", ["Name"], zone],
+  zone: ["Zones", ["Name"], zoneLink],
   record: [
     "Records",
     ["Name", "Type", "Value", "Zone"],
-    (hit) => `${zone(hit)}?q=${encodeURIComponent(inZone(hit))}`,
+    (hit) => `${zoneLink(hit)}?q=${encodeURIComponent(hitName(hit))}`,
   ],
   service: ["Services", ["Instance", "Health", "Address", "Service"], (hit) => `#/services?q=${hit.within}`],
   key: ["Key-value", ["Key", "", "Value"], ({ within }) => `#/keys/${folder(within)}?key=${within}`],
-  packet: [
-    "Packets",
-    ["Name in the packet", "Type", "Value", "Public key"],
-    (hit) => `#/packets/${hit.within}`,
-  ],
+  packet: ["Packets", ["Name", "Type", "Value", "Public key"], (hit) => `#/packets/${hit.within}`],
 };
 
 export async function mount(root, { signal, query, go }) {
-  const wanted = query.get("q")?.trim();
+  const term = query.get("q")?.trim();
   const field = document.getElementById("lookup-text");
-  field.value = wanted ?? "";
+  field.value = term ?? "";
   signal.addEventListener("abort", () => field === document.activeElement || (field.value = ""));
-  if (!wanted) return show(root, heading(title), empty("Type a name, an address or any text at the top"));
-  show(root, heading(title), loading());
+  if (!term)
+    return show(root, heading(title), emptyState("Enter a name, an address or any text in the search box"));
+  show(root, heading(title), loadingState());
   try {
-    const answers = await Promise.all(spellings(wanted).map((text) => find(text, signal)));
-    const hits = new Map(answers.flatMap((answer) => answer.hits).map((hit) => [JSON.stringify(hit), hit]));
-    const stopped = [...new Set(answers.flatMap((answer) => answer.stopped))];
-    return show(root, results(wanted, [...hits.values()], answers[0].searched, stopped));
+    const responses = await Promise.all(spellings(term).map((text) => search(text, signal)));
+    const hits = new Map(
+      responses.flatMap((response) => response.hits).map((hit) => [JSON.stringify(hit), hit]),
+    );
+    const stopped = [...new Set(responses.flatMap((response) => response.stopped))];
+    return show(root, results(term, [...hits.values()], responses[0].searched, stopped));
   } catch (error) {
     return show(
       root,
       heading(title),
-      failed("The search failed", error, () => go(location.hash)),
+      errorState("The search failed", error, () => go(location.hash)),
     );
   }
 }
 
-export function find(text, signal) {
-  return json(`/v1/search?q=${encodeURIComponent(text)}`, { signal, patience: PATIENCE_MS });
+export function search(text, signal) {
+  return json(`/v1/search?q=${encodeURIComponent(text)}`, { signal, timeoutMs: SEARCH_TIMEOUT_MS });
 }
 
-/** Zones have what isn't ASCII as xn-- in names (RFC 5890), and as \DDD in texts (RFC 1035 §5.1). */
+/**
+ * Return the encodings to search for. Zones store non-ASCII text as xn-- labels in names (RFC 5890) and as
+ * \DDD escapes in strings (RFC 1035 §5.1).
+ */
 function spellings(text) {
   if (/^[ -~]*$/.test(text)) return [text];
-  const escaped = keyTyped(text).replace(/[\x80-\xff]/g, (octet) => `\\${octet.charCodeAt(0)}`);
+  const escaped = keyFromText(text).replace(/[\x80-\xff]/g, (octet) => `\\${octet.charCodeAt(0)}`);
   const name = /^[\p{L}\p{N}._-]+$/u.test(text) && URL.parse(`http://${text}`)?.hostname;
-  return [text, ...[escaped, name].filter((form) => form && form.length <= LONGEST)];
+  return [text, ...[escaped, name].filter((form) => form && form.length <= MAX_QUERY_CHARS)];
 }
 
-function results(wanted, hits, searched, stopped) {
-  const places = `${stopped.length ? "at least " : ""}${counted(hits.length, "place")}`;
-  const read = Object.entries(searched).flatMap(([kind, many]) => (many ? counted(many, NOUNS[kind]) : []));
-  const key = mayRead("packets") && PUBLIC_KEY.exec(wanted.toLowerCase())?.[0];
-  const more = `The search stopped early in ${list.format(stopped)}, so there may be more. Try a longer text.`;
-  const end = stopped.length ? "." : ": everything that you may read.";
+function results(term, hits, searched, stopped) {
+  const total = `${stopped.length ? "at least " : ""}${pluralize(hits.length, "result")}`;
+  const searchedCounts = Object.entries(searched).flatMap(([kind, number]) =>
+    number ? pluralize(number, NOUNS[kind]) : [],
+  );
+  const key = mayRead("packets") && PUBLIC_KEY.exec(term.toLowerCase())?.[0];
+  const more = `Results in ${listFormat.format(stopped)} may be incomplete. Try a more specific search.`;
   return [
-    heading([h("mark", null, wanted), hits.length ? ` is in ${places}` : " was not found"]),
-    stopped.length > 0 && h("p", { class: "outlook" }, badge("warn", more)),
-    key && h("p", null, h("a", { href: `#/packets/${key}` }, "Open the packet of this public key")),
+    heading([h("mark", null, term), hits.length ? `: ${total}` : ": no results"]),
+    stopped.length > 0 && h("p", { class: "callout" }, badge("warn", more)),
+    key && h("p", null, h("a", { href: `#/packets/${key}` }, "View this key’s packet")),
     Object.keys(KINDS).map((kind) =>
       section(
         kind,
         hits.filter((hit) => hit.kind === kind),
-        wanted,
+        term,
       ),
     ),
-    note(read.length ? `Searched in ${list.format(read)}${end}` : "There is nothing to search in yet."),
+    note(
+      searchedCounts.length
+        ? `Searched ${listFormat.format(searchedCounts)}.`
+        : "There is no data to search yet.",
+    ),
   ];
 }
 
-function section(kind, hits, wanted) {
+function section(kind, hits, term) {
   if (!hits.length) return null;
   const [name, titles, href] = KINDS[kind];
   const columns = titles
-    .map((text, at) => [text, ["mono", "", "mono wrap", "minor"][at]])
+    .map((text, index) => [text, ["mono", "", "mono wrap", "minor"][index]])
     .filter(([text]) => text);
   const cells = (hit) => {
-    const own =
-      { key: keyText(keyOf(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
-      nameOf(hit.name);
-    const value = kind === "key" ? hit.value : shown(hit.type, hit.value);
+    const label =
+      { key: keyText(keyFromUrl(hit.within)), packet: hit.name.replace(/\.?[^.]+\.$/, "") || "@" }[kind] ??
+      displayName(hit.name);
+    const value = kind === "key" ? hit.value : displayRdata(hit.type, hit.value);
     const all = [
-      h("a", { href: href(hit) }, marked(own, wanted)),
-      kind === "service" ? badge(MARKS[hit.type], hit.type) : hit.type,
-      marked(value.replace(/[\0-\x08\x0e-\x1f\x7f\ufffd]+/g, "·"), wanted),
-      kind === "packet" ? id(hit.within) : nameOf(hit.within),
+      h("a", { href: href(hit) }, highlight(label, term)),
+      kind === "service" ? badge(HEALTH_BADGES[hit.type], hit.type) : hit.type,
+      highlight(value.replace(/[\0-\x08\x0e-\x1f\x7f\ufffd]+/g, "·"), term),
+      kind === "packet" ? truncatedId(hit.within) : displayName(hit.within),
     ];
-    return all.filter((_, at) => titles[at]);
+    return all.filter((_, index) => titles[index]);
   };
   const grid = h("div");
-  const refresh = roving(grid, "a");
-  const draw = (most) => {
-    const all = () => (draw(hits.length), grid.querySelectorAll("a")[most].focus());
+  const refresh = rovingFocus(grid, "a");
+  const draw = (limit) => {
+    const all = () => {
+      draw(hits.length);
+      return grid.querySelectorAll("a")[limit].focus();
+    };
     const more =
-      most < hits.length && h("button", { class: "plain", onclick: all }, `Show all ${hits.length}`);
-    show(grid, table(name, columns, hits.slice(0, most).map(cells), { class: "hits" }), more);
+      limit < hits.length && h("button", { class: "plain", onclick: all }, `Show all ${hits.length}`);
+    show(grid, table(name, columns, hits.slice(0, limit).map(cells), { class: "hits" }), more);
     refresh();
   };
-  draw(FIRST);
+  draw(INITIAL_HITS);
   const zones =
-    kind === "record" ? ` in ${counted(new Set(hits.map((hit) => hit.within)).size, "zone")}` : "";
+    kind === "record" ? ` in ${pluralize(new Set(hits.map((hit) => hit.within)).size, "zone")}` : "";
   return h("section", null, h("h2", null, name, aside(`${hits.length}${zones}`)), grid);
 }
 
-/** An IPv4 address is also marked backwards, as in the name of its PTR record. */
-function marked(text, wanted) {
-  const forms = [wanted, ...(/^[\d.]+$/.test(wanted) ? [wanted.split(".").reverse().join(".")] : [])];
-  const expression = new RegExp(`(${forms.map((form) => form.replace(/[^\w\s]/g, "\\$&")).join("|")})`, "i");
-  return text.split(expression).map((part, at) => (at % 2 ? h("mark", null, part) : part));
+/** Highlight the search term. An IPv4 address is also highlighted in reverse order, as in PTR names. */
+function highlight(text, term) {
+  const variants = [term, ...(/^[\d.]+$/.test(term) ? [term.split(".").reverse().join(".")] : [])];
+  const expression = new RegExp(
+    `(${variants.map((form) => form.replace(/[^\w\s]/g, "\\$&")).join("|")})`,
+    "i",
+  );
+  return text.split(expression).map((part, index) => (index % 2 ? h("mark", null, part) : part));
 }

@@ -1,7 +1,7 @@
-// Before the page is drawn: the theme that was chosen here, if one was. Else the system's holds.
+// Applies the saved theme before the first paint. Without one, the system theme is used.
 try {
   const chosen = localStorage.getItem("aspen-theme");
   if (chosen === "light" || chosen === "dark") document.documentElement.dataset.theme = chosen;
 } catch {
-  // Storage is switched off: the system's theme, then.
+  // Storage is unavailable, so use the system theme.
 }

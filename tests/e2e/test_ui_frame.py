@@ -1,4 +1,4 @@
-"""What all pages of the dashboard share, the search, and the cluster's pages, in a browser."""
+"""Browser tests of the dashboard's header, sign-in, search and cluster pages."""
 
 import re
 from contextlib import closing
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.long
 TOKEN = "a token that only tests know"
 
 
-def test_the_search_finds_an_address_everywhere_and_leads_there(page, node):
+def test_search_finds_an_address_in_all_data(page, node):
     width = page.viewport_size["width"]
     name, address = f"shop{width}.example", f"192.0.{width % 256}.17"
     zone(node, name, ("api", "A", address), ("other", "A", f"{address}0"), ("xn--mller-kva", "TXT", "<b>"))
@@ -41,30 +41,30 @@ def test_the_search_finds_an_address_everywhere_and_leads_there(page, node):
     api(node, "PUT", f"/v1/services/api/a{width}?ttl_ms=600000", {"addresses": [address], "port": 8443})
     node.put(sign(f"addr={address}:7300"))
     page.keyboard.type(f"/{address}\n")
-    expect(page.get_by_role("heading", name=f"{address} is in 5 places")).to_be_focused()
+    expect(page.get_by_role("heading", name=f"{address}: 5 results")).to_be_focused()
     assert [row[1] for row in cells(page, "Records")] in (["A", "PTR"], ["PTR", "A"])
     assert cells(page, "Services") == [[f"api / a{width}", "passing", f"{address} port 8443", "api"]]
-    shows(page, "everything that you may read")
+    shows(page, "Searched ")
     look(page, "search")
     link(page, f"grün/{width}").press("Enter")
     shows(page, "x" * 900)
-    enter(page.get_by_label("Search everything"), f"Müller.{name}")
+    enter(page.get_by_label("Search all data"), f"Müller.{name}")
     assert cells(page, "Records") == [[f"müller.{name}", "TXT", "<b>", name]]
     rows(page, "Records").get_by_role("link").click()
     expect(rows(page, "Records of")).to_contain_text(["müller"])
 
     visit(page, f"search?q={address}", token(node, f"shop{width}", read=[f"zone:{name}"]))
-    shows(page, "Searched in 1 zone: everything")
+    shows(page, "Searched 1 zone.")
     expect(page.locator("#nav a")).to_have_text(["Zones"])
     visit(page, "cluster")
-    shows(page, f"The token shop{width} may not read this page")
+    shows(page, f"The token shop{width} has no permission to view this page")
     api(node, "DELETE", f"/v1/tokens/shop{width}")
     expect(page.locator("#banner")).to_contain_text("The token is revoked")
     look(page, "revoked")
 
 
-def test_members_lead_fall_silent_leave_and_join(browser, tmp_path, request):
-    """The nodes are in no hurry to elect another leader: a browser takes the whole machine."""
+def test_membership_changes(browser, tmp_path, request):
+    """Use the default election timeouts, because the browser can starve the nodes of CPU time."""
     three = Cluster(tmp_path, 3, profile="default")
     for each in three:
         each.settings["ASPEN_NODE_NAME"] = f"db-{each.node_id}"
@@ -78,28 +78,28 @@ def test_members_lead_fall_silent_leave_and_join(browser, tmp_path, request):
         lost = three.leader()
         own_name, lost_name = f"db-{own.node_id}", f"db-{lost.node_id}"
         zone(own, "served.example", ("@", "NS", f"{lost_name}.example."))
-        shows(page, "All 3 members work. 1 more failure can be tolerated.")
+        shows(page, "All 3 members are healthy. 1 more failure can be tolerated.")
         expect(link(page, lost_name)).to_have_attribute("href", f"{lost.addr}/ui/#/cluster")
         assert {row[4] for row in cells(page, "Members")} == {own.status()["version"]}
-        button(page, f"Change {own_name}").press("Enter")
+        button(page, f"Actions for {own_name}").press("Enter")
         page.keyboard.press("Enter")
-        shows(page, f"{own_name} leads now")
+        shows(page, f"{own_name} is now the leader")
         assert three.leader() is own
-        expect(rows(page, "Members").filter(has_text="leads")).to_contain_text(own_name)
-        expect(button(page, f"Change {own_name}")).to_be_focused()
+        expect(rows(page, "Members").filter(has_text="Leader")).to_contain_text(own_name)
+        expect(button(page, f"Actions for {own_name}")).to_be_focused()
 
         lost.kill()
-        shows(page, f"{lost_name} is silent. The other 2 members do all the work. One more failure stops")
+        shows(page, f"{lost_name} is unreachable. 2 members are healthy. One more failure stops")
         look_twice("members")
-        choose(page, f"Change {lost_name}", "Remove")
-        expect(page.locator(".compare td")).to_have_text(["3, 1 silent", "2", "0", "0"])
-        shows(page, f"1 zone still names {lost_name} as a name server")
+        choose(page, f"Actions for {lost_name}", "Remove")
+        expect(page.locator(".compare td")).to_have_text(["3 (1 unreachable)", "2", "0", "0"])
+        shows(page, f"1 zone still lists {lost_name} as a name server")
         look_twice("remove")
         button(page, f"Remove {lost_name}").click()
         expect(rows(page, "Members")).to_have_count(2)
         assert lost.node_id not in own.roles()
 
-        button(page, "Add a member").click()
+        button(page, "Add member").click()
         ticket = page.get_by_text("aspen cluster join").inner_text().split()[3]
         look_twice("add")
         new = NodeProcess(4, tmp_path / "new", profile="default")
@@ -107,24 +107,24 @@ def test_members_lead_fall_silent_leave_and_join(browser, tmp_path, request):
         new.start()
         request.addfinalizer(new.end_whatever_is_left)
         shows(page, "has joined")
-        expect(rows(page, "Members").filter(has_text="db-4")).to_contain_text("votes")
+        expect(rows(page, "Members").filter(has_text="db-4")).to_contain_text("Voter")
 
-        visit(page, "peers")  # its address of old
-        expect(rows(page, "Other nodes").filter(has_text="db-4")).to_contain_text("directly")
+        visit(page, "peers")  # the page's former address
+        expect(rows(page, "Peers").filter(has_text="db-4")).to_contain_text("direct")
         for _ in range(20):
             own.dig("nothing.aspen.local.")
         expect(rows(page, "DNS by transport").locator("td").nth(2)).to_have_text("20")
-        page.get_by_role("img", name="DNS answers per second").press("ArrowLeft")
+        page.get_by_role("img", name="DNS queries per second").press("ArrowLeft")
         shows(page, "s ago")
         look_twice("load")
 
         visit(page, "cluster", token(own, "watcher", read=["cluster"]))
-        shows(page, "Changing them needs the admin token")
+        shows(page, "Changing members requires the admin token")
         expect(page.locator("main").get_by_role("button")).to_have_count(0)
 
 
 @pytest.mark.parametrize("page", [1400], indirect=True)
-def test_a_write_waits_for_a_leader_and_is_repeated_only_where_that_is_safe(page):
+def test_write_is_retried_only_when_safe(page):
     send = """(path) => import("./api.js").then((api) => api.send("PUT", path, {read: ["cluster"]}))
         .then(() => "done", (error) => error.code)"""
     for path, first, outcome, requests in (
@@ -142,7 +142,7 @@ def test_a_write_waits_for_a_leader_and_is_repeated_only_where_that_is_safe(page
         assert (page.evaluate(send, path), len(sent), len(set(sent))) == (outcome, requests, 1)
 
 
-def test_a_node_with_a_token_asks_for_it_and_it_is_in_no_url(browser, tmp_path, request):
+def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
     node, urls = NodeProcess(1, tmp_path / "node"), []
     https_port = https_settings(node, host=HOST)["port"]
     node.init = True
@@ -156,19 +156,19 @@ def test_a_node_with_a_token_asks_for_it_and_it_is_in_no_url(browser, tmp_path, 
         field = dialog.get_by_label("Token", exact=True)
         expect(field).to_be_focused()
         page.keyboard.press("Escape")
-        button(page, "Enter a token").click()
+        page.locator("#banner").get_by_role("button", name="Sign in").click()
         page.keyboard.type("a wrong one\n")
-        shows(page, "doesn’t accept that token")
+        shows(page, "The token was rejected")
         look(page, "token")
         page.keyboard.type(f"{TOKEN}\n")
         shows(page, "the only member")
-        page.reload()  # it was not to be remembered
+        page.reload()  # the token was not remembered
         dialog.get_by_label("Remember").check()
         enter(field, TOKEN)
         shows(page, "the only member")
         page.reload()
         shows(page, "the only member")
-        choose(page, "admin", "Forget token")
+        choose(page, "admin", "Sign out")
         expect(dialog).to_be_visible()
         assert not [url for url in urls if "tests" in url]
         assert page.evaluate("[localStorage.length, sessionStorage.length]") == [0, 0]
@@ -180,7 +180,7 @@ def test_a_node_with_a_token_asks_for_it_and_it_is_in_no_url(browser, tmp_path, 
 
 
 @pytest.mark.parametrize("page", [1400], indirect=True)
-def test_keys_themes_wrong_addresses_and_a_node_that_is_gone(page, node):
+def test_themes_shortcuts_bad_urls_and_unreachable_node(page, node):
     def brightness() -> float:
         colour = page.evaluate("getComputedStyle(document.body).backgroundColor")
         return sum(map(float, re.findall(r"[\d.]+", colour))) / 3
@@ -201,12 +201,12 @@ def test_keys_themes_wrong_addresses_and_a_node_that_is_gone(page, node):
         page.locator("h1").press("5")
         expect(page.get_by_role("heading", name="Cluster", level=1)).to_be_focused()
     node.kill()
-    expect(page.locator("#banner")).to_contain_text("The node can’t be reached")
+    expect(page.locator("#banner")).to_contain_text("The node is unreachable")
     node.start()
     expect(page.locator("#banner")).to_be_hidden()
 
 
-def test_what_is_not_the_pages_own_does_not_run(browser, node):
+def test_content_security_policy_is_enforced(browser, node):
     attempts = """(elsewhere) => {
         window.seen = [];
         addEventListener("securitypolicyviolation", (event) => seen.push(event.effectiveDirective));

@@ -1,4 +1,4 @@
-"""The records of a zone and their history in a real browser: what is typed there, DNS answers."""
+"""Browser tests of the Records and History tabs. Saved edits are verified with DNS queries."""
 
 import itertools
 
@@ -44,7 +44,7 @@ NUMBERS = itertools.count()
 
 
 class Shop:
-    """A zone of its own for each test."""
+    """A separate zone for each test."""
 
     def __init__(self, node, more: str = "") -> None:
         self.node, self.name = node, f"shop{next(NUMBERS)}.example"
@@ -81,35 +81,35 @@ def edit(page: Page, record: str, value: str) -> None:
 
 
 def unsaved(page: Page, *lines: str) -> None:
-    expect(page.get_by_role("list", name="What changes").get_by_role("listitem")).to_have_text(list(lines))
+    expect(page.get_by_role("list", name="Diff").get_by_role("listitem")).to_have_text(list(lines))
 
 
 def catch_up(page: Page) -> None:
-    """The page asks the node now, not in two seconds."""
+    """Make the page poll the node immediately."""
     page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
 
 
 def save(page: Page, changes: str) -> None:
     button(page, f"Save {changes}").click()
-    expect(page.get_by_role("region", name="Changes to save")).to_be_hidden()
+    expect(page.get_by_role("region", name="Unsaved changes")).to_be_hidden()
     shows(page, f"Saved {changes}.")
 
 
-def test_records_are_edited_looked_over_and_saved_in_one_step(page, shop):
+def test_edits_are_reviewed_and_saved_atomically(page, shop):
     visit(page, shop.place)
     assert {SCRIPT, "k" * 255 + "e" * 200, "\\# 3 00ff0a"} <= {row[2] for row in cells(page, "Records of")}
-    button(page, "Add a record").click()
+    button(page, "Add record").click()
     page.get_by_role("combobox", name="Type", exact=True).select_option("MX")
     field(page, "Priority").fill("20")
     field(page, "Mail server").fill("backup")
     edit(page, "api A 192.0.2.17", "192.0.2")
-    shows(page, "This is no IPv4 address")
+    shows(page, "Not a valid IPv4 address")
     page.keyboard.type(".47")
     unsaved(page, f"+ @ MX 20 backup.{shop.name}.", "− api A 192.0.2.17", "+ api A 192.0.2.47")
-    shows(page, f"backup.{shop.name} has no address, so it can’t receive mail.")
+    shows(page, f"backup.{shop.name} has no address record, so it can’t receive mail.")
     look(page, "edit")
     page.reload()
-    button(page, "Add its address").click()
+    button(page, "Add address record").click()
     page.keyboard.insert_text("192.0.2.26")
     button(page, "Edit bücher A").click()
     button(page, "Delete").last.click()
@@ -121,35 +121,35 @@ def test_records_are_edited_looked_over_and_saved_in_one_step(page, shop):
     assert api(shop.node, "GET", shop.path)["serial"] == 2
 
 
-def test_an_edit_keeps_its_name_and_outlasts_a_full_storage(wide, shop):
+def test_edit_survives_full_local_storage(wide, shop):
     shop.change("add", f"www.{shop.name}.{shop.name}.", "A", "192.0.2.1")
     visit(wide, shop.place)
     wide.evaluate("() => { Storage.prototype.setItem = () => { throw new Error('full') } }")
     edit(wide, f"www.{shop.name} A", "192.0.2.2")
     link(wide, "History").click()
     shows(wide, "Newest first")
-    shows(wide, "This browser can’t keep the changes")
+    shows(wide, "The browser can’t store these changes")
     save(wide, "1 change")
     assert shop.answers(f"www.{shop.name}") == ["192.0.2.2"]
 
 
 @pytest.mark.parametrize(("slow", "said"), [("./export*", "was not deleted"), (".", "Deleted shop")])
-def test_a_dialog_that_is_dismissed_while_it_works_tells_the_result(wide, shop, slow, said):
+def test_dismissed_dialog_reports_its_result(wide, shop, slow, said):
     visit(wide, shop.place)
-    choose(wide, "Import, export, delete", "Delete…")
+    choose(wide, "Actions", "Delete…")
 
     def dismiss(route) -> None:
         button(wide, "Cancel").click()
-        shows(wide, "has begun already")
+        shows(wide, "is already in progress")
         route.continue_()
 
     wide.route(f"**{shop.path}{slow}", dismiss)
-    enter(wide.get_by_label("to delete it"), shop.name)
+    enter(wide.get_by_label("to confirm"), shop.name)
     shows(wide, said)
     if "not" not in said:
         visit(wide, shop.place)
-        button(wide, "Bring it back").click()
-        shows(wide, "is back")
+        button(wide, "Restore zone").click()
+        shows(wide, "Restored shop")
     assert shop.answers("mail") == ["192.0.2.25"]
 
 
@@ -163,30 +163,30 @@ def test_only_the_same_record_is_a_conflict(page, shop):
     expect(field(page, "IPv4 address")).to_be_focused()
     shop.change("set", "api", "A", "192.0.2.99")
     button(page, "Save 2 changes").click()
-    shows(page, "Not saved: admin changed the same record")
+    shows(page, "Conflict: admin changed the same record")
     look(page, "conflict")
     assert shop.answers("mail") == ["192.0.2.25"]
-    page.get_by_label("as admin saved it today").check()
+    page.get_by_label("saved by admin today").check()
     expect(button(page, "Save 1 change")).to_be_visible()
-    page.get_by_label("as you typed it").check()
+    page.get_by_label("your version").check()
     page.keyboard.press("Control+s")
     shows(page, "Saved")
     assert shop.answers("api") + shop.answers("mail") == ["192.0.2.18", "192.0.2.47", "192.0.2.26"]
 
 
-def test_both_additions_are_kept_and_a_save_whose_answer_is_lost_is_made_once(wide, shop):
+def test_merged_save_is_applied_once_despite_lost_response(wide, shop):
     visit(wide, shop.place)
     edit(wide, "api A 192.0.2.17", "192.0.2.47")
     shop.change("add", "api", "A", "192.0.2.19")
     catch_up(wide)
-    wide.get_by_label("with both changes").check()
+    wide.get_by_label("merge both").check()
     wide.route(f"**{shop.path}./records", lambda at: (at.fetch(), at.abort("connectionrefused")), times=1)
     save(wide, "1 change")
     assert shop.answers("api") == ["192.0.2.18", "192.0.2.19", "192.0.2.47"]
     assert api(shop.node, "GET", shop.path)["serial"] == 3
 
 
-def test_a_save_is_undone_but_for_what_has_changed_since(page, shop):
+def test_undo_skips_records_changed_since(page, shop):
     gone = [{"op": "delete", "name": name} for name in ("api", "blog", "evil", "xn--bcher-kva")]
     api(shop.node, "POST", f"{shop.path}/records", {"changes": gone})
     shop.change("add", "blog", "A", "192.0.2.60")
@@ -195,18 +195,18 @@ def test_a_save_is_undone_but_for_what_has_changed_since(page, shop):
     removal = page.get_by_role("listitem").filter(has_text="5 records removed")
     removal.get_by_role("button", name="Show 2 more").click()
     removal.get_by_role("button", name="Undo").click()
-    shows(page, "blog CNAME stays as it is: admin changed it again today")
+    shows(page, "Skipped blog CNAME: admin changed it again today")
     look(page, "history")
-    button(page, "Put the old one back, too").click()
+    button(page, "Restore anyway").click()
     save(page, "6 changes")
     shows(page, "1 record changed, 4 added")
     assert (shop.answers("blog", "CNAME"), len(shop.answers("api"))) == (["pages.hosting.example."], 2)
 
 
-def test_the_keyboard_is_enough(wide, shop):
+def test_editing_with_the_keyboard_only(wide, shop):
     visit(wide, f"{shop.place}?q=api.{shop.name}")
     expect(rows(wide, "Records of")).to_have_count(2)
-    wide.get_by_label("Find a name").focus()
+    wide.get_by_label("Filter by name").focus()
     keys = wide.keyboard
     for key in ("Enter", "Enter", "x", "Escape", "Delete", "Escape", "ArrowDown", "Delete", "n"):
         keys.press(key)
@@ -217,7 +217,7 @@ def test_the_keyboard_is_enough(wide, shop):
     keys.press("Enter")
     unsaved(wide, "− api A 192.0.2.18", '+ grüße TXT Say "grüß" \\ dich')
     keys.press("Control+s")
-    expect(wide.get_by_role("status")).to_contain_text("Saved 2 changes. Undo")
+    expect(wide.get_by_role("status")).to_contain_text("Saved 2 changes. Press Control Z")
     expect(button(wide, "Edit grüße TXT")).to_be_focused()
     expect(wide.locator("table [tabindex='0']")).to_have_count(1)
     assert shop.answers("xn--gre-6ka8l", "TXT") == [r'"Say \"gr\195\188\195\159\" \\ dich"']
@@ -226,25 +226,25 @@ def test_the_keyboard_is_enough(wide, shop):
     assert (len(shop.answers("api")), shop.answers("xn--gre-6ka8l", "TXT")) == (2, [])
 
 
-def test_many_of_5000_names_are_found_and_changed_at_once(wide, node):
+def test_bulk_edit_in_a_large_zone(wide, node):
     shop = Shop(node, "".join(f"host-{at} A 10.0.{at // 250}.{at % 250}\n" for at in range(5_000)))
     visit(wide, shop.place)
     expect(wide.get_by_role("table")).to_have_attribute("aria-rowcount", "5014")
     assert rows(wide, "Records of").count() < 400
     wide.locator("tbody").nth(50).evaluate("block => block.scrollIntoView()")
     expect(button(wide, "Edit host-2520 A")).to_be_attached()
-    wide.get_by_label("Find a name").fill("10.0.7.")
-    choose(wide, "Change all 250", "Delete them")
+    wide.get_by_label("Filter by name").fill("10.0.7.")
+    choose(wide, "Edit all 250", "Delete")
     save(wide, "250 changes")
     assert api(node, "GET", shop.path)["records"] == 5_013 - 250
 
 
-def test_a_token_gets_the_buttons_that_work_and_keeps_its_edits_when_it_ends(page, shop):
+def test_buttons_follow_token_permissions(page, shop):
     name, right = shop.name.replace(".", "-"), [f"zone:{shop.name}"]
     visit(page, shop.place, token(shop.node, f"reads-{name}", read=right))
-    shows(page, "You may read this zone. Saving needs the right to write it.")
+    shows(page, "Read-only access. Editing requires write permission for this zone.")
     shows(page, "192.0.2.25")
-    expect(page.get_by_role("button", name="Edit").or_(button(page, "Add a record"))).to_have_count(0)
+    expect(page.get_by_role("button", name="Edit").or_(button(page, "Add record"))).to_have_count(0)
     visit(page, shop.place, token(shop.node, name, write=right, only=[f"api.{shop.name} A"]))
     expect(button(page, "Edit")).to_have_count(2)
     edit(page, "api A 192.0.2.17", "192.0.2.47")

@@ -1,4 +1,4 @@
-"""Zones in a real browser: they are made, signed, imported, copied by secondaries and deleted."""
+"""Browser tests of creating, signing, importing, transferring and deleting zones."""
 
 import os
 import re
@@ -35,7 +35,7 @@ CHECKERS = {"BIND": "named-checkconf {}", "Knot": "knotc -c {} conf-check", "NSD
 
 @pytest.fixture(scope="module")
 def registry():
-    """The server of `example.`, and the node's resolver. Servers that DNS names are asked at port 53."""
+    """Serve `example.` and act as the node's resolver. Servers found through NS records use port 53."""
     address = "127.53.{}.{}".format(*divmod(os.getpid() % 65_536, 256))
     records = {("example.", "NS"): ["ns.example."], ("ns.example.", "A"): [address]}
     try:
@@ -70,16 +70,16 @@ def pick(page, text: str, encoding: str = "utf-8") -> None:
 def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry, name):
     registry.rcode = NXDOMAIN
     link(page, "New zone").click()
-    page.get_by_label("Your domain").fill(f"https://www.{name}/")
+    page.get_by_label("Domain name").fill(f"https://www.{name}/")
     page.get_by_label("Mail server").fill("mail.provider.example")
-    enter(page.get_by_label("Address of your web server"), "192.0.2.800")
-    shows(page, "is not an address")
-    page.get_by_label("Address of your web server").fill("192.0.2.80")
+    enter(page.get_by_label("Web server address"), "192.0.2.800")
+    shows(page, "is not a valid IP address")
+    page.get_by_label("Web server address").fill("192.0.2.80")
     page.reload()
     assert ["www", "CNAME", f"{name}."] in cells(page, "Records of the new zone")
     look(page, "new")
     button(page, f"Create {name}").click()
-    shows(page, "The domain is new, so its key is ready")
+    shows(page, "The domain is new, so you can add its DS record now")
     look(page, "registrar")
     assert answers(node, f"www.{name}")[-1] == "192.0.2.80"
     assert answers(node, name, "MX") == ["10 mail.provider.example."]
@@ -92,23 +92,23 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, node, registry,
         expect(copy).to_have_text("Copied")
         fields.append(page.evaluate("navigator.clipboard.readText()"))
     registry.rcode = NOERROR
-    button(page, "Ask now").click()
-    shows(page, "Asked today at")
+    button(page, "Check now").click()
+    shows(page, "Last checked today at")
     look(page, "signing")
     registry.records[f"{name}.", "DS"] = [" ".join(fields)]
-    button(page, "Ask now").click()
+    button(page, "Check now").click()
     expect(page.locator(".steps .done")).to_have_count(4)
     assert {each["state"] for each in api(node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
 
-    choose(page, re.compile("Import, export|More"), "Delete")
-    shows(page, "may still have its key")
+    choose(page, "Actions", "Delete")
+    shows(page, "may still have a DS record")
     look(page, "delete")
-    page.get_by_label("to delete it").fill(name)
-    assert b"192.0.2.80" in downloaded(page, button(page, "Delete the zone"))
+    page.get_by_label("to confirm").fill(name)
+    assert b"192.0.2.80" in downloaded(page, button(page, "Delete zone"))
     shows(page, f"Deleted {name}")
     assert not answers(node, name)
     button(page, "Undo").click()
-    shows(page, "is back")
+    shows(page, f"Restored {name}")
     assert answers(node, name) == ["192.0.2.80"]
 
 
@@ -116,26 +116,29 @@ def test_signing_waits_for_caches_if_the_domain_is_known(page, node, registry, n
     zone(node, name)
     registry.rcode = NOERROR
     visit(page, f"zones/{name}/signing")
-    button(page, f"Sign {name}").click()
-    shows(page, "didn’t say that this one is new")
+    button(page, "Enable DNSSEC").click()
+    shows(page, "didn’t confirm that this domain is new")
     expect(page.get_by_text("Key tag")).to_have_count(0)
     look(page, "signing-waits")
     for registry.rcode, told in (
         (NXDOMAIN, "Waiting for your registrar"),
-        (REFUSED, "can’t ask the registry"),
+        (REFUSED, "Can’t query the parent zone"),
     ):
         expect(page.locator("[aria-busy=true]")).to_have_count(0)
-        button(page, "Ask now").click()
+        button(page, "Check now").click()
         shows(page, told)
-    button(page, "My registrar shows this key").click()
+    button(page, "Confirm that the DS record is published").click()
     expect(page.locator(".steps .done")).to_have_count(4)
-    for opener, action, step in (("Exchange the key", "Begin", "learn"), ("Stop signing", "Begin", "Remove")):
+    for opener, action, step in (
+        ("Roll over key", "Start", "Publish"),
+        ("Disable DNSSEC", "Start", "Remove"),
+    ):
         button(page, opener).click()
         button(page, action).click()
         expect(page.locator("[aria-current=step] h2")).to_contain_text(step)
-    button(page, "Stop at once").click()
-    button(page, "Stop signing now").click()
-    expect(button(page, f"Sign {name}")).to_be_visible()
+    button(page, "Disable immediately").click()
+    button(page, "Disable DNSSEC now").click()
+    expect(button(page, "Enable DNSSEC")).to_be_visible()
     assert not answers(node, name, "DNSKEY")
 
 
@@ -147,8 +150,8 @@ def test_files_are_shown_before_they_are_imported(page, node, name):
     shows(page, "4 records to add")
     look(page, "file")
     button(page, f"Create {name}").click()
-    link(page, "Go to the records").click()
-    choose(page, menu := re.compile("Import, export|More"), "Import a file")
+    link(page, "View records").click()
+    choose(page, "Actions", "Import zone file")
     pick(page, FILE.format(name, "192.0.2.2") + "; Grüße\n", "cp1252")
     expect(page.locator("dialog .added")).to_contain_text(["192.0.2.2"])
     look(page, "import")
@@ -156,12 +159,12 @@ def test_files_are_shown_before_they_are_imported(page, node, name):
     shows(page, "Imported export.txt")
     assert answers(node, f"www.{name}") == ["192.0.2.2"]
     button(page, "Undo").click()
-    shows(page, "The import is undone")
-    choose(page, menu, "Disable")
-    shows(page, "is disabled")
+    shows(page, "Undid the import")
+    choose(page, "Actions", "Disable")
+    shows(page, f"Disabled {name}")
     assert not answers(node, f"www.{name}")
     button(page, "Undo").click()
-    shows(page, "answers again")
+    shows(page, f"Enabled {name}")
     assert answers(node, f"www.{name}") == ["192.0.2.1"]
 
 
@@ -170,25 +173,25 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     zone(other, name, ("www", "A", "192.0.2.9"))
     api(other, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_keys": [name]}})
     visit(page, "zones/new/server")
-    page.get_by_label("Your domain").fill(name)
-    page.get_by_label("Follow that server").check()
-    enter(page.get_by_label("Address of the other server"), f"{HOST}:{other.dns_port}")
-    shows(page, "It must allow zone transfers")
-    page.get_by_text("The server wants a key").click()
-    page.get_by_label("Name of the key").fill(name)
+    page.get_by_label("Domain name").fill(name)
+    page.get_by_label("Secondary zone").check()
+    enter(page.get_by_label("Server address"), f"{HOST}:{other.dns_port}")
+    shows(page, "must allow zone transfers")
+    page.get_by_text("Use a TSIG key").click()
+    page.get_by_label("Key name").fill(name)
     enter(page.get_by_label("Secret", exact=True), api(other, "PUT", f"/v1/tsig-keys/{name}", {})["secret"])
     shows(page, "records to add")
     look(page, "server")
     button(page, f"Create {name}").click()
     link(page, "Settings").click()
-    button(page, "Stop following").click()
-    shows(page, "follows no server now")
+    button(page, "Promote to primary").click()
+    shows(page, "is now a primary zone")
     assert answers(node, f"www.{name}") == ["192.0.2.9"]
 
-    button(page, "Add a secondary").click()
-    enter(page.get_by_label("Its address"), secondary := f"{HOST}:{other.dns_port}")
+    button(page, "Add secondary").click()
+    enter(page.get_by_label("IP address"), secondary := f"{HOST}:{other.dns_port}")
     for program, checker in CHECKERS.items():
-        page.get_by_label("Its program").select_option(program)
+        page.get_by_label("Server software").select_option(program)
         (tmp_path / program).write_text(lines := page.locator("dialog code").inner_text() + "\n")
         if shutil.which(checker.split()[0]):
             subprocess.run(checker.format(program).split(), cwd=tmp_path, check=True)
@@ -198,13 +201,13 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
     api(other, "PUT", f"/v1/tsig-keys/{key}", {"secret": secret})
     api(other, "POST", f"/v1/zones/{name}/import?from={HOST}:{node.dns_port}%23{key}")
     assert cells(page, "Secondaries")[0][:2] == [secondary, key]
-    page.get_by_label("Networks that may ask").fill("127.0.0.0/8")
+    page.get_by_label("Allow queries from").fill("127.0.0.0/8")
     page.reload()
     look(page, "settings")
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change")
     button(page, "Remove").click()
-    shows(page, "There are none")
+    shows(page, "No secondaries")
     now = api(node, "GET", f"/v1/zones/{name}")["settings"]
     assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
 
@@ -212,9 +215,9 @@ def test_a_zone_is_copied_by_and_from_another_server(page, node, single, name, t
 def test_settings_warn_of_unsigned_updates(page, node, name):
     zone(node, name)
     visit(page, f"zones/{name}/settings")
-    page.get_by_label("Networks that may change records").fill("::/0")
+    page.get_by_label("Allow dynamic updates from").fill("::/0")
     button(page, "Save 1 change").click()
-    shows(page, "Anybody can change this zone")
+    shows(page, "Anyone can change this zone")
     shows(page, "open to unsigned updates")
     look(page, "open-updates")
 
@@ -225,15 +228,15 @@ def test_the_list_and_what_is_left_for_a_reader(page, node, name):
         node.dig(name, "SOA")
     page.reload()
     look(page, "list")
-    page.get_by_label("Find a zone").fill(f"www.{name.encode().decode('idna')}")
-    assert [row[1:5] for row in cells(page, "Zones")] == [["online", "not signed", "2", "10"]]
+    page.get_by_label("Filter zones").fill(f"www.{name.encode().decode('idna')}")
+    assert [row[1:5] for row in cells(page, "Zones")] == [["active", "unsigned", "2", "10"]]
     visit(page, "zones", token(node, name.split(".")[1], read=[f"zone:{name}"]))
     assert len(cells(page, "Zones")) == 1
     expect(link(page, "New zone")).to_have_count(0)
-    for part, why in (("signing", "Signing needs the right"), ("settings", "Saving needs the right")):
+    for part, why in (("signing", "Changing DNSSEC requires"), ("settings", "Editing requires")):
         visit(page, f"zones/{name}/{part}")
         shows(page, why)
-        expect(page.locator("main").get_by_role("button")).to_have_text([re.compile("Export")])
+        expect(page.locator("main").get_by_role("button")).to_have_text(["Actions"])
     look(page, "reader")
 
 
@@ -251,8 +254,8 @@ def test_the_root_opens_and_the_catalog_needs_the_right_to_all_zones(page, node)
         {"settings": {"notify": [f"{HOST}:{node.dns_port}"]}},
     )
     visit(page, "zones/catalog.example", token(node, "catalog", write=["zone:catalog.example"]))
-    shows(page, "Saving needs the right to write all zones")
-    expect(page.locator("main").get_by_role("button")).to_have_text([re.compile("Export")])
+    shows(page, "requires write permission for all zones")
+    expect(page.locator("main").get_by_role("button")).to_have_text(["Actions"])
     api(node, "DELETE", "/v1/zones/catalog.example")
-    shows(page, "Bringing it back needs the right")
-    expect(button(page, "Bring it back")).to_have_count(0)
+    shows(page, "Restoring this zone requires")
+    expect(button(page, "Restore zone")).to_have_count(0)

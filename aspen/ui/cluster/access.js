@@ -1,162 +1,183 @@
-// Who may read or write what: tokens for people and programs, and TSIG keys for other name servers.
+// The Access tab, which manages API tokens and TSIG keys.
 
 import { json, send } from "../api.js";
-import { attempt, button, tell } from "../changes.js";
+import { attempt, button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, command, empty, failed, h, loading, note, roving, show, table } from "../dom.js";
-import { field, input, mistake, select } from "../form.js";
-import { bare, moment } from "../format.js";
+import {
+  badge,
+  codeBlock,
+  emptyState,
+  errorState,
+  h,
+  loadingState,
+  note,
+  rovingFocus,
+  show,
+  table,
+} from "../dom.js";
+import { field, fieldError, input, select } from "../form.js";
+import { formatDateTime, stripDot } from "../format.js";
 import { allZones } from "../zones/list.js";
-import { askRights, inWords, rules } from "./grants.js";
+import { describeResource, permissionsField, recordRulesField } from "./grants.js";
 
-const TOKENS = [
+const TOKEN_COLUMNS = [
   ["Token", "strong"],
-  ["May", "wrap"],
-  ["Ends", "named"],
-  ["Change", "act"],
+  ["Permissions", "wrap"],
+  ["Expires", "named"],
+  ["Actions", "act"],
 ];
-const TSIG = [
+const TSIG_COLUMNS = [
   ["Key", "strong"],
   ["Used by", "wrap"],
   ["Algorithm", "minor"],
-  ["Change", "act"],
+  ["Actions", "act"],
 ];
 const ALGORITHMS = ["sha256", "sha384", "sha512", "sha224", "sha1", "md5"].map((hash) => `hmac-${hash}`);
-const DAYS = { Never: 0, "After a day": 1, "After 30 days": 30, "After 90 days": 90, "After a year": 365 };
+const EXPIRY_DAYS = { Never: 0, "In 1 day": 1, "In 30 days": 30, "In 90 days": 90, "In 1 year": 365 };
 
-/** Whether a zone names a key. Secondaries, primaries and ACL entries have it behind a #. */
-function uses({ settings, follows }, key) {
+/** Return true if the zone uses the key. In server and ACL entries, the key name follows a #. */
+function usesKey({ settings, secondary: follows }, key) {
   const servers = [...settings.notify, ...(follows?.primaries ?? [])];
   const entries = [...servers, ...settings.transfer_acl, ...settings.update_acl];
-  const suffixes = entries.map((each) => each.split("#")[1]?.toLowerCase() ?? "");
-  return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(bare).includes(key);
+  const suffixes = entries.map((entry) => entry.split("#")[1]?.toLowerCase() ?? "");
+  return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(stripDot).includes(key);
 }
 
-function section(title, purpose, add, place) {
+function section(title, purpose, add, content) {
   const head = [h("h2", null, title), h("p", { class: "state" }, purpose), h("p", { class: "buttons" }, add)];
-  return h("section", null, h("div", { class: "head" }, head), place);
+  return h("section", null, h("div", { class: "head" }, head), content);
 }
 
-function listed(caption, columns, rows, none) {
-  return rows.length ? table(caption, columns, rows) : empty(none);
+function tableOrEmpty(caption, columns, rows, emptyText) {
+  return rows.length ? table(caption, columns, rows) : emptyState(emptyText);
 }
 
-function showOnce(title, purpose, secret, what) {
-  const once = note(badge("warn", "Copy it now: it is shown only this once."));
-  return dialog(title, [command(purpose, secret, what), once], { cancel: "I have copied it" });
+function showSecret(title, purpose, secret, what) {
+  const warning = note(badge("warn", "Copy it now. It won’t be shown again."));
+  return dialog(title, [codeBlock(purpose, secret, what), warning], { cancel: "Done" });
 }
 
 export function mount(root, { signal, query }) {
-  const [tokens, keys] = [h("div", null, loading()), h("div")];
-  const [addToken, addKey] = [button("New token…", () => newToken()), button("New TSIG key…", newKey)];
+  const tokens = h("div", null, loadingState());
+  const keys = h("div");
+  const addToken = button("New token…", () => newToken());
+  const addKey = button("New TSIG key…", newKey);
   show(
     root,
-    section("Tokens", "A token lets a person or a program do what you tick, and no more.", addToken, tokens),
-    section("TSIG keys", "Other name servers sign transfers and updates with them.", addKey, keys),
+    section("Tokens", "Tokens give users and applications limited access to the API.", addToken, tokens),
+    section("TSIG keys", "TSIG keys authenticate zone transfers and dynamic updates.", addKey, keys),
   );
-  const refreshes = [roving(tokens, "button"), roving(keys, "button")];
+  const refreshes = [rovingFocus(tokens, "button"), rovingFocus(keys, "button")];
   const lines = (...texts) => texts.filter(Boolean).map((text) => h("p", null, text));
   let zones = [];
 
   async function load() {
     try {
-      const asked = [json("/v1/tokens", { signal }), json("/v1/tsig-keys", { signal }), allZones(signal)];
-      const [{ tokens: some }, { keys: others }, all] = await Promise.all(asked);
-      zones = all;
-      show(tokens, listed("Tokens", TOKENS, some.map(tokenCells), "There are no tokens yet"));
-      show(keys, listed("TSIG keys", TSIG, others.map(keyCells), "There are no TSIG keys yet"));
+      const requests = [json("/v1/tokens", { signal }), json("/v1/tsig-keys", { signal }), allZones(signal)];
+      const [{ tokens: tokenList }, { keys: keyList }, zoneList] = await Promise.all(requests);
+      zones = zoneList;
+      show(tokens, tableOrEmpty("Tokens", TOKEN_COLUMNS, tokenList.map(tokenCells), "No tokens yet"));
+      show(keys, tableOrEmpty("TSIG keys", TSIG_COLUMNS, keyList.map(keyCells), "No TSIG keys yet"));
       refreshes.forEach((refresh) => refresh());
     } catch (error) {
-      show(tokens, failed("Tokens and keys can’t be read", error, load));
+      show(tokens, errorState("Could not load tokens and keys", error, load));
     }
   }
 
-  function tokenCells({ name, read, write, only, expires_s: ends }) {
-    const may = lines(
-      write.length && `change ${write.map(inWords).join(", ")}`,
-      only && `in zones only ${only.join("; ")}`,
-      read.length && `read ${read.map(inWords).join(", ")}`,
+  function tokenCells({ name, read, write, only, expires_s: expiresS }) {
+    const permissions = lines(
+      write.length && `Write: ${write.map(describeResource).join(", ")}`,
+      only && `Restricted to records: ${only.join("; ")}`,
+      read.length && `Read: ${read.map(describeResource).join(", ")}`,
     );
-    const until = ends * 1_000 < Date.now() ? badge("off", "has ended") : moment(ends * 1_000).slice(0, -3);
-    const effect = "Whoever uses it is locked out at once.";
+    const expiry =
+      expiresS * 1_000 < Date.now() ? badge("off", "expired") : formatDateTime(expiresS * 1_000).slice(0, -3);
+    const effect = "Clients that use this token lose access immediately.";
     return [
       name,
-      may,
-      ends ? until : "never",
-      ending("Revoke", name, effect, `/v1/tokens/${name}`, addToken),
+      permissions,
+      expiresS ? expiry : "never",
+      deleteButton("Revoke", name, effect, `/v1/tokens/${name}`, addToken),
     ];
   }
 
   function keyCells({ name, algorithm, only }) {
-    const users = zones.filter((zone) => uses(zone, bare(name))).map((zone) => bare(zone.name));
-    const used = lines(users.join(", ") || "no zone", only && `updates only ${only.join("; ")}`);
-    const fails = `Transfers and updates of ${users.join(", ")} that are signed with it will fail.`;
-    const [effect, path] = [
-      users.length ? fails : "No zone uses it.",
-      `/v1/tsig-keys/${encodeURIComponent(name)}`,
-    ];
-    return [bare(name), used, algorithm, ending("Remove", bare(name), effect, path, addKey)];
+    const users = zones.filter((zone) => usesKey(zone, stripDot(name))).map((zone) => stripDot(zone.name));
+    const used = lines(users.join(", ") || "no zones", only && `Updates restricted to: ${only.join("; ")}`);
+    const failureText = `Transfers and updates of ${users.join(", ")} that use this key will fail.`;
+    const effect = users.length ? failureText : "No zone uses this key.";
+    const path = `/v1/tsig-keys/${encodeURIComponent(name)}`;
+    return [stripDot(name), used, algorithm, deleteButton("Remove", stripDot(name), effect, path, addKey)];
   }
 
-  /** The button that asks, and then deletes `path`. Its row is gone then, so `next` gets the focus. */
-  function ending(verb, name, effect, path, next) {
-    const run = () => send("DELETE", path, undefined, { also: [404], repeatable: true });
-    const [action, content] = [`${verb} ${name}`, lines(`${effect} This can’t be undone.`)];
+  /** Create a button that deletes `path` after confirmation. Its row disappears, so `next` gets the focus. */
+  function deleteButton(verb, name, effect, path, next) {
+    const run = () => send("DELETE", path, undefined, { allowedStatuses: [404], repeatable: true });
+    const action = `${verb} ${name}`;
+    const content = lines(`${effect} This can’t be undone.`);
     const work = async () => {
       if (!(await dialog(`${action}?`, content, { action, danger: true, run, signal }))) return;
       await load();
       next.focus();
-      tell(`${name} is ${verb.toLowerCase()}d.`);
+      notify(`${verb}d ${name}.`);
     };
     return button(`${verb}…`, work, { class: "small", "aria-label": action });
   }
 
-  /** A dialog that puts `body()` under the name that is typed. A refusal that concerns the name is shown at it. */
+  /**
+   * Open a dialog that PUTs `body()` under the entered name. Errors about the name appear next to its field.
+   */
   async function create(title, path, name, content, body) {
     const run = () => {
       const typed = encodeURIComponent(name.value.trim().toLowerCase().replace(/\s+/g, "-"));
-      if (/^\.*$/.test(typed)) throw mistake(name, "Give it a name");
+      if (/^\.*$/.test(typed)) throw fieldError(name, "Enter a name");
       return send("PUT", `${path}/${typed}`, body()).catch((error) => {
-        if (error.code?.endsWith("_exists")) throw mistake(name, "This name is taken");
-        throw /^(?!.*rule).*\bname\b/.test(error.message) ? mistake(name, error.message) : error;
+        if (error.code?.endsWith("_exists")) throw fieldError(name, "This name is already in use");
+        throw /^(?!.*rule).*\bname\b/.test(error.message) ? fieldError(name, error.message) : error;
       });
     };
-    const made = await dialog(title, content, { action: "Create", run, signal });
-    load(); // also after Cancel: a request that failed may have had its effect
-    return made;
+    const created = await dialog(title, content, { action: "Create", run, signal });
+    load(); // Reload even after Cancel, because a failed request may have been applied.
+    return created;
   }
 
   async function newToken(zone) {
-    const [name, rights] = [input(), await askRights(zones, signal, zone)];
-    const [life, hint] = [select(Object.keys(DAYS)), "Who or what will use it, such as office."];
-    const content = [field("Name", name, hint), rights.content, field("Ends", life)];
-    const body = () => ({ ...rights.chosen(), expires_in_s: DAYS[life.value] * 86_400 });
-    const made = await create("New token", "/v1/tokens", name, content, body);
-    const purpose = `Its holder opens ${location.origin}/ui/ and chooses “Use a token”, or gives it to a program:`;
-    if (made) await showOnce(`The token ${made.name}`, purpose, made.token, "the token");
+    const name = input();
+    const permissions = await permissionsField(zones, signal, zone);
+    const lifetime = select(Object.keys(EXPIRY_DAYS));
+    const hint = "Identifies the user or application, for example “office”.";
+    const content = [field("Name", name, hint), permissions.content, field("Expires", lifetime)];
+    const body = () => ({ ...permissions.getValue(), expires_in_s: EXPIRY_DAYS[lifetime.value] * 86_400 });
+    const created = await create("New token", "/v1/tokens", name, content, body);
+    const purpose = `Pass this token to an application, or sign in with it at ${location.origin}/ui/:`;
+    if (created) await showSecret(`Token ${created.name}`, purpose, created.token, "the token");
   }
 
   async function newKey() {
-    const [name, algorithm, secret, only] = [input(), select(ALGORITHMS), input({ class: "mono" }), rules()];
+    const name = input();
+    const algorithm = select(ALGORITHMS);
+    const secret = input({ class: "mono" });
+    const only = recordRulesField();
     const content = [
-      field("Name", name, "Both servers must use the same one, such as transfer.example."),
+      field("Name", name, "Must be the same on both servers, for example transfer.example."),
       field("Algorithm", algorithm),
-      field("Secret", secret, "Only if the other server has one already. Else Aspen makes one."),
+      field("Secret", secret, "Leave empty to generate one, or enter the other server’s secret."),
       only.content,
     ];
     const body = () => {
       if (!/^([\w+/]{4})*([\w+/]{2}[\w+/=]=)?$/.test(secret.value.trim()))
-        throw mistake(secret, "A secret is base64, and this isn’t");
-      return { algorithm: algorithm.value, secret: secret.value.trim() || null, only: only.chosen() };
+        throw fieldError(secret, "The secret must be valid base64");
+      return { algorithm: algorithm.value, secret: secret.value.trim() || null, only: only.getValue() };
     };
-    const made = await create("New TSIG key", "/v1/tsig-keys", name, content, body);
-    if (!made) return;
-    const purpose = `Give the other server this name, the algorithm ${made.algorithm}, and this secret:`;
-    if (made.secret) await showOnce(`The key ${bare(made.name)}`, purpose, made.secret, "the secret");
-    tell(`${bare(made.name)} is stored. A zone uses it once its Settings name it.`);
+    const created = await create("New TSIG key", "/v1/tsig-keys", name, content, body);
+    if (!created) return;
+    const purpose = `Configure the other server with this key name, the algorithm ${created.algorithm}, and this secret:`;
+    if (created.secret)
+      await showSecret(`TSIG key ${stripDot(created.name)}`, purpose, created.secret, "the secret");
+    notify(`Created ${stripDot(created.name)}. To use the key, add it to a zone’s settings.`);
   }
 
-  // A zone's menu leads here with `?zone=`. A reload shouldn't open the dialog again.
+  // A zone's menu links here with `?zone=`. Drop the query so that a reload doesn't reopen the dialog.
   history.replaceState(null, "", "#/cluster/access");
   load().then(() => query.has("zone") && attempt(() => newToken(query.get("zone"))));
 }

@@ -1,87 +1,107 @@
-// Changes of the members: add one, let one lead or vote, remove one.
+// Membership changes: adding, promoting and removing members, and transferring leadership.
 
 import { json, send } from "../api.js";
-import { attempt, tell } from "../changes.js";
+import { attempt, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, command, h, loading, note, show } from "../dom.js";
-import { counted, moment } from "../format.js";
+import { badge, codeBlock, h, loadingState, note, show } from "../dom.js";
+import { formatDateTime, pluralize } from "../format.js";
 import { live } from "../live.js";
-import { find } from "../search.js";
+import { search } from "../search.js";
 import { withoutPort } from "../zones/hosts.js";
 
-export const nameOf = (member) => member.name || `node ${member.node_id}`;
+export const memberName = (member) => member.name || `node ${member.node_id}`;
 
-async function change(action, member, done, undo) {
+async function changeMember(action, member, message, undo) {
   await send("POST", `/v1/cluster/${action}`, { node_id: member.node_id });
-  tell(done, { undo });
-  live.now();
+  notify(message, { undo });
+  live.pollNow();
 }
 
-export function lead(member) {
-  const before = live.status.members.find((each) => each.node_id === live.status.leader_id);
-  return change("transfer-leader", member, `${nameOf(member)} leads now.`, before && (() => lead(before)));
+export function transferLeadership(member) {
+  const previousLeader = live.status.members.find((other) => other.node_id === live.status.leader_id);
+  return changeMember(
+    "transfer-leader",
+    member,
+    `${memberName(member)} is now the leader.`,
+    previousLeader && (() => transferLeadership(previousLeader)),
+  );
 }
 
 export function promote(member) {
-  return change("promote", member, `${nameOf(member)} has a vote now.`);
+  return changeMember("promote", member, `${memberName(member)} is now a voter.`);
 }
 
-/** Shows the command that joins, and waits until a new member appears. */
-export function add(signal) {
+/** Show the join command, and wait until a new member appears. */
+export function addMember(signal) {
   return attempt(async () => {
-    const { ticket, expires_at_s: until } = await json("/cluster-ticket?signed=true", { signal });
-    const known = live.status.members.map((member) => member.node_id);
-    const over = new AbortController();
-    const ended = AbortSignal.any([signal, over.signal]);
-    live.follow(() => {
-      const joined = live.status?.members.find((member) => !known.includes(member.node_id));
-      if (joined) (over.abort(), tell(`${nameOf(joined)} has joined.`));
-    }, ended);
+    const { ticket, expires_at_s: expiresS } = await json("/cluster-ticket?signed=true", { signal });
+    const existingIds = live.status.members.map((member) => member.node_id);
+    const finished = new AbortController();
+    const dialogSignal = AbortSignal.any([signal, finished.signal]);
+    live.subscribe(() => {
+      const joined = live.status?.members.find((member) => !existingIds.includes(member.node_id));
+      if (joined) {
+        finished.abort();
+        notify(`${memberName(joined)} has joined.`);
+      }
+    }, dialogSignal);
     const content = [
-      command("Install Aspen on the new machine, and run this there:", `aspen cluster join ${ticket}`),
-      note(`Keep it secret: until ${moment(until * 1_000)}, whoever has it can join and read everything.`),
-      note("To let it answer DNS for other machines, add ", h("code", null, "--host"), " and its address."),
+      codeBlock("Install Aspen on the new machine, then run:", `aspen cluster join ${ticket}`),
+      note(
+        `Keep the ticket secret. Anyone who has it can join and read all data until ${formatDateTime(expiresS * 1_000)}.`,
+      ),
+      note("To serve DNS to other machines, add ", h("code", null, "--host"), " with the machine’s address."),
       h("p", { role: "status" }, badge("off", "Waiting for the new member…")),
     ];
-    await dialog("Add a member", content, { signal: ended });
-    over.abort();
+    await dialog("Add member", content, { signal: dialogSignal });
+    finished.abort();
   });
 }
 
-/** Whether a member is reachable and can write to its disk. */
-export const works = (member) => member.heard && !member.disk_fault;
+/** Return true if the member is reachable and can write to its disk. */
+export const isOperational = (member) => member.reachable && !member.disk_fault;
 
-/** The voters among these members, and how many more of them may fail. */
-function votes(members) {
+/** Return two table cells for these members: the number of voters, and the failure tolerance. */
+function voterSummary(members) {
   const voters = members.filter((member) => member.role === "voter");
-  const silent = voters.filter((member) => !member.heard).length;
-  const spare = voters.filter(works).length - (Math.floor(voters.length / 2) + 1);
-  return [`${voters.length}${silent ? `, ${silent} silent` : ""}`, spare < 0 ? "none: writes stop" : spare];
+  const unreachable = voters.filter((member) => !member.reachable).length;
+  const tolerance = voters.filter(isOperational).length - (Math.floor(voters.length / 2) + 1);
+  const total = unreachable ? `${voters.length} (${unreachable} unreachable)` : `${voters.length}`;
+  return [total, tolerance < 0 ? "no quorum" : tolerance];
 }
 
-export function remove(member, signal) {
-  const { members, node_id: own, leader_id: leader } = live.status;
-  const name = nameOf(member);
-  const [now, then] = [members, members.filter((each) => each.node_id !== member.node_id)].map(votes);
+export function removeMember(member, signal) {
+  const { members, node_id: localId, leader_id: leader } = live.status;
+  const name = memberName(member);
+  const [current, afterRemoval] = [members, members.filter((other) => other.node_id !== member.node_id)].map(
+    voterSummary,
+  );
   const line = (tag, cells) =>
     h(
       "tr",
       null,
-      cells.map((cell, at) => h(at ? tag : "th", null, cell)),
+      cells.map((cell, index) => h(index ? tag : "th", null, cell)),
     );
-  const lines = ["Members with a vote", "Further failures it can take"].map((what, at) => [
-    what,
-    now[at],
-    then[at],
+  const lines = ["Voters", "Failure tolerance"].map((label, index) => [
+    label,
+    current[index],
+    afterRemoval[index],
   ]);
-  const zones = h("li", null, loading());
+  const zones = h("li", null, loadingState());
+  const shutdown = member.reachable
+    ? `${name} shuts down after a minute`
+    : `If ${name} reconnects, it shuts down`;
   const points = [
-    "No data is lost: the other members have all of it.",
-    member.node_id === leader && "It leads now. Another member takes over first.",
-    member.node_id === own && "It serves this page. Afterwards, use the dashboard of another member.",
-    `${member.heard ? `${name} stops after a minute` : `If ${name} comes back, it stops`}. To use the machine again, empty its data directory and add it as a new member.`,
+    "No data is lost, because the other members have a full copy.",
+    member.node_id === leader && "This member is the leader. Leadership is transferred first.",
+    member.node_id === localId && "This member serves this page. Use another member’s dashboard afterwards.",
+    `${shutdown}. To reuse the machine, empty its data directory and add it as a new member.`,
   ];
-  const head = h("thead", null, line("th", [h("span", { class: "hidden" }, "What"), "Now", "Afterwards"]));
+  const head = h(
+    "thead",
+    null,
+    line("th", [h("span", { class: "hidden" }, "Property"), "Now", "After removal"]),
+  );
   const content = [
     h(
       "table",
@@ -100,11 +120,11 @@ export function remove(member, signal) {
       zones,
     ),
   ];
-  servedBy(member, signal).then(
+  describeNsReferences(member, signal).then(
     (text) => show(zones, text),
-    (error) => show(zones, `It isn’t known whether zones name it as their name server: ${error.message}.`),
+    (error) => show(zones, `Could not check whether NS records point to this member: ${error.message}.`),
   );
-  const run = () => change("remove", member, `${name} was removed.`);
+  const run = () => changeMember("remove", member, `Removed ${name}.`);
   return dialog(`Remove ${name} from the cluster?`, content, {
     action: `Remove ${name}`,
     danger: true,
@@ -113,29 +133,31 @@ export function remove(member, signal) {
   });
 }
 
-/** Says which zones have an NS record for the member's name, or for a name with one of its addresses. */
-async function servedBy(member, signal) {
-  let isWhole = true;
-  const records = async (texts, ...types) => {
-    const answers = await Promise.all([...new Set(texts)].map((text) => find(text, signal)));
-    isWhole &&= !answers.some(({ stopped }) => stopped.includes("zones"));
+/** Report the zones with an NS record that points to the member, by name or through one of its addresses. */
+async function describeNsReferences(member, signal) {
+  let isComplete = true;
+  const findRecords = async (texts, ...types) => {
+    const answers = await Promise.all([...new Set(texts)].map((text) => search(text, signal)));
+    isComplete &&= !answers.some(({ stopped }) => stopped.includes("zones"));
     return answers
       .flatMap(({ hits }) => hits)
       .filter(({ kind, type }) => kind === "record" && types.includes(type));
   };
   const hosts = member.addresses.map(withoutPort);
-  const owners = (await records(hosts, "A", "AAAA")).map((hit) => hit.name);
+  const owners = (await findRecords(hosts, "A", "AAAA")).map((hit) => hit.name);
   const names = [
     ...owners,
     ...[member.name, ...hosts].filter((name) => /[a-z]/i.test(name)).map((name) => `${name}.`),
   ];
-  const named = (await records(names, "NS")).filter((hit) =>
+  const nsRecords = (await findRecords(names, "NS")).filter((hit) =>
     names.some((name) => hit.value.startsWith(name)),
   );
-  const zones = [...new Set(named.map((hit) => hit.within))];
+  const zones = [...new Set(nsRecords.map((hit) => hit.within))];
   if (!zones.length)
-    return isWhole ? "No zone names it as a name server." : "Not all zones could be searched for it.";
-  const many = `${isWhole ? "" : "At least "}${counted(zones.length, "zone still names", "zones still name")}`;
-  const link = h("a", { href: `#/search?q=${encodeURIComponent(named[0].value)}` }, "Show them");
-  return [h("span", { class: "warn" }, `${many} ${nameOf(member)} as a name server. `), link];
+    return isComplete
+      ? "No NS record points to this member."
+      : "Could not check the NS records of all zones.";
+  const subject = `${isComplete ? "" : "At least "}${pluralize(zones.length, "zone still lists", "zones still list")}`;
+  const link = h("a", { href: `#/search?q=${encodeURIComponent(nsRecords[0].value)}` }, "Show records");
+  return [h("span", { class: "warn" }, `${subject} ${memberName(member)} as a name server. `), link];
 }

@@ -1,4 +1,4 @@
-// The page Cluster, and its parts. Each has `mount(element, context)`, and may put buttons into `context.buttons`.
+// The Cluster page. Each tab exports `mount(element, context)` and may add buttons to `context.buttons`.
 
 import { h, heading, show, tabLinks } from "../dom.js";
 import { mayRead } from "../rights.js";
@@ -9,13 +9,14 @@ import * as members from "./members.js";
 export const title = "Cluster";
 
 export function mount(root, context) {
-  const parts = [
+  const tabs = [
     ["Members", "#/cluster", members],
     mayRead("admin") && ["Access", "#/cluster/access", access],
-    ["Load", "#/cluster/load", load],
+    ["Metrics", "#/cluster/load", load],
   ];
-  const [, href, part] = parts.find((each) => each[1] === `#/cluster/${context.rest}`) ?? parts[0];
-  const [head, element] = [heading(title), h("div")];
-  show(root, head, tabLinks("Parts of the cluster", parts, href), element);
-  return part.mount(element, { ...context, buttons: head.querySelector(".buttons") });
+  const [, href, tab] = tabs.find((entry) => entry[1] === `#/cluster/${context.rest}`) ?? tabs[0];
+  const head = heading(title);
+  const element = h("div");
+  show(root, head, tabLinks("Cluster sections", tabs, href), element);
+  return tab.mount(element, { ...context, buttons: head.querySelector(".buttons") });
 }

@@ -1,101 +1,103 @@
-// What a new token may do: ticks for zones, prefixes of keys and the rest, and rules for names and types.
+// Form fields for a token's permissions: zones, key prefixes, other resources, and record restrictions.
 
 import { button } from "../changes.js";
-import { h, roving } from "../dom.js";
-import { check, field, input } from "../form.js";
-import { bare, keyText, keyTyped } from "../format.js";
-import { list } from "../keys/keys.js";
+import { h, rovingFocus } from "../dom.js";
+import { field, input, labelledCheck } from "../form.js";
+import { keyFromText, keyText, stripDot } from "../format.js";
+import { listKeys } from "../keys/keys.js";
 
-const FOLDERS = 50; // of keys, that are offered
-const FEW = 7; // lines; more get a filter, and are one tab stop
-const WORDS = {
+const MAX_FOLDERS = 50; // Key folders offered as checkboxes.
+const MAX_UNFILTERED_ROWS = 7; // A longer list gets a filter and becomes a single tab stop.
+const RESOURCE_LABELS = {
   "zone:*": "all zones",
   "keys:": "all keys and services",
   "keys:aspen/services/": "all services",
   packets: "packets",
-  cluster: "the cluster’s state",
+  cluster: "cluster status",
 };
 
-/** A resource of aspen/http/permissions.py as people say it. */
-export function inWords(resource) {
+/** Return the label of a resource, as defined in aspen/http/permissions.py. */
+export function describeResource(resource) {
   const service = /^keys:aspen\/services\/([^/]+)\/$/.exec(resource)?.[1];
-  const other = service
-    ? `service ${service}`
-    : resource.replace(/^zone:/, "").replace(/^keys:(.*)/s, "keys $1…");
-  return WORDS[resource] ?? other;
+  if (service) return `service ${service}`;
+  return RESOURCE_LABELS[resource] ?? resource.replace(/^zone:/, "").replace(/^keys:(.*)/s, "keys $1…");
 }
 
-/** `content` asks for rules, and `chosen()` gives them. */
-export function rules() {
-  const typed = h("textarea", { class: "mono", rows: 2, spellcheck: "false", autocapitalize: "none" });
-  const hint =
-    "One on each line, such as “home.example.com A,AAAA”, or “_acme-challenge.* TXT” for certificates.";
+/** Create the field for record restrictions. `getValue()` returns the rules. */
+export function recordRulesField() {
+  const textarea = h("textarea", { class: "mono", rows: 2, spellcheck: "false", autocapitalize: "none" });
+  const hint = "One rule per line, such as “home.example.com A,AAAA” or “_acme-challenge.* TXT”.";
   const content = h(
     "details",
     null,
-    h("summary", null, "Let it change only some records"),
-    field("Names and types", typed, hint),
+    h("summary", null, "Restrict to specific records"),
+    field("Names and types", textarea, hint),
   );
-  return { content, chosen: () => typed.value.split("\n").filter((line) => line.trim()) };
+  return { content, getValue: () => textarea.value.split("\n").filter((line) => line.trim()) };
 }
 
-/** `content` asks for rights, and `chosen()` gives `{read, write, only}`. The zone called `first` is ticked. */
-export async function askRights(zones, signal, first) {
-  const [ticks, only] = [new Map(), rules()];
+/** Create the fields for a token's permissions. `getValue()` returns `{read, write, only}`. */
+export async function permissionsField(zones, signal, preselectedZone) {
+  const checkboxes = new Map();
+  const only = recordRulesField();
   const line = (resource) => {
-    const checked = first !== undefined && resource === `zone:${first}`;
-    const box = (verb) => input({ type: "checkbox", "aria-label": `${verb} ${inWords(resource)}`, checked });
-    const [read, write] = [box("Read"), box("Change")];
-    ticks.set(resource, { read, write });
+    const checked = preselectedZone !== undefined && resource === `zone:${preselectedZone}`;
+    const box = (verb) =>
+      input({ type: "checkbox", "aria-label": `${verb} ${describeResource(resource)}`, checked });
+    const read = box("Read");
+    const write = box("Write");
+    checkboxes.set(resource, { read, write });
     write.addEventListener("change", () => (read.checked ||= write.checked));
     read.addEventListener("change", () => (write.checked &&= read.checked));
-    const change = resource !== "cluster" && check("Change", write);
-    return h("li", null, h("span", null, inWords(resource)), check("Read", read), change);
+    const change = resource !== "cluster" && labelledCheck("Write", write);
+    return h("li", null, h("span", null, describeResource(resource)), labelledCheck("Read", read), change);
   };
   const group = (title, resources, ...more) => {
     const lines = h("ul", null, resources.map(line));
-    const refresh = resources.length > FEW && roving(lines, "li:not([hidden]) input");
+    const refresh = resources.length > MAX_UNFILTERED_ROWS && rovingFocus(lines, "li:not([hidden]) input");
     const oninput = ({ target: { value } }) => {
-      for (const each of lines.children) each.hidden = !each.firstChild.textContent.includes(value.trim());
+      for (const item of lines.children) item.hidden = !item.firstChild.textContent.includes(value.trim());
       refresh();
     };
-    const find =
-      refresh && input({ type: "search", placeholder: "Find", "aria-label": `Find in ${title}`, oninput });
-    return h("fieldset", { class: "grants" }, h("legend", null, title), find, lines, more);
+    const filter =
+      refresh && input({ type: "search", placeholder: "Filter", "aria-label": `Filter ${title}`, oninput });
+    return h("fieldset", { class: "grants" }, h("legend", null, title), filter, lines, more);
   };
 
-  // Rights are text, so a folder whose name is none can't have one.
-  const { items } = await list("", "/", FOLDERS, signal);
-  const isOffered = ({ key, isFolder }) => isFolder && key !== "aspen/" && keyTyped(keyText(key)) === key;
+  // Permissions are stored as text, so skip folders whose names are not valid text.
+  const { items } = await listKeys("", "/", MAX_FOLDERS, signal);
+  const isOffered = ({ key, isFolder }) => isFolder && key !== "aspen/" && keyFromText(keyText(key)) === key;
   const folders = items
     .filter(isOffered)
-    .slice(0, FOLDERS)
+    .slice(0, MAX_FOLDERS)
     .map(({ key }) => `keys:${keyText(key)}`);
-  const other = input({ "aria-label": "Another prefix", placeholder: "Another prefix" });
+  const other = input({ "aria-label": "Other prefix", placeholder: "Other prefix" });
   const add = () => {
     const resource = `keys:${other.value}`;
     if (!other.value) return other.focus();
-    if (!ticks.has(resource)) keys.querySelector("ul").append(line(resource));
-    [ticks.get(resource).read.checked, other.value] = [true, ""];
-    return ticks.get(resource).write.focus();
+    if (!checkboxes.has(resource)) keys.querySelector("ul").append(line(resource));
+    checkboxes.get(resource).read.checked = true;
+    other.value = "";
+    return checkboxes.get(resource).write.focus();
   };
   other.addEventListener("keydown", (event) => event.key === "Enter" && (event.preventDefault(), add()));
-  const adding = h("p", { class: "buttons" }, other, button("Add", add));
-  const keys = group("Keys, by how they begin", ["keys:", ...folders], adding);
+  const addRow = h("p", { class: "buttons" }, other, button("Add", add));
+  const keys = group("Key prefixes", ["keys:", ...folders], addRow);
   const content = [
-    group("Zones", ["zone:*", ...zones.map(({ name }) => `zone:${bare(name)}`)], only.content),
+    group("Zones", ["zone:*", ...zones.map(({ name }) => `zone:${stripDot(name)}`)], only.content),
     keys,
-    group("The rest", ["keys:aspen/services/", "packets", "cluster"]),
+    group("Other resources", ["keys:aspen/services/", "packets", "cluster"]),
   ];
   const chosen = () => {
-    if (other.value) throw new Error("Add the prefix that you have typed, or empty its field");
-    const ticked = (test) => [...ticks].filter(([, boxes]) => test(boxes)).map(([resource]) => resource);
-    const write = ticked(({ write }) => write.checked);
-    const read = ticked(({ read, write }) => read.checked && !write.checked);
-    if (!read.length && !write.length) throw new Error("Tick at least one thing that the token may do");
-    if (only.chosen().length && !write.some((each) => each.startsWith("zone:")))
-      throw new Error("Names and types limit changes of zones: tick Change at a zone");
-    return { read, write, only: only.chosen() };
+    if (other.value) throw new Error("Add the prefix that you entered, or clear the field");
+    const selected = (test) =>
+      [...checkboxes].filter(([, boxes]) => test(boxes)).map(([resource]) => resource);
+    const write = selected(({ write }) => write.checked);
+    const read = selected(({ read, write }) => read.checked && !write.checked);
+    if (!read.length && !write.length) throw new Error("Select at least one permission");
+    if (only.getValue().length && !write.some((item) => item.startsWith("zone:")))
+      throw new Error("Record restrictions require write permission for a zone");
+    return { read, write, only: only.getValue() };
   };
-  return { content, chosen };
+  return { content, getValue: chosen };
 }

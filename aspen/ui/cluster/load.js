@@ -1,115 +1,122 @@
-// What this node has to do, how it is, and which other nodes it knows.
+// The Metrics tab, which shows this node's load, health checks and peers.
 
 import { json } from "../api.js";
-import { aside, badge, empty, facts, h, id, note, show, table, update } from "../dom.js";
-import { count, latency, sentence, short, size } from "../format.js";
-import { live, value } from "../live.js";
-import { nameOf } from "./changes.js";
+import { aside, badge, detailList, emptyState, h, note, show, table, truncatedId, update } from "../dom.js";
+import { formatCompact, formatCount, formatLatency, formatSize, toSentence } from "../format.js";
+import { live, metricValue } from "../live.js";
+import { memberName } from "./changes.js";
 import { quantiles, rates } from "./metrics.js";
 import { Plot } from "./plot.js";
 
-const [QUERIES, DNS_TIMES] = ["aspen_dns_queries_total", "aspen_dns_response_seconds"];
-const WRITE_TIMES = "aspen_raft_proposal_seconds";
-const MARKS = { healthy: "well", degraded: "warn", unhealthy: "bad" };
-const TRANSPORTS = [
+const DNS_QUERIES = "aspen_dns_queries_total";
+const DNS_LATENCY = "aspen_dns_response_seconds";
+const WRITE_LATENCY = "aspen_raft_proposal_seconds";
+const HEALTH_BADGES = { healthy: "well", degraded: "warn", unhealthy: "bad" };
+const TRANSPORT_COLUMNS = [
   ["Transport", "strong"],
-  ...["Answers/s", "Total", "Errors", "Median"].map((title) => [title, "number"]),
+  ...["Queries/s", "Total", "Errors", "Median"].map((title) => [title, "number"]),
 ];
-const PEERS = [
+const PEER_COLUMNS = [
   ["Node", "strong"],
-  ["Reached"],
+  ["Connection"],
   ["Address", "mono wrap"],
-  ["Round trip", "named"],
-  ["Identity", "named"],
+  ["RTT", "named"],
+  ["Endpoint ID", "named"],
 ];
 
-const times = (name) => ({ median: quantiles(name, 0.5), "99th percentile": quantiles(name, 0.99) });
-const writes = () => ({
-  "of the whole cluster": rates("aspen_raft_applied_index"),
-  "asked of this node": rates(`${WRITE_TIMES}_count`),
+const latencySeries = (name) => ({ median: quantiles(name, 0.5), "99th percentile": quantiles(name, 0.99) });
+const writeSeries = () => ({
+  "of the whole cluster": rates("cluster-wide"),
+  "via this node": rates(`${WRITE_LATENCY}_count`),
 });
 
 export function mount(root, { signal }) {
   const plots = [
-    [new Plot("DNS answers per second", short, 1), () => ({ answers: rates(QUERIES) })],
-    [new Plot("Time to make a DNS answer", latency, 1e-4), () => times(DNS_TIMES)],
-    [new Plot("Writes per second", short, 1), writes],
-    [new Plot("Time of a write asked of this node", latency, 1e-3), () => times(WRITE_TIMES)],
+    [new Plot("DNS queries per second", formatCompact, 1), () => ({ queries: rates(DNS_QUERIES) })],
+    [new Plot("DNS response time", formatLatency, 1e-4), () => latencySeries(DNS_LATENCY)],
+    [new Plot("Writes per second", formatCompact, 1), writeSeries],
+    [new Plot("Write latency via this node", formatLatency, 1e-3), () => latencySeries(WRITE_LATENCY)],
   ];
-  const [own, peers] = [h("div", { class: "halves" }), h("div")];
-  const drawn = h(
+  const localPanel = h("div", { class: "halves" });
+  const peers = h("div");
+  const plotGrid = h(
     "div",
     { class: "halves" },
     plots.map(([plot]) => plot.element),
   );
-  show(root, drawn, h("section", null, own), h("section", null, h("h2", null, "Other nodes"), peers));
-  live.follow(async () => {
+  show(root, plotGrid, h("section", null, localPanel), h("section", null, h("h2", null, "Peers"), peers));
+  live.subscribe(async () => {
     if (!live.status || live.error) return;
     for (const [plot, series] of plots) plot.draw(series());
     update(
-      own,
-      h("div", null, h("h2", null, "This node"), facts(ownFacts(live))),
-      h("div", null, h("h2", null, "DNS by transport"), transports(live.metrics)),
+      localPanel,
+      h("div", null, h("h2", null, "This node"), detailList(localFacts(live))),
+      h("div", null, h("h2", null, "DNS by transport"), transportTable(live.metrics)),
     );
-    const unknown = (error) => note(sentence(error.message));
-    update(peers, await json("/v1/peers", { signal }).then(peerTable, unknown));
+    const errorNote = (error) => note(toSentence(error.message));
+    update(peers, await json("/v1/peers", { signal }).then(peerTable, errorNote));
   }, signal);
 }
 
-function ownFacts({ status, health, metrics }) {
-  const of = (name, where) => count(value(metrics, name, where));
-  const member = status.members.find((each) => each.node_id === status.node_id);
-  const checked = ({ name, status: state, reason }) =>
-    h("li", null, badge(MARKS[state], reason ? `${name}: ${reason}` : name, state));
-  const keys = of("aspen_store_table_entries", ({ table: name }) => name === "kv");
-  const refused = Object.entries(status.refusals).map(([reason, many]) => `${reason} ${count(many)}`);
+function localFacts({ status, health, metrics }) {
+  const formatted = (name, where) => formatCount(metricValue(metrics, name, where));
+  const member = status.members.find((other) => other.node_id === status.node_id);
+  const checkItem = ({ name, status: state, reason }) =>
+    h("li", null, badge(HEALTH_BADGES[state], reason ? `${name}: ${reason}` : name, state));
+  const keys = formatted("aspen_store_table_entries", ({ table: name }) => name === "kv");
+  const rejected = Object.entries(status.refusals).map(
+    ([reason, total]) => `${reason} ${formatCount(total)}`,
+  );
   return [
-    ["Name", [member && nameOf(member), aside(`node ${status.node_id}, Aspen ${status.version}`)]],
-    ["Health checks", h("ul", { class: "state" }, health.checks.map(checked))],
-    [
-      "DNS",
-      status.dns ? `port ${status.dns.port}; origins ${status.dns.origins.join(", ")}` : "switched off",
-    ],
-    ["Data", `zones ${of("aspen_zones")}, keys ${keys}, packets ${of("aspen_packets")}`],
+    ["Name", [member && memberName(member), aside(`node ${status.node_id}, Aspen ${status.version}`)]],
+    ["Health checks", h("ul", { class: "state" }, health.checks.map(checkItem))],
+    ["DNS", status.dns ? `port ${status.dns.port}; origins ${status.dns.origins.join(", ")}` : "disabled"],
+    ["Data", `zones ${formatted("aspen_zones")}, keys ${keys}, packets ${formatted("aspen_packets")}`],
     [
       "Store",
       ["aspen_store_used_bytes", "aspen_store_map_bytes"]
-        .map((name) => size(value(metrics, name)))
+        .map((name) => formatSize(metricValue(metrics, name)))
         .join(" of "),
     ],
-    ["Log", `${count(status.applied_index)} of ${count(status.commit_index)} applied, term ${status.term}`],
-    ["Identity", h("code", null, status.endpoint_id)],
-    refused.length && ["Connections refused", refused.join(", ")],
+    [
+      "Raft log",
+      `${formatCount(status.applied_index)} of ${formatCount(status.commit_index)} applied, term ${status.term}`,
+    ],
+    ["Endpoint ID", h("code", null, status.endpoint_id)],
+    rejected.length && ["Rejected connections", rejected.join(", ")],
   ];
 }
 
-function transports(metrics) {
-  const used = metrics.get(QUERIES)?.filter((sample) => sample.value) ?? [];
+function transportTable(metrics) {
+  const used = metrics.get(DNS_QUERIES)?.filter((sample) => sample.value) ?? [];
   const rows = [...new Set(used.map(({ labels }) => labels.transport))].map((transport) => {
-    const of = (labels) => labels.transport === transport;
-    const errors = value(metrics, QUERIES, (labels) => of(labels) && labels.rcode !== "NOERROR") ?? 0;
-    const [rate, median] = [rates(QUERIES, of), quantiles(DNS_TIMES, 0.5, of)].map(
-      (line) => line.at(-1)?.[1],
-    );
-    return [transport, short(rate), count(value(metrics, QUERIES, of)), count(errors), latency(median)];
+    const matches = (labels) => labels.transport === transport;
+    const errors =
+      metricValue(metrics, DNS_QUERIES, (labels) => matches(labels) && labels.rcode !== "NOERROR") ?? 0;
+    const rate = rates(DNS_QUERIES, matches).at(-1)?.[1];
+    const median = quantiles(DNS_LATENCY, 0.5, matches).at(-1)?.[1];
+    return [
+      transport,
+      formatCompact(rate),
+      formatCount(metricValue(metrics, DNS_QUERIES, matches)),
+      formatCount(errors),
+      formatLatency(median),
+    ];
   });
-  if (!rows.length) return empty("No DNS query has come yet");
-  return [
-    table("DNS by transport", TRANSPORTS, rows),
-    note("Errors include names that don’t exist (NXDOMAIN)."),
-  ];
+  if (!rows.length) return emptyState("No DNS queries yet");
+  return [table("DNS by transport", TRANSPORT_COLUMNS, rows), note("Errors include NXDOMAIN responses.")];
 }
 
 function peerTable({ peers }) {
-  const cells = ({ endpoint_id: identity, path, connections: [open], addresses }) => {
-    const member = live.status.members.find((each) => each.endpoint_id === identity);
+  const cells = ({ endpoint_id: endpointId, path, connections: [connection], addresses }) => {
+    const member = live.status.members.find((other) => other.endpoint_id === endpointId);
     return [
-      member ? nameOf(member) : "no member",
-      badge(open ? "well" : "off", { direct: "directly", relay: "by a relay" }[path] ?? "no connection"),
-      open?.address ?? addresses.map(({ address }) => address).join(" "),
-      open?.rtt_ms > 0 && latency(open.rtt_ms / 1_000),
-      id(identity),
+      member ? memberName(member) : "not a member",
+      badge(connection ? "well" : "off", { direct: "direct", relay: "relayed" }[path] ?? "not connected"),
+      connection?.address ?? addresses.map(({ address }) => address).join(" "),
+      connection?.rtt_ms > 0 && formatLatency(connection.rtt_ms / 1_000),
+      truncatedId(endpointId),
     ];
   };
-  return peers.length ? table("Other nodes", PEERS, peers.map(cells)) : empty("This node knows no others");
+  return peers.length ? table("Peers", PEER_COLUMNS, peers.map(cells)) : emptyState("No known peers");
 }

@@ -1,148 +1,191 @@
-// The members of the cluster: how they are, and whether writes are possible. changes.js changes them.
+// The Members tab, which shows each member's health and the quorum. Its actions are in changes.js.
 
 import { button } from "../changes.js";
 import { menuButton } from "../dialog.js";
-import { aside, badge, empty, h, loading, note, redraw, roving, show, table, update } from "../dom.js";
-import { counted, sentence } from "../format.js";
-import { live, value } from "../live.js";
+import {
+  aside,
+  badge,
+  emptyState,
+  h,
+  loadingState,
+  note,
+  redraw,
+  rovingFocus,
+  show,
+  table,
+  update,
+} from "../dom.js";
+import { pluralize, toSentence } from "../format.js";
+import { live, metricValue } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { add, lead, nameOf, promote, remove, works } from "./changes.js";
+import {
+  addMember,
+  isOperational,
+  memberName,
+  promote,
+  removeMember,
+  transferLeadership,
+} from "./changes.js";
 
 const COLUMNS = [
   ["Name", "strong"],
-  ["State"],
+  ["Status"],
   ["Role", "minor"],
   ["Address", "mono wrap"],
   ["Version", "minor"],
-  ["Its copy", "minor"],
-  ["Change", "act"],
+  ["Replication", "minor"],
+  ["Actions", "act"],
 ];
-const byNumbers = new Intl.Collator("en", { numeric: true }).compare;
-const isMember = ({ members, node_id: own }) => members.some((member) => member.node_id === own);
-const mayChange = () => mayWrite("admin") && isMember(live.status) && live.status.losses_borne >= 0;
-const OUTSIDE = "Use the dashboard of a member. The list below may be old.";
+const compareNatural = new Intl.Collator("en", { numeric: true }).compare;
+const isMember = ({ members, node_id: localId }) => members.some((member) => member.node_id === localId);
+const mayChange = () => mayWrite("admin") && isMember(live.status) && live.status.failure_tolerance >= 0;
+const NON_MEMBER_HINT = "Use a member’s dashboard instead. The list below may be out of date.";
 
 export function mount(root, { signal, buttons }) {
-  const [outlook, list, notes] = [h("div"), h("div", null, loading()), h("div")];
-  show(root, outlook, list, notes);
-  const adding = button("Add a member…", () => void add(signal), { hidden: true });
-  show(buttons, adding);
-  const refresh = roving(list, "[aria-haspopup]");
-  live.follow(() => {
+  const summary = h("div");
+  const list = h("div", null, loadingState());
+  const notes = h("div");
+  show(root, summary, list, notes);
+  const addButton = button("Add member…", () => void addMember(signal), { hidden: true });
+  show(buttons, addButton);
+  const refresh = rovingFocus(list, "[aria-haspopup]");
+  live.subscribe(() => {
     const { status, health } = live;
     if (!status) return;
-    adding.hidden = !mayChange();
-    const shown = status.members.map((member) => facts(member, status));
-    shown.sort((one, other) => byNumbers(one.name, other.name));
-    const outside = h("p", { class: "outlook" }, badge("bad", "This node is not a member."), " ", OUTSIDE);
-    update(outlook, shown.length > 0 && (isMember(status) ? prospects(status, health) : outside));
-    redraw(list, [shown, mayChange()], () =>
-      shown.length
+    addButton.hidden = !mayChange();
+    const rows = status.members.map((member) => describeMember(member, status));
+    rows.sort((a, other) => compareNatural(a.name, other.name));
+    const nonMemberNotice = h(
+      "p",
+      { class: "callout" },
+      badge("bad", "This node is not a member."),
+      " ",
+      NON_MEMBER_HINT,
+    );
+    update(summary, rows.length > 0 && (isMember(status) ? clusterSummary(status, health) : nonMemberNotice));
+    redraw(list, [rows, mayChange()], () =>
+      rows.length
         ? table(
             "Members",
             COLUMNS,
-            shown.map((member) => cells(member, signal)),
+            rows.map((member) => cells(member, signal)),
           )
-        : empty(
-            "This node belongs to no cluster yet",
-            "“Add a member” on a member’s dashboard lets it join.",
+        : emptyState(
+            "This node has not joined a cluster",
+            "To join, use “Add member” on the dashboard of an existing member.",
           ),
     );
     refresh();
-    const isElsewhere = shown.some((member) => member.leads && !member.isOwn);
+    const isLeaderRemote = rows.some((member) => member.isLeader && !member.isLocal);
     update(
       notes,
-      isElsewhere && note("Only the leader knows how far behind the others are: its dashboard shows it."),
-      !mayWrite("admin") && note("You may see the members. Changing them needs the admin token."),
+      isLeaderRemote && note("Replication lag of other members is shown only on the leader’s dashboard."),
+      !mayWrite("admin") && note("Read-only access. Changing members requires the admin token."),
     );
   }, signal);
 }
 
-function facts(member, status) {
-  const [isOwn, leads] = [status.node_id, status.leader_id].map((id) => id === member.node_id);
-  const lag = isOwn
+function describeMember(member, status) {
+  const [isLocal, isLeader] = [status.node_id, status.leader_id].map((id) => id === member.node_id);
+  const lag = isLocal
     ? Math.max(0, status.commit_index - status.applied_index)
-    : value(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
-  const isOlder = status.members.some((other) => byNumbers(member.version, other.version) < 0);
-  const health = healthOf(member, isOwn, status);
-  return { ...member, name: nameOf(member), isOwn, leads, lag, isOlder, health };
+    : metricValue(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
+  const isOlder = status.members.some((other) => compareNatural(member.version, other.version) < 0);
+  const health = memberHealth(member, isLocal, status);
+  return { ...member, name: memberName(member), isLocal, isLeader, lag, isOlder, health };
 }
 
-const isHealthy = (member) => works(member) && !member.diverged;
+const isHealthy = (member) => isOperational(member) && !member.diverged;
 
-function healthOf(member, isOwn, status) {
+function memberHealth(member, isLocal, status) {
   if (member.disk_fault) return ["bad", `disk ${member.disk_fault}`];
-  if (!member.heard) return ["bad", "silent"];
+  if (!member.reachable) return ["bad", "unreachable"];
   if (member.diverged) return ["bad", "diverged"];
-  return isOwn ? ownHealth(ownChecks(live.health, status.members)) : ["well", "healthy"];
+  return isLocal ? localHealth(localChecks(live.health, status.members)) : ["well", "healthy"];
 }
 
-/** The health checks, except those that only repeat what the members' rows show. */
-function ownChecks(health, members) {
+/** Return this node's health checks, except those that repeat what the table already shows. */
+function localChecks(health, members) {
   const shownInRows = members.some((member) => member.diverged) ? ["members", "state"] : ["members"];
   return health.checks.filter(({ name }) => !shownInRows.includes(name));
 }
 
-function ownHealth(checks) {
+function localHealth(checks) {
   const states = checks.map(({ status }) => status);
   if (states.includes("unhealthy")) return ["bad", "unhealthy"];
   return states.includes("degraded") ? ["warn", "degraded"] : ["well", "healthy"];
 }
 
+function roleLabel({ isLeader, role }) {
+  if (isLeader) return "Leader";
+  return role === "voter" ? "Voter" : "Learner";
+}
+
+function replicationLabel({ lag, reachable }) {
+  if (lag) return `${pluralize(lag, "entry", "entries")} behind`;
+  return lag === 0 && reachable && "up to date";
+}
+
 function cells(member, signal) {
-  const { name, heard, leads, isOwn, lag } = member;
-  const votes = member.role === "voter";
-  const isLast = votes && live.status.members.filter(({ role }) => role === "voter").length === 1;
+  const { name, reachable, isLeader, isLocal } = member;
+  const isVoter = member.role === "voter";
+  const isLastVoter = isVoter && live.status.members.filter(({ role }) => role === "voter").length === 1;
   const items = [
-    isHealthy(member) && votes && !leads && ["Let it lead", () => lead(member)],
-    isHealthy(member) && !votes && ["Give it a vote", () => promote(member)],
-    !isLast && ["Remove…", () => remove(member, signal)],
+    isHealthy(member) && isVoter && !isLeader && ["Make leader", () => transferLeadership(member)],
+    isHealthy(member) && !isVoter && ["Promote to voter", () => promote(member)],
+    !isLastVoter && ["Remove…", () => removeMember(member, signal)],
   ];
-  const properties = { class: "small", "aria-label": `Change ${name}`, "data-key": member.node_id };
+  const properties = { class: "small", "aria-label": `Actions for ${name}`, "data-key": member.node_id };
   return [
-    !isOwn && heard && member.dashboard ? h("a", { href: `${member.dashboard}#/cluster` }, name) : name,
+    !isLocal && reachable && member.dashboard ? h("a", { href: `${member.dashboard}#/cluster` }, name) : name,
     badge(...member.health),
-    [leads ? "leads" : votes ? "votes" : "has no vote (learner)", isOwn && aside("this page")],
+    [roleLabel(member), isLocal && aside("(this node)")],
     member.addresses.join(" "),
     [
       member.version || "unknown",
-      member.version !== "" && member.isOlder && h("b", { class: "warn" }, " older"),
+      member.version !== "" && member.isOlder && h("b", { class: "warn" }, " outdated"),
     ],
-    lag ? `${counted(lag, "change")} behind` : lag === 0 && heard && "up to date",
-    mayChange() && menuButton("Change", items, properties),
+    replicationLabel(member),
+    mayChange() && menuButton("Actions", items, properties),
   ];
 }
 
-/** Which members have failed, and what another failure would mean; then this node's own problems. */
-function prospects({ members, losses_borne: spare, leader_id: leader, outlook, replacement }, health) {
-  const silent = members.filter((member) => !member.heard).map(nameOf);
-  const others = members.filter(isHealthy).length;
+/** Summarize the failed members, the failure tolerance, and this node's failing health checks. */
+function clusterSummary(
+  { members, failure_tolerance: tolerance, leader_id: leader, quorum_summary: summary, replacement },
+  health,
+) {
+  const unreachable = members.filter((member) => !member.reachable).map(memberName);
+  const healthyCount = members.filter(isHealthy).length;
   const failures = members
     .filter((member) => member.disk_fault)
-    .map((member) => `The disk of ${nameOf(member)} is ${member.disk_fault}.`);
+    .map((member) => `The disk of ${memberName(member)} is ${member.disk_fault}.`);
   for (const member of members.filter(({ diverged }) => diverged))
-    failures.push(`The data of ${nameOf(member)} differs from that of the majority.`);
-  if (silent.length) failures.unshift(`${silent.join(", ")} ${silent.length === 1 ? "is" : "are"} silent.`);
-  let first = others === 1 ? "This node is the only member." : `All ${others} members work.`;
-  let rest = "";
+    failures.push(`The data of ${memberName(member)} has diverged from the majority.`);
+  if (unreachable.length)
+    failures.unshift(`${unreachable.join(", ")} ${unreachable.length === 1 ? "is" : "are"} unreachable.`);
+  let headline =
+    healthyCount === 1 ? "This node is the only member." : `All ${healthyCount} members are healthy.`;
+  let advice = "";
   if (failures.length) {
-    first = failures.join(" ");
-    if (spare >= 0) rest = `The other ${others === 1 ? "member does" : `${others} members do`} all the work.`;
-    if (members.some(({ diverged }) => diverged)) rest = "Remove that member and join it as a new node.";
+    headline = failures.join(" ");
+    if (tolerance >= 0) advice = `${pluralize(healthyCount, "member is", "members are")} healthy.`;
+    if (members.some(({ diverged }) => diverged)) advice = "Remove that member and rejoin it as a new node.";
   }
-  const kind = spare < 0 || !leader ? "bad" : failures.length ? "warn" : "well";
-  const wrong = ownChecks(health, members).filter(({ status }) => status !== "healthy");
+  let kind = failures.length ? "warn" : "well";
+  if (tolerance < 0 || !leader) kind = "bad";
+  const failingChecks = localChecks(health, members).filter(({ status }) => status !== "healthy");
   return h(
     "div",
-    { class: "outlook" },
-    h("p", null, badge(kind, h("strong", null, first)), ` ${rest} ${sentence(outlook)}`),
-    spare < 0 &&
+    { class: "callout" },
+    h("p", null, badge(kind, h("strong", null, headline)), ` ${advice} ${toSentence(summary)}`),
+    tolerance < 0 &&
       h(
         "p",
         null,
-        "Members can’t be changed either. Start silent ones again and repair failed disks. If they are lost for good, see “Backup” in the manual.",
+        "Membership changes also require a quorum. Restart unreachable members and repair failed disks. If they are permanently lost, restore the cluster from a backup.",
       ),
-    replacement && h("p", null, sentence(replacement.says)),
-    wrong.map(({ reason }) => h("p", null, badge("warn", sentence(reason)))),
+    replacement && h("p", null, toSentence(replacement.message)),
+    failingChecks.map(({ reason }) => h("p", null, badge("warn", toSentence(reason)))),
   );
 }

@@ -1,10 +1,10 @@
-// Rates and quantiles: differences between two answers of /metrics (docs/reference/metrics.md has the names).
+// Computes rates and quantiles from successive scrapes of /metrics (see docs/reference/metrics.md).
 
-import { EVERY_MS, live, value } from "../live.js";
+import { live, metricValue, POLL_INTERVAL_MS } from "../live.js";
 
-const WINDOW = 5; // samples that a latency is taken over
+const LATENCY_WINDOW = 5; // Samples per latency estimate.
 
-/** A histogram's buckets, `[upper bound, how many took no longer]`, summed over its labels. */
+/** Return a histogram's buckets as `[upper bound, cumulative count]`, summed over its labels. */
 function buckets(metrics, name, where = () => true) {
   const sums = new Map();
   for (const { labels, value } of metrics?.get(`${name}_bucket`) ?? []) {
@@ -12,47 +12,57 @@ function buckets(metrics, name, where = () => true) {
     const bound = labels.le === "+Inf" ? Infinity : Number(labels.le);
     sums.set(bound, (sums.get(bound) ?? 0) + value);
   }
-  return [...sums].sort((one, other) => one[0] - other[0]);
+  return [...sums].sort((a, b) => a[0] - b[0]);
 }
 
-/** The quantile of what came between two states of a histogram; undefined if nothing came. */
+/** Estimate a quantile of the observations between two scrapes. Returns undefined if there were none. */
 function quantile(before, after, q) {
-  const old = new Map(before);
-  const grown = after.map(([bound, number]) => [bound, number - (old.get(bound) ?? 0)]);
-  const all = grown.at(-1)?.[1] ?? 0;
-  if (all <= 0) return undefined;
-  let [floor, below] = [0, 0];
-  for (const [bound, number] of grown) {
-    if (number >= q * all) {
-      if (bound === Infinity) return floor;
-      return floor + ((bound - floor) * (q * all - below)) / Math.max(number - below, 1);
+  const previous = new Map(before);
+  const increase = after.map(([bound, cumulative]) => [bound, cumulative - (previous.get(bound) ?? 0)]);
+  const total = increase.at(-1)?.[1] ?? 0;
+  if (total <= 0) return undefined;
+  let lowerBound = 0;
+  let countBelow = 0;
+  for (const [bound, cumulative] of increase) {
+    if (cumulative >= q * total) {
+      if (bound === Infinity) return lowerBound;
+      return (
+        lowerBound + ((bound - lowerBound) * (q * total - countBelow)) / Math.max(cumulative - countBelow, 1)
+      );
     }
-    [floor, below] = [bound, number];
+    lowerBound = bound;
+    countBelow = cumulative;
   }
-  return floor;
+  return lowerBound;
 }
 
-/** `[when, of(metrics now, those `window` samples before, seconds between)]`; undefined where nobody asked for a while. */
-function series(of, window) {
-  return live.samples.slice(1).map((now, at) => {
-    const before = live.samples[Math.max(0, at + 1 - window)];
+/**
+ * Return a time series of `[time, compute(current, earlier, seconds)]`, where `earlier` is `window` samples
+ * older. The value is undefined across a gap in polling.
+ */
+function series(compute, window) {
+  return live.samples.slice(1).map((now, index) => {
+    const before = live.samples[Math.max(0, index + 1 - window)];
     const ms = now.at - before.at;
-    return [now.at, ms > window * 3 * EVERY_MS ? undefined : of(now.metrics, before.metrics, ms / 1_000)];
+    return [
+      now.at,
+      ms > window * 3 * POLL_INTERVAL_MS ? undefined : compute(now.metrics, before.metrics, ms / 1_000),
+    ];
   });
 }
 
-/** How fast a counter grows, per second; undefined over a restart, after which it counts from 0. */
+/** Return a counter's rate per second as a time series. The rate is undefined across a counter reset. */
 export function rates(name, where) {
   return series((now, before, seconds) => {
-    const grown = value(now, name, where) - (value(before, name, where) ?? 0);
-    return grown >= 0 ? grown / seconds : undefined;
+    const increase = metricValue(now, name, where) - (metricValue(before, name, where) ?? 0);
+    return increase >= 0 ? increase / seconds : undefined;
   }, 1);
 }
 
-/** A quantile of a histogram, in seconds, over the last ten. */
+/** Return a histogram's quantile as a time series, in seconds, over a sliding ten-second window. */
 export function quantiles(name, q, where) {
   return series(
     (now, before) => quantile(buckets(before, name, where), buckets(now, name, where), q),
-    WINDOW,
+    LATENCY_WINDOW,
   );
 }

@@ -1,149 +1,161 @@
-// Edits the value of one key: as text or from a file, with the difference in the bar, and a choice after a conflict.
+// The editor for a key's value. It accepts text or a file, shows a diff, and resolves write conflicts.
 
-import { button, difference, Dock, tell } from "../changes.js";
-import { aside, badge, copier, h, note, show } from "../dom.js";
-import { check, field, input } from "../form.js";
-import { asText, keyText, octets, size } from "../format.js";
+import { button, diffList, notify, SaveBar } from "../changes.js";
+import { aside, badge, copyButton, h, note, show } from "../dom.js";
+import { field, input, labelledCheck } from "../form.js";
+import { asText, decodeBase64, formatSize, keyText } from "../format.js";
 import { mayWrite } from "../rights.js";
-import { changedLines, linesOf } from "./lines.js";
-import { change, drafts, keep, read } from "./store.js";
+import { diffValues, valueLines } from "./lines.js";
+import { changeKey, drafts, readKey, setDraft } from "./store.js";
 
-const VALUE_BYTES = 2 ** 20;
-const [LONG, PAUSE_MS] = [20_000, 300]; // so many characters are compared only when typing pauses
-const EXCERPT = 80; // characters
+const MAX_VALUE_BYTES = 2 ** 20;
+// Long values are only diffed after a pause in typing.
+const DEBOUNCE_MIN_CHARS = 20_000;
+const DEBOUNCE_MS = 300;
+const EXCERPT_CHARS = 80;
 
 const base64 = (bytes) => btoa(Array.from(bytes, (octet) => String.fromCharCode(octet)).join(""));
 const valueOf = (entry) => entry?.value ?? null;
 
-/** The text of a value, if a text field can hold it unchanged: it has one kind of line end only. */
-function editable(value) {
-  const text = asText(octets(value));
+/** Return the value as text, or null if it is binary or has line endings that a textarea would alter. */
+function editableText(value) {
+  const text = asText(decodeBase64(value));
   return text?.includes("\r") && /\r(?!\n)|(?<!\r)\n/.test(text) ? null : text;
 }
 
-/** JSON with indentation and all digits of its numbers; null for other text. */
-export function laidOut(text) {
-  const exact = (_, value, told) => (typeof value === "number" && told ? JSON.rawJSON(told.source) : value);
+/** Pretty-print JSON without rounding its numbers. Returns null if the text is not a JSON object or array. */
+export function prettyJson(text) {
+  const keepDigits = (_, value, context) =>
+    typeof value === "number" && context ? JSON.rawJSON(context.source) : value;
   try {
-    return /^\s*[[{]/.test(text) ? JSON.stringify(JSON.parse(text, exact), null, 2) : null;
+    return /^\s*[[{]/.test(text) ? JSON.stringify(JSON.parse(text, keepDigits), null, 2) : null;
   } catch {
     return null;
   }
 }
 
 function excerpt(value) {
-  const text = linesOf(value).join(" ") || "(no such key)";
-  return h("code", null, text.length > EXCERPT ? `${text.slice(0, EXCERPT)}…` : text);
+  const text = valueLines(value).join(" ") || "(key not found)";
+  return h("code", null, text.length > EXCERPT_CHARS ? `${text.slice(0, EXCERPT_CHARS)}…` : text);
 }
 
-/** Shows the editor in the places of a `Value`. Awaits `done` when it is saved or discarded. */
-export function edit({ element, below, key, follow }, { was, value }, done) {
-  let conflict = null; // `{theirs, wins}`, once a save has met another entry
-  const dock = new Dock({ save, discard: () => close() });
-  const area = h("textarea", { class: "mono", rows: 9, spellcheck: "false", autocapitalize: "none" });
+/** Open the editor inside a `ValuePanel`. `done` is awaited after the change is saved or discarded. */
+export function openEditor({ element, below, key, refresh }, { was, value }, done) {
+  let conflict = null; // Set to `{theirs, wins}` when a save finds that the key has changed.
+  const saveBar = new SaveBar({ save, discard: () => close() });
+  const textarea = h("textarea", { class: "mono", rows: 9, spellcheck: "false", autocapitalize: "none" });
   const file = input({ type: "file" });
-  const [text, other] = [field("Value", area), h("p", { class: "note" })];
-  const buttons = [copier(() => area.value, "your text", null), button("Cancel", () => close())];
+  const text = field("Value", textarea);
+  const binaryNote = h("p", { class: "note" });
+  const buttons = [copyButton(() => textarea.value, "your text", null), button("Cancel", () => close())];
   const title = h("h2", { class: "mono", tabindex: "-1" }, keyText(key));
-  const upload = field("Or take it from a file", file, "Until you save it, your change stays in this tab.");
-  show(element, title, text, other, upload, h("p", { class: "buttons" }, buttons));
-  show(below, dock.element);
+  const upload = field("Or upload a file", file, "Unsaved changes are kept in this tab only.");
+  show(element, title, text, binaryNote, upload, h("p", { class: "buttons" }, buttons));
+  show(below, saveBar.element);
 
   let lineEnd, timer;
   function fill() {
-    const now = editable(value);
-    [area.value, lineEnd] = [now ?? "", now?.includes("\r") ? "\r\n" : "\n"];
-    text.hidden = buttons[0].hidden = now === null;
-    show(other, now === null && `These ${size(octets(value).length)} can’t be edited as text.`);
+    const decoded = editableText(value);
+    textarea.value = decoded ?? "";
+    lineEnd = decoded?.includes("\r") ? "\r\n" : "\n";
+    text.hidden = buttons[0].hidden = decoded === null;
+    show(
+      binaryNote,
+      decoded === null && `This value (${formatSize(decodeBase64(value).length)}) can’t be edited as text.`,
+    );
     draw();
   }
-  function take() {
+  function readTextarea() {
     timer = clearTimeout(timer);
-    value = base64(new TextEncoder().encode(area.value.replaceAll("\n", lineEnd)));
+    value = base64(new TextEncoder().encode(textarea.value.replaceAll("\n", lineEnd)));
     draw();
   }
-  area.addEventListener("input", () => {
+  textarea.addEventListener("input", () => {
     clearTimeout(timer);
-    if (area.value.length < LONG) take();
-    else timer = setTimeout(take, PAUSE_MS);
+    if (textarea.value.length < DEBOUNCE_MIN_CHARS) readTextarea();
+    else timer = setTimeout(readTextarea, DEBOUNCE_MS);
   });
-  area.addEventListener("blur", () => timer && take());
-  area.addEventListener("keydown", ({ key }) => key === "Escape" && !timer && dock.element.hidden && close());
+  textarea.addEventListener("blur", () => timer && readTextarea());
+  textarea.addEventListener(
+    "keydown",
+    ({ key }) => key === "Escape" && !timer && saveBar.element.hidden && close(),
+  );
   file.addEventListener("change", async () => {
     const [chosen] = file.files;
-    if (chosen?.size > VALUE_BYTES)
-      tell(`A value has at most ${size(VALUE_BYTES)}; this file has more.`, { kind: "bad" });
+    if (chosen?.size > MAX_VALUE_BYTES)
+      notify(`The file exceeds the maximum value size of ${formatSize(MAX_VALUE_BYTES)}.`, { kind: "bad" });
     else if (chosen) value = base64(new Uint8Array(await chosen.arrayBuffer()));
     fill();
   });
 
   function draw() {
     const isChanged = value !== valueOf(was);
-    keep(key, isChanged && { was, value });
-    buttons[1].hidden = isChanged; // the bar has Discard
-    if (!isChanged) return dock.hide(area);
+    setDraft(key, isChanged && { was, value });
+    buttons[1].hidden = isChanged; // The save bar has a Discard button instead.
+    if (!isChanged) return saveBar.hide(textarea);
     const stored = valueOf(conflict ? conflict.theirs : was);
-    const isJson = (each) => each !== null && laidOut(asText(octets(each))) !== null;
-    const mayNot =
-      !mayWrite("key", key) && note("Saving needs the right to write this key. You can copy your text.");
+    const isJson = (encoded) => encoded !== null && prettyJson(asText(decodeBase64(encoded))) !== null;
+    const permissionNote =
+      !mayWrite("key", key) &&
+      note("Saving requires write permission for this key. You can still copy your text.");
     const content = [
-      conflict && choice(),
-      difference(changedLines(stored, value)),
-      isJson(stored) && !isJson(value) && note(badge("warn", "It was valid JSON, and isn’t any more.")),
-      mayNot,
+      conflict && conflictChoice(),
+      diffList(diffValues(stored, value)),
+      isJson(stored) && !isJson(value) && note(badge("warn", "The new value is no longer valid JSON.")),
+      permissionNote,
     ];
-    const what = !was ? "created" : conflict?.theirs ? "changed" : "deleted";
-    const state = conflict
-      ? `Not saved: somebody ${what} this key meanwhile`
-      : `${was ? "1 change" : "A new key"}, not saved yet`;
-    return dock.show(state, content, mayNot ? null : "Save");
+    let what = "created";
+    if (was) what = conflict?.theirs ? "changed" : "deleted";
+    let state = was ? "1 unsaved change" : "Unsaved new key";
+    if (conflict) state = `Conflict: someone else ${what} this key`;
+    return saveBar.show(state, content, permissionNote ? null : "Save");
   }
 
-  function choice() {
-    const option = (wins, shown, whose) => {
+  function conflictChoice() {
+    const option = (wins, shown, description) => {
       const onchange = () => (conflict.wins = wins);
       const radio = input({ type: "radio", name: "wins", checked: conflict.wins === wins, onchange });
-      return check([excerpt(shown), aside(whose)], radio);
+      return labelledCheck([excerpt(shown), aside(description)], radio);
     };
-    const began = was && ["It was ", excerpt(was.value), " when you began. "];
-    const question = h("legend", null, began, "What shall it be?");
-    const theirs = option("theirs", valueOf(conflict.theirs), "as it is stored now");
-    return h("fieldset", null, question, theirs, option("mine", value, "as you typed it"));
+    const original = was && ["The original value was ", excerpt(was.value), ". "];
+    const question = h("legend", null, original, "Which version do you want to keep?");
+    const theirs = option("theirs", valueOf(conflict.theirs), "stored version");
+    return h("fieldset", null, question, theirs, option("mine", value, "your version"));
   }
 
   async function close(report) {
     timer = clearTimeout(timer);
-    // While a save waited, another editor may have been opened for the key.
-    if (drafts.get(key)?.value === value) keep(key, null);
+    // Another editor may have been opened for this key while the save was pending.
+    if (drafts.get(key)?.value === value) setDraft(key, null);
     await done();
     report?.();
   }
 
   async function save() {
-    if (timer) take();
+    if (timer) readTextarea();
     if (conflict && !conflict.wins) {
-      dock.content.querySelector("input").focus();
-      throw new Error("choose first what the value shall be");
+      saveBar.content.querySelector("input").focus();
+      throw new Error("choose which version to keep");
     }
-    if (conflict?.wins === "theirs") return close(() => tell(`${keyText(key)} stays as it is stored.`));
+    if (conflict?.wins === "theirs") return close(() => notify(`Kept the stored value of ${keyText(key)}.`));
     const expected = conflict ? conflict.theirs : was;
-    // What is typed while a save waits for a leader would be lost when the editor closes.
-    area.readOnly = file.disabled = true;
+    // Lock the inputs, because anything typed during the save would be lost when the editor closes.
+    textarea.readOnly = file.disabled = true;
     try {
-      return await close(await change(key, expected, value, follow));
+      return await close(await changeKey(key, expected, value, refresh));
     } catch (error) {
       if (!["compare_failed", "lease_not_found"].includes(error.code)) throw error;
-      const theirs = error.code === "compare_failed" ? error.body.current : await read(key);
+      const theirs = error.code === "compare_failed" ? error.body.current : await readKey(key);
       if (theirs?.mod_revision === expected?.mod_revision) throw error;
-      if (valueOf(theirs) === value) return close(() => tell(`${keyText(key)} has this value already.`));
+      if (valueOf(theirs) === value) return close(() => notify(`${keyText(key)} already has this value.`));
       conflict = { theirs };
       draw();
-      return dock.title.focus({ preventScroll: true });
+      return saveBar.title.focus({ preventScroll: true });
     } finally {
-      area.readOnly = file.disabled = false;
+      textarea.readOnly = file.disabled = false;
     }
   }
 
   fill();
-  (text.hidden ? file : area).focus();
+  (text.hidden ? file : textarea).focus();
 }

@@ -1,41 +1,43 @@
-// The newest changes as they are told, newest first, and how the stream stands. Rows are made of those alone that
-// will be seen: a stream may bring thousands in a second.
+// A live table of recent changes, newest first. A stream can deliver thousands of changes per second, so they
+// are batched and only the last `maxRows` are rendered.
 
-import { h, roving, row, setText, show, table } from "../dom.js";
+import { h, rovingFocus, row, setText, show, table } from "../dom.js";
 
-const DRAW_MS = 100;
+const DRAW_DELAY_MS = 100;
 
 export class Feed {
-  /** `cells` makes a change the cells of a row; `nothing` stands there until there is one. */
-  constructor(caption, columns, most, cells, nothing) {
-    Object.assign(this, { columns, most, cells, waiting: [] });
+  /** `cells(change)` returns the cells of a row. `placeholder` is shown until the first change arrives. */
+  constructor(caption, columns, maxRows, cells, placeholder) {
+    Object.assign(this, { columns, maxRows, cells, pending: [] });
     this.state = h("span", { class: "aside" }, "connecting…");
-    this.place = h("div", null, nothing);
-    this.element = h("section", null, h("h2", null, caption, " ", this.state), this.place);
+    this.container = h("div", null, placeholder);
+    this.element = h("section", null, h("h2", null, caption, " ", this.state), this.container);
     this.grid = table(caption, columns, []);
     this.body = this.grid.querySelector("tbody");
-    this.refresh = roving(this.grid, "a");
+    this.refresh = rovingFocus(this.grid, "a");
   }
 
   add(changes) {
-    this.waiting = this.waiting.concat(changes).slice(-this.most);
-    this.timer ??= setTimeout(() => this.#draw(), DRAW_MS);
+    this.pending = this.pending.concat(changes).slice(-this.maxRows);
+    this.timer ??= setTimeout(() => this.#draw(), DRAW_DELAY_MS);
   }
 
   #draw() {
     this.timer = undefined;
-    this.body.prepend(...this.waiting.reverse().map((change) => row(this.columns, this.cells(change))));
-    while (this.body.children.length > this.most) this.body.lastElementChild.remove();
-    this.waiting = [];
-    if (!this.grid.isConnected) show(this.place, this.grid);
+    this.body.prepend(...this.pending.reverse().map((change) => row(this.columns, this.cells(change))));
+    while (this.body.children.length > this.maxRows) this.body.lastElementChild.remove();
+    this.pending = [];
+    if (!this.grid.isConnected) show(this.container, this.grid);
     this.refresh();
   }
 
-  /** What `watch` says of itself. */
-  stands(now, error) {
-    const broken =
-      error?.code === "compacted" ? "some were missed" : `not live: ${error?.reason ?? "interrupted"}`;
-    setText(this.state, { live: "live", connecting: "connecting…" }[now] ?? broken);
-    this.state.className = now === "live" ? "aside badge well" : "aside";
+  /** Show the connection state reported by `watch`. */
+  setConnectionState(state, error) {
+    const problem =
+      error?.code === "compacted"
+        ? "some changes were missed"
+        : `disconnected: ${error?.reason ?? "interrupted"}`;
+    setText(this.state, { live: "live", connecting: "connecting…" }[state] ?? problem);
+    this.state.className = state === "live" ? "aside badge well" : "aside";
   }
 }

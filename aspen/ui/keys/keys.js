@@ -1,151 +1,204 @@
-// The key-value store: folders made of keys' prefixes, the key that is open, and every change as it happens.
+// The Key-value page: a key browser that shows prefixes as folders, the selected value, and a change feed.
 
 import { json, watch } from "../api.js";
 import { button } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { aside, badge, crumbs, empty, failed, h, heading, loading, note } from "../dom.js";
-import { redraw, roving, show, table } from "../dom.js";
-import { field, input, mistake } from "../form.js";
-import { count, keyOf, keyQuery, keyText, keyTyped } from "../format.js";
-import { mayRead, mayWrite, readable } from "../rights.js";
+import { aside, badge, breadcrumbs, emptyState, errorState, h, heading, loadingState, note } from "../dom.js";
+import { redraw, rovingFocus, show, table } from "../dom.js";
+import { field, fieldError, input } from "../form.js";
+import { formatCount, keyFromText, keyFromUrl, keyQuery, keyText } from "../format.js";
+import { mayRead, mayWrite, readableResources } from "../rights.js";
 import { Feed } from "./feed.js";
-import { drafts, folderOf, keep, link, read } from "./store.js";
-import { Value } from "./value.js";
+import { drafts, folderOf, keyLink, readKey, setDraft } from "./store.js";
+import { ValuePanel } from "./value.js";
 
 export const title = "Key-value";
 
-const [ROWS, REQUESTS] = [200, 25]; // of one listing, at most
-const KEY_BYTES = 500;
-const SHOWN = 40; // changes
-const [SOON_MS, CALM_MS] = [120, 1_500]; // until the list is read again: after one change, and amid many
-const LISTING = [
+const PAGE_ROWS = 200;
+const MAX_REQUESTS_PER_PAGE = 25;
+const MAX_KEY_BYTES = 500;
+const FEED_ROWS = 40;
+// After a change, the list is reloaded with a short delay, but at most once per interval.
+const RELOAD_DELAY_MS = 120;
+const RELOAD_INTERVAL_MS = 1_500;
+const KEY_COLUMNS = [
   ["Key", "mono"],
   ["Revision", "number"],
 ];
-const CHANGES = [["Key", "mono"], ["Change"], ["Revision", "number"]];
+const CHANGE_COLUMNS = [["Key", "mono"], ["Change"], ["Revision", "number"]];
 
-/** The first key behind all that begin with `prefix`; null if there is none. */
-function behind(prefix) {
-  const whole = prefix.replace(/\u00ff+$/, "");
-  return whole ? whole.slice(0, -1) + String.fromCharCode(whole.charCodeAt(whole.length - 1) + 1) : null;
+/** Return the smallest key greater than all keys with this prefix, or null if there is none. */
+function prefixEnd(prefix) {
+  const trimmed = prefix.replace(/\u00ff+$/, "");
+  return trimmed
+    ? trimmed.slice(0, -1) + String.fromCharCode(trimmed.charCodeAt(trimmed.length - 1) + 1)
+    : null;
 }
 
-/** About `most` folders and keys directly under a prefix. What lies in a folder is skipped, not read. */
-export async function list(prefix, separator, most, signal) {
-  const [found, end] = [new Map(), behind(prefix)];
-  let [start, revision] = [prefix];
-  for (let asked = 0; start !== null && found.size < most && asked < (REQUESTS * most) / ROWS; asked++) {
+/** List about `limit` folders and keys directly under a prefix, skipping the contents of the folders. */
+export async function listKeys(prefix, separator, limit, signal) {
+  const items = new Map();
+  const end = prefixEnd(prefix);
+  let start = prefix;
+  let revision;
+  for (
+    let requests = 0;
+    start !== null && items.size < limit && requests < (MAX_REQUESTS_PER_PAGE * limit) / PAGE_ROWS;
+    requests++
+  ) {
     const range = `start=${keyQuery(start)}${end === null ? "" : `&end=${keyQuery(end)}`}`;
-    const page = await json(`/v1/kv?${range}&limit=${ROWS}&keys_only=true&consistency=stale`, { signal });
+    const page = await json(`/v1/kv?${range}&limit=${PAGE_ROWS}&keys_only=true&consistency=stale`, {
+      signal,
+    });
     revision ??= page.revision;
     for (const entry of page.entries) {
       const key = atob(entry.key);
       const folder = separator && key.slice(0, key.indexOf(separator, prefix.length) + 1);
-      found.set(folder || key, folder ? { key: folder, isFolder: true } : { ...entry, key });
+      items.set(folder || key, folder ? { key: folder, isFolder: true } : { ...entry, key });
     }
-    const last = [...found.values()].at(-1);
-    start = !page.more ? null : last.isFolder ? behind(last.key) : `${last.key}\0`;
+    const last = [...items.values()].at(-1);
+    if (!page.more) start = null;
+    else start = last.isFolder ? prefixEnd(last.key) : `${last.key}\0`;
   }
-  return { items: [...found.values()], revision, more: start !== null };
+  return { items: [...items.values()], revision, more: start !== null };
 }
 
-/** Asks for a name; the editor does the rest. */
-async function create(prefix, go) {
-  const writable = readable("key").filter((each) => mayWrite("key", each));
+/** Prompt for the name of a new key, then open the editor. */
+async function createKey(prefix, go) {
+  const writable = readableResources("key").filter((candidate) => mayWrite("key", candidate));
   const name = input({ class: "mono", value: keyText(mayWrite("key", prefix) ? prefix : writable[0]) });
   const run = async () => {
-    const key = keyTyped(name.value);
-    if (!key || key.length > KEY_BYTES) throw mistake(name, `A name has 1 to ${KEY_BYTES} bytes`);
-    if (/^(_system:|\.\.?$)/.test(key)) throw mistake(name, "This name is reserved");
+    const key = keyFromText(name.value);
+    if (!key || key.length > MAX_KEY_BYTES)
+      throw fieldError(name, `The name must be 1 to ${MAX_KEY_BYTES} bytes long`);
+    if (/^(_system:|\.\.?$)/.test(key)) throw fieldError(name, "This name is reserved");
     if (!mayWrite("key", key))
-      throw mistake(name, `Your keys begin with ${writable.map(keyText).join(" or ")}`);
-    if (await read(key)) throw mistake(name, "There is a key of this name already");
+      throw fieldError(name, `The name must start with ${writable.map(keyText).join(" or ")}`);
+    if (await readKey(key)) throw fieldError(name, "This key already exists");
     return key;
   };
-  const content = field("Name", name, "A / in it makes a folder, as in shop/settings.");
-  const asking = dialog("New key", content, { action: "Enter its value", run });
+  const content = field("Name", name, "Use / to create folders, as in shop/settings.");
+  const pending = dialog("New key", content, { action: "Continue", run });
   name.setSelectionRange(name.value.length, name.value.length);
-  const key = await asking;
-  if (key && !drafts.has(key)) keep(key, { was: null, value: "" });
-  if (key) go(link(folderOf(key), key));
+  const key = await pending;
+  if (key && !drafts.has(key)) setDraft(key, { was: null, value: "" });
+  if (key) go(keyLink(folderOf(key), key));
 }
 
 function filter(prefix, separator, go) {
-  const typed = input({ id: "key-prefix", class: "mono", value: keyText(prefix) });
+  const prefixInput = input({ id: "key-prefix", class: "mono", value: keyText(prefix) });
   const option = (value) => h("option", { value, selected: value === separator }, value || "none");
-  const onchange = () => go(link(prefix, null, by.value));
-  const by = h("select", { id: "key-by", onchange }, ["/", ":", ".", ""].map(option));
-  const onsubmit = (event) => (event.preventDefault(), go(link(keyTyped(typed.value), null, by.value)));
+  const onchange = () => go(keyLink(prefix, null, separatorSelect.value));
+  const separatorSelect = h("select", { id: "key-by", onchange }, ["/", ":", ".", ""].map(option));
+  const onsubmit = (event) => {
+    event.preventDefault();
+    return go(keyLink(keyFromText(prefixInput.value), null, separatorSelect.value));
+  };
   const labelled = (text, control) => h("span", null, h("label", { for: control.id }, text), " ", control);
-  const parts = [labelled("Begins with", typed), h("button", null, "Show"), labelled("Folders by", by)];
+  const parts = [
+    labelled("Prefix", prefixInput),
+    h("button", null, "Show"),
+    labelled("Separator", separatorSelect),
+  ];
   return h("form", { class: "filter", onsubmit }, parts);
 }
 
-function way(prefix, separator) {
-  const places = [["All keys", link("", null, separator)]];
-  for (let at = 0, end; at < prefix.length; at = end) {
-    end = (separator && prefix.indexOf(separator, at) + 1) || prefix.length;
-    places.push([keyText(prefix.slice(at, end)), link(prefix.slice(0, end), null, separator)]);
+function prefixBreadcrumbs(prefix, separator) {
+  const entries = [["All keys", keyLink("", null, separator)]];
+  for (let start = 0, end; start < prefix.length; start = end) {
+    end = (separator && prefix.indexOf(separator, start) + 1) || prefix.length;
+    entries.push([keyText(prefix.slice(start, end)), keyLink(prefix.slice(0, end), null, separator)]);
   }
-  return prefix !== "" && crumbs(...places);
+  return prefix !== "" && breadcrumbs(...entries);
 }
 
 export async function mount(root, { signal, go, rest, query, escaped }) {
-  const [prefix, separator] = [keyOf(rest), query.get("by") ?? "/"];
-  const [listing, unsaved] = [h("div", { class: "listing" }, loading()), h("div")];
-  const value = new Value(signal, draw);
+  const prefix = keyFromUrl(rest);
+  const separator = query.get("by") ?? "/";
+  const listing = h("div", { class: "listing" }, loadingState());
+  const unsaved = h("div");
+  const value = new ValuePanel(signal, draw);
   const changeCells = ({ key, type, mod_revision }) => [
-    h("a", { href: link(prefix, atob(key), separator) }, keyText(atob(key))),
+    h("a", { href: keyLink(prefix, atob(key), separator) }, keyText(atob(key))),
     type === "put" ? badge("well", "written") : badge("off", "deleted"),
-    count(mod_revision),
+    formatCount(mod_revision),
   ];
-  const feed = new Feed("Changes", CHANGES, SHOWN, changeCells, note("They appear here as they happen."));
-  const mayCreate = readable("key").some((each) => mayWrite("key", each));
-  const add = mayCreate && button("New key…", () => create(prefix, go), { "data-shortcut": "n" });
-  const state = mayCreate ? "Settings and state that programs share." : "You may read keys, but write none.";
+  const feed = new Feed(
+    "Changes",
+    CHANGE_COLUMNS,
+    FEED_ROWS,
+    changeCells,
+    note("Changes appear here in real time."),
+  );
+  const mayCreate = readableResources("key").some((candidate) => mayWrite("key", candidate));
+  const add = mayCreate && button("New key…", () => createKey(prefix, go), { "data-shortcut": "n" });
+  const state = mayCreate ? "Shared configuration and state for applications." : "You have read-only access.";
   const halves = h("div", { class: "halves" }, listing, value.element);
   const changes = mayRead("key", prefix) && feed.element;
-  const above = [heading(title, state, add), unsaved, filter(prefix, separator, go), way(prefix, separator)];
+  const above = [
+    heading(title, state, add),
+    unsaved,
+    filter(prefix, separator, go),
+    prefixBreadcrumbs(prefix, separator),
+  ];
   show(root, above, halves, value.below, changes);
-  const refresh = roving(listing, "a");
-  let [page, most, timer, settledAt, isStale] = [null, ROWS, null, 0, false];
+  const refresh = rovingFocus(listing, "a");
+  let page = null;
+  let limit = PAGE_ROWS;
+  let timer = null;
+  let reloadedAt = 0;
+  let isStale = false;
 
   async function load() {
     try {
-      // Above its prefixes, a limited token sees those as folders.
-      const own = [...new Set(readable("key"))].filter((key) => key.startsWith(prefix)).sort();
+      // If the token can't read this prefix, show the prefixes that it can read as folders.
+      const readablePrefixes = [...new Set(readableResources("key"))]
+        .filter((key) => key.startsWith(prefix))
+        .sort();
       page = changes
-        ? await list(prefix, separator, most, signal)
-        : { items: own.map((key) => ({ key, isFolder: true })) };
+        ? await listKeys(prefix, separator, limit, signal)
+        : { items: readablePrefixes.map((key) => ({ key, isFolder: true })) };
       draw();
     } catch (error) {
-      const again = () => go(location.hash);
-      if (!page) show(listing, failed("The keys can’t be read", error, again));
+      const retry = () => go(location.hash);
+      if (!page) show(listing, errorState("Could not load the keys", error, retry));
     }
   }
 
   function draw() {
     const others = [...drafts.keys()].filter((key) => key !== value.key);
-    const links = others.map((key) => [" ", h("a", { href: link(folderOf(key), key) }, keyText(key))]);
-    const outlook = others.length > 0 && h("p", { class: "outlook" }, badge("warn", "Not saved yet:"), links);
-    redraw(unsaved, others, () => outlook);
+    const links = others.map((key) => [" ", h("a", { href: keyLink(folderOf(key), key) }, keyText(key))]);
+    const notice =
+      others.length > 0 && h("p", { class: "callout" }, badge("warn", "Unsaved changes:"), links);
+    redraw(unsaved, others, () => notice);
     if (!page) return;
     redraw(listing, [page.items, page.more, value.key], () => {
-      if (!changes && !page.items.length) return empty("You may not read keys that begin like this");
-      if (!page.items.length) return empty(prefix ? "No key begins like this" : "There are no keys yet");
-      const more = button("More keys", () => ((most += ROWS), load()), { "data-key": "" });
-      return [table("Keys", LISTING, page.items.map(item)), page.more && h("p", { class: "buttons" }, more)];
+      if (!changes && !page.items.length)
+        return emptyState("You have no permission to read keys with this prefix");
+      if (!page.items.length) return emptyState(prefix ? "No keys with this prefix" : "No keys yet");
+      const more = button(
+        "Load more",
+        () => {
+          limit += PAGE_ROWS;
+          return load();
+        },
+        { "data-key": "" },
+      );
+      return [
+        table("Keys", KEY_COLUMNS, page.items.map(item)),
+        page.more && h("p", { class: "buttons" }, more),
+      ];
     });
     refresh();
   }
 
   function item({ key, isFolder, mod_revision, lease }) {
-    const href = isFolder ? link(key, null, separator) : link(prefix, key, separator);
+    const href = isFolder ? keyLink(key, null, separator) : keyLink(prefix, key, separator);
     const onclick = (event) => {
       if (isFolder || event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault();
       history.replaceState(null, "", href);
-      value.choose(key);
+      value.open(key);
     };
     const isOpen = key === value.key;
     const name = keyText(key.slice(prefix.length) || key);
@@ -156,32 +209,40 @@ export async function mount(root, { signal, go, rest, query, escaped }) {
       "aria-current": isOpen && "true",
       tabindex: isOpen && "0",
     };
-    const kind = isFolder ? aside("folder") : lease > 0 && aside("has a lease");
-    return [[h("a", properties, name), kind], !isFolder && count(mod_revision)];
+    const kind = isFolder ? aside("folder") : lease > 0 && aside("leased");
+    return [[h("a", properties, name), kind], !isFolder && formatCount(mod_revision)];
   }
 
-  /** One listing for a burst of changes, and not the next one at once. */
-  function changed(news) {
-    feed.add(news);
-    isStale ||= news.some((change) => atob(change.key) === value.key);
-    timer ??= setTimeout(settle, Math.max(SOON_MS, settledAt + CALM_MS - Date.now()));
+  /** Add changes to the feed, and schedule a single reload for the whole burst. */
+  function onChanges(batch) {
+    feed.add(batch);
+    isStale ||= batch.some((change) => atob(change.key) === value.key);
+    timer ??= setTimeout(
+      applyChanges,
+      Math.max(RELOAD_DELAY_MS, reloadedAt + RELOAD_INTERVAL_MS - Date.now()),
+    );
   }
 
-  function settle() {
-    if (isStale) value.follow();
-    [isStale, timer, settledAt] = [false, null, Date.now()];
+  function applyChanges() {
+    if (isStale) value.refresh();
+    isStale = false;
+    timer = null;
+    reloadedAt = Date.now();
     load();
   }
 
   await load();
-  // As it stands there: its octets need not be UTF-8, which URLSearchParams would make of them.
-  const chosen = /(?:^|&)key=([^&]+)/.exec(escaped)?.[1];
-  if (chosen && !signal.aborted) value.choose(keyOf(chosen));
+  // Parse the raw query, because URLSearchParams would corrupt a key that is not UTF-8.
+  const selectedKey = /(?:^|&)key=([^&]+)/.exec(escaped)?.[1];
+  if (selectedKey && !signal.aborted) value.open(keyFromUrl(selectedKey));
   if (!changes || !page) return;
   watch(`/v1/watch?prefix=${keyQuery(prefix)}&keys_only=true`, {
     signal,
     since: page.revision + 1,
-    on: ({ name, data }) => name === "changes" && changed(data.changes),
-    state: (now, error) => (feed.stands(now, error), error?.code === "compacted" && load()),
+    onEvent: ({ name, data }) => name === "changes" && onChanges(data.changes),
+    onState: (connectionState, error) => {
+      feed.setConnectionState(connectionState, error);
+      return error?.code === "compacted" && load();
+    },
   });
 }

@@ -1,68 +1,86 @@
-// The difference between two values, as lines for `difference` of changes.js.
+// Computes a line diff of two values, in the format that `diffList` renders.
 
-import { asText, octets, size } from "../format.js";
+import { asText, decodeBase64, formatSize } from "../format.js";
 
-const CONTEXT = 2; // unchanged lines beside a change
-const [WIDTH, MARGIN] = [160, 30]; // characters: of a line that is shown whole; beside a change in a longer one
-const CELLS = 1_000_000; // of the table that finds common lines; beyond, all between the first and last change differ
+const CONTEXT_LINES = 2;
+// A changed line longer than MAX_LINE_CHARS is trimmed to the change and CONTEXT_CHARS on each side.
+const MAX_LINE_CHARS = 160;
+const CONTEXT_CHARS = 30;
+// Above this table size, all lines between the first and last change are treated as changed.
+const MAX_LCS_CELLS = 1_000_000;
 
-/** A value (base64; null for none) as its lines, or as one that describes it. */
-export function linesOf(value) {
+/** Split a base64 value (null for a missing key) into lines. An empty or binary value gets a placeholder. */
+export function valueLines(value) {
   if (value === null) return [];
-  const bytes = octets(value);
-  return bytes.length
-    ? (asText(bytes)?.split(/\r?\n/) ?? [`(${size(bytes.length)} that aren’t text)`])
-    : ["(empty)"];
+  const bytes = decodeBase64(value);
+  if (!bytes.length) return ["(empty)"];
+  return asText(bytes)?.split(/\r?\n/) ?? [`(${formatSize(bytes.length)} of binary data)`];
 }
 
-/** How many items two lists or texts share at their start, and how many more at their end. */
-function shared(one, other) {
-  const most = Math.min(one.length, other.length);
-  let [start, end] = [0, 0];
-  while (start < most && one[start] === other[start]) start++;
-  while (start + end < most && one.at(-1 - end) === other.at(-1 - end)) end++;
+/** Return the lengths of the common prefix and suffix of two arrays or strings. They never overlap. */
+function commonEnds(a, b) {
+  const limit = Math.min(a.length, b.length);
+  let start = 0;
+  let end = 0;
+  while (start < limit && a[start] === b[start]) start++;
+  while (start + end < limit && a.at(-1 - end) === b.at(-1 - end)) end++;
   return [start, end];
 }
 
-/** By the longest common subsequence. */
-function compared(old, now) {
-  if (old.length * now.length > CELLS) return [...signed("-", old), ...signed("+", now)];
-  const common = Array.from({ length: old.length + 1 }, () => new Uint16Array(now.length + 1));
-  for (let i = old.length - 1; i >= 0; i--)
-    for (let j = now.length - 1; j >= 0; j--)
+/** Diff two lists of lines using their longest common subsequence. */
+function diffLines(oldLines, newLines) {
+  if (oldLines.length * newLines.length > MAX_LCS_CELLS)
+    return [...withSign("-", oldLines), ...withSign("+", newLines)];
+  const common = Array.from({ length: oldLines.length + 1 }, () => new Uint16Array(newLines.length + 1));
+  for (let i = oldLines.length - 1; i >= 0; i--)
+    for (let j = newLines.length - 1; j >= 0; j--)
       common[i][j] =
-        old[i] === now[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
+        oldLines[i] === newLines[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
   const lines = [];
-  for (let [i, j] = [0, 0]; i < old.length || j < now.length;) {
-    if (old[i] === now[j]) (lines.push([" ", old[i++]]), j++);
-    else if (i < old.length && common[i + 1][j] === common[i][j]) lines.push(["-", old[i++]]);
-    else lines.push(["+", now[j++]]);
+  for (let [i, j] = [0, 0]; i < oldLines.length || j < newLines.length;) {
+    if (oldLines[i] === newLines[j]) {
+      lines.push([" ", oldLines[i++]]);
+      j++;
+    } else if (i < oldLines.length && common[i + 1][j] === common[i][j]) lines.push(["-", oldLines[i++]]);
+    else lines.push(["+", newLines[j++]]);
   }
   return lines;
 }
 
-const signed = (sign, lines) => lines.map((line) => [sign, line]);
+const withSign = (sign, lines) => lines.map((line) => [sign, line]);
 
-/** One long line that replaces another shows only the part that differs. */
-function narrowed(lines) {
-  if (lines.length !== 2 || lines[0][0] === lines[1][0] || lines[0][1].length <= WIDTH) return lines;
-  const [start, end] = shared(lines[0][1], lines[1][1]).map((many) => Math.max(0, many - MARGIN));
-  const part = (text) => `${start ? "…" : ""}${text.slice(start, text.length - end)}${end ? "…" : ""}`;
-  return lines.map(([sign, text]) => [sign, part(text)]);
+/** If the diff replaces a single long line, trim both versions to the part that differs. */
+function trimLongLine(lines) {
+  if (lines.length !== 2 || lines[0][0] === lines[1][0] || lines[0][1].length <= MAX_LINE_CHARS) return lines;
+  const [start, end] = commonEnds(lines[0][1], lines[1][1]).map((length) =>
+    Math.max(0, length - CONTEXT_CHARS),
+  );
+  const trim = (text) => `${start ? "…" : ""}${text.slice(start, text.length - end)}${end ? "…" : ""}`;
+  return lines.map(([sign, text]) => [sign, trim(text)]);
 }
 
-export function changedLines(before, after) {
-  const [old, now] = [linesOf(before), linesOf(after)];
-  const [start, end] = shared(old, now);
-  // Two files of one size have the same description.
-  if (start === 1 && old.length + now.length === 2 && before !== after)
+export function diffValues(before, after) {
+  const oldLines = valueLines(before);
+  const newLines = valueLines(after);
+  const [start, end] = commonEnds(oldLines, newLines);
+  // Two different binary values of the same size have the same placeholder.
+  if (start === 1 && oldLines.length + newLines.length === 2 && before !== after)
     return [
-      ["-", old[0]],
-      ["+", now[0]],
+      ["-", oldLines[0]],
+      ["+", newLines[0]],
     ];
-  const middle = narrowed(compared(old.slice(start, old.length - end), now.slice(start, now.length - end)));
-  const lines = [...signed(" ", old.slice(0, start)), ...middle, ...signed(" ", old.slice(old.length - end))];
-  const isNear = (at) =>
-    lines.slice(Math.max(0, at - CONTEXT), at + CONTEXT + 1).some(([sign]) => sign !== " ");
-  return lines.flatMap((line, at) => (isNear(at) ? [line] : at && isNear(at - 1) ? [[" ", "…"]] : []));
+  const middle = trimLongLine(
+    diffLines(oldLines.slice(start, oldLines.length - end), newLines.slice(start, newLines.length - end)),
+  );
+  const lines = [
+    ...withSign(" ", oldLines.slice(0, start)),
+    ...middle,
+    ...withSign(" ", oldLines.slice(oldLines.length - end)),
+  ];
+  const isNearChange = (index) =>
+    lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(([sign]) => sign !== " ");
+  return lines.flatMap((line, index) => {
+    if (isNearChange(index)) return [line];
+    return index && isNearChange(index - 1) ? [[" ", "…"]] : [];
+  });
 }

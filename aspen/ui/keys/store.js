@@ -1,37 +1,41 @@
-// Reads and writes single keys, and keeps what isn't saved yet. Keys have one character per octet; values are base64.
+// Reads and writes single keys, and stores unsaved edits. Keys are strings with one character per byte, and
+// values are base64.
 
 import { json, send } from "../api.js";
-import { tell } from "../changes.js";
-import { keyPath, keyQuery, keyText, octets } from "../format.js";
+import { notify } from "../changes.js";
+import { decodeBase64, keyPath, keyQuery, keyText } from "../format.js";
 
-const KEPT = "aspen-values";
+const DRAFTS_STORAGE_KEY = "aspen-values";
 
-/** Key → `{was, value}`: the entry that the edit began with (null: none), and what it shall be. Values may be
-    secrets, so they stay in this tab, and the browser asks before it closes the tab. */
+/**
+ * Unsaved edits by key, as `{was, value}`: the original entry (null for a new key) and the new value. Values
+ * may be secrets, so drafts use session storage, and the browser warns before closing the tab.
+ */
 export const drafts = new Map();
 try {
-  for (const [key, draft] of JSON.parse(sessionStorage.getItem(KEPT)) ?? []) drafts.set(key, draft);
+  for (const [key, draft] of JSON.parse(sessionStorage.getItem(DRAFTS_STORAGE_KEY)) ?? [])
+    drafts.set(key, draft);
 } catch {
-  // A browser that keeps nothing has none.
+  // Storage is unavailable, so there are no drafts to restore.
 }
 window.addEventListener("beforeunload", (event) => drafts.size && event.preventDefault());
 
-/** Keep a draft; without one, forget it. */
-export function keep(key, draft) {
+/** Store a draft, or delete it if `draft` is falsy. */
+export function setDraft(key, draft) {
   if (draft) drafts.set(key, draft);
   else drafts.delete(key);
   try {
-    sessionStorage.removeItem(KEPT);
-    if (drafts.size) sessionStorage.setItem(KEPT, JSON.stringify([...drafts]));
+    sessionStorage.removeItem(DRAFTS_STORAGE_KEY);
+    if (drafts.size) sessionStorage.setItem(DRAFTS_STORAGE_KEY, JSON.stringify([...drafts]));
   } catch {
-    // They last as long as the page, which asks before it is left.
+    // Storage is unavailable or full. The drafts stay in memory, and the browser warns before unloading.
   }
 }
 
-/** The address of a folder, or of a key that is open in it. */
-export function link(prefix, key, separator = "/") {
-  const by = separator !== "/" && `by=${encodeURIComponent(separator)}`;
-  const query = [by, key && `key=${keyQuery(key)}`].filter(Boolean).join("&");
+/** Return the link to a folder, optionally with a key selected. */
+export function keyLink(prefix, key, separator = "/") {
+  const separatorParam = separator !== "/" && `by=${encodeURIComponent(separator)}`;
+  const query = [separatorParam, key && `key=${keyQuery(key)}`].filter(Boolean).join("&");
   return `#/keys/${keyPath(prefix)}${query && `?${query}`}`;
 }
 
@@ -39,45 +43,58 @@ export function folderOf(key) {
   return key.slice(0, key.lastIndexOf("/") + 1);
 }
 
-/** The entry of a key, now or at a revision; null if there is none. */
-export async function read(key, { revision, signal } = {}) {
-  // Of all keys that begin with it, it is the first. In a path, a browser would make another of `..`.
-  const at = revision === undefined ? "" : `&revision=${revision}`;
-  const { entries } = await json(`/v1/kv?prefix=${keyQuery(key)}&limit=1&consistency=stale${at}`, { signal });
-  return entries.find((each) => atob(each.key) === key) ?? null;
+/** Return a key's entry, optionally at a past revision, or null if the key doesn't exist. */
+export async function readKey(key, { revision, signal } = {}) {
+  // Use a prefix scan, whose first result is the key itself. In a URL path, the browser would normalize `..`.
+  const revisionParam = revision === undefined ? "" : `&revision=${revision}`;
+  const { entries } = await json(`/v1/kv?prefix=${keyQuery(key)}&limit=1&consistency=stale${revisionParam}`, {
+    signal,
+  });
+  return entries.find((entry) => atob(entry.key) === key) ?? null;
 }
 
-/** Set a key to `{value, lease}`, or delete it (null), if it was last changed at `revision` (0: if there is none). */
-function write(key, entry, revision) {
+/**
+ * Set a key to `{value, lease}`, or delete it if `entry` is null. The write succeeds only if the key was last
+ * modified at `revision`, where 0 means that it must not exist.
+ */
+function writeKey(key, entry, revision) {
   const path = `/v1/kv/${keyQuery(key)}?if_mod_revision=${revision}`;
-  return entry ? send("PUT", `${path}&lease=${entry.lease ?? 0}`, octets(entry.value)) : send("DELETE", path);
+  return entry
+    ? send("PUT", `${path}&lease=${entry.lease ?? 0}`, decodeBase64(entry.value))
+    : send("DELETE", path);
 }
 
-/** As `write`, for an Undo. With `ttl_ms`, the key gets a new lease if it has none, or that has ended. */
-export async function restore(key, entry, revision) {
-  const anew = async () => {
+/** Like `writeKey`, for Undo. An entry with `ttl_ms` gets a new lease if its own is missing or expired. */
+export async function restoreKey(key, entry, revision) {
+  const writeWithNewLease = async () => {
     const { lease } = await send("POST", "/v1/leases", { ttl_ms: entry.ttl_ms }, { repeatable: true });
-    return write(key, { ...entry, lease }, revision);
+    return writeKey(key, { ...entry, lease }, revision);
   };
-  const ended = (error) =>
-    error.code === "lease_not_found" && entry.ttl_ms ? anew() : Promise.reject(error);
+  const retryIfLeaseExpired = (error) =>
+    error.code === "lease_not_found" && entry.ttl_ms ? writeWithNewLease() : Promise.reject(error);
   try {
-    await (entry?.ttl_ms && !entry.lease ? anew() : write(key, entry, revision).catch(ended));
+    await (entry?.ttl_ms && !entry.lease
+      ? writeWithNewLease()
+      : writeKey(key, entry, revision).catch(retryIfLeaseExpired));
   } catch (error) {
-    throw error.status === 409 ? new Error(`Nothing was undone: ${keyText(key)} has changed again.`) : error;
+    throw error.status === 409 ? new Error(`Could not undo: ${keyText(key)} has changed again.`) : error;
   }
 }
 
-/** Give the entry `was` a new value, or delete it (null), and give a function that tells so, with an Undo that
-    awaits `undone`. The key keeps its lease, or gets a new one for `was.ttl_ms`. */
-export async function change(key, was, value, undone) {
-  const entry = value === null ? null : { value, lease: was?.lease ?? 0 };
-  const { revision } = await write(key, entry, was?.mod_revision ?? 0);
+/**
+ * Replace the entry `previous` with `value`, or delete it if `value` is null. The key keeps its lease.
+ *
+ * Returns a function that shows a toast with an Undo button. Undo restores the old entry, using
+ * `previous.ttl_ms` if it needs a new lease, and then awaits `onUndone`.
+ */
+export async function changeKey(key, previous, value, onUndone) {
+  const entry = value === null ? null : { value, lease: previous?.lease ?? 0 };
+  const { revision } = await writeKey(key, entry, previous?.mod_revision ?? 0);
   const undo = async () => {
-    const old = await read(key, { revision: revision - 1 });
-    await restore(key, old && { ...old, ttl_ms: was.ttl_ms }, entry ? revision : 0);
-    await undone();
-    tell(`${keyText(key)} is as it was before.`);
+    const old = await readKey(key, { revision: revision - 1 });
+    await restoreKey(key, old && { ...old, ttl_ms: previous.ttl_ms }, entry ? revision : 0);
+    await onUndone();
+    notify(`Restored ${keyText(key)}.`);
   };
-  return () => tell(`${entry ? "Saved" : "Deleted"} ${keyText(key)}.`, { undo });
+  return () => notify(`${entry ? "Saved" : "Deleted"} ${keyText(key)}.`, { undo });
 }

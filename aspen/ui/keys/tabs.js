@@ -1,26 +1,29 @@
-// Tabs that show one thing in several forms, without a change of the address (WAI-ARIA authoring practices).
+// Tabs that switch between views without changing the URL, following the WAI-ARIA tabs pattern.
 
-import { h, roving, show } from "../dom.js";
+import { h, rovingFocus, show } from "../dom.js";
 
-/** `parts` are `[[title, () => content], …]`; the one titled `first` is open, and `chosen` hears of others. */
-export function tabs(label, parts, { first, chosen } = {}) {
+/** Each panel is `[title, render]`. `first` is the title of the initial tab. `onSelect` receives a title. */
+export function tabs(label, panels, { first, onSelect } = {}) {
   const panel = h("div", { class: "panel", role: "tabpanel" });
-  const open = (at) => {
-    buttons.forEach((tab, other) => tab.setAttribute("aria-selected", other === at));
-    panel.setAttribute("aria-label", parts[at][0]);
-    show(panel, parts[at][1]());
+  const open = (index) => {
+    buttons.forEach((tab, other) => tab.setAttribute("aria-selected", other === index));
+    panel.setAttribute("aria-label", panels[index][0]);
+    show(panel, panels[index][1]());
   };
-  const begin = Math.max(0, parts.map(([title]) => title).indexOf(first));
-  const buttons = parts.map(([title], at) => {
-    const choose = () => (open(at), chosen?.(title));
+  const initialIndex = Math.max(0, panels.map(([title]) => title).indexOf(first));
+  const buttons = panels.map(([title], index) => {
+    const select = () => {
+      open(index);
+      return onSelect?.(title);
+    };
     return h(
       "button",
-      { role: "tab", tabindex: at === begin && "0", onclick: choose, onfocus: choose },
+      { role: "tab", tabindex: index === initialIndex && "0", onclick: select, onfocus: select },
       title,
     );
   });
   const list = h("div", { class: "tabs", role: "tablist", "aria-label": label }, buttons);
-  roving(list, "button", { horizontal: true });
-  open(begin);
+  rovingFocus(list, "button", { horizontal: true });
+  open(initialIndex);
   return h("div", null, list, panel);
 }

@@ -1,147 +1,182 @@
-// One key of the key-value store: its value as whatever it is, its revisions, its lease, and what can be done with it.
+// The panel that shows one key: its value, revisions, lease and actions.
 
 import { json, send } from "../api.js";
-import { button, difference, tell } from "../changes.js";
+import { button, diffList, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, copier, download, empty, facts, failed, h, note, refocus, show } from "../dom.js";
-import { asText, count, counted, dump, duration, keyText, octets, size } from "../format.js";
+import {
+  badge,
+  copyButton,
+  detailList,
+  download,
+  emptyState,
+  errorState,
+  h,
+  note,
+  refocus,
+  show,
+} from "../dom.js";
+import {
+  asText,
+  decodeBase64,
+  formatCount,
+  formatDuration,
+  formatSize,
+  hexDump,
+  keyText,
+  pluralize,
+} from "../format.js";
 import { mayWrite } from "../rights.js";
-import { edit, laidOut } from "./editor.js";
-import { change, drafts, read } from "./store.js";
+import { openEditor, prettyJson } from "./editor.js";
+import { changeKey, drafts, readKey } from "./store.js";
 import { tabs } from "./tabs.js";
 
-const TEXT = 65_536; // characters of a value that are shown
+const MAX_PREVIEW_CHARS = 65_536;
 
-/** `element` shows a key, `below` the bar of its editor. `edited` hears when an editor opens or closes. */
-export class Value {
+/** `element` shows the key and `below` the save bar. `onUpdate` is called when a key or editor is opened. */
+export class ValuePanel {
   key = null;
   element = h("section", { class: "detail", "aria-label": "Value" });
   below = h("div", { class: "below" });
 
-  constructor(signal, edited) {
-    Object.assign(this, { signal, edited });
-    show(this.element, empty("No key is chosen", "Choose one in the list to see its value."));
+  constructor(signal, onUpdate) {
+    Object.assign(this, { signal, onUpdate });
+    show(this.element, emptyState("No key selected", "Select a key to see its value."));
   }
 
-  /** Show a change of the key, unless it is being edited or an earlier value is shown. */
-  follow = () => this.isEditing || this.revision !== undefined || this.choose(this.key, undefined, false);
+  /** Reload the key, unless it is being edited or a past revision is shown. */
+  refresh = () => this.isEditing || this.revision !== undefined || this.open(this.key, undefined, false);
 
-  /** Show a key as it is now or was at a revision, or else its unsaved value. */
-  async choose(key, revision, takesFocus = true) {
+  /** Show a key, optionally at a past revision. If the key has a draft, open the editor instead. */
+  async open(key, revision, takesFocus = true) {
     Object.assign(this, { key, revision, isEditing: false, takesFocus: takesFocus || this.takesFocus });
     if (drafts.has(key)) return this.#edit(drafts.get(key));
     const reading = (this.reading = this.#read(key, revision));
     const content = await reading;
     if (reading !== this.reading || this.signal.aborted) return;
-    const held = this.element.contains(document.activeElement) && document.activeElement.textContent;
+    const focusedText = this.element.contains(document.activeElement) && document.activeElement.textContent;
     const title = h("h2", { class: "mono", tabindex: "-1" }, keyText(key));
-    const back = button("Back to the newest", () => this.choose(key), { class: "plain" });
-    const asOf = revision !== undefined && note(badge("warn", `As of revision ${count(revision)}. `), back);
-    show(this.element, h("header", null, title, copier(keyText(key), "the key")), asOf, content);
+    const back = button("Show latest", () => this.open(key), { class: "plain" });
+    const asOf =
+      revision !== undefined && note(badge("warn", `As of revision ${formatCount(revision)}. `), back);
+    show(this.element, h("header", null, title, copyButton(keyText(key), "the key")), asOf, content);
     show(this.below);
-    this.edited();
-    const same = [...this.element.querySelectorAll("button, pre")].find((each) => each.textContent === held);
+    this.onUpdate();
+    const sameControl = [...this.element.querySelectorAll("button, pre")].find(
+      (item) => item.textContent === focusedText,
+    );
     if (this.takesFocus) title.focus();
-    else if (held !== false) refocus(same ?? title);
+    else if (focusedText !== false) refocus(sameControl ?? title);
     this.takesFocus = false;
   }
 
   async #read(key, revision) {
     try {
-      const entry = await read(key, { revision, signal: this.signal });
-      if (!entry) return empty("There is no such key");
-      // Where the lease has keys that the token may not read, its number is all that is known.
-      return this.#entry(key, entry, entry.lease && (await this.#lease(entry.lease).catch(() => null)));
+      const entry = await readKey(key, { revision, signal: this.signal });
+      if (!entry) return emptyState("Key not found");
+      // Reading the lease fails if it has keys that the token can't read. Only its ID is shown then.
+      return this.#renderEntry(
+        key,
+        entry,
+        entry.lease && (await this.#readLease(entry.lease).catch(() => null)),
+      );
     } catch (error) {
-      return failed(
-        error.code === "compacted" ? "That value is no longer kept" : "The key can’t be read",
+      return errorState(
+        error.code === "compacted" ? "This revision has been compacted" : "Could not load the key",
         error,
       );
     }
   }
 
-  #lease(number) {
-    return json(`/v1/leases/${number}?consistency=stale`, { signal: this.signal });
+  #readLease(leaseId) {
+    return json(`/v1/leases/${leaseId}?consistency=stale`, { signal: this.signal });
   }
 
   #edit(draft) {
     const key = this.key;
-    [this.isEditing, this.reading] = [true, null];
-    edit(this, draft, () => (this.key === key ? this.choose(key) : this.edited()));
-    this.edited();
+    this.isEditing = true;
+    this.reading = null;
+    openEditor(this, draft, () => (this.key === key ? this.open(key) : this.onUpdate()));
+    this.onUpdate();
   }
 
-  #entry(key, entry, lease) {
-    const [value, isOld] = [octets(entry.value), this.revision !== undefined];
-    const why = !mayWrite("key", key)
-      ? "You may read this key. Saving needs the right to write it."
-      : /^\.\.?$/.test(key) && "Browsers can’t change a key of this name.";
+  #renderEntry(key, entry, lease) {
+    const value = decodeBase64(entry.value);
+    const isOld = this.revision !== undefined;
+    const readOnlyReason = !mayWrite("key", key)
+      ? "Read-only access. Editing requires write permission for this key."
+      : /^\.\.?$/.test(key) && "A key with this name can’t be edited from a browser.";
     const remove = async () => {
       const was = { ...entry, ttl_ms: lease?.ttl_ms };
-      const report = await change(key, was, null, this.follow).catch((error) => {
-        throw error.status === 409 ? new Error("Not deleted: somebody has just changed this key.") : error;
+      const report = await changeKey(key, was, null, this.refresh).catch((error) => {
+        throw error.status === 409
+          ? new Error("Could not delete the key: someone else has just changed it.")
+          : error;
       });
-      await this.choose(key);
+      await this.open(key);
       report();
     };
-    const begin = async () => this.#edit({ was: isOld ? await read(key) : entry, value: entry.value });
+    const startEditing = async () =>
+      this.#edit({ was: isOld ? await readKey(key) : entry, value: entry.value });
     const name = keyText(key).split("/").pop() || "value";
     const buttons = [
-      !why && button(isOld ? "Bring this value back" : "Edit", begin, { class: "primary" }),
-      entry.version > 1 && button("The value before", () => this.choose(key, entry.mod_revision - 1)),
+      !readOnlyReason && button(isOld ? "Restore this version" : "Edit", startEditing, { class: "primary" }),
+      entry.version > 1 && button("Previous version", () => this.open(key, entry.mod_revision - 1)),
       button("Download", () => download(value, name)),
-      !why && !isOld && button("Delete", remove),
+      !readOnlyReason && !isOld && button("Delete", remove),
     ];
-    const mayEnd = lease?.attached?.every((each) => mayWrite("key", atob(each)));
-    const ends = [
-      lease ? `in about ${duration(lease.remaining_ms)}, unless ` : "with ",
+    const mayRevoke = lease?.attached?.every((item) => mayWrite("key", atob(item)));
+    const expiry = [
+      lease ? `in about ${formatDuration(lease.remaining_ms)}, unless ` : "with ",
       `lease ${entry.lease}${lease ? " is renewed " : ""}`,
-      mayEnd && button("End the lease…", () => this.#end(entry.lease), { class: "plain" }),
+      mayRevoke && button("Revoke lease…", () => this.#revokeLease(entry.lease), { class: "plain" }),
     ];
     return [
-      preview(value, { first: this.tab, chosen: (title) => (this.tab = title) }),
+      preview(value, { first: this.tab, onSelect: (title) => (this.tab = title) }),
       h("p", { class: "buttons" }, buttons),
-      why && note(why),
-      facts([
-        ["Size", size(value.length)],
-        ["Written", `${counted(entry.version, "time")}, last at revision ${count(entry.mod_revision)}`],
-        ["Created", `at revision ${count(entry.create_revision)}`],
-        entry.lease && ["Ends", ends],
+      readOnlyReason && note(readOnlyReason),
+      detailList([
+        ["Size", formatSize(value.length)],
+        [
+          "Written",
+          `${pluralize(entry.version, "time")}, last at revision ${formatCount(entry.mod_revision)}`,
+        ],
+        ["Created", `at revision ${formatCount(entry.create_revision)}`],
+        entry.lease && ["Expires", expiry],
       ]),
     ];
   }
 
-  async #end(number) {
-    const { keys, attached = [] } = await this.#lease(number);
+  async #revokeLease(leaseId) {
+    const { keys, attached = [] } = await this.#readLease(leaseId);
     const content = [
-      h("p", null, `This deletes ${counted(keys, "key")} at once, and can’t be undone.`),
-      difference(
+      h("p", null, `This deletes ${pluralize(keys, "key")} immediately and can’t be undone.`),
+      diffList(
         attached.map((key) => ["-", keyText(atob(key))]),
-        "Keys of the lease",
+        "Keys attached to the lease",
       ),
-      note("A program that holds this lease loses its locks and registrations."),
+      note("The client that holds this lease loses its locks and service registrations."),
     ];
-    const run = () => send("DELETE", `/v1/leases/${number}`);
-    const options = { action: `Delete ${counted(keys, "key")}`, danger: true, run, signal: this.signal };
-    if (!(await dialog(`End lease ${number}?`, content, options))) return;
-    await this.choose(this.key);
-    tell(`Lease ${number} has ended.`);
+    const run = () => send("DELETE", `/v1/leases/${leaseId}`);
+    const options = { action: `Delete ${pluralize(keys, "key")}`, danger: true, run, signal: this.signal };
+    if (!(await dialog(`Revoke lease ${leaseId}?`, content, options))) return;
+    await this.open(this.key);
+    notify(`Revoked lease ${leaseId}.`);
   }
 }
 
-/** A value as JSON laid out, as text, and as octets: whichever it is. */
-function preview(value, choice) {
+/** Render a value in tabs: as formatted JSON and as text where possible, and as a hex dump. */
+function preview(value, tabOptions) {
   if (!value.length) return note("The value is empty.");
   const text = asText(value);
   const block = (kind, shown) => {
-    const rest = shown.length > TEXT && "\n… Download has the rest.";
-    return h("pre", { class: kind, tabindex: "0" }, shown.slice(0, TEXT), rest);
+    const rest = shown.length > MAX_PREVIEW_CHARS && "\n… Download the value to see the rest.";
+    return h("pre", { class: kind, tabindex: "0" }, shown.slice(0, MAX_PREVIEW_CHARS), rest);
   };
-  const formatted = laidOut(text);
-  const parts = [
+  const formatted = prettyJson(text);
+  const panels = [
     formatted !== null && ["JSON", () => block("value", formatted)],
     text !== null && ["Text", () => block("value", text)],
-    ["Bytes", () => block("dump", dump(value))],
+    ["Bytes", () => block("dump", hexDump(value))],
   ];
-  return tabs("Forms of the value", parts.filter(Boolean), choice);
+  return tabs("Value format", panels.filter(Boolean), tabOptions);
 }

@@ -1,97 +1,109 @@
-// The keys that may not publish: the list, and how a key gets on it and off it.
+// The deny list: public keys that are not allowed to publish packets.
 
 import { json, send } from "../api.js";
-import { button, tell } from "../changes.js";
+import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, failed, h, id, note, redraw, roving, show, table } from "../dom.js";
-import { check, field, input } from "../form.js";
-import { count } from "../format.js";
+import { badge, errorState, h, note, redraw, rovingFocus, show, table, truncatedId } from "../dom.js";
+import { field, input, labelledCheck } from "../form.js";
+import { formatCount } from "../format.js";
 import { mayWrite } from "../rights.js";
 
-const COLUMNS = [["Key"], ["Reason", "wrap"], ["Change", "act"]];
-const SHOWN = 500;
-const REASON_CHARS = 250; // at four bytes each, they fit into the 1,024 of a reason
+const COLUMNS = [["Key"], ["Reason", "wrap"], ["Actions", "act"]];
+const MAX_ROWS = 500;
+const MAX_REASON_CHARS = 250; // A reason is limited to 1,024 bytes, and a character takes up to 4.
 
-const put = (key, reason) => send("PUT", `/v1/packets/denied/${key}`, reason, { repeatable: true });
-const remove = (path) => send("DELETE", path, undefined, { also: [404], repeatable: true });
+const deny = (key, reason) => send("PUT", `/v1/packets/denied/${key}`, reason, { repeatable: true });
+const remove = (path) => send("DELETE", path, undefined, { allowedStatuses: [404], repeatable: true });
 
-/** `own` says whether the key that is `open` is denied, and `all` lists all that are. `deleted` hears of its packet. */
-export function denials(open, signal, deleted) {
-  const [own, all] = [h("div"), h("section")];
-  const refresh = roving(all, "a, button");
-  const act = (text, work, key, more) =>
+/**
+ * Return `statusPanel`, which shows whether `selectedKey` is denied, and `listPanel` with all denied keys.
+ */
+export function denyList(selectedKey, signal, onPacketDeleted) {
+  const statusPanel = h("div");
+  const listPanel = h("section");
+  const refresh = rovingFocus(listPanel, "a, button");
+  const actionButton = (text, work, key, more) =>
     mayWrite("packets") && button(text, work, { "data-key": key, ...more });
 
   async function load() {
     try {
       const { keys } = await json("/v1/packets/denied", { signal });
-      redraw(own, [keys[open]], () => open && state(keys[open]));
-      redraw(all, keys, () => listed(Object.entries(keys)));
+      redraw(statusPanel, [keys[selectedKey]], () => selectedKey && renderStatus(keys[selectedKey]));
+      redraw(listPanel, keys, () => renderList(Object.entries(keys)));
       refresh();
     } catch (error) {
-      all.drawn = null;
-      show(all, failed("The denied keys can’t be read", error, load));
+      listPanel.renderedState = null;
+      show(listPanel, errorState("Could not load the deny list", error, load));
     }
   }
 
-  function state(reason) {
-    if (reason === undefined) return h("p", { class: "denial" }, act("Deny this key…", ask, "own"));
-    const text = h("span", null, badge("bad", "This key is denied: it can’t publish."), " ", reason);
+  function renderStatus(reason) {
+    if (reason === undefined)
+      return h("p", { class: "denial" }, actionButton("Deny this key…", confirmDeny, "own"));
+    const text = h("span", null, badge("bad", "This key is denied and can’t publish."), " ", reason);
     return h(
       "p",
-      { class: "outlook denial" },
+      { class: "callout denial" },
       text,
-      act("Allow again", () => allow(open, reason), "own"),
+      actionButton("Allow", () => allow(selectedKey, reason), "own"),
     );
   }
 
-  function listed(pairs) {
+  function renderList(pairs) {
     const cells = ([key, reason]) => [
-      id(key, `#/packets/${key}`),
+      truncatedId(key, `#/packets/${key}`),
       reason || null,
-      act("Allow again", () => allow(key, reason), key, {
+      actionButton("Allow", () => allow(key, reason), key, {
         class: "small",
-        "aria-label": `Allow again ${key}`,
+        "aria-label": `Allow ${key}`,
       }),
     ];
     return [
       h("h2", null, "Denied keys"),
       pairs.length
-        ? table("Denied keys", COLUMNS, pairs.slice(0, SHOWN).map(cells))
-        : note("No key is denied."),
-      pairs.length > SHOWN &&
-        note(`These are the first ${SHOWN} of ${count(pairs.length)}. Look others up by their key.`),
+        ? table("Denied keys", COLUMNS, pairs.slice(0, MAX_ROWS).map(cells))
+        : note("No denied keys."),
+      pairs.length > MAX_ROWS &&
+        note(
+          `Showing the first ${MAX_ROWS} of ${formatCount(pairs.length)}. To find another, look up its public key.`,
+        ),
     ];
   }
 
-  async function ask() {
-    const [reason, also] = [input({ maxlength: REASON_CHARS }), input({ type: "checkbox" })];
+  async function confirmDeny() {
+    const reason = input({ maxlength: MAX_REASON_CHARS });
+    const deleteCheckbox = input({ type: "checkbox" });
     const content = [
-      h("p", null, "It can’t publish any more. Its packet stays in DNS until it expires or is deleted."),
-      field("Reason", reason, "For you and other operators."),
-      check("Also delete its packet now. Undo can’t bring that back.", also),
+      h(
+        "p",
+        null,
+        "The key can no longer publish. Its current packet is served until it expires or is deleted.",
+      ),
+      field("Reason", reason, "A note for other operators."),
+      labelledCheck("Also delete the current packet. This can’t be undone.", deleteCheckbox),
     ];
     const run = async () => {
-      await put(open, reason.value);
-      if (also.checked) await remove(`/v1/packets/${open}`);
+      await deny(selectedKey, reason.value);
+      if (deleteCheckbox.checked) await remove(`/v1/packets/${selectedKey}`);
     };
     const isDone = await dialog("Deny this key?", content, { action: "Deny", danger: true, run, signal });
-    await Promise.all([load(), also.checked && deleted()]);
-    if (isDone) report(open, reason.value);
+    await Promise.all([load(), deleteCheckbox.checked && onPacketDeleted()]);
+    if (isDone) report(selectedKey, reason.value);
   }
 
-  const report = (key, reason) => tell(`${key.slice(0, 8)}… is denied.`, { undo: () => allow(key, reason) });
+  const report = (key, reason) =>
+    notify(`${key.slice(0, 8)}… is denied.`, { undo: () => allow(key, reason) });
 
   async function allow(key, reason) {
     await remove(`/v1/packets/denied/${key}`);
     await load();
     const undo = async () => {
-      await put(key, reason).then(load);
+      await deny(key, reason).then(load);
       report(key, reason);
     };
-    tell(`${key.slice(0, 8)}… is no longer denied.`, { undo });
+    notify(`${key.slice(0, 8)}… is no longer denied.`, { undo });
   }
 
   load();
-  return { own, all };
+  return { statusPanel, listPanel };
 }

@@ -1,99 +1,126 @@
-// pkarr: look a public key up, see what its packet says and whether its signature holds, and what changes.
+// The Packets page, which looks up and decodes pkarr packets and shows a feed of recent changes.
 
 import { json, watch } from "../api.js";
 import { button } from "../changes.js";
-import { aside, badge, copier, download, empty, facts, failed, h, heading, id } from "../dom.js";
-import { loading, say, show, table } from "../dom.js";
-import { field, form, input, mistake } from "../form.js";
-import { count, dump, moment, octets } from "../format.js";
+import {
+  aside,
+  badge,
+  copyButton,
+  detailList,
+  download,
+  emptyState,
+  errorState,
+  h,
+  heading,
+  truncatedId,
+} from "../dom.js";
+import { announce, loadingState, show, table } from "../dom.js";
+import { field, fieldError, form, input } from "../form.js";
+import { decodeBase64, formatCount, formatDateTime, hexDump } from "../format.js";
 import { Feed } from "../keys/feed.js";
 import { tabs } from "../keys/tabs.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { denials } from "./denied.js";
+import { denyList } from "./denied.js";
 
 export const title = "Packets";
 
 export const PUBLIC_KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
-const RECORDS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "number"]];
-const FIELDS = [["Field"], ["Value", "mono wrap"], ["Bytes", "number"]];
-const CHANGES = [["Key"], ["Change"], ["Signed", "number"]];
-const [LOOK_BACK, SHOWN] = [5_000, 25]; // log entries that the list of changes begins with; its rows
+const RECORD_COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "number"]];
+const FIELD_COLUMNS = [["Field"], ["Value", "mono wrap"], ["Bytes", "number"]];
+const CHANGE_COLUMNS = [["Key"], ["Change"], ["Signed", "number"]];
+// The feed starts this many Raft log entries in the past.
+const FEED_BACKLOG_ENTRIES = 5_000;
+const FEED_ROWS = 25;
 const STATES = {
-  live: ["well", "DNS answers with it."],
-  expired: ["warn", "It was not published again in time, and is about to be removed."],
-  unpublished: ["off", "Its owner published a packet without answers."],
-  deleted: ["off", "An operator deleted it; neither it nor an older one can come back."],
+  live: ["well", "Its records are served in DNS."],
+  expired: ["warn", "The packet was not republished in time and will be removed."],
+  unpublished: ["off", "The owner published a packet without records."],
+  deleted: ["off", "An operator deleted the packet. It can’t be republished, nor can older ones."],
 };
 
-function wrong(text) {
-  if (text.length !== 52) return `A public key has 52 characters; this has ${text.length}.`;
-  return "This is no public key: those have only letters and digits, no 0, 2, l or v, and end in y or o.";
+function invalidKeyMessage(text) {
+  if (text.length !== 52) return `A public key has 52 characters, not ${text.length}.`;
+  return "Not a valid public key. Keys use letters and digits except 0, 2, l and v, and end in y or o.";
 }
 
 export function mount(root, { signal, rest, go }) {
   const key = PUBLIC_KEY.exec(rest.toLowerCase())?.[0];
-  const typed = input({ class: "mono", value: key ?? rest });
-  const hint = "52 letters and digits, or a name that has them.";
-  const finder = form(field("Public key", typed, hint), h("button", null, "Look up"), async () => {
-    const wanted = PUBLIC_KEY.exec(typed.value.toLowerCase())?.[0];
-    if (!wanted) throw mistake(typed, wrong(typed.value.trim()));
-    go(`#/packets/${wanted}`);
+  const keyInput = input({ class: "mono", value: key ?? rest });
+  const hint = "A 52-character z-base-32 key, or a DNS name that contains one.";
+  const finder = form(field("Public key", keyInput, hint), h("button", null, "Look up"), async () => {
+    const enteredKey = PUBLIC_KEY.exec(keyInput.value.toLowerCase())?.[0];
+    if (!enteredKey) throw fieldError(keyInput, invalidKeyMessage(keyInput.value.trim()));
+    go(`#/packets/${enteredKey}`);
   });
   finder.className = "finder";
-  const found = h("div", null, key && loading());
+  const result = h("div", null, key && loadingState());
   const lookUp = async () => {
     try {
       const packet = await json(`/v1/packets/${key}?fields=true`, { signal });
-      show(found, described(packet));
-      say(`The packet is ${packet.state}`);
+      show(result, renderPacket(packet));
+      announce(`The packet is ${packet.state}`);
     } catch (error) {
-      const none = empty("Nothing is stored under this key", "Nobody published it here, or it has expired.");
-      show(found, error.status === 404 ? none : failed("The key can’t be looked up", error, lookUp));
-      say(found.querySelector("strong").textContent);
+      const notFound = emptyState(
+        "No packet found",
+        "The key has not published to this cluster, or its packet has expired.",
+      );
+      show(result, error.status === 404 ? notFound : errorState("Could not look up the key", error, lookUp));
+      announce(result.querySelector("strong").textContent);
     }
   };
-  const denied = denials(key, signal, lookUp);
-  const state = "Records that are signed and published with a key (pkarr).";
-  const why = !mayWrite("packets") && " You may read them. Denying a key needs the right to write.";
-  show(root, heading(title, [state, why]), finder, denied.own, found, denied.all, changes(signal));
+  const denied = denyList(key, signal, lookUp);
+  const state = "DNS records signed and published with a public key (pkarr).";
+  const readOnlyNote =
+    !mayWrite("packets") && " You have read-only access. Denying a key requires write permission.";
+  show(
+    root,
+    heading(title, [state, readOnlyNote]),
+    finder,
+    denied.statusPanel,
+    result,
+    denied.listPanel,
+    changeFeed(signal),
+  );
   if (key) lookUp();
   else if (rest) finder.requestSubmit();
 }
 
-function described({ key, state, fields = [], timestamp_us, last_seen_ms, ...packet }) {
-  const [[kind, meaning], payload] = [STATES[state] ?? ["off", ""], octets(packet.payload)];
+function renderPacket({ key, state, fields = [], timestamp_us, last_seen_ms, ...packet }) {
+  const [kind, meaning] = STATES[state] ?? ["off", ""];
+  const payload = decodeBase64(packet.payload);
   const signature = fields.find((field) => field.name === "signature");
-  const wrongs = fields.filter((field) => field.problem).length;
+  const errorCount = fields.filter((field) => field.problem).length;
   const names = live.status?.dns?.origins.map((origin) => `${key}.${origin}`.replace(/\.+$/, "")) ?? [];
-  const inDns = (name) => h("p", null, h("code", null, name), " ", copier(name, name));
-  const verdict = signature?.problem
-    ? badge("bad", signature.problem)
-    : badge("well", "verified with this key");
+  const nameRow = (name) => h("p", null, h("code", null, name), " ", copyButton(name, name));
+  const verdict = signature?.problem ? badge("bad", signature.problem) : badge("well", "valid");
   const bytes = () => [
-    h("pre", { class: "dump", tabindex: "0" }, dump(payload)),
+    h("pre", { class: "dump", tabindex: "0" }, hexDump(payload)),
     h(
       "p",
       { class: "buttons" },
-      button("Download the payload", () => download(payload, `${key}.pkarr`)),
+      button("Download payload", () => download(payload, `${key}.pkarr`)),
     ),
   ];
-  const parts = [
+  const panels = [
     ["Records", () => recordTable(fields, key)],
-    ["Fields", () => table("Fields of the payload", FIELDS, fields.map(fieldCells))],
+    ["Fields", () => table("Payload fields", FIELD_COLUMNS, fields.map(fieldCells))],
     ["Bytes", bytes],
   ];
   return [
-    facts([
+    detailList([
       ["State", [badge(kind, state), aside(meaning)]],
-      state === "live" && names.length && ["In DNS as", names.map(inDns)],
+      state === "live" && names.length && ["DNS names", names.map(nameRow)],
       signature && ["Signature", verdict],
-      wrongs && ["Faults", badge("bad", `${wrongs} of ${fields.length} fields; Fields tells what`)],
-      ["Signed", [moment(timestamp_us / 1_000), aside(`timestamp ${timestamp_us}`)]],
-      ["Last published", moment(last_seen_ms)],
-      payload.length && ["Size", `${count(payload.length)} of ${count(1_072)} bytes`],
+      errorCount && [
+        "Errors",
+        badge("bad", `${errorCount} of ${fields.length} fields are invalid; see the Fields tab`),
+      ],
+      ["Signed", [formatDateTime(timestamp_us / 1_000), aside(`timestamp ${timestamp_us}`)]],
+      ["Last published", formatDateTime(last_seen_ms)],
+      payload.length && ["Size", `${formatCount(payload.length)} of ${formatCount(1_072)} bytes`],
     ]),
-    payload.length > 0 && tabs("Forms of the packet", parts),
+    payload.length > 0 && tabs("Packet format", panels),
   ];
 }
 
@@ -109,21 +136,23 @@ function recordTable(fields, key) {
     return [name.replace(new RegExp(`\\.?${key}\\.$`), "") || "@", type, withProblem(data, problem), ttl];
   };
   const rows = fields.filter((field) => field.name.startsWith("answer ")).map(cells);
-  return rows.length ? table("Records of the packet", RECORDS, rows) : empty("The packet has no records");
+  return rows.length
+    ? table("Packet records", RECORD_COLUMNS, rows)
+    : emptyState("The packet has no records");
 }
 
-function changes(signal) {
-  const cells = ({ name, key, timestamp_us: signed }) => [
-    id(key, `#/packets/${key}`),
+function changeFeed(signal) {
+  const cells = ({ name, key, timestamp_us: timestampUs }) => [
+    truncatedId(key, `#/packets/${key}`),
     badge(name === "stored" ? "well" : "off", name),
-    signed !== undefined && moment(signed / 1_000),
+    timestampUs !== undefined && formatDateTime(timestampUs / 1_000),
   ];
-  const feed = new Feed("Latest changes", CHANGES, SHOWN, cells, empty("No packet has changed lately"));
+  const feed = new Feed("Recent changes", CHANGE_COLUMNS, FEED_ROWS, cells, emptyState("No recent changes"));
   watch("/v1/packets/watch/all", {
     signal,
-    since: live.status ? Math.max(0, live.status.applied_index - LOOK_BACK) : undefined,
-    on: ({ name, data }) => data.keys && feed.add(data.keys.map((key) => ({ ...data, name, key }))),
-    state: (now, error) => feed.stands(now, error),
+    since: live.status ? Math.max(0, live.status.applied_index - FEED_BACKLOG_ENTRIES) : undefined,
+    onEvent: ({ name, data }) => data.keys && feed.add(data.keys.map((key) => ({ ...data, name, key }))),
+    onState: (connectionState, error) => feed.setConnectionState(connectionState, error),
   });
   return feed.element;
 }

@@ -1,149 +1,192 @@
-// Registered services, and their instances: which are in DNS, and why others aren't. Instances are read as the keys
-// that they are (aspen/operations/registry.py), since one request then has all of them, with who drained one and when.
+// The Services page, which lists service instances with their health.
+//
+// Instances are read straight from the key-value store (see aspen/operations/registry.py). One scan then
+// returns all instances along with their drain markers.
 
 import { json, send } from "../api.js";
-import { button, tell } from "../changes.js";
+import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, command, copier, empty, failed, h, heading, loading, note } from "../dom.js";
-import { redraw, roving, row, setText, show, table } from "../dom.js";
-import { check, input } from "../form.js";
-import { ago, asText, count, counted, octets } from "../format.js";
-import { restore } from "../keys/store.js";
+import {
+  badge,
+  codeBlock,
+  copyButton,
+  emptyState,
+  errorState,
+  h,
+  heading,
+  loadingState,
+  note,
+} from "../dom.js";
+import { redraw, rovingFocus, row, setText, show, table } from "../dom.js";
+import { input, labelledCheck } from "../form.js";
+import { asText, decodeBase64, formatAge, formatCount, pluralize } from "../format.js";
+import { restoreKey } from "../keys/store.js";
 import { live } from "../live.js";
-import { holder, mayWrite, readable } from "../rights.js";
+import { identity, mayWrite, readableResources } from "../rights.js";
 
 export const title = "Services";
 
 const PREFIX = "aspen/services/";
-const KEY = /^aspen\/services\/([a-z0-9-]+)\/([a-z0-9-]+)(\/drained)?$/;
-const [READ, SHOWN] = [10_000, 500]; // keys and leases of one request; rows
-const SILENT = 3 / 5; // of its lease without a renewal: from then on a node lets another process have it, too
+const INSTANCE_KEY = /^aspen\/services\/([a-z0-9-]+)\/([a-z0-9-]+)(\/drained)?$/;
+const SCAN_LIMIT = 10_000;
+const MAX_ROWS = 500;
+// An instance is stale once this fraction of its lease has passed without a renewal. From then on, the node
+// also lets another process take over the registration.
+const STALE_FRACTION = 3 / 5;
 const COLUMNS = [
   ["Instance", "mono"],
   ["Health"],
   ["Address", "mono wrap"],
   ["Tags", "minor"],
-  ["What its check says", "wrap"],
-  ["Change", "act"],
+  ["Check output", "wrap"],
+  ["Actions", "act"],
 ];
-const HEALTH = { passing: "well", failing: "bad", silent: "warn", drained: "off" };
+const HEALTH_BADGES = { passing: "well", failing: "bad", stale: "warn", drained: "off" };
 
-function parsed(value) {
+function parseValue(value) {
   try {
-    return JSON.parse(asText(octets(value))) ?? {};
+    return JSON.parse(asText(decodeBase64(value))) ?? {};
   } catch {
-    return {}; // other programs may write anything there
+    return {}; // Other clients can write arbitrary data under this prefix.
   }
 }
 
-/** The instances that the token may read. One that is drained is among them even while it isn't registered. */
-async function read(signal) {
-  const ask = (path) => json(`${path}&limit=${READ}&consistency=stale`, { signal });
-  const scans = readable("service").map((name) => ask(`/v1/kv?prefix=${PREFIX}${name && `${name}/`}`));
-  const [{ leases }, ...pages] = await Promise.all([ask("/v1/leases?after=0"), ...scans]);
-  const [known, found] = [new Map(leases.map((each) => [each.lease, each])), new Map()];
+/** Read the instances that the token may see, including drained ones that are not currently registered. */
+async function readInstances(signal) {
+  const scan = (path) => json(`${path}&limit=${SCAN_LIMIT}&consistency=stale`, { signal });
+  const scans = readableResources("service").map((name) =>
+    scan(`/v1/kv?prefix=${PREFIX}${name && `${name}/`}`),
+  );
+  const [{ leases }, ...pages] = await Promise.all([scan("/v1/leases?after=0"), ...scans]);
+  const leasesById = new Map(leases.map((item) => [item.lease, item]));
+  const found = new Map();
   for (const entry of pages.flatMap((page) => page.entries)) {
-    const [, service, id, drains] = KEY.exec(atob(entry.key)) ?? [];
-    const [path, told] = [`${service}/${id}`, parsed(entry.value)];
-    if (drains) found.set(path, { service, id, path, ...found.get(path), drained: told });
-    else if (service && Array.isArray(told.addresses))
-      found.set(path, { service, id, path, told, entry, lease: known.get(entry.lease) });
+    const [, service, id, isDrainMarker] = INSTANCE_KEY.exec(atob(entry.key)) ?? [];
+    const path = `${service}/${id}`;
+    const registration = parseValue(entry.value);
+    if (isDrainMarker) found.set(path, { service, id, path, ...found.get(path), drained: registration });
+    else if (service && Array.isArray(registration.addresses))
+      found.set(path, { service, id, path, registration, entry, lease: leasesById.get(entry.lease) });
   }
-  return { instances: [...found.values()].map(described), more: pages.some((page) => page.more) };
+  return { instances: [...found.values()].map(describeInstance), more: pages.some((page) => page.more) };
 }
 
-function described({ told, entry, lease, drained, ...names }) {
-  const { addresses = [], port, tags = [], passing = true, output, ttl_s = 5 } = told ?? {};
-  const isSilent = Boolean(told) && (!entry.lease || lease?.remaining_ms < lease?.ttl_ms * (1 - SILENT));
-  const since = Date.now() - drained?.at_ms;
-  const isOwn = drained?.by === (holder.admin ? holder.name.replace("_", " ") : `token ${holder.name}`);
-  const by = drained?.by && `drained by ${isOwn ? "you" : drained.by}`;
-  const said = [
-    told ? output : "not registered at the moment",
-    isSilent && (entry.lease ? "its machine has stopped renewing it" : "no machine renews it"),
-    by && `${by} ${since < 120_000 ? "just now" : ago(since)}`,
+function describeInstance({ registration, entry, lease, drained, ...names }) {
+  const { addresses = [], port, tags = [], passing = true, output, ttl_s = 5 } = registration ?? {};
+  const isStale =
+    Boolean(registration) && (!entry.lease || lease?.remaining_ms < lease?.ttl_ms * (1 - STALE_FRACTION));
+  const ageMs = Date.now() - drained?.at_ms;
+  const isByCurrentUser =
+    drained?.by === (identity.admin ? identity.name.replace("_", " ") : `token ${identity.name}`);
+  const by = drained?.by && `drained by ${isByCurrentUser ? "you" : drained.by}`;
+  const details = [
+    registration ? output : "not registered",
+    isStale && (entry.lease ? "lease is not being renewed" : "no lease"),
+    by && `${by} ${ageMs < 120_000 ? "just now" : formatAge(ageMs)}`,
   ];
-  const place = (host) => (!port ? host : /:/.test(host) ? `[${host}]:${port}` : `${host}:${port}`);
+  const withPort = (host) => {
+    if (!port) return host;
+    return /:/.test(host) ? `[${host}]:${port}` : `${host}:${port}`;
+  };
+  let health = passing ? "passing" : "failing";
+  if (isStale) health = "stale";
+  if (drained) health = "drained";
   return {
     ...names,
-    health: drained ? "drained" : isSilent ? "silent" : passing ? "passing" : "failing",
+    health,
     inDns: passing && !drained,
-    address: addresses.map(place).join(" "),
+    address: addresses.map(withPort).join(" "),
     tags: [tags].flat().join(" "),
-    said: said.filter(Boolean).join("; "),
+    details: details.filter(Boolean).join("; "),
     ttl_s,
-    silent: isSilent && { value: entry.value, ttl_ms: lease?.ttl_ms ?? 0 },
+    staleEntry: isStale && { value: entry.value, ttl_ms: lease?.ttl_ms ?? 0 },
   };
 }
 
-function explainRegistering() {
+function showRegisterHelp() {
   const line = `aspen service register web --address 192.0.2.7 --port 80 --check tcp --addr ${location.origin}`;
   dialog("Register a service", [
-    command("A service registers itself. Run this on its machine, with its name, address and port:", line),
-    h("p", null, "While this runs and the port answers, the instance is listed here and is in DNS."),
-    note("On another machine, give --addr an address of this node that it reaches, and a --token."),
+    codeBlock("Run this command on the service’s machine, with its name, address and port:", line),
+    h("p", null, "The instance stays in DNS while the command runs and the port accepts connections."),
+    note("On a remote machine, set --addr to a reachable address of this node and add --token."),
   ]);
 }
 
 export function mount(root, { signal, query }) {
-  const [place, total] = [h("div", null, loading()), h("span", { class: "quiet", role: "status" })];
-  const label = "Find a service, address or tag";
-  const find = input({ type: "search", placeholder: label, "aria-label": label, value: query.get("q") });
-  const troubled = input({ type: "checkbox" });
-  const controls = [find, check("Only with problems", troubled), total];
+  const place = h("div", null, loadingState());
+  const total = h("span", { class: "quiet", role: "status" });
+  const label = "Filter by service, address or tag";
+  const searchInput = input({
+    type: "search",
+    placeholder: label,
+    "aria-label": label,
+    value: query.get("q"),
+  });
+  const problemsOnly = input({ type: "checkbox" });
+  const controls = [searchInput, labelledCheck("Problems only", problemsOnly), total];
   const filter = h("div", { class: "filter", oninput: draw }, controls);
-  const mayChange = readable("service").filter((name) => mayWrite("service", name));
-  const register = mayChange.length > 0 && button("Register a service…", explainRegistering);
-  const why = note();
-  const state = "DNS has every instance that is healthy and not drained.";
-  show(root, heading(title, state, register), filter, place, why);
-  const refresh = roving(place, "button");
-  let [all, more, newest] = [null, false, null];
+  const mayChange = readableResources("service").filter((name) => mayWrite("service", name));
+  const register = mayChange.length > 0 && button("Register a service…", showRegisterHelp);
+  const permissionNote = note();
+  const state = "DNS returns all instances that are healthy and not drained.";
+  show(root, heading(title, state, register), filter, place, permissionNote);
+  const refresh = rovingFocus(place, "button");
+  let all = null;
+  let more = false;
+  let pendingRead = null;
 
   async function load() {
-    const reading = (newest = read(signal));
+    const reading = (pendingRead = readInstances(signal));
     try {
       const found = await reading;
-      if (newest === reading) ({ instances: all, more } = found);
+      if (pendingRead === reading) ({ instances: all, more } = found);
       draw();
     } catch (error) {
-      if (!all && !signal.aborted) show(place, failed("The services can’t be read", error, load));
+      if (!all && !signal.aborted) show(place, errorState("Could not load the services", error, load));
     } finally {
-      if (newest === reading) newest = null;
+      if (pendingRead === reading) pendingRead = null;
     }
   }
 
   function draw() {
     if (!all) return;
-    const words = find.value.toLowerCase().split(/\s+/);
-    const has = (each) => words.every((word) => `${each.path} ${each.address} ${each.tags}`.includes(word));
-    const found = all.filter((each) => has(each) && !(troubled.checked && each.health === "passing"));
-    const [services, shown] = [Map.groupBy(all, (each) => each.service), found.slice(0, SHOWN)];
-    const many = `${counted(services.size, "service")}, ${counted(all.length, "instance")}${more ? " and more" : ""}`;
-    setText(total, shown.length < all.length ? `${count(shown.length)} shown of ${many}` : many);
+    const words = searchInput.value.toLowerCase().split(/\s+/);
+    const matches = (item) =>
+      words.every((word) => `${item.path} ${item.address} ${item.tags}`.includes(word));
+    const found = all.filter((item) => matches(item) && !(problemsOnly.checked && item.health === "passing"));
+    const services = Map.groupBy(all, (item) => item.service);
+    const shown = found.slice(0, MAX_ROWS);
+    const summary = `${pluralize(services.size, "service")}, ${pluralize(all.length, "instance")}${more ? " and more" : ""}`;
+    setText(
+      total,
+      shown.length < all.length ? `Showing ${formatCount(shown.length)} of ${summary}` : summary,
+    );
     filter.hidden = !all.length;
-    const groups = [...Map.groupBy(shown, (each) => each.service)].map(([name, instances]) => {
-      const own = services.get(name);
-      return { name, instances, size: own.length, inDns: own.filter((each) => each.inDns).length };
+    const groups = [...Map.groupBy(shown, (item) => item.service)].map(([name, instances]) => {
+      const members = services.get(name);
+      return { name, instances, size: members.length, inDns: members.filter((item) => item.inDns).length };
     });
     redraw(place, [groups, filter.hidden, live.status?.dns], () => {
       if (!all.length)
-        return empty("No services are registered", "Those that machines register appear here.");
-      if (!found.length) return empty("No instance matches");
+        return emptyState("No services registered", "Instances appear here when they register.");
+      if (!found.length) return emptyState("No matching instances");
       const box = table("Instances by service", COLUMNS, [], { class: "services" });
       box.querySelector("tbody").replaceWith(...groups.map(group));
       return box;
     });
     refresh();
-    const locked = [...services.keys()].filter((name) => !mayWrite("service", name));
-    const which = locked.length < services.size ? locked.join(", ") : "these services";
-    setText(why, locked.length ? `You may read ${which}. Draining needs the right to write.` : "");
+    const readOnly = [...services.keys()].filter((name) => !mayWrite("service", name));
+    const which = readOnly.length < services.size ? readOnly.join(", ") : "these services";
+    setText(
+      permissionNote,
+      readOnly.length ? `Read-only access to ${which}. Draining requires write permission.` : "",
+    );
   }
 
   function group({ name, instances, size, inDns }) {
     const origin = live.status?.dns?.origins[0];
     const domain = origin && `${name}.service.${origin}`.replace(/\.+$/, "");
-    const copy = domain && copier(domain, `the name of ${name}`);
+    const copy = domain && copyButton(domain, `the name of ${name}`);
     copy?.setAttribute("data-key", name);
     const state = h("span", { class: inDns ? "quiet" : "bad" }, `${inDns} of ${size} in DNS`);
     const parts = [h("strong", null, name), " ", state, " ", domain && h("code", null, domain, " ", copy)];
@@ -151,48 +194,62 @@ export function mount(root, { signal, query }) {
     return h("tbody", null, head, instances.map(instance));
   }
 
-  function instance(one) {
-    const { service, id, health, address, tags, said } = one;
-    const act = (text, work, key = one.path) =>
+  function instance(target) {
+    const { service, id, health, address, tags, details } = target;
+    const actionButton = (text, work, key = target.path) =>
       button(text, work, { class: "small", "aria-label": `${text} ${service} ${id}`, "data-key": key });
     const buttons = mayWrite("service", service) && [
-      one.silent && [act("Remove", () => remove(one), `${one.path}/remove`), " "],
-      health === "drained" ? act("Put back", () => drain(one, false)) : act("Drain", () => ask(one)),
+      target.staleEntry && [actionButton("Remove", () => remove(target), `${target.path}/remove`), " "],
+      health === "drained"
+        ? actionButton("Undrain", () => drain(target, false))
+        : actionButton("Drain", () => confirmDrain(target)),
     ];
-    return row(COLUMNS, [id, badge(HEALTH[health], health), address, tags || null, said || null, buttons]);
+    return row(COLUMNS, [
+      id,
+      badge(HEALTH_BADGES[health], health),
+      address,
+      tags || null,
+      details || null,
+      buttons,
+    ]);
   }
 
-  async function ask(one) {
-    await load(); // another instance may have just failed
-    const left = all.filter((each) => each.service === one.service && each.inDns);
-    const isLast = left.length === 1 && left[0].path === one.path;
-    const effect = h("p", null, "DNS will have no address for it until an instance is put back or recovers.");
-    const options = { action: `Drain ${one.id}`, danger: true, signal };
-    if (!isLast || (await dialog(`Drain the last healthy instance of ${one.service}?`, effect, options)))
-      await drain(one, true);
+  async function confirmDrain(target) {
+    await load(); // Another instance may have just failed.
+    const serving = all.filter((item) => item.service === target.service && item.inDns);
+    const isLast = serving.length === 1 && serving[0].path === target.path;
+    const effect = h(
+      "p",
+      null,
+      "The service will have no addresses in DNS until an instance recovers or is undrained.",
+    );
+    const options = { action: `Drain ${target.id}`, danger: true, signal };
+    if (!isLast || (await dialog(`Drain the last healthy instance of ${target.service}?`, effect, options)))
+      await drain(target, true);
   }
 
-  async function drain(one, drained) {
-    await send("PATCH", `/v1/services/${one.path}`, { drained }, { repeatable: drained });
+  async function drain(target, drained) {
+    await send("PATCH", `/v1/services/${target.path}`, { drained }, { repeatable: drained });
     await load();
-    const others = all.some((each) => each.service === one.service && each.inDns);
-    const effect = others ? "go elsewhere" : "find no address";
-    const now = all.find((each) => each.path === one.path);
-    const out = `is drained. New clients ${effect} within ${counted(one.ttl_s, "second")}; old ones may finish.`;
-    const text = drained ? out : now?.inDns ? "is in DNS again." : "returns to DNS once it is healthy.";
-    tell(`${one.service} / ${one.id} ${text}`, { undo: now && (() => drain(one, !drained)) });
+    const hasOthers = all.some((item) => item.service === target.service && item.inDns);
+    const effect = hasOthers ? "use other instances" : "get no address";
+    const current = all.find((item) => item.path === target.path);
+    const drainedText = `is drained. New clients will ${effect} within ${pluralize(target.ttl_s, "second")}.`;
+    let text = current?.inDns ? "is back in DNS." : "will return to DNS once it is healthy.";
+    if (drained) text = drainedText;
+    notify(`${target.service} / ${target.id} ${text}`, { undo: current && (() => drain(target, !drained)) });
   }
 
-  async function remove({ service, id, path, silent }) {
+  async function remove({ service, id, path, staleEntry }) {
     await send("DELETE", `/v1/services/${path}`);
     await load();
     const undo = async () => {
-      await restore(PREFIX + path, silent, 0);
+      await restoreKey(PREFIX + path, staleEntry, 0);
       await load();
-      tell(`${service} / ${id} is registered again.`);
+      notify(`Restored ${service} / ${id}.`);
     };
-    tell(`${service} / ${id} is removed. It returns if its machine registers it again.`, { undo });
+    notify(`Removed ${service} / ${id}. It will reappear if it registers again.`, { undo });
   }
 
-  live.follow(() => newest || load(), signal);
+  live.subscribe(() => pendingRead || load(), signal);
 }

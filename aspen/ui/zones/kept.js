@@ -1,6 +1,6 @@
-// What was typed into a form stays in this browser until it is used.
+// Keeps unsubmitted form input in local storage.
 
-export function kept(key) {
+export function loadFormDraft(key) {
   try {
     return JSON.parse(localStorage.getItem(`aspen-${key}`)) ?? {};
   } catch {
@@ -8,12 +8,12 @@ export function kept(key) {
   }
 }
 
-/** Without `values`, forget them. */
-export function keep(key, values) {
+/** Save a form's values, or delete them if `values` is omitted. */
+export function saveFormDraft(key, values) {
   try {
     if (values) localStorage.setItem(`aspen-${key}`, JSON.stringify(values));
     else localStorage.removeItem(`aspen-${key}`);
   } catch {
-    // Then they last as long as the page.
+    // Storage is unavailable, so the input lasts until the page is reloaded.
   }
 }

@@ -1,138 +1,161 @@
-// The menu of a zone: import, export, disable, delete.
+// The actions menu of a zone: import, export, disable and delete.
 
 import { get, json, send } from "../api.js";
-import { button, tell } from "../changes.js";
+import { button, notify } from "../changes.js";
 import { dialog, menuButton } from "../dialog.js";
 import { download, h, note } from "../dom.js";
-import { field, input, mistake } from "../form.js";
-import { bare, count, counted } from "../format.js";
+import { field, fieldError, input } from "../form.js";
+import { formatCount, pluralize, stripDot } from "../format.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
-import { asciiName, fileName, zonePage, zoneRoute } from "./hosts.js";
-import { inLetters } from "./records/names.js";
-import { bytesOf, Review } from "./review.js";
-import { configure } from "./secondaries.js";
-import { outlook, plainly } from "./wording.js";
+import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
+import { toUnicode } from "./records/names.js";
+import { ImportPreview, readZoneFile } from "./review.js";
+import { updateSettings } from "./secondaries.js";
+import { callout, rethrowWithoutCliHint } from "./wording.js";
 
-const LISTED_RECORDS = 5_000; // of the old and the new zone together, in the history; half as many if it is signed
+// History stores a diff only up to this many records, old and new together. Half as many if signed.
+const MAX_HISTORY_DIFF_RECORDS = 5_000;
 
-export function menu(zone, { go, reload }) {
-  const [name, mayChange] = [inLetters(bare(zone.name)), mayWriteIn(zone, "zone")];
+export function zoneMenu(zone, { go, reload }) {
+  const name = toUnicode(stripDot(zone.name));
+  const mayChange = mayWriteIn(zone, "zone");
   const enable = async (enabled) => {
-    await configure(zone, { enabled }).then(reload);
-    const text = enabled ? `${name} answers again.` : `${name} is disabled: it doesn’t answer.`;
-    tell(text, { undo: () => enable(!enabled) });
+    await updateSettings(zone, { enabled }).then(reload);
+    const text = enabled ? `Enabled ${name}.` : `Disabled ${name}. It is no longer served.`;
+    notify(text, { undo: () => enable(!enabled) });
   };
-  const label = [
-    h("span", { class: "wide-only" }, mayChange ? "Import, export, delete" : "Export"),
-    h("span", { class: "narrow-only" }, "More"),
-  ];
-  const access = `#/cluster/access?zone=${encodeURIComponent(bare(zone.name))}`;
+  const label = "Actions";
+  const access = `#/cluster/access?zone=${encodeURIComponent(stripDot(zone.name))}`;
   return menuButton(label, [
-    mayChange && !zone.follows && ["Import a file…", () => bringIn(zone, reload)],
-    ["Export as a file", () => save(zone)],
-    ["What to enter at the registrar", () => go(zonePage(zone.name, "/registrar"))],
-    mayWrite("admin") && ["Give somebody access…", () => go(access)],
+    mayChange && !zone.secondary && ["Import zone file…", () => importFile(zone, reload)],
+    ["Export zone file", () => exportZone(zone)],
+    ["Registrar setup", () => go(zonePage(zone.name, "/registrar"))],
+    mayWrite("admin") && ["Create access token…", () => go(access)],
     mayChange && [zone.settings.enabled ? "Disable" : "Enable", () => enable(!zone.settings.enabled)],
-    mayChange && ["Delete…", () => remove(zone, go)],
+    mayChange && ["Delete…", () => deleteZone(zone, go)],
   ]);
 }
 
-async function save({ name }, consistency = "stale") {
-  const answer = await get(zoneRoute(name, `/export?consistency=${consistency}`), { patience: 0 });
-  download(await answer.arrayBuffer(), fileName(name), "text/dns");
+async function exportZone({ name }, consistency = "stale") {
+  const response = await get(zoneRoute(name, `/export?consistency=${consistency}`), { timeoutMs: 0 });
+  download(await response.arrayBuffer(), zoneFileName(name), "text/dns");
 }
 
 function undo({ name }, { serial }) {
-  return send("POST", zoneRoute(name, "/undo"), { serial }).catch(plainly);
+  return send("POST", zoneRoute(name, "/undo"), { serial }).catch(rethrowWithoutCliHint);
 }
 
-async function bringBack(zone, deletion, open) {
+async function restoreZone(zone, deletion, open) {
   await undo(zone, deletion);
   await open();
-  tell(`${inLetters(bare(zone.name))} is back.`);
+  notify(`Restored ${toUnicode(stripDot(zone.name))}.`);
 }
 
-/** For a zone that is missing: a button, if the history has its deletion. A browser may not have saved the copy. */
-export async function restorer(name, reload) {
+/**
+ * Return a button that restores a deleted zone, if the history contains the deletion. This is the fallback in
+ * case the browser didn't save the export.
+ */
+export async function restoreButton(name, reload) {
   if (!mayWrite("zone", name)) return null;
   const { changes } = await json(zoneRoute(name, "/history?limit=1&consistency=stale")).catch(() => ({}));
   if (changes?.[0]?.kind !== "deleted") return null;
   if (!mayWrite("zone", "*")) {
-    // Only the node knows whether the zone had a primary or secondaries.
+    // Restoring a zone with a primary or secondaries needs more permissions. A dry run checks for that.
     const path = zoneRoute(name, "/undo").replace("/v1/", "/v1/dry-run/");
-    const answer = await send("POST", path, { serial: changes[0].serial }).catch((error) => error);
-    if (answer.status === 403) return note("Bringing it back needs the right to write all zones.");
+    const response = await send("POST", path, { serial: changes[0].serial }).catch((error) => error);
+    if (response.status === 403) return note("Restoring this zone requires write permission for all zones.");
   }
-  const work = () => bringBack({ name }, changes[0], reload);
-  return h("p", { class: "buttons" }, button("Bring it back", work));
+  const work = () => restoreZone({ name }, changes[0], reload);
+  return h("p", { class: "buttons" }, button("Restore zone", work));
 }
 
-async function bringIn(zone, reload) {
+async function importFile(zone, reload) {
   const file = input({ type: "file", required: true });
-  const review = new Review((found) => {
-    if (!found) return null;
-    const { records, added, removed, lost } = found;
-    const isLarge = 2 * records + added - removed > LISTED_RECORDS / (zone.signed ? 2 : 1);
-    const copy = button("Download a copy first", () => save(zone, "consistent"), { class: "plain" });
+  const review = new ImportPreview((result) => {
+    if (!result) return null;
+    const { records, added, removed, lost } = result;
+    const isLarge = 2 * records + added - removed > MAX_HISTORY_DIFF_RECORDS / (zone.signed ? 2 : 1);
+    const copy = button("Export the zone first", () => exportZone(zone, "consistent"), { class: "plain" });
     return [
       3 * lost > records &&
-        outlook("warn", `The zone loses ${count(lost)} of ${counted(records, "record")}.`),
-      isLarge && outlook("warn", "It is too large for a difference in History.", "Undo lasts a week. ", copy),
+        callout("warn", `This import removes ${formatCount(lost)} of ${pluralize(records, "record")}.`),
+      isLarge &&
+        callout(
+          "warn",
+          "This import is too large for a diff in the history.",
+          "You can undo it for a week. ",
+          copy,
+        ),
     ];
   });
   const serial = async () => (await json(zoneRoute(zone.name))).serial;
-  let seen;
-  const look = async () => {
-    seen = await serial();
-    await review.look({ zone: zone.name, part: "/import", query: {}, body: await bytesOf(file.files[0]) });
+  let previewedSerial;
+  const preview = async () => {
+    previewedSerial = await serial();
+    await review.preview({
+      zone: zone.name,
+      part: "/import",
+      query: {},
+      body: await readZoneFile(file.files[0]),
+    });
   };
   file.addEventListener("change", () => {
     review.clear();
-    if (file.files.length) look().catch((error) => review.clear(outlook("bad", error.message)));
+    if (file.files.length) preview().catch((error) => review.clear(callout("bad", error.message)));
   });
   const run = async () => {
-    if (!review.found) throw mistake(file, "Choose a file whose difference can be shown below.");
-    if (seen === (await serial())) return review.run();
-    await look();
-    throw new Error("The zone was changed meanwhile. Look at the difference again.");
+    if (!review.result) throw fieldError(file, "Choose a valid zone file and wait for the preview.");
+    if (previewedSerial === (await serial())) return review.run();
+    await preview();
+    throw new Error("The zone has changed since the preview. Review the new diff.");
   };
-  const hint = "Its records replace all that the zone has. You see the difference first.";
+  const hint = "The file replaces all records in the zone. You can review the diff first.";
   const content = [field("Zone file", file, hint), review.element];
-  const done = await dialog(`Import into ${bare(zone.name)}`, content, { action: "Import", run, wide: true });
-  if (!done) return;
+  const outcome = await dialog(`Import into ${stripDot(zone.name)}`, content, {
+    action: "Import",
+    run,
+    wide: true,
+  });
+  if (!outcome) return;
   await reload();
-  const back = async () => (await undo(zone, done), await reload(), tell("The import is undone."));
-  tell(`Imported ${file.files[0].name}.`, { undo: done.serial !== seen && back });
+  const undoAction = async () => {
+    await undo(zone, outcome);
+    await reload();
+    return notify("Undid the import.");
+  };
+  notify(`Imported ${file.files[0].name}.`, { undo: outcome.serial !== previewedSerial && undoAction });
 }
 
-/** Whether the parent zone has a DS, as far as Aspen knows. */
+/** Return true if the parent zone may have a DS record for this zone. */
 function mayHaveDs({ signed, steps, keys, parent }) {
-  const now = steps.find(({ state }) => state === "now");
-  if (now?.stage === "leave" && now.until_ms) return false;
-  // At `join` it may have been entered since Aspen asked last.
-  const isEarly = now?.stage === "settle" && keys.every((key) => key.since_ms);
+  const currentStep = steps.find(({ state }) => state === "now");
+  if (currentStep?.stage === "leave" && currentStep.until_ms) return false;
+  // In the `join` stage, the DS may have been added since the last check.
+  const isEarly = currentStep?.stage === "settle" && keys.every((key) => key.since_ms);
   return signed && !parent && !isEarly;
 }
 
-async function remove(zone, go) {
-  const [name, typed] = [inLetters(bare(zone.name)), input()];
+async function deleteZone(zone, go) {
+  const name = toUnicode(stripDot(zone.name));
+  const confirmation = input();
   const signing = await json(zoneRoute(zone.name, "/dnssec"));
-  const risk = "Until you remove it there, the domain can’t be reached, not even at another provider.";
+  const risk = "Until you remove it, the domain won’t resolve, even at another provider.";
   const content = [
-    h("p", null, "It stops answering at once. Your browser saves a copy of its records first."),
-    mayHaveDs(signing) && outlook("warn", "Your registrar may still have its key (DS).", risk),
-    field(`Type ${name} to delete it`, typed),
+    h("p", null, "The zone stops being served immediately. An export is downloaded first."),
+    mayHaveDs(signing) && callout("warn", "Your registrar may still have a DS record for this zone.", risk),
+    field(`Type ${name} to confirm`, confirmation),
   ];
   const run = async (dismissed) => {
-    if (asciiName(typed.value) !== bare(zone.name)) throw mistake(typed, `This isn’t ${name}.`);
-    await save(zone, "consistent");
+    if (asciiName(confirmation.value) !== stripDot(zone.name))
+      throw fieldError(confirmation, `The name doesn’t match ${name}.`);
+    await exportZone(zone, "consistent");
     if (dismissed.aborted) throw new Error(`${name} was not deleted`);
-    return send("DELETE", zoneRoute(zone.name)).catch(plainly);
+    return send("DELETE", zoneRoute(zone.name)).catch(rethrowWithoutCliHint);
   };
-  const done = await dialog(`Delete ${name}?`, content, { action: "Delete the zone", run, danger: true });
-  if (!done) return;
+  const outcome = await dialog(`Delete ${name}?`, content, { action: "Delete zone", run, danger: true });
+  if (!outcome) return;
   go("#/zones");
-  const back = () => bringBack(zone, done, () => (location.hash = zonePage(zone.name)));
-  const mayUndo = mayWrite("zone", "*") || !(zone.follows || zone.settings.notify.length);
-  tell(`Deleted ${name}.`, { undo: mayUndo && back });
+  const undoAction = () => restoreZone(zone, outcome, () => (location.hash = zonePage(zone.name)));
+  const mayUndo = mayWrite("zone", "*") || !(zone.secondary || zone.settings.notify.length);
+  notify(`Deleted ${name}.`, { undo: mayUndo && undoAction });
 }

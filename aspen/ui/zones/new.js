@@ -1,114 +1,125 @@
-// New zone: from a few questions (questions.js), from a file, or from another server.
+// The New zone page. A zone is created by guided setup (questions.js), from a file, or by zone transfer.
 
 import { send } from "../api.js";
-import { tell } from "../changes.js";
-import { crumbs, empty, h, heading, loading, note, setText, show, tabLinks } from "../dom.js";
-import { check, field, form, input, mistake, select } from "../form.js";
-import { bare } from "../format.js";
+import { notify } from "../changes.js";
+import { breadcrumbs, emptyState, h, heading, loadingState, note, setText, show, tabLinks } from "../dom.js";
+import { field, fieldError, form, input, labelledCheck, select } from "../form.js";
+import { stripDot } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { addressType, asciiName, withoutPort, zonePage } from "./hosts.js";
-import { keep, kept } from "./kept.js";
-import { questions } from "./questions.js";
-import { bytesOf, Review } from "./review.js";
+import { loadFormDraft, saveFormDraft } from "./kept.js";
+import { guidedSetup } from "./questions.js";
+import { ImportPreview, readZoneFile } from "./review.js";
 
-const WAYS = [
-  ["A few questions", "#/zones/new", questions],
-  ["A file", "#/zones/new/file", fromFile],
-  ["Another server", "#/zones/new/server", fromServer],
+const SOURCES = [
+  ["Guided setup", "#/zones/new", guidedSetup],
+  ["Zone file", "#/zones/new/file", fromFile],
+  ["Zone transfer", "#/zones/new/server", fromServer],
 ];
-const ALGORITHMS = ["sha256", "sha512", "sha384", "sha224", "sha1"].map((each) => `hmac-${each}`);
+const ALGORITHMS = ["sha256", "sha512", "sha384", "sha224", "sha1"].map((item) => `hmac-${item}`);
 
 export async function mount(root, context) {
-  const top = [crumbs(["Zones", "#/zones"]), heading("New zone")];
-  if (!mayWrite("zone", "*")) return show(root, top, empty("This needs the right to write all zones"));
-  const [, href, make] = WAYS.find(([, each]) => each === `#/zones/${context.rest}`) ?? WAYS[0];
-  const halves = h("div", { class: "halves new-zone" }, loading());
-  show(root, top, tabLinks("Where its records come from", WAYS, href), halves);
-  show(halves, await make(context));
+  const top = [breadcrumbs(["Zones", "#/zones"]), heading("New zone")];
+  if (!mayWrite("zone", "*"))
+    return show(root, top, emptyState("Creating a zone requires write permission for all zones"));
+  const [, href, render] = SOURCES.find(([, item]) => item === `#/zones/${context.rest}`) ?? SOURCES[0];
+  const halves = h("div", { class: "halves new-zone" }, loadingState());
+  show(root, top, tabLinks("Source of the records", SOURCES, href), halves);
+  show(halves, await render(context));
   return halves.querySelector("[autofocus]")?.focus();
 }
 
-/** A form whose button first shows the records that `source()` leads to, and then creates the zone. */
-function importing(fields, source, go) {
+/**
+ * Create a two-step form. Its button first previews the import from `source()`, and then creates the zone.
+ */
+function importForm(fields, source, go) {
   const submit = h("button", { type: "submit", class: "primary" });
-  const label = (found) => setText(submit, found ? `Create ${review.source.zone}` : "Show the records");
-  const review = new Review(label);
-  const asking = form(fields, submit, async () => {
-    if (!review.found) return review.look(await source());
-    const made = await review.run();
-    const name = made.zone ?? made.name;
-    keep("new-copy");
-    tell(`Created ${bare(name)}.`);
-    return go(zonePage(name, made.follows ? "" : "/registrar?imported"));
+  const label = (result) => setText(submit, result ? `Create ${review.source.zone}` : "Preview records");
+  const review = new ImportPreview(label);
+  const formElement = form(fields, submit, async () => {
+    if (!review.result) return review.preview(await source());
+    const created = await review.run();
+    const name = created.zone ?? created.name;
+    saveFormDraft("new-copy");
+    notify(`Created ${stripDot(name)}.`);
+    return go(zonePage(name, created.secondary ? "" : "/registrar?imported"));
   });
-  const clear = () => review.clear(note("You see the records here before the zone is created."));
-  asking.addEventListener("input", clear);
+  const clear = () => review.clear(note("The records appear here before the zone is created."));
+  formElement.addEventListener("input", clear);
   clear();
-  return [asking, h("div", null, h("h2", null, "What will be written"), review.element)];
+  return [formElement, h("div", null, h("h2", null, "Preview"), review.element)];
 }
 
-/** The domain that a file is probably for: the owner of its SOA, its origin, or its own name. */
-async function domainOf(file) {
-  const start = (await file.slice(0, 65_536).text()).replace(/[\0\ufeff\ufffd]/g, ""); // UTF-16, too
-  const named = /^([\w.-]+)\.\s[^;\r\n]*\bSOA\b/im.exec(start) ?? /^\$ORIGIN\s+([\w.-]+)\./im.exec(start);
-  const own = file.name.replace(/^db\.|(\.(zone|db|txt|hosts|signed))+$/gi, "");
-  return named?.[1] ?? (own.includes(".") ? bare(own) : "");
+/** Guess the domain of a zone file from its SOA owner, its $ORIGIN, or its file name. */
+async function guessDomain(file) {
+  const start = (await file.slice(0, 65_536).text()).replace(/[\0\ufeff\ufffd]/g, ""); // Also handles UTF-16.
+  const match = /^([\w.-]+)\.\s[^;\r\n]*\bSOA\b/im.exec(start) ?? /^\$ORIGIN\s+([\w.-]+)\./im.exec(start);
+  const fromFileName = file.name.replace(/^db\.|(\.(zone|db|txt|hosts|signed))+$/gi, "");
+  return match?.[1] ?? (fromFileName.includes(".") ? stripDot(fromFileName) : "");
 }
 
 function fromFile({ go }) {
-  const [file, domain] = [input({ type: "file", required: true }), input({ required: true })];
-  const hint = "As BIND reads it. Most providers call it “Export”.";
-  const fields = [field("Zone file", file, hint), field("Your domain", domain)];
+  const file = input({ type: "file", required: true });
+  const domain = input({ required: true });
+  const hint = "A zone file in BIND format. Most DNS providers can export one.";
+  const fields = [field("Zone file", file, hint), field("Domain name", domain)];
   const source = async () => {
-    const body = await bytesOf(file.files[0]);
+    const body = await readZoneFile(file.files[0]);
     return { zone: asciiName(domain.value), part: "/import", query: { replace: false }, body };
   };
   let guess = "";
   file.addEventListener("change", async () => {
     if (!file.files.length) return;
-    if ([guess, ""].includes(domain.value)) domain.value = guess = await domainOf(file.files[0]);
+    if ([guess, ""].includes(domain.value)) domain.value = guess = await guessDomain(file.files[0]);
     if (domain.value) file.form.requestSubmit();
     else domain.focus();
   });
-  return importing(fields, source, go);
+  return importForm(fields, source, go);
 }
 
 function fromServer({ go }) {
-  const draft = kept("new-copy");
+  const draft = loadFormDraft("new-copy");
   const domain = input({ required: true, value: draft.domain });
   const server = input({ class: "mono", required: true, value: draft.server });
-  const [key, secret] = [input({ class: "mono" }), input({ type: "password" })];
+  const key = input({ class: "mono" });
+  const secret = input({ type: "password" });
   const algorithm = select(ALGORITHMS);
-  const [once, follow] = [true, false].map((checked) => input({ type: "radio", name: "way", checked }));
-  const ways = [
-    check("Copy it once, and edit it here", once),
-    check("Follow that server, and edit it there (secondary)", follow),
+  const [importOnce, asSecondary] = [true, false].map((checked) =>
+    input({ type: "radio", name: "way", checked }),
+  );
+  const modes = [
+    labelledCheck("Primary zone: import once, then edit here", importOnce),
+    labelledCheck("Secondary zone: keep in sync with that server", asSecondary),
   ];
   const keyFields = [
-    field("Name of the key", key, "A key that this cluster has needs no secret. Admins add new ones."),
+    field("Key name", key, "An existing key needs no secret. Only administrators can add keys."),
     mayWrite("admin") && [field("Secret", secret), field("Algorithm", algorithm)],
   ];
   const fields = [
-    field("Your domain", domain),
-    field("Address of the other server", server, "Such as 192.0.2.9, or with a port: 192.0.2.9:5300."),
-    h("fieldset", { "aria-label": "How to take the zone" }, ways),
-    h("details", null, h("summary", null, "The server wants a key (TSIG)"), keyFields),
+    field("Domain name", domain),
+    field("Server address", server, "For example, 192.0.2.9 or 192.0.2.9:5300."),
+    h("fieldset", { "aria-label": "Zone type" }, modes),
+    h("details", null, h("summary", null, "Use a TSIG key"), keyFields),
   ];
-  for (const each of [domain, server])
-    each.addEventListener("input", () => keep("new-copy", { domain: domain.value, server: server.value }));
-  let added = null; // so that a mistyped secret can be corrected, but no other key is replaced
+  for (const item of [domain, server])
+    item.addEventListener("input", () =>
+      saveFormDraft("new-copy", { domain: domain.value, server: server.value }),
+    );
+  let createdKeyName = null; // Only a key created by this form may be replaced, to correct a mistyped secret.
   const source = async () => {
-    const [zone, address, name] = [asciiName(domain.value), server.value.trim(), key.value.trim()];
-    if (!addressType(withoutPort(address))) throw mistake(server, "Type its address, not its name.");
+    const zone = asciiName(domain.value);
+    const address = server.value.trim();
+    const name = key.value.trim();
+    if (!addressType(withoutPort(address))) throw fieldError(server, "Enter an IP address, not a host name.");
     if (secret.value) {
-      if (!name) throw mistake(key, "The secret needs the name of its key.");
-      const path = `/v1/tsig-keys/${encodeURIComponent(name)}?replace=${added === name}`;
+      if (!name) throw fieldError(key, "Enter the key name for this secret.");
+      const path = `/v1/tsig-keys/${encodeURIComponent(name)}?replace=${createdKeyName === name}`;
       await send("PUT", path, { algorithm: algorithm.value, secret: secret.value.trim() });
-      added = name;
+      createdKeyName = name;
     }
     const from = name ? `${address}#${name}` : address;
-    if (follow.checked) return { zone, part: "/primaries", query: {}, body: { primaries: [from] } };
+    if (asSecondary.checked) return { zone, part: "/primaries", query: {}, body: { primaries: [from] } };
     return { zone, part: "/import", query: { replace: false, from } };
   };
-  return importing(fields, source, go);
+  return importForm(fields, source, go);
 }

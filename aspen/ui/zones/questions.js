@@ -1,155 +1,179 @@
-// A new zone from three questions. Its records appear beside them.
+// Guided setup, which builds a new zone from a domain name, a web server and a mail server.
 
 import { json, send } from "../api.js";
-import { tell } from "../changes.js";
+import { notify } from "../changes.js";
 import { badge, h, note, redraw, setText, show, table } from "../dom.js";
-import { check, field, form, input, mistake } from "../form.js";
-import { bare } from "../format.js";
-import { addressType, asciiName, entries, isHostName, isPrivate, memberAddresses } from "./hosts.js";
+import { field, fieldError, form, input, labelledCheck } from "../form.js";
+import { stripDot } from "../format.js";
+import { addressType, asciiName, isHostName, isPrivate, memberAddresses, splitList } from "./hosts.js";
 import { zonePage, zoneRoute } from "./hosts.js";
-import { keep, kept } from "./kept.js";
-import { inLetters } from "./records/names.js";
+import { loadFormDraft, saveFormDraft } from "./kept.js";
+import { toUnicode } from "./records/names.js";
 import { sign as signZone } from "./signing.js";
-import { plainly } from "./wording.js";
+import { rethrowWithoutCliHint } from "./wording.js";
 
 const TTL_S = 3_600;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"]];
 const HINTS = {
-  named: "A name serves only www: the domain itself needs an address.",
-  mail: "A name or an address. Without one, others are told that the domain has no mail.",
-  servers: "The names by which the internet finds Aspen. Leave it empty to use those shown.",
-  own: "Aspen’s public address. Whoever runs Aspen knows it.",
-  spf: "The TXT record (SPF) lets only your mail server send for you. Its provider may name another text.",
+  webHostName: "A host name applies only to www. The zone apex requires an IP address.",
+  mail: "A host name or IP address. Leave empty to publish a null MX record (no mail).",
+  servers: "The host names for the NS records. Leave empty to use the names shown.",
+  memberAddress: "The public IP address of this cluster. Ask your administrator if you are unsure.",
+  spf: "The SPF (TXT) record allows only your mail server to send mail. Your provider may need another value.",
 };
 
-/** The cluster's default name servers, or else those of the zone that was changed last. */
-async function usualServers(zones, signal) {
+/** Return the cluster's default name servers, or else those of a recently modified primary zone. */
+async function defaultNameServers(zones, signal) {
   const { nameservers } = await json("/v1/zone-defaults", { signal });
-  if (nameservers.length) return { names: nameservers.map(bare), like: "This cluster’s usual ones." };
-  const own = (await zones()).filter((each) => !each.follows);
+  if (nameservers.length)
+    return { names: nameservers.map(stripDot), hint: "The cluster’s default name servers." };
+  const own = (await zones()).filter((item) => !item.secondary);
   for (const { name } of own.sort((a, b) => b.changed_at_ms - a.changed_at_ms).slice(0, 2)) {
     const { records } = await json(zoneRoute(name, "/records?name=@&type=NS"), { signal });
-    const names = records.flatMap((set) => set.data.map(bare));
-    if (names.every(isHostName)) return { names, like: `The same as for ${bare(name)}.` }; // a catalog's aren't
+    const names = records.flatMap((set) => set.data.map(stripDot));
+    // A catalog zone has no real name servers.
+    if (names.every(isHostName)) return { names, hint: `Copied from ${stripDot(name)}.` };
   }
   return { names: [] };
 }
 
-/** The `[name, type, value]` for the answers, the hosts in the zone that need an address, and the `[question, what is
-    wrong]`. `addresses(host)` is what was typed for such a host. */
-function plan({ domain, web, mail, servers }, addresses) {
-  const [records, hosts, wrong] = [[], [], []];
-  const point = (name, typed, question) => {
-    for (const each of typed)
-      if (addressType(each)) records.push([name, addressType(each), each]);
-      else wrong.push([question, `“${each}” is not an address such as 192.0.2.80.`]);
+/**
+ * Compute the new zone from the form input. `addresses(host)` returns the addresses entered for a host.
+ *
+ * Returns `records` as `[name, type, value]`, `hosts` in the zone that need an address, and `errors` as
+ * `[field name, message]`.
+ */
+function planRecords({ domain, web, mail, servers }, addresses) {
+  const records = [];
+  const hosts = [];
+  const errors = [];
+  const addAddresses = (name, entered, fieldName) => {
+    for (const item of entered)
+      if (addressType(item)) records.push([name, addressType(item), item]);
+      else errors.push([fieldName, `“${item}” is not a valid IP address.`]);
   };
-  const target = (typed, question) => {
-    const host = isHostName(`${typed}.a`) && !typed.includes(".") ? `${typed}.${domain}` : asciiName(typed);
+  const target = (entered, fieldName) => {
+    const host =
+      isHostName(`${entered}.a`) && !entered.includes(".") ? `${entered}.${domain}` : asciiName(entered);
     const name = host === domain ? "@" : host.slice(0, -domain.length - 1);
-    if (!isHostName(host)) wrong.push([question, `“${typed}” is not a name such as host.example.net.`]);
+    if (!isHostName(host)) errors.push([fieldName, `“${entered}” is not a valid host name.`]);
     else if (`.${host}`.endsWith(`.${domain}`) && !records.some(([owner]) => owner === name)) {
       hosts.push(host);
-      if (!addresses(host).length) wrong.push([host, `${host} needs an address.`]);
-      point(name, addresses(host), host);
+      if (!addresses(host).length) errors.push([host, `Enter an address for ${host}.`]);
+      addAddresses(name, addresses(host), host);
     }
     return `${host}.`;
   };
   if (web.length === 1 && isHostName(asciiName(web[0])))
     records.push(["www", "CNAME", target(web[0], "web")]);
-  else if (web.length) (point("@", web, "web"), records.push(["www", "CNAME", `${domain}.`]));
-  const addressed = mail.filter((each) => /^[\d.]+$|:/.test(each));
-  point("mail", addressed, "mail");
-  const named = mail.filter((each) => !addressed.includes(each)).map((each) => target(each, "mail"));
-  const exchanges = [...(addressed.length ? [`mail.${domain}.`] : []), ...named];
-  records.push(...exchanges.map((host, at) => ["@", "MX", `${10 * (at + 1)} ${host}`]));
-  if (!mail.length) records.push(["@", "MX", "0 ."]); // RFC 7505
+  else if (web.length) {
+    addAddresses("@", web, "web");
+    records.push(["www", "CNAME", `${domain}.`]);
+  }
+  const mailAddresses = mail.filter((item) => /^[\d.]+$|:/.test(item));
+  addAddresses("mail", mailAddresses, "mail");
+  const mailHosts = mail.filter((item) => !mailAddresses.includes(item)).map((item) => target(item, "mail"));
+  const exchanges = [...(mailAddresses.length ? [`mail.${domain}.`] : []), ...mailHosts];
+  records.push(...exchanges.map((host, index) => ["@", "MX", `${10 * (index + 1)} ${host}`]));
+  if (!mail.length) records.push(["@", "MX", "0 ."]); // Null MX (RFC 7505).
   records.push(["@", "TXT", mail.length ? "v=spf1 mx -all" : "v=spf1 -all"]);
-  records.push(...servers.map((each) => ["@", "NS", target(each, "servers")]));
-  return { records, hosts, wrong };
+  records.push(...servers.map((item) => ["@", "NS", target(item, "servers")]));
+  return { records, hosts, errors };
 }
 
-export async function questions({ signal, go, zones }) {
-  const [usual, members, draft] = [await usualServers(zones, signal), memberAddresses(), kept("new-zone")];
+export async function guidedSetup({ signal, go, zones }) {
+  const defaults = await defaultNameServers(zones, signal);
+  const members = memberAddresses();
+  const draft = loadFormDraft("new-zone");
   const text = (name, value, more) => input({ class: "mono", value: draft[name] ?? value, ...more });
   const controls = {
     domain: text("domain", "", { class: null, required: true, autofocus: true }),
     web: text("web"),
     mail: text("mail"),
-    servers: text("servers", usual.names.join(", ")),
+    servers: text("servers", defaults.names.join(", ")),
   };
   const sign = input({ type: "checkbox", checked: draft.sign ?? true });
-  const [preview, hostFields, webHint] = [h("div"), h("div"), h("span")];
+  const preview = h("div");
+  const hostFields = h("div");
+  const webHint = h("span");
   const create = h("button", { type: "submit", class: "primary" });
 
   const domain = () => asciiName(controls.domain.value).replace(/^www\.(?=.*\.)/, "");
-  const planned = () => {
+  const currentPlan = () => {
     const name = domain() || "your-domain.example";
-    const own = (members.length ? members.slice(0, 3) : [""]).map((_, at) => `ns${at + 1}.${name}`);
-    const [web, mail, servers] = ["web", "mail", "servers"].map((each) => entries(controls[each].value));
+    const own = (members.length ? members.slice(0, 3) : [""]).map((_, index) => `ns${index + 1}.${name}`);
+    const [web, mail, servers] = ["web", "mail", "servers"].map((item) => splitList(controls[item].value));
     const addresses = (host) => {
       controls[host] ??= text(host, members[own.indexOf(host)]);
-      return entries(controls[host].value);
+      return splitList(controls[host].value);
     };
     controls.servers.placeholder = own.join(", ");
-    return plan({ domain: name, web, mail, servers: servers.length ? servers : own }, addresses);
+    return planRecords({ domain: name, web, mail, servers: servers.length ? servers : own }, addresses);
   };
   const draw = () => {
-    const [{ records, hosts }, name] = [planned(), inLetters(domain())];
+    const { records, hosts } = currentPlan();
+    const name = toUnicode(domain());
     setText(create, `Create ${name || "the zone"}`);
-    const both = name ? `For ${name} and www.${name}.` : "Such as 192.0.2.80.";
+    const addressHint = name ? `Used for ${name} and www.${name}.` : "For example, 192.0.2.80.";
     const isNamed = isHostName(asciiName(controls.web.value));
-    setText(webHint, isNamed ? HINTS.named : `${both} Leave it empty if there is none.`);
-    const asked = name ? [...new Set(hosts)] : [];
+    setText(webHint, isNamed ? HINTS.webHostName : `${addressHint} Leave empty if there is no website.`);
+    const hostsToShow = name ? [...new Set(hosts)] : [];
     const hostField = (host) => {
-      const isOwn = members.includes(controls[host].value);
-      controls[host].field ??= field(`Address of ${inLetters(host)}`, controls[host], isOwn && HINTS.own);
+      const isMemberAddress = members.includes(controls[host].value);
+      controls[host].field ??= field(
+        `IP address of ${toUnicode(host)}`,
+        controls[host],
+        isMemberAddress && HINTS.memberAddress,
+      );
       return controls[host].field;
     };
-    redraw(hostFields, asked, () => asked.map(hostField));
-    const hidden = records.find(([, type, value]) => type.startsWith("A") && isPrivate(value))?.[2];
+    redraw(hostFields, hostsToShow, () => hostsToShow.map(hostField));
+    const privateAddress = records.find(([, type, value]) => type.startsWith("A") && isPrivate(value))?.[2];
     show(preview, [
-      h("h2", null, "What will be written"),
+      h("h2", null, "Preview"),
       table("Records of the new zone", COLUMNS, records),
-      name && hidden && note(badge("warn", `${hidden} is a private address: the internet can’t reach it.`)),
+      name &&
+        privateAddress &&
+        note(badge("warn", `${privateAddress} is a private address and is not reachable from the internet.`)),
       controls.mail.value && note(HINTS.spf),
-      note("@ is the domain itself. You can change all of it later."),
+      note("@ is the zone apex (the domain itself). You can edit all records later."),
     ]);
   };
 
   const run = async () => {
-    const [{ records, wrong }, name] = [planned(), domain()];
+    const { records, errors } = currentPlan();
+    const name = domain();
     if (!/^[\w./-]+$/.test(name) || addressType(name))
-      wrong.unshift(["domain", "Type a domain such as bakery.example."]);
-    if (wrong.length) throw mistake(controls[wrong[0][0]], wrong[0][1]);
+      errors.unshift(["domain", "Enter a domain name, such as bakery.example."]);
+    if (errors.length) throw fieldError(controls[errors[0][0]], errors[0][1]);
     const nameservers = records.filter(([, type]) => type === "NS").map(([, , host]) => host);
     const sets = records.map(([owner, type, value]) => ({ name: owner, type, ttl: TTL_S, data: [value] }));
-    const wanted = { name, nameservers, records: sets.filter(({ type }) => type !== "NS") };
-    const made = await send("POST", "/v1/zones", wanted).catch((error) => {
+    const request = { name, nameservers, records: sets.filter(({ type }) => type !== "NS") };
+    const created = await send("POST", "/v1/zones", request).catch((error) => {
       if (error.status === 409 || error.body?.rule === "name") error.control = controls.domain;
-      plainly(error);
+      rethrowWithoutCliHint(error);
     });
-    keep("new-zone");
-    tell(`Created ${inLetters(name)}.`);
-    const warn = ({ message }) => tell(`${name} isn’t signed yet. ${message}`, { kind: "warn" });
-    if (sign.checked) await signZone(made).catch(warn);
-    go(zonePage(made.name, "/registrar"));
+    saveFormDraft("new-zone");
+    notify(`Created ${toUnicode(name)}.`);
+    const warn = ({ message }) => notify(`Could not sign ${name}. ${message}`, { kind: "warn" });
+    if (sign.checked) await signZone(created).catch(warn);
+    go(zonePage(created.name, "/registrar"));
   };
   const fields = [
-    field("Your domain", controls.domain),
-    field("Address of your web server", controls.web, webHint),
+    field("Domain name", controls.domain),
+    field("Web server address", controls.web, webHint),
     field("Mail server", controls.mail, HINTS.mail),
-    field("Name servers", controls.servers, usual.like ?? HINTS.servers),
+    field("Name servers", controls.servers, defaults.hint ?? HINTS.servers),
     hostFields,
-    check("Protect it against forged answers (DNSSEC)", sign),
+    labelledCheck("Enable DNSSEC", sign),
   ];
-  const asking = form(fields, create, run);
-  asking.addEventListener("input", () => {
+  const formElement = form(fields, create, run);
+  formElement.addEventListener("input", () => {
     draw();
-    const typed = Object.entries(controls).map(([name, { value }]) => [name, value]);
-    const shown = Object.fromEntries(typed.filter(([name]) => controls[name].isConnected));
-    keep("new-zone", { ...shown, sign: sign.checked });
+    const entered = Object.entries(controls).map(([name, { value }]) => [name, value]);
+    const shown = Object.fromEntries(entered.filter(([name]) => controls[name].isConnected));
+    saveFormDraft("new-zone", { ...shown, sign: sign.checked });
   });
   draw();
-  return [asking, preview];
+  return [formElement, preview];
 }

@@ -1,78 +1,97 @@
-// What to enter where a domain was registered: its name servers, and its key.
+// The Registrar setup page, which lists the name servers, glue records and DS record for a delegation.
 
 import { json } from "../api.js";
-import { crumbs, h, heading, note, show } from "../dom.js";
-import { bare } from "../format.js";
+import { breadcrumbs, h, heading, note, show } from "../dom.js";
+import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { isPrivate, zonePage, zoneRoute } from "./hosts.js";
-import { inLetters } from "./records/names.js";
+import { toUnicode } from "./records/names.js";
 import { mount as signing } from "./signing.js";
-import { toCopy } from "./steps.js";
-import { outlook, plainly } from "./wording.js";
+import { copyableFields } from "./steps.js";
+import { callout, rethrowWithoutCliHint } from "./wording.js";
 
-const FOREIGN = [
-  "These came with the import.",
-  "If they are your old provider’s, change the NS records first.",
+const IMPORTED_NS_WARNING = [
+  "These name servers were imported.",
+  "If they belong to your previous provider, change the NS records first.",
 ];
 
-/** What keeps the internet from using these name servers, in one box: its reader may have to pass it on. */
-function obstacles(servers, fields) {
-  const [port, hidden] = [live.status?.dns?.port ?? 53, fields.map(([, value]) => value).find(isPrivate)];
-  const found = [
-    hidden && `The internet can’t reach ${hidden}.`,
-    port !== 53 && `Port 53 must lead to this node’s port ${port}.`,
-    servers.length < 2 && "Most registrars want a second name server (a member or a secondary).",
+/** List the problems that would break the delegation, in one box that is easy to pass to an administrator. */
+function delegationWarnings(servers, fields) {
+  const port = live.status?.dns?.port ?? 53;
+  const privateAddress = fields.map(([, value]) => value).find(isPrivate);
+  const problems = [
+    privateAddress && `${privateAddress} is not reachable from the internet.`,
+    port !== 53 && `Port 53 must be forwarded to this node’s port ${port}.`,
+    servers.length < 2 && "Most registrars require a second name server (a member or a secondary).",
   ].filter(Boolean);
-  return found.length > 0 && outlook("warn", "First ask whoever runs Aspen.", found.join(" "));
+  return problems.length > 0 && callout("warn", "Check with your administrator first.", problems.join(" "));
 }
 
-/** The zone of this cluster that a zone lies in, if the token may know it. */
-async function zoneAbove(name, signal) {
+/** Return the name of the parent zone, if this cluster is its primary and the token may read it. */
+async function findParentZone(name, signal) {
   const path = `/v1/zones?for=${encodeURIComponent(name.replace(/^(\\.|[^.])*\./, "") || ".")}`;
   const { zones } = await json(path, { signal }).catch((error) =>
-    error.status === 403 ? {} : plainly(error),
+    error.status === 403 ? {} : rethrowWithoutCliHint(error),
   );
-  return zones?.find((each) => each.name !== name && !each.follows)?.name;
+  return zones?.find((item) => item.name !== name && !item.secondary)?.name;
 }
 
-export async function mount(root, given, { signal, go, query }) {
-  const zone = await json(zoneRoute(given), { signal });
-  const [name, page] = [inLetters(bare(zone.name)), zonePage(zone.name)];
+export async function mount(root, zoneName, { signal, go, query }) {
+  const zone = await json(zoneRoute(zoneName), { signal });
+  const name = toUnicode(stripDot(zone.name));
+  const page = zonePage(zone.name);
   const read = async (owner, ...types) => {
-    const { records } = await json(zoneRoute(given, `/records?name=${encodeURIComponent(owner)}`), {
+    const { records } = await json(zoneRoute(zoneName, `/records?name=${encodeURIComponent(owner)}`), {
       signal,
     });
     return records.filter(({ type }) => types.includes(type)).flatMap((set) => set.data);
   };
-  const [servers, fields] = [await read("@", "NS"), []];
-  for (const [at, host] of servers.entries()) {
+  const servers = await read("@", "NS");
+  const fields = [];
+  for (const [index, host] of servers.entries()) {
     const glue = `.${host}`.endsWith(`.${zone.name}`) ? await read(host, "A", "AAAA") : [];
-    fields.push([`Server ${at + 1}`, bare(host)], ...glue.map((each) => [`Address ${at + 1}`, each]));
+    fields.push(
+      [`Name server ${index + 1}`, stripDot(host)],
+      ...glue.map((item) => [`Address ${index + 1}`, item]),
+    );
   }
-  const key = h("div");
-  const above = await zoneAbove(zone.name, signal);
-  const inside = () => [
-    h("h2", null, "No registrar is needed"),
+  const dnssecPanel = h("div");
+  const parentZone = await findParentZone(zone.name, signal);
+  const parentNotice = () => [
+    h("h2", null, "No registrar setup needed"),
     h(
       "p",
       null,
-      `${name} lies in `,
-      h("a", { href: zonePage(above) }, inLetters(bare(above))),
-      ", a zone here.",
+      `${name} is a subdomain of `,
+      h("a", { href: zonePage(parentZone) }, toUnicode(stripDot(parentZone))),
+      ", which this cluster hosts.",
     ),
   ];
-  const first = [
+  const instructions = [
     h("h2", null, "Name servers"),
-    query.has("imported") && outlook("warn", ...FOREIGN),
-    h("p", null, `Sign in where you registered ${name}, look for “Name servers”, and enter:`),
-    toCopy(fields),
-    fields.length > servers.length && note("Registrars call the addresses “glue records” or “host names”."),
+    query.has("imported") && callout("warn", ...IMPORTED_NS_WARNING),
+    h("p", null, `Sign in to the registrar of ${name} and enter these name servers:`),
+    copyableFields(fields),
+    fields.length > servers.length &&
+      note("Registrars call these addresses “glue records” or “host records”."),
     !zone.presigned &&
-      note("If the registrar lists a key (DS) of an earlier provider, remove that two days before."),
-    obstacles(servers, fields),
+      note("If the registrar has a DS record from a previous provider, remove it two days beforehand."),
+    delegationWarnings(servers, fields),
   ];
-  const onward = h("a", { class: "button", href: page }, "Go to the records");
-  const top = [crumbs(["Zones", "#/zones"], [name, page]), heading("At your registrar", null, onward)];
-  show(root, top, h("div", { class: "halves" }, h("div", { class: "step" }, above ? inside() : first), key));
-  return signing(key, { zone, signal, reload: () => go(location.hash), isBrief: true });
+  const recordsLink = h("a", { class: "button", href: page }, "View records");
+  const top = [
+    breadcrumbs(["Zones", "#/zones"], [name, page]),
+    heading("Registrar setup", null, recordsLink),
+  ];
+  show(
+    root,
+    top,
+    h(
+      "div",
+      { class: "halves" },
+      h("div", { class: "step" }, parentZone ? parentNotice() : instructions),
+      dnssecPanel,
+    ),
+  );
+  return signing(dnssecPanel, { zone, signal, reload: () => go(location.hash), isBrief: true });
 }

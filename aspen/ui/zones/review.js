@@ -1,115 +1,137 @@
-// An import, shown before it is made: the node's dry run with its difference, warnings or mistakes.
+// Previews an import using a dry run, and shows its diff, warnings or errors.
 
 import { send } from "../api.js";
-import { button, difference } from "../changes.js";
-import { badge, h, loading, note, refocus, say, show } from "../dom.js";
-import { bare, count, counted } from "../format.js";
+import { button, diffList } from "../changes.js";
+import { announce, badge, h, loadingState, refocus, show } from "../dom.js";
+import { formatCount, pluralize, stripDot } from "../format.js";
 import { zoneRoute } from "./hosts.js";
-import { within } from "./records/names.js";
-import { outlook, plain, plainly } from "./wording.js";
+import { relativeName } from "./records/names.js";
+import { callout, rethrowWithoutCliHint, withoutCliHint } from "./wording.js";
 
-const PATIENCE_MS = 1_800_000;
-const REMARKS = 4; // shown at first
-/** What can become of another server's signatures: the parameter, its button, and what it means. */
-const SIGNATURES = [
-  ["drop_dnssec", "Leave them out", "Unless Aspen has the same key, remove it (DS) at your registrar first."],
-  ["presigned", "Keep them", "The zone can’t be edited here; import it again before its signatures expire."],
+const IMPORT_TIMEOUT_MS = 1_800_000;
+const INITIAL_FINDINGS = 4;
+/** The ways to handle a signed zone, as `[query parameter, button label, explanation]`. */
+const SIGNATURE_OPTIONS = [
+  ["drop_dnssec", "Drop signatures", "Unless Aspen has the same key, remove the DS at your registrar first."],
+  [
+    "presigned",
+    "Keep signatures",
+    "The zone will be read-only. Import it again before the signatures expire.",
+  ],
 ];
 
-/** A file as the body of an import: its bytes as they are now, since the node knows their encodings. */
-export async function bytesOf(file) {
+/** Snapshot a file as a request body. It is sent as raw bytes, because the node detects the encoding. */
+export async function readZoneFile(file) {
   return new Blob([await file.arrayBuffer()], { type: "text/dns" });
 }
 
-function remarks(kind, all) {
-  const place = ({ line, name }) => (line ? `Line ${line}: ` : name ? `${bare(name)}: ` : "");
-  const item = (each) => h("li", { class: "note" }, badge(kind, place(each) + plain(each.reason)));
-  const [first, rest] = [all.slice(0, REMARKS), all.slice(REMARKS)].map((some) =>
-    h("ul", null, some.map(item)),
+function findingList(kind, findings) {
+  const prefix = ({ line, name }) => {
+    if (line) return `Line ${line}: `;
+    return name ? `${stripDot(name)}: ` : "";
+  };
+  const item = (finding) =>
+    h("li", { class: "note" }, badge(kind, prefix(finding) + withoutCliHint(finding.reason)));
+  const [first, rest] = [findings.slice(0, INITIAL_FINDINGS), findings.slice(INITIAL_FINDINGS)].map((group) =>
+    h("ul", null, group.map(item)),
   );
-  const more = h("summary", null, `${count(all.length - REMARKS)} more`);
-  return [first, all.length > REMARKS && h("details", null, more, rest)];
+  const more = h("summary", null, `${formatCount(findings.length - INITIAL_FINDINGS)} more`);
+  return [first, findings.length > INITIAL_FINDINGS && h("details", null, more, rest)];
 }
 
-function lines(rrsets, zone) {
+function diffLines(rrsets, zone) {
   return rrsets.flatMap(({ before, after }) => {
-    const isTimed = before && after && before.ttl !== after.ttl;
-    const only = (sign, set, other) =>
+    const hasTtlChanged = before && after && before.ttl !== after.ttl;
+    const missingFrom = (sign, set, other) =>
       (set?.data ?? [])
-        .filter((value) => isTimed || !other?.data.includes(value))
+        .filter((value) => hasTtlChanged || !other?.data.includes(value))
         .map((value) => [
           sign,
-          within(set.name, zone),
+          relativeName(set.name, zone),
           set.type,
-          isTimed ? `${value} (TTL ${set.ttl})` : value,
+          hasTtlChanged ? `${value} (TTL ${set.ttl})` : value,
         ]);
-    return [...only("-", before, after), ...only("+", after, before)];
+    return [...missingFrom("-", before, after), ...missingFrom("+", after, before)];
   });
 }
 
-export class Review {
+export class ImportPreview {
   element = h("div", { class: "review" });
-  /** The dry run's answer, while it is shown. */
-  found = null;
-  #round = 0;
+  /** The result of the dry run that is being shown. */
+  result = null;
+  #requestId = 0;
 
-  /** `changed(found)` hears of each new `found`, and returns what else to show above the difference. */
-  constructor(changed) {
-    this.changed = changed;
+  /**
+   * `onResult(result)` is called when the result changes, and returns extra content to show above the diff.
+   */
+  constructor(onResult) {
+    this.onResult = onResult;
   }
 
-  clear(...instead) {
-    [this.found, this.source] = [null, null];
-    this.#round += 1;
-    this.changed(null);
-    show(this.element, instead);
+  clear(...placeholder) {
+    this.result = null;
+    this.source = null;
+    this.#requestId += 1;
+    this.onResult(null);
+    show(this.element, placeholder);
   }
 
-  /** `source` is `{zone, part, query, body}` of the request. */
-  async look(source) {
-    this.clear(loading());
-    const round = this.#round;
-    const found = await this.#send("/v1/dry-run/", source).catch((error) => error);
-    if (round !== this.#round) return;
-    show(this.element, found instanceof Error ? this.#refusal(found, source) : this.#result(found, source));
-    say(this.element.firstChild.textContent);
+  /** Run and show a dry run. `source` describes the request as `{zone, part, query, body}`. */
+  async preview(source) {
+    this.clear(loadingState());
+    const requestId = this.#requestId;
+    const result = await this.#send("/v1/dry-run/", source).catch((error) => error);
+    if (requestId !== this.#requestId) return;
+    show(
+      this.element,
+      result instanceof Error ? this.#renderError(result, source) : this.#renderResult(result, source),
+    );
+    announce(this.element.firstChild.textContent);
   }
 
-  #result(found, source) {
-    [this.found, this.source] = [found, source];
-    const { removed, added, rrsets, answer, check } = found;
-    const sum = `${removed ? `${counted(removed, "record")} to remove, ` : ""}${counted(added, "record")} to add.`;
+  #renderResult(result, source) {
+    this.result = result;
+    this.source = source;
+    const { removed, added, rrsets, answer, check } = result;
+    const summary = `${removed ? `${pluralize(removed, "record")} to remove, ` : ""}${pluralize(added, "record")} to add.`;
     const warnings = (answer.warnings ?? []).filter(({ rule }) => rule !== "signed");
     return [
-      h("p", null, rrsets.length ? sum : "The zone has these records already."),
-      SIGNATURES.map(([name, , means]) => name in source.query && outlook("warn", means)),
-      this.changed(found),
-      rrsets.length > 0 && difference(lines(rrsets, answer.zone ?? answer.name)),
-      remarks("warn", [...warnings, ...(check?.findings ?? [])]),
+      h("p", null, rrsets.length ? summary : "The zone already has these records."),
+      SIGNATURE_OPTIONS.map(([name, , explanation]) => name in source.query && callout("warn", explanation)),
+      this.onResult(result),
+      rrsets.length > 0 && diffList(diffLines(rrsets, answer.zone ?? answer.name)),
+      findingList("warn", [...warnings, ...(check?.findings ?? [])]),
     ];
   }
 
-  /** Make the import that is shown. */
+  /** Run the previewed import. */
   run() {
-    return this.#send("/v1/", this.source).catch(plainly);
+    return this.#send("/v1/", this.source).catch(rethrowWithoutCliHint);
   }
 
-  #send(start, { zone, part, query, body }) {
-    const path = zoneRoute(zone, `${part}?${new URLSearchParams(query)}`).replace("/v1/", start);
-    return send("POST", path, body, { patience: PATIENCE_MS });
+  #send(apiPrefix, { zone, part, query, body }) {
+    const path = zoneRoute(zone, `${part}?${new URLSearchParams(query)}`).replace("/v1/", apiPrefix);
+    return send("POST", path, body, { timeoutMs: IMPORT_TIMEOUT_MS });
   }
 
-  #refusal({ status, body, message }, source) {
+  #renderError({ status, body, message }, source) {
     const mistakes = body?.mistakes ?? [];
-    const way = ([name, choice, means]) => {
-      const choose = () => this.look({ ...source, query: { ...source.query, [name]: true } });
-      const pressed = () => choose().then(() => refocus(this.element.querySelector(".difference")));
-      return h("p", { class: "choice" }, means, button(choice, pressed));
+    const option = ([name, choice, explanation]) => {
+      const choose = () => this.preview({ ...source, query: { ...source.query, [name]: true } });
+      const onClick = () => choose().then(() => refocus(this.element.querySelector(".difference")));
+      return h("p", { class: "choice" }, explanation, button(choice, onClick));
     };
-    if (mistakes.some(({ rule }) => rule === "signed") && !SIGNATURES.some(([name]) => source.query[name]))
-      return [outlook("warn", "The zone has signatures of another server."), SIGNATURES.map(way)];
-    if (mistakes.length) return [outlook("bad", "This can’t be imported."), remarks("bad", mistakes)];
-    const why = status ? plain(message) : "The node didn’t answer.";
-    return outlook("bad", why, status === 424 && "It must allow zone transfers (AXFR) to this cluster.");
+    if (
+      mistakes.some(({ rule }) => rule === "signed") &&
+      !SIGNATURE_OPTIONS.some(([name]) => source.query[name])
+    )
+      return [callout("warn", "This zone was signed by another server."), SIGNATURE_OPTIONS.map(option)];
+    if (mistakes.length) return [callout("bad", "The zone can’t be imported."), findingList("bad", mistakes)];
+    const reason = status ? withoutCliHint(message) : "The node didn’t respond.";
+    return callout(
+      "bad",
+      reason,
+      status === 424 && "The server must allow zone transfers (AXFR) to this cluster.",
+    );
   }
 }

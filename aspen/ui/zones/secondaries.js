@@ -1,20 +1,21 @@
-// The secondaries of a zone: other name servers that copy it, each with a TSIG key and the lines that it needs.
+// Manages a zone's secondaries, and generates their BIND, Knot or NSD configuration.
 
 import { json, send } from "../api.js";
-import { attempt, button, tell } from "../changes.js";
+import { attempt, button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, command, empty, h, note, show, table } from "../dom.js";
-import { field, input, mistake, select } from "../form.js";
-import { bare } from "../format.js";
+import { badge, codeBlock, emptyState, h, note, show, table } from "../dom.js";
+import { field, fieldError, input, select } from "../form.js";
+import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { addressType, fileName, memberAddresses, withoutPort, zoneRoute } from "./hosts.js";
+import { addressType, memberAddresses, withoutPort, zoneFileName, zoneRoute } from "./hosts.js";
 
-const COLUMNS = [["Address"], ["Key (TSIG)", "wrap"], ["Change", "act"]];
-const [NEW, NONE] = ["A new key", "No key: trust its address"];
+const COLUMNS = [["Address"], ["TSIG key", "wrap"], ["Actions", "act"]];
+const NEW_KEY = "Generate a new key";
+const NO_KEY = "No key (allow by IP address)";
 
-/** The configuration of each program. `key` is a name or "", and `each` makes lines for every member. */
-const PROGRAMS = {
+/** A configuration template per server. `key` is a key name or "", and `each` repeats a line per member. */
+const CONFIG_TEMPLATES = {
   BIND: ({ zone, file, each, port, key, algorithm, secret }) => [
     key && `key "${key}" {\n  algorithm ${algorithm};\n  secret "${secret}";\n};`,
     `zone "${zone}" {\n  type secondary;\n  file "${file}";\n  primaries {`,
@@ -37,106 +38,137 @@ const PROGRAMS = {
   ],
 };
 
-/** A name with \DDD (RFC 1035 §5.1) for each character that could mean something in a configuration. */
-function spelled(name) {
+/** Escape characters that could be special in a configuration file as \DDD (RFC 1035 §5.1). */
+function escapeName(name) {
   const escape = (text) => `\\${String(text.charCodeAt(text.length - 1)).padStart(3, "0")}`;
   return name.replace(/\\\D|[^\w./\\-]/g, escape);
 }
 
-/** Change some settings. Gives the zone as it is afterwards. */
-export function configure({ name }, settings) {
+/** Update some of a zone's settings, and return the updated zone. */
+export function updateSettings({ name }, settings) {
   return send("PATCH", zoneRoute(name), { settings }, { repeatable: true });
 }
 
-const knownKeys = async () => (mayWrite("admin") ? (await json("/v1/tsig-keys")).keys : []);
+const listTsigKeys = async () => (mayWrite("admin") ? (await json("/v1/tsig-keys")).keys : []);
 
-async function showLines(zone, target, secret) {
-  const [address, key = ""] = target.split("#").map(bare);
-  const algorithm = (await knownKeys()).find(({ name }) => bare(name) === key)?.algorithm ?? "hmac-sha256";
-  const [program, lines, hosts] = [select(Object.keys(PROGRAMS)), h("div"), memberAddresses()];
+async function showConfiguration(zone, target, secret) {
+  const [address, key = ""] = target.split("#").map(stripDot);
+  const algorithm =
+    (await listTsigKeys()).find(({ name }) => stripDot(name) === key)?.algorithm ?? "hmac-sha256";
+  const program = select(Object.keys(CONFIG_TEMPLATES));
+  const lines = h("div");
+  const hosts = memberAddresses();
   const each = (line) => (hosts.length ? hosts : ["ADDRESS"]).map(line).join("\n");
   const port = live.status?.dns?.port ?? "PORT";
-  const values = { zone: spelled(bare(zone.name)), file: fileName(zone.name), each, port, algorithm };
+  const values = {
+    zone: escapeName(stripDot(zone.name)),
+    file: zoneFileName(zone.name),
+    each,
+    port,
+    algorithm,
+  };
   const draw = () => {
-    const text = PROGRAMS[program.value]({ ...values, key: spelled(key), secret: secret ?? "SECRET" }).filter(
-      Boolean,
+    const text = CONFIG_TEMPLATES[program.value]({
+      ...values,
+      key: escapeName(key),
+      secret: secret ?? "SECRET",
+    }).filter(Boolean);
+    show(
+      lines,
+      codeBlock("Add this to the secondary’s configuration:", text.join("\n"), "the configuration"),
     );
-    show(lines, command("Add this to its configuration:", text.join("\n"), "the lines"));
   };
   program.addEventListener("change", draw);
   draw();
-  const advice = secret ? "The secret is shown only now." : "Put the key’s secret in place of SECRET.";
+  const advice = secret ? "The secret won’t be shown again." : "Replace SECRET with the key’s secret.";
   const notes = [
     key && note(badge("warn", advice)),
     note(
-      live.status ? "Check that it reaches these addresses and ports." : "Fill in where Aspen answers DNS.",
+      live.status
+        ? "Make sure that the secondary can reach these addresses and ports."
+        : "Fill in the addresses and ports on which Aspen serves DNS.",
     ),
   ];
-  await dialog(`Lines for ${address}`, [field("Its program", program), lines, notes], { wide: true });
+  await dialog(`Configuration for ${address}`, [field("Server software", program), lines, notes], {
+    wide: true,
+  });
 }
 
-/** Enter a secondary, or with `isWanted` false take it out, in the settings as they are now. */
-async function enter(zone, target, isWanted) {
+/** Add or remove a secondary, along with its transfer permission, based on the zone's latest settings. */
+async function setSecondary(zone, target, isEnabled) {
   const { settings } = await json(zoneRoute(zone.name));
-  const notify = [...settings.notify.filter((each) => each !== target), ...(isWanted ? [target] : [])];
-  const grant = (each) => bare(each.split("#")[1] ?? withoutPort(each));
+  const notify = [...settings.notify.filter((each) => each !== target), ...(isEnabled ? [target] : [])];
+  const grant = (each) => stripDot(each.split("#")[1] ?? withoutPort(each));
   const list = target.includes("#") ? "transfer_keys" : "transfer_acl";
-  const others = settings[list].filter((each) => bare(each) !== grant(target));
+  const otherGrants = settings[list].filter((each) => stripDot(each) !== grant(target));
   const isNeeded = notify.some((each) => grant(each) === grant(target));
-  return configure(zone, { notify, [list]: isNeeded ? [...others, grant(target)] : others });
+  return updateSettings(zone, { notify, [list]: isNeeded ? [...otherGrants, grant(target)] : otherGrants });
 }
 
 async function add(zone, reload) {
-  const known = (await knownKeys()).map(({ name }) => name);
-  const names = new Set([...zone.settings.transfer_keys, ...known].map(bare));
+  const known = (await listTsigKeys()).map(({ name }) => name);
+  const names = new Set([...zone.settings.transfer_keys, ...known].map(stripDot));
   const address = input({ class: "mono", required: true });
-  const key = select([...(mayWrite("admin") ? [NEW] : []), ...names, NONE]);
+  const key = select([...(mayWrite("admin") ? [NEW_KEY] : []), ...names, NO_KEY]);
   const run = async () => {
     const server = address.value.trim();
-    if (!addressType(withoutPort(server))) throw mistake(address, "Type an address such as 192.0.2.7.");
-    let [name, secret] = [key.value === NONE ? "" : key.value];
-    if (name === NEW) {
-      const start = `${withoutPort(server).replace(/\W+/g, "-")}.${bare(zone.name)}`;
+    if (!addressType(withoutPort(server)))
+      throw fieldError(address, "Enter an IP address, such as 192.0.2.7.");
+    let name = key.value === NO_KEY ? "" : key.value;
+    let secret;
+    if (name === NEW_KEY) {
+      const start = `${withoutPort(server).replace(/\W+/g, "-")}.${stripDot(zone.name)}`;
       name = `transfer-${start}`;
       for (let number = 2; names.has(name); number += 1) name = `transfer${number}-${start}`;
     }
     const target = name ? `${server}#${name}` : server;
-    await enter(zone, target, true); // first, so that a refusal leaves no key behind
-    if (key.value === NEW) ({ secret } = await send("PUT", `/v1/tsig-keys/${encodeURIComponent(name)}`, {}));
+    await setSecondary(zone, target, true); // Do this first, so that a rejected change leaves no unused key behind.
+    if (key.value === NEW_KEY)
+      ({ secret } = await send("PUT", `/v1/tsig-keys/${encodeURIComponent(name)}`, {}));
     return { target, secret };
   };
   const content = [
-    field("Its address", address, "Such as 192.0.2.7, or with a port: 192.0.2.7:5300."),
-    field("Key (TSIG)", key, "With a key, only this server can copy the zone. Admins make new ones."),
+    field("IP address", address, "For example, 192.0.2.7 or 192.0.2.7:5300."),
+    field(
+      "TSIG key",
+      key,
+      "A key authenticates the secondary’s transfers. Only administrators can create keys.",
+    ),
   ];
-  const added = await dialog("Add a secondary", content, { action: "Add it", run });
+  const added = await dialog("Add secondary", content, { action: "Add", run });
   if (!added) return;
-  await showLines(zone, added.target, added.secret);
+  await showConfiguration(zone, added.target, added.secret);
   await reload();
-  tell("Added the secondary. Resolvers ask it once an NS record names it.");
+  notify("Added the secondary. Add an NS record for it so that resolvers query it.");
 }
 
-export function secondaries(zone, reload) {
+export function secondariesSection(zone, reload) {
   const mayChange = mayWrite("zone", "*");
-  const set = async (target, isWanted) => {
-    await enter(zone, target, isWanted);
+  const set = async (target, isEnabled) => {
+    await setSecondary(zone, target, isEnabled);
     await reload();
-    tell(`${isWanted ? "Added" : "Removed"} ${target.split("#")[0]}.`, {
-      undo: () => set(target, !isWanted),
+    notify(`${isEnabled ? "Added" : "Removed"} ${target.split("#")[0]}.`, {
+      undo: () => set(target, !isEnabled),
     });
   };
   const cells = (target) => {
-    const [address, key = "none"] = target.split("#").map(bare);
-    const act = (text, work) => button(text, work, { class: "plain", "aria-label": `${text}: ${address}` });
-    const remove = mayChange && act("Remove", () => set(target, false));
-    return [address, key, [act("Its lines", () => showLines(zone, target)), remove]];
+    const [address, key = "none"] = target.split("#").map(stripDot);
+    const actionButton = (text, work) =>
+      button(text, work, { class: "plain", "aria-label": `${text}: ${address}` });
+    const remove = mayChange && actionButton("Remove", () => set(target, false));
+    return [address, key, [actionButton("Configuration", () => showConfiguration(zone, target)), remove]];
   };
   const rows = zone.settings.notify.map(cells);
-  const none = empty("There are none", "A secondary is another name server that keeps a copy of this zone.");
-  const more = h("button", { onclick: () => attempt(() => add(zone, reload)) }, "Add a secondary…");
+  const placeholder = emptyState(
+    "No secondaries",
+    "A secondary is a name server that copies this zone by zone transfer.",
+  );
+  const addButton = h("button", { onclick: () => attempt(() => add(zone, reload)) }, "Add secondary…");
   return [
     h("h2", null, "Secondaries"),
-    rows.length ? table("Secondaries", COLUMNS, rows) : none,
-    mayChange ? h("p", null, more) : note("Changing secondaries needs the right to write all zones."),
+    rows.length ? table("Secondaries", COLUMNS, rows) : placeholder,
+    mayChange
+      ? h("p", null, addButton)
+      : note("Changing secondaries requires write permission for all zones."),
   ];
 }

@@ -1,51 +1,55 @@
-// Signing of a zone: one button, and then its steps (steps.js). With `isBrief`, only the present step.
+// The DNSSEC tab, which enables signing and tracks its steps (steps.js). `isBrief` shows only the current
+// step.
 
 import { json, send } from "../api.js";
-import { button, tell } from "../changes.js";
+import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { facts, failed, h, loading, note, redraw, say, show } from "../dom.js";
-import { bare } from "../format.js";
+import { announce, detailList, errorState, h, loadingState, note, redraw, show } from "../dom.js";
+import { stripDot } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
-import { keyFields, needsRegistrar, stepsOf } from "./steps.js";
-import { day, outlook, plain, plainly } from "./wording.js";
+import { describeSteps, dsFields, needsRegistrar } from "./steps.js";
+import { callout, formatDay, rethrowWithoutCliHint, withoutCliHint } from "./wording.js";
 
-const AGAIN_MS = 20_000;
-const PATIENCE_MS = 1_800_000;
-const WHAT = "Aspen signs all records and renews the signatures. You give one key to your registrar.";
-/** What asks first: its title, what it means, its button, and its request. */
-const EXCHANGE = [
-  "Exchange the key",
-  "The zone stays protected. In some hours you give the new key to your registrar; this page says when.",
-  "Begin the exchange",
+const POLL_INTERVAL_MS = 20_000;
+const SIGNING_TIMEOUT_MS = 1_800_000;
+const INTRODUCTION =
+  "Aspen signs all records and renews the signatures. You add one DS record at your registrar.";
+/** Actions that require confirmation, as `[title, explanation, button label, request]`. */
+const ROLLOVER = [
+  "Roll over key",
+  "The zone stays signed throughout. In a few hours, this page will show a new DS record for your registrar.",
+  "Start rollover",
   ["POST", { step: "rollover" }],
 ];
-const STOP = [
-  "Stop signing",
-  "First you remove the key at your registrar. The zone stays signed until no cache has that key.",
-  "Begin to stop",
+const DISABLE = [
+  "Disable DNSSEC",
+  "You will first remove the DS record at your registrar. The zone stays signed until it expires from caches.",
+  "Start disabling",
   ["DELETE"],
 ];
-const FORCE = [
-  "Stop at once",
-  "Do this only if your registrar has had no key (DS) for two days. Otherwise visitors are locked out.",
-  "Stop signing now",
+const FORCE_DISABLE = [
+  "Disable immediately",
+  "Only do this if the DS record has been gone for two days. Otherwise, validating resolvers will reject the zone.",
+  "Disable DNSSEC now",
   ["DELETE", undefined, "?force=true"],
 ];
 
 function keyFacts({ keys, expires_at_ms: expires, renews_at_ms: renews }) {
-  const key = ({ tag, role, since_ms: since, lifetime_s: life }) => [
+  const key = ({ tag, role, since_ms: since, lifetime_s: lifetimeS }) => [
     role === "csk" ? "Key" : `Key (${role.toUpperCase()})`,
-    `${tag}, ${life ? `until ${day(Math.max(Date.now(), since + life * 1_000))}` : "without an end"}`,
+    `${tag}, ${lifetimeS ? `expires ${formatDay(Math.max(Date.now(), since + lifetimeS * 1_000))}` : "no expiry"}`,
   ];
-  const signatures = expires && ["Signatures", `valid until ${day(expires)}`];
-  return facts([...keys.map(key), signatures, renews && ["Next renewal", day(renews)]]);
+  const signatures = expires && ["Signatures", `valid until ${formatDay(expires)}`];
+  return detailList([...keys.map(key), signatures, renews && ["Next renewal", formatDay(renews)]]);
 }
 
 function stepList(status, steps) {
-  const at = steps.findIndex(({ state }) => state === "now") + 1;
-  const isYours = status.steps.some((step) => needsRegistrar(step, status));
-  const left = isYours ? `One thing is left for you to do: step ${at}.` : `Step ${at} goes on by itself.`;
+  const stepNumber = steps.findIndex(({ state }) => state === "now") + 1;
+  const needsAction = status.steps.some((step) => needsRegistrar(step, status));
+  const progress = needsAction
+    ? `Step ${stepNumber} requires your action.`
+    : `Step ${stepNumber} completes automatically.`;
   const item = ({ state, title, body }) =>
     h(
       "li",
@@ -53,76 +57,106 @@ function stepList(status, steps) {
       h("h2", null, title),
       body,
     );
-  const lead = h("p", { class: "quiet" }, "Signed answers can’t be forged. ", at > 0 && left);
+  const lead = h(
+    "p",
+    { class: "quiet" },
+    "DNSSEC lets resolvers detect forged answers. ",
+    stepNumber > 0 && progress,
+  );
   return h("div", null, lead, h("ol", { class: "steps" }, steps.map(item)));
 }
 
 let justSigned = null;
 
-/** Sign a zone. The page that shows its signing next asks the parent zone, since a new domain needn't wait. */
+/**
+ * Sign a zone. The next DNSSEC view checks the parent zone, because a new domain can skip the initial wait.
+ */
 export async function sign({ name }) {
-  await send("POST", zoneRoute(name, "/dnssec"), {}, { patience: PATIENCE_MS }).catch(plainly);
+  await send("POST", zoneRoute(name, "/dnssec"), {}, { timeoutMs: SIGNING_TIMEOUT_MS }).catch(
+    rethrowWithoutCliHint,
+  );
   justSigned = name;
 }
 
 export async function mount(root, { zone, signal, reload, isBrief }) {
-  const [name, route] = [bare(zone.name), zoneRoute(zone.name, "/dnssec")];
+  const name = stripDot(zone.name);
+  const route = zoneRoute(zone.name, "/dnssec");
   let status;
-  const present = () => status?.steps.find(({ state }) => state === "now")?.stage;
+  const currentStage = () => status?.steps.find(({ state }) => state === "now")?.stage;
   const change = (method, body, part = "") =>
-    send(method, route + part, body, { patience: PATIENCE_MS }).then(draw, plainly);
-  const done = (text) => (tell(text), reload()); // the zone's head says how signing stands, too
-  const look = async () => {
-    const [stage, found] = [present(), await send("POST", route, { step: "look" })];
-    actions.askedAt = Date.now();
-    draw(found);
-    if (present() === stage) say(root.querySelector(".outlook:has(button) p")?.textContent ?? "Asked.");
-    else done(stage === "settle" ? "The domain is new, so its key is ready." : "This step is done.");
+    send(method, route + part, body, { timeoutMs: SIGNING_TIMEOUT_MS }).then(draw, rethrowWithoutCliHint);
+  // The zone header also shows the DNSSEC status, so reload the whole page.
+  const done = (text) => {
+    notify(text);
+    return reload();
   };
-  const take = (step) => change("POST", { step }).then(() => done("Aspen goes on."));
-  const actions = mayWriteIn(zone, "zone") && !zone.follows && { look, take, askedAt: 0 };
-  const signing = () => sign(zone).then(() => done(`${name} is signed.`));
-  const asking = ([title, means, action, request]) => {
-    const options = { action, run: () => change(...request), danger: title === FORCE[0], signal };
-    return button(`${title}…`, async () => (await dialog(title, h("p", null, means), options)) && reload());
+  const checkParent = async () => {
+    const stage = currentStage();
+    const result = await send("POST", route, { step: "check-parent" });
+    actions.checkedAt = Date.now();
+    draw(result);
+    if (currentStage() === stage)
+      announce(root.querySelector(".callout:has(button) p")?.textContent ?? "Checked.");
+    else
+      done(stage === "settle" ? "The domain is new, so you can add its DS record now." : "Step completed.");
+  };
+  const confirmStep = (step) => change("POST", { step }).then(() => done("Step confirmed."));
+  const actions = mayWriteIn(zone, "zone") && !zone.secondary && { checkParent, confirmStep, checkedAt: 0 };
+  const enableSigning = () => sign(zone).then(() => done(`Signed ${name}.`));
+  const confirmButton = ([title, explanation, action, request]) => {
+    const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
+    return button(
+      `${title}…`,
+      async () => (await dialog(title, h("p", null, explanation), options)) && reload(),
+    );
   };
   const buttons = () => {
-    if (!status.signed) return button(`Sign ${name}`, signing, { class: "primary" });
-    if (!status.steps.length) return asking(FORCE);
-    if (present() === "leave") return [button("Keep signing", signing), asking(FORCE)];
-    return [!present() && asking(EXCHANGE), asking(STOP)];
+    if (!status.signed) return button("Enable DNSSEC", enableSigning, { class: "primary" });
+    if (!status.steps.length) return confirmButton(FORCE_DISABLE);
+    if (currentStage() === "leave")
+      return [button("Keep DNSSEC enabled", enableSigning), confirmButton(FORCE_DISABLE)];
+    return [!currentStage() && confirmButton(ROLLOVER), confirmButton(DISABLE)];
   };
   const content = () => {
-    const right = `Signing needs the right to write ${zone.catalog ? "all zones" : "it"}.`;
-    const why = zone.follows ? "Only its primary can sign it." : right;
-    const end = actions ? h("p", { class: "buttons" }, buttons()) : note("You may read this zone. ", why);
+    const permissionText = `Changing DNSSEC requires write permission for ${zone.catalog ? "all zones" : "this zone"}.`;
+    const readOnlyReason = zone.secondary
+      ? "A secondary zone can only be signed by its primary."
+      : permissionText;
+    const end = actions
+      ? h("p", { class: "buttons" }, buttons())
+      : note("Read-only access. ", readOnlyReason);
     const block = (title, ...body) => h("div", { class: "step" }, h("h2", null, title), body);
-    if (!status.signed) return block("Protect it against forged answers (DNSSEC)", h("p", null, WHAT), end);
-    const ds = status.ds && [h("p", null, "Your registrar needs this key (DS):"), keyFields(status)];
-    if (!status.steps.length) return block("Signed", h("p", null, plain(status.next)), ds, !isBrief && end);
-    const steps = stepsOf(status, actions);
+    if (!status.signed) return block("DNSSEC is disabled", h("p", null, INTRODUCTION), end);
+    const ds = status.ds && [h("p", null, "Add this DS record at your registrar:"), dsFields(status)];
+    if (!status.steps.length)
+      return block("Signed", h("p", null, withoutCliHint(status.next)), ds, !isBrief && end);
+    const steps = describeSteps(status, actions);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
     const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));
-    const isEarly = present() === "settle" && !status.parent;
-    if (isBrief) return block(isEarly ? "The key for your registrar comes later" : title, body, all);
-    const side = block("Key and signatures", keyFacts(status), end);
+    const isEarly = currentStage() === "settle" && !status.parent;
+    if (isBrief) return block(isEarly ? "The DS record is not ready yet" : title, body, all);
+    const side = block("Keys and signatures", keyFacts(status), end);
     return h("div", { class: "signing" }, stepList(status, steps), side);
   };
-  function draw(found) {
-    status = found;
+  function draw(result) {
+    status = result;
     const hasExpired = status.expires_at_ms > 0 && status.expires_at_ms < Date.now();
     const warnings = [...status.warnings, ...(hasExpired ? [status.next] : [])];
-    const make = () => [warnings.map((each) => outlook("warn", plain(each))), content()];
-    redraw(root, [{ ...status, serial: 0 }, actions], make);
+    const render = () => [warnings.map((warning) => callout("warn", withoutCliHint(warning))), content()];
+    redraw(root, [{ ...status, serial: 0 }, actions], render);
   }
   const read = () => json(route, { signal }).then(draw);
-  const begin = () => read().catch((error) => show(root, failed("The signing can’t be read", error, begin)));
+  const initialLoad = () =>
+    read().catch((error) => show(root, errorState("Could not load the DNSSEC status", error, initialLoad)));
 
-  show(root, loading());
-  // If this fails, the header's banner says why.
-  const again = setInterval(() => !document.hidden && present() && read().catch(() => {}), AGAIN_MS);
-  signal.addEventListener("abort", () => clearInterval(again));
-  await begin();
-  if (justSigned === zone.name) root.querySelector('[data-key="look"]')?.click();
+  show(root, loadingState());
+  // Errors are ignored here, because the header's banner reports them.
+  const timer = setInterval(
+    () => !document.hidden && currentStage() && read().catch(() => {}),
+    POLL_INTERVAL_MS,
+  );
+  signal.addEventListener("abort", () => clearInterval(timer));
+  await initialLoad();
+  if (justSigned === zone.name) root.querySelector('[data-key="check-parent"]')?.click();
   justSigned = null;
 }

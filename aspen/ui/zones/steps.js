@@ -1,111 +1,137 @@
-// The steps of signing, of a key's exchange, and of becoming unsigned, in words (`steps` of GET …/dnssec).
+// Describes the steps of enabling DNSSEC, rolling over a key, and disabling DNSSEC (`steps` in GET …/dnssec).
 
 import { button } from "../changes.js";
-import { aside, badge, copier, facts, h, note } from "../dom.js";
-import { bare, sentence } from "../format.js";
-import { when } from "./wording.js";
+import { aside, badge, copyButton, detailList, h, note } from "../dom.js";
+import { stripDot, toSentence } from "../format.js";
+import { formatRelativeTime } from "./wording.js";
 
 const ALGORITHMS = { 8: "RSA with SHA-256", 13: "ECDSA P-256 with SHA-256", 15: "Ed25519" };
-/** The title of each stage, and the one it has when it is done. */
+/** The title of each stage, optionally followed by its title once completed. */
 const TITLES = {
-  settle: ["Caches forget the unsigned answers", "Caches have forgotten the unsigned answers"],
-  join: ["Give this key to your registrar", "Your registrar has the key"],
-  presign: ["The new key signs, too", "The new key is made"],
-  publish: ["Resolvers learn the new key", "Resolvers know the new key"],
-  submit: ["Give the new key to your registrar", "Your registrar has the new key"],
-  resign: ["Caches forget the old key’s signatures"],
-  withdraw: ["Caches forget the old key"],
-  leave: ["Remove the key at your registrar"],
+  settle: ["Wait for unsigned answers to expire from caches", "Unsigned answers have expired from caches"],
+  join: ["Add the DS record at your registrar", "The DS record is published"],
+  presign: ["Sign with the new key as well", "The new key is generated"],
+  publish: ["Publish the new key", "The new key is published"],
+  submit: ["Replace the DS record at your registrar", "The new DS record is published"],
+  resign: ["Wait for old signatures to expire from caches"],
+  withdraw: ["Wait for the old key to expire from caches"],
+  leave: ["Remove the DS record at your registrar"],
 };
-const AT_PARENT = { join: "and enter:", submit: "remove the old one, and enter:", leave: "and remove it." };
-const BLIND = /doesn't answer|aren't found|has no address|doesn't serve/;
+const REGISTRAR_INSTRUCTIONS = {
+  join: "add this DS record:",
+  submit: "replace the old DS record with this one:",
+  leave: "remove the DS record.",
+};
+// These patterns match `waits_for`. It is stored with the rollover, so an older version may have written it.
+const PARENT_UNREACHABLE = /doesn't answer|aren't found|can't be found|has no address|doesn't serve/;
+const VALIDATION_FAILS = /refuse|reject/;
 
 const p = (...text) => h("p", null, text);
 
-/** `[label, value, what it means]`, each with a button that copies the value. */
-export function toCopy(fields, ...below) {
-  const pair = ([label, value, means]) => {
-    const shown = h("span", { class: "mono" }, value, means && aside(means));
-    return [label, [shown, copier(value, label.toLowerCase(), "small")]];
+/** Render `[label, value, explanation]` fields, each with a Copy button. */
+export function copyableFields(fields, ...below) {
+  const pair = ([label, value, explanation]) => {
+    const shown = h("span", { class: "mono" }, value, explanation && aside(explanation));
+    return [label, [shown, copyButton(value, label.toLowerCase(), "small")]];
   };
-  return h("div", { class: "to-copy" }, facts(fields.map(pair)), below);
+  return h("div", { class: "to-copy" }, detailList(fields.map(pair)), below);
 }
 
-export function keyFields({ zone, ds, dnskey }) {
+export function dsFields({ zone, ds, dnskey }) {
   const [tag, algorithm, type, ...digest] = ds.split(" ");
   const [flags, , , ...key] = dnskey.split(" ");
-  const other = (label, text, what) => h("span", null, label, copier(text, what));
+  const other = (label, text, what) => h("span", null, label, copyButton(text, what));
   const fields = [
     ["Key tag", tag],
     ["Algorithm", algorithm, ALGORITHMS[algorithm]],
     ["Digest type", type, "SHA-256"],
     ["Digest", digest.join("")],
   ];
-  const line = other("All in one line:", `${zone} IN DS ${ds}`, "all in one line");
-  const whole = other(`The public key (DNSKEY, flags ${flags}):`, key.join(""), "the public key");
-  return toCopy(fields, h("p", { class: "note" }, line, whole));
+  const line = other("Full DS record:", `${zone} IN DS ${ds}`, "the full DS record");
+  const publicKey = other(`Public key (DNSKEY, flags ${flags}):`, key.join(""), "the public key");
+  return copyableFields(fields, h("p", { class: "note" }, line, publicKey));
 }
 
-/** Whether a step waits for somebody to tell the registrar. */
+/** Return true if the step requires a change at the registrar. */
 export function needsRegistrar(step, { parent }) {
-  return step.state === "now" && step.stage in AT_PARENT && !step.until_ms && !parent;
+  return step.state === "now" && step.stage in REGISTRAR_INSTRUCTIONS && !step.until_ms && !parent;
 }
 
-/** What the present step says. `actions` has `look`, `take(step)` and `askedAt`; readers have none. */
-function present(step, status, actions) {
-  const { stage, until_ms: until, waits_for: lacks } = step;
-  const ask = actions && button("Ask now", actions.look, { class: "small", "data-key": "look" });
-  const asked = actions.askedAt ? ` Asked ${when(actions.askedAt)}. ` : " ";
-  const waits = (kind, title, text) =>
-    h("div", { class: "outlook" }, p(badge(kind, title), asked, text), ask);
-  const goOn = (why, name) =>
-    actions && button(`${why}: go on`, () => actions.take(name), { class: "plain" });
+/** Describe the current step. `actions` is `{checkParent, confirmStep, checkedAt}`, or false if read-only. */
+function describeCurrentStep(step, status, actions) {
+  const { stage, until_ms: until, waits_for: waitsFor } = step;
+  const checkButton =
+    actions && button("Check now", actions.checkParent, { class: "small", "data-key": "check-parent" });
+  const lastChecked = actions.checkedAt ? ` Last checked ${formatRelativeTime(actions.checkedAt)}. ` : " ";
+  const waitNotice = (kind, title, text) =>
+    h("div", { class: "callout" }, p(badge(kind, title), lastChecked, text), checkButton);
+  const confirmButton = (label, name) =>
+    actions && button(label, () => actions.confirmStep(name), { class: "plain" });
   if (needsRegistrar(step, status)) {
-    const title = BLIND.test(lacks) ? "Aspen can’t ask the registry." : "Waiting for your registrar.";
-    const [server, fault] = lacks.split(/\.? (.*)/);
-    const told = fault?.replace(/it$/, "the key").replace("'", "’");
-    const seen = lacks && (server === "its" ? "Its servers aren’t found." : `The server ${server} ${told}.`);
-    const where = `Sign in where you registered ${bare(status.zone)}, look for “DNSSEC” or “DS record”, `;
+    const title = PARENT_UNREACHABLE.test(waitsFor)
+      ? "Can’t query the parent zone."
+      : "Waiting for your registrar.";
+    const [server, fault] = waitsFor.split(/\.? (.*)/);
+    const problem = fault?.replace(/it$/, "the DS record").replace("'", "’");
+    const finding =
+      waitsFor &&
+      (server === "its" ? "Its name servers can’t be found." : `The server ${server} ${problem}.`);
+    const intro = `Sign in to the registrar of ${stripDot(status.zone)}, open its DNSSEC settings, and `;
     return [
-      p(where, AT_PARENT[stage]),
-      status.ds && keyFields(status),
-      stage === "join" && note("A domain that moves here: do this two days after changing its name servers."),
-      waits(lacks.includes("refuse") ? "bad" : "warn", title, `${seen} Aspen asks again within an hour.`),
-      BLIND.test(lacks) && stage !== "leave" && goOn("My registrar shows this key", "ds-seen"),
+      p(intro, REGISTRAR_INSTRUCTIONS[stage]),
+      status.ds && dsFields(status),
+      stage === "join" &&
+        note("If you are migrating the domain, wait two days after changing its name servers."),
+      waitNotice(
+        VALIDATION_FAILS.test(waitsFor) ? "bad" : "warn",
+        title,
+        `${finding} Aspen will check again within an hour.`,
+      ),
+      PARENT_UNREACHABLE.test(waitsFor) &&
+        stage !== "leave" &&
+        confirmButton("Confirm that the DS record is published", "ds-seen"),
     ];
   }
-  if (stage in AT_PARENT && !until)
-    return p(`Aspen does this in ${bare(status.parent)}, once that is signed.`);
-  const other = stage === "publish" && !until && goOn("It has the new key", "key-seen");
-  if (lacks) return [waits("warn", "Waiting for another server.", sentence(lacks)), other];
-  const ends = until ? `The wait lasts until ${when(until)}. ` : "Aspen is finding out how long to wait. ";
-  if (stage in AT_PARENT) return p("That is done, but caches still have the old key. ", ends);
-  if (stage !== "settle" || status.parent) return p(ends, "You needn’t do anything.");
+  if (stage in REGISTRAR_INSTRUCTIONS && !until)
+    return p(`Aspen updates the DS record in ${stripDot(status.parent)} once that zone is signed.`);
+  const other =
+    stage === "publish" && !until && confirmButton("Confirm that the server has the new key", "key-seen");
+  if (waitsFor) return [waitNotice("warn", "Waiting for another server.", toSentence(waitsFor)), other];
+  const waitText = until ? `Waiting until ${formatRelativeTime(until)}. ` : "Determining how long to wait. ";
+  if (stage in REGISTRAR_INSTRUCTIONS)
+    return p("The parent zone is updated, but the old DS record may still be cached. ", waitText);
+  if (stage !== "settle" || status.parent) return p(waitText, "No action is needed.");
   if (status.keys.some((key) => !key.since_ms))
-    return p(ends, `If your registrar has key ${status.key_tag} already, leave it there.`);
-  const answer = actions.askedAt
-    ? "The registry wasn’t reached, or didn’t say that this one is new."
-    : "Aspen can ask the registry whether this one is new.";
+    return p(
+      waitText,
+      `If your registrar already has a DS record for key ${status.key_tag}, leave it in place.`,
+    );
+  const answer = actions.checkedAt
+    ? "The parent zone was unreachable, or didn’t confirm that this domain is new."
+    : "Aspen can check the parent zone to see whether this domain is new.";
   return [
-    p(ends, "Come back then for the key: entered earlier, it would lock some visitors out."),
-    actions && waits("off", "A new domain needn’t wait.", answer),
+    p(
+      waitText,
+      "Come back then for the DS record. Adding it earlier would make validation fail for some resolvers.",
+    ),
+    actions && waitNotice("off", "A new domain can skip this wait.", answer),
   ];
 }
 
-/** All steps as `{state, title, body}`. */
-export function stepsOf(status, actions) {
+/** Return all steps as `{state, title, body}`. */
+export function describeSteps(status, actions) {
   const steps = status.steps.map((step) => ({
     state: step.state,
     title: TITLES[step.stage].at(step.state === "done" ? -1 : 0),
-    body: step.state === "now" && present(step, status, actions),
+    body: step.state === "now" && describeCurrentStep(step, status, actions),
   }));
   const [{ stage }] = status.steps;
   if (stage === "leave") return [...steps, { state: "later", title: "Done: the zone is unsigned" }];
   if (stage !== "settle") return [...steps, { state: "later", title: "Done: the old key is removed" }];
   const needsParent = status.next.includes("zone secure");
   const state = steps.at(-1).state === "done" && !needsParent ? "done" : "later";
-  const rest = needsParent ? `Sign ${bare(status.parent)}, too. ` : "";
-  const renewed = note(rest, "Signatures are renewed by themselves.");
+  const parentAdvice = needsParent ? `Sign the parent zone ${stripDot(status.parent)} as well. ` : "";
+  const renewalNote = note(parentAdvice, "Signatures are renewed automatically.");
   return [
     {
       state: "done",
@@ -113,6 +139,6 @@ export function stepsOf(status, actions) {
       body: note("New records are signed as you save them."),
     },
     ...steps,
-    { state, title: "Done: resolvers refuse forged answers", body: renewed },
+    { state, title: "Done: resolvers validate the zone", body: renewalNote },
   ];
 }

@@ -1,39 +1,40 @@
-// Times and the node's reasons, for people who use no command line.
+// Formatting of dates and of the node's messages for the zone pages.
 
 import { badge, h } from "../dom.js";
-import { sentence } from "../format.js";
+import { toSentence } from "../format.js";
 
-/** A reason without its last part, if that names a command or an option. */
-export function plain(reason) {
-  if (reason.startsWith("$INCLUDE is")) return "The file names another one ($INCLUDE): put its lines here.";
+/** Turn a message from the node into a sentence, dropping a final clause that names a CLI command or flag. */
+export function withoutCliHint(reason) {
+  if (reason.startsWith("$INCLUDE is"))
+    return "$INCLUDE is not supported here. Paste the included file into the zone file.";
   const [before, command] = reason.split(/(`aspen | --[a-z])/);
-  return sentence(command ? before.replace(/([.,:;] [^.,:;]*| until you )$/, "") : reason);
+  return toSentence(command ? before.replace(/([.,:;] [^.,:;]*| until you )$/, "") : reason);
 }
 
-/** Throws an error again, with a `plain` message. */
-export function plainly(error) {
-  throw error.reason ? Object.assign(error, { message: plain(error.reason) }) : error;
+/** Rethrow an API error with `withoutCliHint` applied to its message. */
+export function rethrowWithoutCliHint(error) {
+  throw error.reason ? Object.assign(error, { message: withoutCliHint(error.reason) }) : error;
 }
 
-export function day(ms) {
+export function formatDay(ms) {
   const year = new Date(ms).getFullYear() === new Date().getFullYear() ? undefined : "numeric";
   return new Date(ms).toLocaleDateString("en-GB", { day: "numeric", month: "long", year });
 }
 
-/** "today at 13:47", "11 January at 09:00". */
-export function when(ms) {
-  const isDay = (ahead) => day(Date.now() + ahead * 86_400_000) === day(ms);
-  const near = ["yesterday", "today", "tomorrow"].find((_, at) => isDay(at - 1));
-  return `${near ?? day(ms)} at ${new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "short" })}`;
+/** Format a time, as in "today at 13:47" or "11 January at 09:00". */
+export function formatRelativeTime(ms) {
+  const isDay = (offsetDays) => formatDay(Date.now() + offsetDays * 86_400_000) === formatDay(ms);
+  const relativeDay = ["yesterday", "today", "tomorrow"].find((_, index) => isDay(index - 1));
+  return `${relativeDay ?? formatDay(ms)} at ${new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "short" })}`;
 }
 
-/** What matters, in a box: a badge, and more text. */
-export function outlook(kind, title, ...more) {
-  return h("p", { class: "outlook" }, badge(kind, title), " ", more);
+/** Render a highlighted box with a badge and optional details. */
+export function callout(kind, title, ...more) {
+  return h("p", { class: "callout" }, badge(kind, title), " ", more);
 }
 
-/** The badge of a zone that accepts unsigned updates from everywhere. */
-export function openUpdates({ warnings }) {
+/** Return a warning badge if the zone accepts unsigned updates from any address. */
+export function openUpdatesBadge({ warnings }) {
   const isOpen = warnings.some(({ rule }) => rule === "open-updates");
   return isOpen && badge("bad", "open to unsigned updates");
 }

@@ -1,120 +1,148 @@
-// The page of one zone: its head, its tabs, and the tab that is open. It follows the zone as others change it.
+// The page of one zone, with its header and tabs. It polls the zone to pick up changes made by others.
 
 import { json } from "../api.js";
-import { badge, crumbs, empty, failed, h, heading, loading, redraw, show, tabLinks } from "../dom.js";
-import { bare } from "../format.js";
+import {
+  badge,
+  breadcrumbs,
+  emptyState,
+  errorState,
+  h,
+  heading,
+  loadingState,
+  redraw,
+  show,
+  tabLinks,
+} from "../dom.js";
+import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { zoneRoute } from "./hosts.js";
-import { menu, restorer } from "./menu.js";
+import { restoreButton, zoneMenu } from "./menu.js";
 import { Draft } from "./records/draft.js";
 import { mountHistory } from "./records/history.js";
-import { inLetters, ownerOf } from "./records/names.js";
+import { parseOwner, toUnicode } from "./records/names.js";
 import { Records } from "./records/records.js";
-import { Saving } from "./records/saving.js";
+import { SaveController } from "./records/saving.js";
 import * as settings from "./settings.js";
 import * as signing from "./signing.js";
 import { needsRegistrar } from "./steps.js";
-import { openUpdates } from "./wording.js";
+import { openUpdatesBadge } from "./wording.js";
 
-const TABS = { "": "Records", history: "History", signing: "Signing", settings: "Settings" };
-const AT_REGISTRAR = {
-  join: "key not at the registrar yet",
-  submit: "new key not at the registrar yet",
-  leave: "key to be removed at the registrar",
+const TABS = { "": "Records", history: "History", signing: "DNSSEC", settings: "Settings" };
+const REGISTRAR_STATUS = {
+  join: "DS not yet published",
+  submit: "new DS not yet published",
+  leave: "DS removal pending",
 };
 
 function badges(zone, status) {
-  const { follows, signed } = zone;
+  const { secondary, signed } = zone;
   const { enabled } = zone.settings;
-  const waits = status?.steps.find((step) => needsRegistrar(step, status));
-  const following = follows && `follows ${follows.primaries.join(", ")}`;
+  const pendingStep = status?.steps.find((step) => needsRegistrar(step, status));
+  const secondaryLabel = secondary && `secondary of ${secondary.primaries.join(", ")}`;
+  const availability = enabled ? badge("well", "active") : badge("off", "disabled");
   return [
-    follows?.expired ? badge("bad", "expired") : enabled ? badge("well", "online") : badge("off", "disabled"),
-    following && badge(follows.error ? "warn" : "well", following, follows.error),
-    signed && waits && badge("warn", `signed, ${AT_REGISTRAR[waits.stage]}`),
-    signed ? !waits && badge("well", "signed") : badge("off", "not signed"),
-    openUpdates(zone),
+    secondary?.expired ? badge("bad", "expired") : availability,
+    secondaryLabel && badge(secondary.error ? "warn" : "well", secondaryLabel, secondary.error),
+    signed && pendingStep && badge("warn", `signed, ${REGISTRAR_STATUS[pendingStep.stage]}`),
+    signed ? !pendingStep && badge("well", "signed") : badge("off", "unsigned"),
+    openUpdatesBadge(zone),
   ];
 }
 
-/** `rest` is `NAME[/TAB]`. */
-export async function mount(root, { signal: leaving, go, rest, query }) {
+/** Mount the page. `rest` has the form `NAME[/TAB]`. */
+export async function mount(root, { signal: pageSignal, go, rest, query }) {
   const [escaped, part = ""] = rest.split("/");
-  const [name, tab] = [ownerOf(decodeURIComponent(escaped), "."), Object.hasOwn(TABS, part) ? part : ""];
+  const name = parseOwner(decodeURIComponent(escaped), ".");
+  const tab = Object.hasOwn(TABS, part) ? part : "";
   const path = zoneRoute(name);
-  const href = (each) => `#/zones/${escaped}${each && `/${each}`}`;
-  const head = heading(inLetters(bare(name)));
-  const [state, actions] = [head.querySelector(".state"), head.querySelector(".buttons")];
-  const links = Object.entries(TABS).map(([each, text]) => [text, href(each)]);
-  const tabs = tabLinks(`Parts of ${bare(name)}`, links, href(tab));
-  const body = h("div", null, loading());
-  show(root, crumbs(["Zones", "#/zones"]), head, tabs, body);
-  let opened = new AbortController();
+  const href = (tabName) => `#/zones/${escaped}${tabName && `/${tabName}`}`;
+  const head = heading(toUnicode(stripDot(name)));
+  const state = head.querySelector(".state");
+  const actions = head.querySelector(".buttons");
+  const links = Object.entries(TABS).map(([tabName, text]) => [text, href(tabName)]);
+  const tabs = tabLinks(`Sections of ${stripDot(name)}`, links, href(tab));
+  const body = h("div", null, loadingState());
+  show(root, breadcrumbs(["Zones", "#/zones"]), head, tabs, body);
+  let tabController = new AbortController();
 
-  /** Read the zone, and open the tab anew. */
+  /** Reload the zone and remount the current tab. */
   async function reload() {
-    opened.abort();
-    const signal = AbortSignal.any([leaving, (opened = new AbortController()).signal]);
+    tabController.abort();
+    const signal = AbortSignal.any([pageSignal, (tabController = new AbortController()).signal]);
     const read = () => json(`${path}?consistency=stale`, { signal });
     const element = h("div");
-    const place = (...content) => {
+    const showBody = (...content) => {
       const hadFocus = body.contains(document.activeElement);
       show(body, content);
       if (hadFocus) head.firstChild.focus({ preventScroll: true });
     };
-    let [zone, draft, saving, status, isAsking] = [];
+    let zone;
+    let draft;
+    let saveController;
+    let status;
+    let isPolling;
     const drawHead = () => {
       show(state, badges(zone, status));
-      redraw(actions, [zone.settings, zone.signed, zone.follows?.primaries], () =>
-        menu(zone, { go, reload }),
+      redraw(actions, [zone.settings, zone.signed, zone.secondary?.primaries], () =>
+        zoneMenu(zone, { go, reload }),
       );
     };
-    const follow = async () => {
-      saving?.draw(); // a right may have ended
-      if (isAsking) return;
-      isAsking = true;
+    const poll = async () => {
+      saveController?.draw(); // The token may have lost a permission.
+      if (isPolling) return;
+      isPolling = true;
       try {
         Object.assign(zone, await read());
         drawHead();
-        await draft?.follow(zone);
+        await draft?.refresh(zone);
       } catch (error) {
-        if (error.status === 404) reload(); // the header tells of other failures
+        if (error.status === 404) reload(); // The header reports other failures.
       }
-      isAsking = false;
+      isPolling = false;
     };
     try {
       zone = await read();
       tabs.hidden = false;
       drawHead();
-      // Without an answer, the head says only that the zone is signed.
+      // If this request fails, the header just shows "signed".
       if (zone.signed)
         json(`${path}/dnssec`, { signal }).then(
-          (answer) => ((status = answer), drawHead()),
+          (response) => {
+            status = response;
+            return drawHead();
+          },
           () => {},
         );
       if (tab === "signing" || tab === "settings") {
-        place(element);
+        showBody(element);
         await { signing, settings }[tab].mount(element, { zone, signal, go, query, reload });
       } else {
         draft = new Draft(zone, signal);
         let records = null;
-        saving = new Saving(draft, tab === "" && ((wanted) => records.add(wanted)));
-        place(element, saving.dock.element);
+        saveController = new SaveController(draft, tab === "" && ((target) => records.add(target)));
+        showBody(element, saveController.saveBar.element);
         if (tab === "history") mountHistory(element, draft);
         else records = new Records(element, draft, { query, signal });
         await draft.load();
       }
-      live.follow(follow, signal);
+      live.subscribe(poll, signal);
     } catch (error) {
-      const back = error.status === 404 && (await restorer(name, reload));
+      const restore = error.status === 404 && (await restoreButton(name, reload));
       if (signal.aborted) return;
       const missing =
-        error.status === 404 && empty("There is no such zone", "It may have been deleted.", back);
-      // Unsaved changes can still be seen, copied and discarded.
-      saving ??= new Saving(new Draft({ name, settings: {} }, signal));
-      [tabs.hidden, actions.drawn] = [!zone, null];
-      if (!zone) (show(state), show(actions));
-      place(missing || failed("The zone can’t be read", error, reload), saving.dock.element);
+        error.status === 404 && emptyState("Zone not found", "It may have been deleted.", restore);
+      // Keep the save bar, so that unsaved changes can still be viewed, copied or discarded.
+      saveController ??= new SaveController(new Draft({ name, settings: {} }, signal));
+      tabs.hidden = !zone;
+      actions.renderedState = null;
+      if (!zone) {
+        show(state);
+        show(actions);
+      }
+      showBody(
+        missing || errorState("Could not load the zone", error, reload),
+        saveController.saveBar.element,
+      );
     }
   }
   await reload();

@@ -1,61 +1,85 @@
-// Unsaved changes of records that somebody else has changed meanwhile: the question, and what was chosen.
+// Detects and resolves conflicts between unsaved changes and changes that someone else has saved.
 
 import { h } from "../../dom.js";
-import { check, input } from "../../form.js";
-import { when } from "../wording.js";
-import { aligned, keyOf, present, same } from "./draft.js";
-import { nameIn } from "./names.js";
-import { whoIs } from "./undo.js";
-import { SINGLE, lasting, shown } from "./values.js";
+import { input, labelledCheck } from "../../form.js";
+import { formatRelativeTime } from "../wording.js";
+import { alignRecords, liveRecords, rrsetKey, sameRecords } from "./draft.js";
+import { displayNameIn } from "./names.js";
+import { authorName } from "./undo.js";
+import { displayRdata, formatTtl, SINGLETON_TYPES } from "./values.js";
 
-/** Their set with my changes made to it; null if we have touched the same record. */
-function merged(mine, theirs) {
-  const gone = mine.was.data.filter((data) => !mine.data.includes(data));
-  const added = present(mine).filter((data) => !mine.was.data.includes(data));
-  if (gone.some((data) => !theirs.data.includes(data)) || SINGLE.includes(mine.type)) return null;
+/**
+ * Apply the local edits to the stored RRset. Returns null if they overlap or if merging adds no new option.
+ */
+function merge(mine, theirs) {
+  const removed = mine.was.data.filter((data) => !mine.data.includes(data));
+  const added = liveRecords(mine).filter((data) => !mine.was.data.includes(data));
+  if (removed.some((data) => !theirs.data.includes(data)) || SINGLETON_TYPES.includes(mine.type)) return null;
   const ttl = mine.ttl === mine.was.ttl && theirs.data.length ? theirs.ttl : mine.ttl;
-  const both = { ...mine, ttl, data: [...theirs.data.filter((data) => !gone.includes(data)), ...added] };
-  return same(both, mine) || same(both, theirs) ? null : both;
+  const both = { ...mine, ttl, data: [...theirs.data.filter((data) => !removed.includes(data)), ...added] };
+  return sameRecords(both, mine) || sameRecords(both, theirs) ? null : both;
 }
 
-/** A change whose set is no longer as it `was`, as `{mine, theirs, by, at_ms, pick}`; null for any other. A choice
-    holds for the records that were shown with it. */
-export function conflictOf(draft, mine) {
-  const [key, theirs] = [keyOf(mine), draft.stored(mine)];
-  if (!draft.knows(key) || same(theirs, mine.was)) return null;
-  const told = draft.conflicts.get(key);
-  return { ...(told && same(theirs, told.theirs) && told), mine, theirs };
+/**
+ * Return `{mine, theirs, by, at_ms, pick}` if the stored RRset differs from the one that the change was based
+ * on, or else null. The user's choice (`pick`) is discarded if the stored RRset changes again.
+ */
+export function findConflict(draft, mine) {
+  const key = rrsetKey(mine);
+  const theirs = draft.stored(mine);
+  if (!draft.isLoaded(key) || sameRecords(theirs, mine.was)) return null;
+  const previous = draft.conflicts.get(key);
+  return { ...(previous && sameRecords(theirs, previous.theirs) && previous), mine, theirs };
 }
 
-/** The changes to send: of a conflict, what was chosen. */
-export function decided(draft) {
+/** Return the changes to send, with each conflict resolved as the user chose. */
+export function resolvedChanges(draft) {
   return [...draft.changes.values()].flatMap((mine) => {
-    const { theirs, pick } = conflictOf(draft, mine) ?? {};
-    if (!pick || pick === "theirs") return pick ? [] : mine;
-    const [set, { ttl, data }] = [(pick === "both" && merged(mine, theirs)) || mine, theirs];
-    return { ...set, was: { ttl, data }, data: aligned(data, present(set)) };
+    const { theirs, pick } = findConflict(draft, mine) ?? {};
+    if (!pick) return mine;
+    if (pick === "theirs") return [];
+    const set = (pick === "both" && merge(mine, theirs)) || mine;
+    const { ttl, data } = theirs;
+    return { ...set, was: { ttl, data }, data: alignRecords(data, liveRecords(set)) };
   });
 }
 
-export function question(draft, conflict) {
-  const [{ mine, theirs, by, at_ms }, key] = [conflict, keyOf(conflict.mine)];
-  const ttls = new Set([mine, theirs, mine.was].filter((set) => present(set).length).map(({ ttl }) => ttl));
+export function conflictPrompt(draft, conflict) {
+  const { mine, theirs, by, at_ms } = conflict;
+  const key = rrsetKey(conflict.mine);
+  const ttls = new Set(
+    [mine, theirs, mine.was].filter((set) => liveRecords(set).length).map(({ ttl }) => ttl),
+  );
   const value = (set) => {
-    const data = present(set).map((each) => shown(mine.type, each));
-    const time = ttls.size > 1 && ` for ${lasting(set.ttl)}`;
-    return data.length ? [h("code", null, data.join(", ")), time] : "no record";
+    const data = liveRecords(set).map((item) => displayRdata(mine.type, item));
+    const ttlText = ttls.size > 1 && ` (TTL ${formatTtl(set.ttl)})`;
+    return data.length ? [h("code", null, data.join(", ")), ttlText] : "no record";
   };
-  const option = (pick, set, why) => {
-    const onchange = () => (draft.conflicts.set(key, { ...conflict, pick }), draft.announce());
+  const option = (pick, set, description) => {
+    const onchange = () => {
+      draft.conflicts.set(key, { ...conflict, pick });
+      return draft.emit();
+    };
     const state = { checked: conflict.pick === pick, "data-key": `${key} ${pick}` };
     const radio = input({ type: "radio", name: key, onchange, ...state });
-    return set && check([value(set), " ", h("span", { class: "quiet" }, why)], radio);
+    return set && labelledCheck([value(set), " ", h("span", { class: "quiet" }, description)], radio);
   };
-  const what = h("code", null, `${nameIn(draft.zone, mine.name)} ${mine.type}`);
+  const rrsetLabel = h("code", null, `${displayNameIn(draft.zone, mine.name)} ${mine.type}`);
   return h("fieldset", null, [
-    h("legend", null, what, " was ", value(mine.was), " when you began. What shall it be?"),
-    option("theirs", theirs, by ? `as ${whoIs(by)} saved it ${when(at_ms)}` : "as it is saved now"),
-    option("mine", mine, "as you typed it"),
-    option("both", merged(mine, theirs), "with both changes"),
+    h(
+      "legend",
+      null,
+      rrsetLabel,
+      " was originally ",
+      value(mine.was),
+      ". Which version do you want to keep?",
+    ),
+    option(
+      "theirs",
+      theirs,
+      by ? `saved by ${authorName(by)} ${formatRelativeTime(at_ms)}` : "stored version",
+    ),
+    option("mine", mine, "your version"),
+    option("both", merge(mine, theirs), "merge both"),
   ]);
 }

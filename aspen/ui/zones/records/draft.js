@@ -1,212 +1,225 @@
-// The records of a zone, and the unsaved changes of them, which this browser keeps.
+// The records of a zone together with the user's unsaved changes, which are kept in local storage.
 //
-// A set is `{name, type, ttl, data}`, all records of one name and type. A change is a set with `was`, the `{ttl, data}`
-// that its author saw. `data[i]` takes the place of `was.data[i]`, null if that is deleted; new records follow.
-// Neither is ever altered, so whoever has drawn one can tell by its identity whether that still holds.
+// An RRset (`set` in the code) is `{name, type, ttl, data}`. A change is an RRset with an extra field `was`,
+// the `{ttl, data}` on which the edit was based. `data[i]` replaces `was.data[i]`, or is null if that record
+// is deleted. New records are appended.
+//
+// RRsets and changes are immutable, so views can cache rendered rows by object identity.
 
 import { json } from "../../api.js";
 import { mayWriteIn } from "../../rights.js";
 import { zoneRoute } from "../hosts.js";
-import { orderOf } from "./names.js";
+import { sortKey } from "./names.js";
 
-const PAGES = 50; // of 1,000 names; further names are asked for one by one
-const REST = 10; // times as long as reading all records took, before they are read again
+const MAX_PAGES = 50; // A page has 1,000 names. Names beyond the last page are fetched on demand.
+const RELOAD_IDLE_FACTOR = 10; // After loading all records, wait 10 × the duration of the load before reloading.
 
-/** A zone's route → its changes. All its drafts share them, since one may still save when its page is left. */
-const unsaved = new Map();
-/** The routes whose changes the browser couldn't store. They last as long as the page, which asks before it closes. */
-const unkept = new Set();
+/** Unsaved changes by zone route. Drafts of one zone share them, because a save can outlive its page. */
+const changesByZone = new Map();
+/** Routes whose changes could not be written to local storage. The browser warns before they are lost. */
+const unpersistedZones = new Set();
 
-function recall(path) {
-  if (unkept.has(path)) return;
+function loadChanges(path) {
+  if (unpersistedZones.has(path)) return;
   try {
-    unsaved.set(path, new Map(JSON.parse(localStorage.getItem(path))));
+    changesByZone.set(path, new Map(JSON.parse(localStorage.getItem(path))));
   } catch {
-    unsaved.set(path, new Map()); // `keep` notices that nothing can be stored
+    changesByZone.set(path, new Map()); // `persist` detects that storage is unavailable.
   }
 }
 
-window.addEventListener("storage", ({ key }) => unsaved.has(key) && recall(key));
-window.addEventListener("beforeunload", (event) => unkept.size && event.preventDefault());
+window.addEventListener("storage", ({ key }) => changesByZone.has(key) && loadChanges(key));
+window.addEventListener("beforeunload", (event) => unpersistedZones.size && event.preventDefault());
 
-export const keyOf = ({ name, type }) => `${name} ${type}`;
-export const present = (set) => [...new Set(set.data)].filter((data) => data !== null);
+export const rrsetKey = ({ name, type }) => `${name} ${type}`;
+export const liveRecords = (set) => [...new Set(set.data)].filter((data) => data !== null);
 
-/** Whether two sets have the same records. The serial of an SOA, which every change raises, doesn't count. */
-export function same(one, other, type = one.type) {
+/** Return true if two RRsets have the same records. The SOA serial is ignored, as every change raises it. */
+export function sameRecords(a, b, type = a.type) {
   const line = (ttl, data) => `${ttl} ${type === "SOA" ? data.split(" ").toSpliced(2, 1) : data}`;
-  const text = (set) => JSON.stringify(present(set).map(line.bind(null, set.ttl)).sort());
-  return text(one) === text(other);
+  const text = (set) => JSON.stringify(liveRecords(set).map(line.bind(null, set.ttl)).sort());
+  return text(a) === text(b);
 }
 
-/** The records `data`, each in the place that it has in `old`; others take the places that become free. */
-export function aligned(old, data) {
-  const fresh = data.filter((each) => !old.includes(each));
-  return [...old.map((each) => (data.includes(each) ? each : (fresh.shift() ?? null))), ...fresh];
+/** Order `data` so that unchanged records keep their index in `old` and new records fill the gaps. */
+export function alignRecords(old, data) {
+  const fresh = data.filter((item) => !old.includes(item));
+  return [...old.map((item) => (data.includes(item) ? item : (fresh.shift() ?? null))), ...fresh];
 }
 
-/** Each record of a set or change, with its `state`: "", "new", "changed" or "deleted". */
-export function recordsOf(set) {
+/** Return a row for each record of an RRset or change. Its `state` is "", "new", "changed" or "deleted". */
+export function recordRows(set) {
   const was = set.was ?? set;
-  return set.data.map((data, at) => {
-    const old = was.data[at];
-    const kept = data === old && set.ttl === was.ttl;
-    const state = data === null ? "deleted" : old === undefined ? "new" : kept ? "" : "changed";
-    return { id: `${keyOf(set)} ${at}`, set, at, data: data ?? old, old, state };
+  return set.data.map((data, index) => {
+    const old = was.data[index];
+    const isUnchanged = data === old && set.ttl === was.ttl;
+    let state = isUnchanged ? "" : "changed";
+    if (old === undefined) state = "new";
+    if (data === null) state = "deleted";
+    return { id: `${rrsetKey(set)} ${index}`, set, at: index, data: data ?? old, old, state };
   });
 }
 
-/** Its events: "change"; "close" before an editor's records are taken from it; "return" when the focus needs a place. */
+/**
+ * The editing state of one zone. It emits three events:
+ *
+ *   change  the records or the unsaved changes were modified
+ *   close   an open editor must close, because its records are about to be replaced
+ *   return  the focus should return to the table
+ */
 export class Draft extends EventTarget {
   saved = new Map();
-  /** Of `saved`; null until the first records are there. */
+  /** The serial of `saved`, or null until the first records have loaded. */
   serial = null;
-  /** Whether `saved` has all names. */
-  isWhole = false;
-  /** Whether further pages are being read. */
+  /** True if `saved` contains every name in the zone. */
+  isComplete = false;
+  /** True while more pages are being loaded. */
   isLoading = true;
-  /** `{number, title, notes}` of the save that `changes` undo. */
-  undoing = null;
-  /** Key → `{theirs, by, at_ms, pick}`: who came between, and what was chosen. */
+  /** The history entry that `changes` would undo, as `{number, title, notes}`. */
+  pendingUndo = null;
+  /** Conflicts by RRset key, as `{theirs, by, at_ms, pick}`. */
   conflicts = new Map();
-  /** The key of the set that an editor writes, and the rule that a change breaks: `{key, where, text}`. */
+  /** The key of the RRset that is open in the editor. */
   editing = null;
+  /** The validation error from the latest dry run or save, as `{key, where, text}`. */
   fault = null;
-  /** A name whose records are read even if the zone is too large to be read whole. */
-  wanted = null;
-  #loads = 0;
-  #restsUntil = 0;
+  /** The name in the filter. Its records are fetched even if the zone is too large to load completely. */
+  filteredName = null;
+  #loadId = 0;
+  #nextReloadAt = 0;
   #order = new Map();
 
   constructor(zone, signal) {
     super();
     Object.assign(this, { zone, signal, path: zoneRoute(zone.name) });
-    this.dryPath = this.path.replace("/v1/", "/v1/dry-run/");
-    recall(this.path);
-    window.addEventListener("storage", ({ key }) => key === this.path && this.announce(), { signal });
+    this.dryRunPath = this.path.replace("/v1/", "/v1/dry-run/");
+    loadChanges(this.path);
+    window.addEventListener("storage", ({ key }) => key === this.path && this.emit(), { signal });
   }
 
   get changes() {
-    return unsaved.get(this.path);
+    return changesByZone.get(this.path);
   }
 
-  get isKept() {
-    return !unkept.has(this.path);
+  get isPersisted() {
+    return !unpersistedZones.has(this.path);
   }
 
-  announce(name = "change") {
+  emit(name = "change") {
     this.dispatchEvent(new Event(name));
   }
 
-  /** Store the changes, but for those that the zone has meanwhile, and have them shown. */
-  keep() {
+  /** Drop changes that the zone already contains, write the rest to local storage, and emit "change". */
+  persist() {
     for (const [key, change] of this.changes)
-      if (this.knows(key) && same(change, this.stored(change))) this.changes.delete(key);
-    unkept.delete(this.path);
+      if (this.isLoaded(key) && sameRecords(change, this.stored(change))) this.changes.delete(key);
+    unpersistedZones.delete(this.path);
     try {
       if (this.changes.size) localStorage.setItem(this.path, JSON.stringify([...this.changes]));
       else localStorage.removeItem(this.path);
     } catch {
-      if (this.changes.size) unkept.add(this.path);
+      if (this.changes.size) unpersistedZones.add(this.path);
     }
-    this.announce();
+    this.emit();
   }
 
-  /** Without a set: whether there is any that may be changed. */
+  /** Return true if the user may change this RRset or, without an argument, any RRset. */
   mayChange({ name, type } = {}) {
     const { zone } = this;
-    return !zone.follows && !zone.presigned && mayWriteIn(zone, "record", name, type);
+    return !zone.secondary && !zone.presigned && mayWriteIn(zone, "record", name, type);
   }
 
-  knows(key) {
-    return this.isWhole || this.saved.has(key);
+  isLoaded(key) {
+    return this.isComplete || this.saved.has(key);
   }
 
   stored({ name, type }) {
-    return this.saved.get(keyOf({ name, type })) ?? { name, type, ttl: 0, data: [] };
+    return this.saved.get(rrsetKey({ name, type })) ?? { name, type, ttl: 0, data: [] };
   }
 
-  /** The set of this name and type as it will be. */
-  get(place) {
-    return this.changes.get(keyOf(place)) ?? this.stored(place);
+  /** Return the RRset with this name and type, with unsaved changes applied. */
+  get(target) {
+    return this.changes.get(rrsetKey(target)) ?? this.stored(target);
   }
 
-  /** All sets as they will be, in the order of their names, with those of `instead` in place of theirs. */
-  sets(instead = []) {
-    const all = [...new Map([...this.saved, ...this.changes, ...instead])];
+  /** Return all RRsets sorted by name, with unsaved changes and then `overrides` applied. */
+  sets(overrides = []) {
+    const all = [...new Map([...this.saved, ...this.changes, ...overrides])];
     for (const [key, { name, type }] of all)
-      if (!this.#order.has(key)) this.#order.set(key, `${orderOf(name)}\0${type === "SOA" ? "~" : type}`);
+      if (!this.#order.has(key)) this.#order.set(key, `${sortKey(name)}\0${type === "SOA" ? "~" : type}`);
     const ranked = all.map(([key, set]) => [this.#order.get(key), set]);
-    return ranked.sort(([one], [other]) => (one < other ? -1 : 1)).map(([, set]) => set);
+    return ranked.sort(([a], [b]) => (a < b ? -1 : 1)).map(([, set]) => set);
   }
 
-  /** Make of `set` one with other `data` or another `ttl`. `keep` must follow. */
+  /** Record new `data` or a new `ttl` for an RRset. Call `persist` afterwards. */
   put(set, { data = set.data, ttl = set.ttl } = {}) {
     const was = set.was ?? { ttl: set.ttl, data: set.data };
-    data = data.filter((each, at) => each !== null || at < was.data.length);
+    data = data.filter((item, index) => item !== null || index < was.data.length);
     const change = { name: set.name, type: set.type, was, ttl, data };
-    if (same(change, was)) this.changes.delete(keyOf(set));
-    else this.changes.set(keyOf(set), change);
+    if (sameRecords(change, was)) this.changes.delete(rrsetKey(set));
+    else this.changes.set(rrsetKey(set), change);
   }
 
-  /** Take the node's word for a set. */
-  learn({ name, type }, now) {
-    this.#loads++; // one that is under way has older records
-    this.saved.set(keyOf({ name, type }), { name, type, ttl: now.ttl, data: present(now) });
+  /** Update a saved RRset with the contents that the node reported. */
+  updateSaved({ name, type }, current) {
+    this.#loadId++; // Invalidate any load in progress, which has older records.
+    this.saved.set(rrsetKey({ name, type }), { name, type, ttl: current.ttl, data: liveRecords(current) });
   }
 
-  /** Read all records. The first time, each page is shown as it comes. */
+  /** Load all records. On the first load, the first page is shown before the rest arrive. */
   async load() {
-    const [turn, began, isFirst] = [++this.#loads, Date.now(), this.serial === null];
-    const found = [];
-    this.#restsUntil = Infinity;
+    const loadId = ++this.#loadId;
+    const startedAt = Date.now();
+    const isFirst = this.serial === null;
+    const rrsets = [];
+    this.#nextReloadAt = Infinity;
     try {
-      for (let pages = 1, serial, page; !page || (page.more && pages <= PAGES); pages++) {
-        page = await this.#read(page ? { after: found.at(-1).name } : {});
+      for (let pages = 1, serial, page; !page || (page.more && pages <= MAX_PAGES); pages++) {
+        page = await this.#read(page ? { after: rrsets.at(-1).name } : {});
         serial ??= page.serial;
-        found.push(...page.records);
-        if (page.more && pages === PAGES) found.push(...(await this.#readWanted()));
-        if (turn !== this.#loads) return;
-        this.isLoading = page.more && pages < PAGES;
-        if (!this.isLoading) this.#take(found, serial, !page.more);
-        else if (isFirst && pages === 1) this.#take(found, 0, false);
+        rrsets.push(...page.records);
+        if (page.more && pages === MAX_PAGES) rrsets.push(...(await this.#readFilteredName()));
+        if (loadId !== this.#loadId) return;
+        this.isLoading = page.more && pages < MAX_PAGES;
+        if (!this.isLoading) this.#setSaved(rrsets, serial, !page.more);
+        else if (isFirst && pages === 1) this.#setSaved(rrsets, 0, false);
       }
     } finally {
-      this.#restsUntil = Date.now() + REST * (Date.now() - began);
+      this.#nextReloadAt = Date.now() + RELOAD_IDLE_FACTOR * (Date.now() - startedAt);
     }
   }
 
-  /** Read them again if the zone has another serial, unless that was done a moment ago. */
-  async follow(zone) {
+  /** Reload the records if the serial has changed, unless they were loaded very recently. */
+  async refresh(zone) {
     this.zone = zone;
-    if (zone.serial !== this.serial && Date.now() >= this.#restsUntil) await this.load();
+    if (zone.serial !== this.serial && Date.now() >= this.#nextReloadAt) await this.load();
   }
 
-  async lookUp() {
-    const records = await this.#readWanted();
-    this.#take([...this.saved.values(), ...records], this.serial, this.isWhole);
+  async loadFilteredName() {
+    const records = await this.#readFilteredName();
+    this.#setSaved([...this.saved.values(), ...records], this.serial, this.isComplete);
   }
 
-  async #readWanted() {
-    // What is typed into the filter needn't be a name.
-    return (await this.#read({ name: this.wanted }, [422])).records ?? [];
+  async #readFilteredName() {
+    // The filter text may not be a valid name, which gives status 422.
+    return (await this.#read({ name: this.filteredName }, [422])).records ?? [];
   }
 
-  #read(query, also) {
-    const asked = new URLSearchParams({ ...query, consistency: "stale" });
-    return json(`${this.path}/records?${asked}`, { signal: this.signal, also });
+  #read(query, allowedStatuses) {
+    const params = new URLSearchParams({ ...query, consistency: "stale" });
+    return json(`${this.path}/records?${params}`, { signal: this.signal, allowedStatuses });
   }
 
-  #take(sets, serial, isWhole) {
+  #setSaved(sets, serial, isWhole) {
     const aliases = new Set(sets.filter(({ type }) => type === "ALIAS").map(({ name }) => name));
     const saved = new Map();
     for (const set of sets) {
-      const old = this.saved.get(keyOf(set));
+      const old = this.saved.get(rrsetKey(set));
       const isDerived = aliases.has(set.name) && ["A", "AAAA"].includes(set.type);
       if (!isDerived)
-        saved.set(keyOf(set), old?.ttl === set.ttl && `${old.data}` === `${set.data}` ? old : set);
+        saved.set(rrsetKey(set), old?.ttl === set.ttl && `${old.data}` === `${set.data}` ? old : set);
     }
-    Object.assign(this, { saved, serial, isWhole });
-    this.keep();
+    Object.assign(this, { saved, serial, isComplete: isWhole });
+    this.persist();
   }
 }

@@ -1,104 +1,123 @@
-// The tab "History": who saved what, and when.
+// The History tab, which lists a zone's changes with their authors.
 
-import { button, difference } from "../../changes.js";
-import { empty, failed, h, loading, note, redraw, show } from "../../dom.js";
-import { count, counted, sentence } from "../../format.js";
-import { when } from "../wording.js";
-import { limitation } from "./records.js";
-import { completed, linesOf, prepareUndo, readHistory, whoIs } from "./undo.js";
+import { button, diffList } from "../../changes.js";
+import { emptyState, errorState, h, loadingState, note, redraw, show } from "../../dom.js";
+import { formatCount, pluralize, toSentence } from "../../format.js";
+import { formatRelativeTime } from "../wording.js";
+import { editRestriction } from "./records.js";
+import { authorName, entryDiff, loadFullEntry, prepareUndo, readHistory } from "./undo.js";
 
-const PAGE = 30;
-const LINES = 4; // of a save, until more are asked for
-const WAYS = {
-  powerdns: "through the PowerDNS API",
-  dyndns: "by DynDNS",
-  update: "by a DNS update",
-  transfer: "from the server that the zone follows",
-  python: "from Python",
+const PAGE_SIZE = 30;
+const PREVIEW_LINES = 4; // Diff lines shown before an entry is expanded.
+const SOURCE_LABELS = {
+  powerdns: "via the PowerDNS API",
+  dyndns: "via DynDNS",
+  update: "via dynamic update",
+  transfer: "via zone transfer",
+  python: "via the Python API",
 };
 
 function summary({ kind, records, removed, added, complete }) {
-  const whole = { created: "Zone created", deleted: "Zone deleted", restored: "Zone brought back" }[kind];
-  if (whole) return `${whole}, with ${counted(records, "record")}`;
-  if (!complete) return `Many records ${kind}; the zone then had ${count(records)}`;
-  const names = Map.groupBy(linesOf({ removed, added }, { name: "" }), ([, name]) => name).values();
+  const zoneEvent = { created: "Zone created", deleted: "Zone deleted", restored: "Zone restored" }[kind];
+  if (zoneEvent) return `${zoneEvent} with ${pluralize(records, "record")}`;
+  if (!complete) return `Many records ${kind} (${formatCount(records)} in the zone afterwards)`;
+  const names = Map.groupBy(entryDiff({ removed, added }, { name: "" }), ([, name]) => name).values();
   const sums = { changed: 0, added: 0, removed: 0 };
   for (const lines of names) {
-    const gone = lines.filter(([sign]) => sign === "-").length;
-    const changed = Math.min(gone, lines.length - gone);
+    const removedCount = lines.filter(([sign]) => sign === "-").length;
+    const changed = Math.min(removedCount, lines.length - removedCount);
     sums.changed += changed;
-    sums.added += lines.length - gone - changed;
-    sums.removed += gone - changed;
+    sums.added += lines.length - removedCount - changed;
+    sums.removed += removedCount - changed;
   }
-  const parts = Object.entries(sums).filter(([, many]) => many);
+  const parts = Object.entries(sums).filter(([, total]) => total);
   const text = parts
-    .map(([what, many], at) => `${at ? count(many) : counted(many, "record")} ${what}`)
+    .map(([verb, total], index) => `${index ? formatCount(total) : pluralize(total, "record")} ${verb}`)
     .join(", ");
-  return (kind === "imported" ? "Imported: " : "") + (text || "The zone got new signatures or a new serial");
+  return (kind === "imported" ? "Imported: " : "") + (text || "Only signatures or the serial changed");
 }
 
 export function mountHistory(root, draft) {
-  const list = h("div", null, loading());
-  const lead = limitation(draft) || "Undo only prepares changes: you see them before you save them.";
+  const list = h("div", null, loadingState());
+  const lead = editRestriction(draft) || "Undo stages the reverse change for you to review and save.";
   show(root, h("p", { class: "lead quiet" }, `Newest first. ${lead}`), list);
-  const opened = new Map(); // number → the entry, with all its records
-  let [entries, more, serial] = [null, false, null];
+  const expanded = new Map(); // Complete entries by number.
+  let entries = null;
+  let more = false;
+  let serial = null;
 
   const item = (listed) => {
-    const { number, at_ms, by, way, kind } = listed;
-    const [entry, isEdit] = [opened.get(number) ?? listed, kind === "changed" || kind === "imported"];
-    const lines = linesOf(entry, draft.zone);
-    const open = async () => (opened.set(number, await completed(draft, entry)), draw());
-    const isCut = !opened.has(number) && (lines.length > LINES || (!entry.complete && isEdit));
-    const changes = difference(isCut ? lines.slice(0, LINES - 1) : lines, `Save ${number}`);
-    if (opened.has(number)) changes.dataset.key = `all ${number}`; // it takes the focus from "Show more"
-    const rest = entry.complete ? `Show ${count(lines.length - LINES + 1)} more` : "Show more";
-    const isPicked = draft.undoing?.number === number;
+    const { number, at_ms, by, source, kind } = listed;
+    const entry = expanded.get(number) ?? listed;
+    const isEdit = kind === "changed" || kind === "imported";
+    const lines = entryDiff(entry, draft.zone);
+    const open = async () => {
+      expanded.set(number, await loadFullEntry(draft, entry));
+      return draw();
+    };
+    const isTruncated =
+      !expanded.has(number) && (lines.length > PREVIEW_LINES || (!entry.complete && isEdit));
+    const changes = diffList(isTruncated ? lines.slice(0, PREVIEW_LINES - 1) : lines, `Change ${number}`);
+    // The diff takes over the focus from "Show more".
+    if (expanded.has(number)) changes.dataset.key = `all ${number}`;
+    const moreLabel = entry.complete
+      ? `Show ${formatCount(lines.length - PREVIEW_LINES + 1)} more`
+      : "Show more";
+    const isBeingUndone = draft.pendingUndo?.number === number;
     const sets = [...entry.removed, ...entry.added];
-    const may = entry.complete ? sets.some((set) => draft.mayChange(set)) : !limitation(draft);
-    const isOfThisZone = !entries.some((each) => each.kind === "created" && each.number > number);
-    const undo = button("Undo", () => prepareUndo(draft, (each) => each.number === number), {
+    const mayUndo = entry.complete ? sets.some((set) => draft.mayChange(set)) : !editRestriction(draft);
+    const isSinceCreation = !entries.some((other) => other.kind === "created" && other.number > number);
+    const undo = button("Undo", () => prepareUndo(draft, (other) => other.number === number), {
       class: "small",
-      "aria-label": `Undo the save of ${when(at_ms)}`,
+      "aria-label": `Undo the change made ${formatRelativeTime(at_ms)}`,
       "data-key": `undo ${number}`,
     });
-    const author = h("span", { class: "quiet" }, [whoIs(by), WAYS[way]].filter(Boolean).join(", "));
+    const author = h(
+      "span",
+      { class: "quiet" },
+      [authorName(by), SOURCE_LABELS[source]].filter(Boolean).join(", "),
+    );
     return h(
       "li",
-      { class: isPicked && "picked" },
-      h("p", null, h("strong", null, sentence(when(at_ms)).slice(0, -1)), author),
-      isPicked ? h("strong", null, "undo below") : may && isOfThisZone && isEdit && undo,
+      { class: isBeingUndone && "picked" },
+      h("p", null, h("strong", null, toSentence(formatRelativeTime(at_ms)).slice(0, -1)), author),
+      isBeingUndone ? h("strong", null, "undo pending") : mayUndo && isSinceCreation && isEdit && undo,
       h(
         "div",
         null,
         h("p", { class: "quiet" }, summary(entry)),
         lines.length > 0 && changes,
-        isCut && button(rest, open, { class: "plain", "data-key": `all ${number}` }),
-        isEdit && !isCut && !entry.complete && note("Not all records of this save can be shown."),
+        isTruncated && button(moreLabel, open, { class: "plain", "data-key": `all ${number}` }),
+        isEdit && !isTruncated && !entry.complete && note("Some records of this change can’t be shown."),
       ),
     );
   };
   const draw = () => {
-    const earlier = more && button("Show earlier saves", () => read(true), { "data-key": "earlier" });
-    const state = [entries.map(({ number }) => number), opened.size, draft.undoing?.number];
-    const nothing = empty("No saves in the last 90 days");
+    const earlier = more && button("Show older changes", () => read(true), { "data-key": "earlier" });
+    const state = [entries.map(({ number }) => number), expanded.size, draft.pendingUndo?.number];
+    const placeholder = emptyState("No changes in the last 90 days");
     redraw(list, state, () => [
-      entries.length ? h("ol", { class: "saves" }, entries.map(item)) : nothing,
+      entries.length ? h("ol", { class: "saves" }, entries.map(item)) : placeholder,
       h("p", { class: "buttons" }, earlier),
     ]);
   };
   const read = async (earlier) => {
-    const page = await readHistory(draft, { limit: PAGE, ...(earlier && { before: entries.at(-1).number }) });
-    // What was read before stays, if there is no gap between it and the new page.
-    const joins = earlier || entries?.some(({ number }) => number === page.changes.at(-1)?.number);
-    const all = new Map([...(joins ? entries : []), ...page.changes].map((each) => [each.number, each]));
-    entries = [...all.values()].sort((one, other) => other.number - one.number);
-    if (earlier || !joins) more = page.more;
+    const page = await readHistory(draft, {
+      limit: PAGE_SIZE,
+      ...(earlier && { before: entries.at(-1).number }),
+    });
+    // Keep the entries already loaded if they are contiguous with the new page.
+    const isContiguous = earlier || entries?.some(({ number }) => number === page.changes.at(-1)?.number);
+    const all = new Map(
+      [...(isContiguous ? entries : []), ...page.changes].map((other) => [other.number, other]),
+    );
+    entries = [...all.values()].sort((a, other) => other.number - a.number);
+    if (earlier || !isContiguous) more = page.more;
     draw();
   };
   const refresh = () => {
     serial = draft.serial;
-    read().catch((error) => entries || show(list, failed("The history can’t be read", error, refresh)));
+    read().catch((error) => entries || show(list, errorState("Could not load the history", error, refresh)));
   };
   draft.addEventListener("change", () => (draft.serial === serial ? entries && draw() : refresh()));
   refresh();

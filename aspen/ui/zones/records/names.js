@@ -1,71 +1,78 @@
-// Names as people type and read them, and as the API has them: absolute, in small letters, in ASCII.
+// Converts DNS names between their display form and the API's form: absolute, lower-case ASCII.
 
-import { bare } from "../../format.js";
+import { stripDot } from "../../format.js";
 
 const LABELS = /(?:\\.|[^.\\])+/g;
 
-/** A label in Punycode (RFC 3492 §6.2) as its letters. Browsers offer only the other direction. */
-function decoded(label) {
-  const cut = label.lastIndexOf("-");
-  const [points, digits] = [[...label.slice(4, Math.max(cut, 4))], [...label.slice(cut + 1)]];
-  for (let point = 128, at = 0, bias = 72, damp = 700; digits.length; at++, damp = 2) {
+/**
+ * Decode a Punycode label (RFC 3492 §6.2). Browsers only provide the encoder. The numbers are the Punycode
+ * parameters from §5, and the bias adaptation is from §6.1. An invalid label is returned unchanged.
+ */
+function decodeLabel(label) {
+  const delimiter = label.lastIndexOf("-");
+  const points = [...label.slice(4, Math.max(delimiter, 4))];
+  const digits = [...label.slice(delimiter + 1)];
+  for (let point = 128, position = 0, bias = 72, damp = 700; digits.length; position++, damp = 2) {
     let delta = 0;
     for (let weight = 1, k = 36; ; k += 36) {
       const digit = (parseInt(digits.shift() ?? "-", 36) + 26) % 36;
-      const least = Math.min(Math.max(k - bias, 1), 26);
+      const threshold = Math.min(Math.max(k - bias, 1), 26);
       delta += digit * weight;
-      if (!(digit >= least)) break;
-      weight *= 36 - least;
+      if (!(digit >= threshold)) break;
+      weight *= 36 - threshold;
     }
     const length = points.length + 1;
-    [point, at] = [point + Math.floor((at + delta) / length), (at + delta) % length];
+    point = point + Math.floor((position + delta) / length);
+    position = (position + delta) % length;
     if (!(point <= 0x10ffff)) return label;
-    points.splice(at, 0, String.fromCodePoint(point));
+    points.splice(position, 0, String.fromCodePoint(point));
     delta = Math.floor(delta / damp);
     delta += Math.floor(delta / length);
     for (bias = 0; delta > 455; bias += 36) delta = Math.floor(delta / 35);
     bias += Math.floor((36 * delta) / (delta + 38));
   }
-  return encoded(points.join("")) === label ? points.join("") : label;
+  return encodeLabel(points.join("")) === label ? points.join("") : label;
 }
 
-function encoded(label) {
+function encodeLabel(label) {
   return /^[ -~]*$/.test(label) ? label : (URL.parse(`http://${label}`)?.hostname ?? label);
 }
 
-/** `xn--bcher-kva` → `bücher`. */
-export function inLetters(name) {
-  return name.replace(/(?<=^|[. ])xn--[a-z0-9-]+/g, decoded);
+/** Decode the Punycode labels in a name: `xn--bcher-kva` becomes `bücher`. */
+export function toUnicode(name) {
+  return name.replace(/(?<=^|[. ])xn--[a-z0-9-]+/g, decodeLabel);
 }
 
-/** A name as it is written within its zone. */
-export function within(name, zone) {
+/** Return a name relative to its zone, or "@" for the apex. */
+export function relativeName(name, zone) {
   if (name === zone) return "@";
   return name.endsWith(`.${zone}`) ? name.slice(0, -zone.length - 1) : name;
 }
 
-/** The same, as people read it. */
-export const nameIn = (zone, name) => inLetters(within(name, zone.name));
+/** Return the relative name in Unicode. `zone` is a zone object. */
+export const displayNameIn = (zone, name) => toUnicode(relativeName(name, zone.name));
 
-/** The name that was typed for a record, with or without that of the zone. */
-export function ownerOf(typed, zone) {
-  const name = typed.trim().toLowerCase().replace(LABELS, encoded);
+/** Convert an entered owner name, with or without the zone name, to an absolute name. */
+export function parseOwner(text, zone) {
+  const name = text.trim().toLowerCase().replace(LABELS, encodeLabel);
   if (name === "" || name === "@") return zone;
-  if (name === "." || name !== bare(name)) return name;
-  return within(`${name}.`, zone) === `${name}.` && zone !== "." ? `${name}.${zone}` : `${name}.`;
+  if (name === "." || name !== stripDot(name)) return name;
+  return relativeName(`${name}.`, zone) === `${name}.` && zone !== "." ? `${name}.${zone}` : `${name}.`;
 }
 
-/** The name that was typed as a value. Nobody needs to know of final dots: one with a dot in it is complete, unless
-    the zone `has` it. */
-export function targetOf(given, zone, has) {
-  const typed = given.replace(/^https?:\/\/([^/]+)\/?$/i, "$1"); // as copied from a browser's address bar
-  if (typed === "" || typed.endsWith(".")) return typed.replace(LABELS, encoded);
-  const own = ownerOf(typed, zone);
-  return typed.includes(".") && !has(own) ? `${typed.replace(LABELS, encoded)}.` : own;
+/**
+ * Convert an entered target name to an absolute name. A trailing dot is optional: a name that contains a dot
+ * is taken as fully qualified, unless it exists relative to the zone.
+ */
+export function parseTarget(entered, zone, existsInZone) {
+  const text = entered.replace(/^https?:\/\/([^/]+)\/?$/i, "$1"); // Accept a pasted URL.
+  if (text === "" || text.endsWith(".")) return text.replace(LABELS, encodeLabel);
+  const inZone = parseOwner(text, zone);
+  return text.includes(".") && !existsInZone(inZone) ? `${text.replace(LABELS, encodeLabel)}.` : inZone;
 }
 
-/** Sorts a name behind those above it, and `host-2` before `host-10`. */
-export function orderOf(name) {
+/** Return a key that sorts names after their parents, and `host-2` before `host-10`. */
+export function sortKey(name) {
   const labels = name.replace(/\d+/g, (digits) => digits.padStart(10, "0")).match(LABELS) ?? [];
   return labels.reverse().join("\x01");
 }

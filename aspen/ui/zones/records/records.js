@@ -1,250 +1,276 @@
-// The tab "Records": all records of a zone on one page, to be filtered and edited where they stand.
+// The Records tab, which shows a zone's records in a filterable table with inline editing.
 
 import { attempt, button } from "../../changes.js";
 import { dialog, menuButton } from "../../dialog.js";
-import { aside, empty, h, loading, note, refocus, row, say, setText, show, update } from "../../dom.js";
-import { input, mistake } from "../../form.js";
-import { bare, count, counted } from "../../format.js";
-import { holder } from "../../rights.js";
-import { keyOf, recordsOf } from "./draft.js";
-import { Editor, ttlChoice, ttlOf } from "./editor.js";
+import {
+  announce,
+  aside,
+  emptyState,
+  h,
+  loadingState,
+  note,
+  refocus,
+  row,
+  setText,
+  show,
+  update,
+} from "../../dom.js";
+import { fieldError, input } from "../../form.js";
+import { formatCount, pluralize, stripDot } from "../../format.js";
+import { identity } from "../../rights.js";
+import { recordRows, rrsetKey } from "./draft.js";
+import { Editor, readTtl, ttlField } from "./editor.js";
 import { Grid } from "./grid.js";
-import { inLetters, ownerOf, within } from "./names.js";
-import { lasting, shown } from "./values.js";
+import { parseOwner, relativeName, toUnicode } from "./names.js";
+import { displayRdata, formatTtl } from "./values.js";
 
-const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["In caches for"], ["Change", "act"]];
-const SETTLED_MS = 600; // after the last keystroke in the filter
+const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL"], ["Actions", "act"]];
+const FILTER_DEBOUNCE_MS = 600;
 
-/** Why not all records can be edited here. */
-export function limitation(draft) {
-  const { follows, presigned, catalog } = draft.zone;
-  if (follows)
-    return `This zone is a copy of that at ${follows.primaries.join(", ")}. Change its records there.`;
-  if (presigned) return "Another server signs this zone. Change its records there, and import it again.";
-  if (catalog && !draft.mayChange()) return "This is the catalog. Saving needs the right to write all zones.";
-  if (!draft.mayChange()) return "You may read this zone. Saving needs the right to write it.";
-  return holder.only.length > 0 && `You may change only these records: ${holder.only.join("; ")}.`;
+/** Return the reason why some or all records can't be edited, or false if all can. */
+export function editRestriction(draft) {
+  const { secondary, presigned, catalog } = draft.zone;
+  if (secondary)
+    return `This is a secondary zone. Edit its records on the primary (${secondary.primaries.join(", ")}).`;
+  if (presigned)
+    return "This zone is presigned. Edit its records on the signing server, then import it again.";
+  if (catalog && !draft.mayChange())
+    return "Editing the catalog zone requires write permission for all zones.";
+  if (!draft.mayChange()) return "Read-only access. Editing requires write permission for this zone.";
+  return identity.only.length > 0 && `You can edit only these records: ${identity.only.join("; ")}.`;
 }
 
 export class Records {
   #editor = null;
-  /** Set → its records, with their elements. */
-  #made = new WeakMap();
-  /** The records that were edited since the filter was set: they stay, even if it no longer finds them. */
-  #touched = new Set();
+  /** The rows of each RRset, with their rendered elements. */
+  #rowCache = new WeakMap();
+  /** Records edited since the filter last changed. They stay visible even if they no longer match. */
+  #editedIds = new Set();
   #matching = [];
   #timer = 0;
 
   constructor(root, draft, { query, signal }) {
     this.draft = draft;
-    const hint = "Find a name, address or text";
+    const hint = "Filter by name or value";
     const value = query.get("q") ?? query.get("name");
     this.filter = input({ type: "search", placeholder: hint, "aria-label": hint, value });
-    this.types = h("select", { "aria-label": "Show one type" });
+    this.types = h("select", { "aria-label": "Filter by type" });
     this.count = h("span", { class: "quiet" });
-    this.all = h("span");
-    this.many = menuButton(this.all, [
-      ["Set their time in caches…", () => this.#setTtls()],
-      ["Delete them", () => this.remove(...this.#changeable().filter(({ set }) => set.type !== "SOA"))],
+    this.bulkLabel = h("span");
+    this.bulkMenu = menuButton(this.bulkLabel, [
+      ["Set TTL…", () => this.#setTtls()],
+      ["Delete", () => this.remove(...this.#editableMatches().filter(({ set }) => set.type !== "SOA"))],
     ]);
-    const adding = ["Add a record", h("kbd", { "aria-hidden": "true" }, "n")];
-    this.adder = button(adding, () => this.add(), { class: "end", "data-shortcut": "n" });
-    this.instead = h("div");
+    const addLabel = ["Add record", h("kbd", { "aria-hidden": "true" }, "n")];
+    this.addButton = button(addLabel, () => this.add(), { class: "end", "data-shortcut": "n" });
+    this.notices = h("div");
     this.grid = new Grid(`Records of ${draft.zone.name}`, COLUMNS, (record) => this.#row(record), signal);
-    const controls = [this.filter, this.types, this.count, this.many, this.adder];
-    const bar = h("div", { class: "filter", oninput: () => this.#filtered() }, controls);
-    show(root, bar, limitation(draft) && h("p", { class: "lead quiet" }, limitation(draft)));
-    const apex = note(`@ stands for the zone’s own name, “${inLetters(bare(draft.zone.name))}”.`);
-    root.append(this.instead, this.grid.element, apex);
+    const controls = [this.filter, this.types, this.count, this.bulkMenu, this.addButton];
+    const bar = h("div", { class: "filter", oninput: () => this.#onFilterInput() }, controls);
+    show(root, bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
+    const apex = note(`@ is the zone apex, ${toUnicode(stripDot(draft.zone.name))}.`);
+    root.append(this.notices, this.grid.element, apex);
 
     this.filter.addEventListener("keydown", (event) => {
-      if (["Enter", "ArrowDown"].includes(event.key)) (event.preventDefault(), this.grid.focus());
+      if (["Enter", "ArrowDown"].includes(event.key)) {
+        event.preventDefault();
+        this.grid.focus();
+      }
     });
     this.grid.table.addEventListener("click", (event) => {
       const record = this.grid.itemAt(event);
-      const selects = !event.target.closest("button") && !getSelection().isCollapsed;
-      if (!record || selects || !draft.mayChange(record.set)) return;
-      if (record.state === "deleted") this.putBack(record);
-      else this.#open(() => this.#fresh(record));
+      const isSelectingText = !event.target.closest("button") && !getSelection().isCollapsed;
+      if (!record || isSelectingText || !draft.mayChange(record.set)) return;
+      if (record.state === "deleted") this.revertRecord(record);
+      else this.#openEditor(() => this.#currentRecord(record));
     });
     this.grid.table.addEventListener("keydown", (event) => {
       const record = this.grid.itemAt(event);
       if (!record || !draft.mayChange(record.set)) return;
-      if (event.key === "Escape" && record.state) this.putBack(record);
+      if (event.key === "Escape" && record.state) this.revertRecord(record);
       if (["Delete", "Backspace"].includes(event.key) && record.set.type !== "SOA") this.remove(record);
     });
     draft.addEventListener("change", () => this.#draw());
-    draft.addEventListener("close", () => this.#leave());
+    draft.addEventListener("close", () => this.#closeEditor());
     draft.addEventListener("return", () => this.#focus());
     signal.addEventListener("abort", () => clearTimeout(this.#timer));
     this.#draw();
   }
 
-  /** Open an empty editor: behind the record with the id `behind`, or else at the top. */
-  add(place = {}, behind = null) {
-    this.#open(() => place, behind);
+  /** Open an editor for a new record, after the record with the ID `afterId` or else at the top. */
+  add(target = {}, afterId = null) {
+    this.#openEditor(() => target, afterId);
   }
 
   close() {
-    this.#leave();
-    this.draft.keep();
+    this.#closeEditor();
+    this.draft.persist();
     this.#focus();
   }
 
   remove(...records) {
-    this.#leave();
-    const fresh = records.map((record) => this.#fresh(record));
-    for (const [set, gone] of Map.groupBy(fresh, (record) => record.set))
+    this.#closeEditor();
+    const fresh = records.map((record) => this.#currentRecord(record));
+    for (const [set, removed] of Map.groupBy(fresh, (record) => record.set))
       this.draft.put(set, {
-        data: set.data.map((data, at) => (gone.some((each) => each.at === at) ? null : data)),
+        data: set.data.map((data, index) => (removed.some((item) => item.at === index) ? null : data)),
       });
-    say(`${counted(records.length, "record")} will be deleted when you save.`);
+    announce(`${pluralize(records.length, "record")} will be deleted when you save.`);
     this.close();
   }
 
-  putBack(record) {
-    this.#leave();
-    const { set, at, old } = this.#fresh(record);
+  revertRecord(record) {
+    this.#closeEditor();
+    const { set, at: index, old } = this.#currentRecord(record);
     const ttl = set.was?.data.length ? set.was.ttl : set.ttl;
-    this.draft.put(set, { ttl, data: set.data.with(at, old ?? null) });
+    this.draft.put(set, { ttl, data: set.data.with(index, old ?? null) });
     this.close();
   }
 
-  /** A record with what an editor has done to its set meanwhile. */
-  #fresh(record) {
-    if (!record.set.was && !this.draft.changes.has(keyOf(record.set))) return record;
-    const isIt = ({ data, old }) => old === record.old && (old !== undefined || data === record.data);
-    return this.#recordsOf(this.draft.get(record.set)).find(isIt) ?? record;
+  /** Return the current version of a record, whose RRset may have been edited since it was rendered. */
+  #currentRecord(record) {
+    if (!record.set.was && !this.draft.changes.has(rrsetKey(record.set))) return record;
+    const isSameRecord = ({ data, old }) => old === record.old && (old !== undefined || data === record.data);
+    return this.#cachedRows(this.draft.get(record.set)).find(isSameRecord) ?? record;
   }
 
-  #open(record, behind) {
-    this.#leave();
-    this.#editor = Object.assign(new Editor(this.draft, record(), this), { behind });
+  #openEditor(record, afterId) {
+    this.#closeEditor();
+    this.#editor = Object.assign(new Editor(this.draft, record(), this), { afterId });
     this.#draw();
     this.#editor.focus();
   }
 
-  #leave() {
+  #closeEditor() {
     if (!this.#editor) return;
-    this.grid.current = this.#editor.id ?? this.#editor.behind;
-    this.#touched.add(this.#editor.id);
-    [this.#editor, this.draft.editing] = [null, null];
+    this.grid.current = this.#editor.id ?? this.#editor.afterId;
+    this.#editedIds.add(this.#editor.id);
+    this.#editor = null;
+    this.draft.editing = null;
   }
 
   #focus() {
     if (!this.grid.focus()) refocus(this.filter);
   }
 
-  #changeable() {
+  #editableMatches() {
     return this.#matching.filter(({ set, state }) => state !== "deleted" && this.draft.mayChange(set));
   }
 
   async #setTtls() {
-    const [{ draft }, records] = [this, this.#changeable()];
-    const time = ttlChoice(draft.zone.settings.default_ttl_s);
+    const { draft } = this;
+    const records = this.#editableMatches();
+    const ttlInput = ttlField(draft.zone.settings.default_ttl_s);
     const about = note(
-      "It holds for all records of the same name and type. You see the changes before you save.",
+      "The TTL applies to all records with the same name and type. You can review the changes before saving.",
     );
     const run = () => {
-      if (ttlOf(time) === null) throw mistake(null, "write the time as a number of seconds");
-      this.#leave();
-      for (const record of records) draft.put(this.#fresh(record).set, { ttl: ttlOf(time) });
-      draft.keep();
+      if (readTtl(ttlInput) === null) throw fieldError(null, "enter the TTL in seconds");
+      this.#closeEditor();
+      for (const record of records) draft.put(this.#currentRecord(record).set, { ttl: readTtl(ttlInput) });
+      draft.persist();
     };
-    const title = `How long may caches keep these ${counted(records.length, "record")}?`;
-    await dialog(title, [h("div", { class: "editor" }, time), about], { action: "Set the time", run });
+    const title = `Set the TTL of ${pluralize(records.length, "record")}`;
+    await dialog(title, [h("div", { class: "editor" }, ttlInput), about], { action: "Set TTL", run });
   }
 
-  #filtered() {
-    this.#leave();
-    this.#touched.clear();
+  #onFilterInput() {
+    this.#closeEditor();
+    this.#editedIds.clear();
     this.grid.current = null;
-    this.draft.announce();
+    this.draft.emit();
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => {
       const q = this.filter.value.trim();
       history.replaceState(null, "", location.hash.split("?")[0] + (q && `?${new URLSearchParams({ q })}`));
-      say(this.count.textContent);
-      if (!this.draft.isWhole) attempt(() => this.draft.lookUp());
-    }, SETTLED_MS);
+      announce(this.count.textContent);
+      if (!this.draft.isComplete) attempt(() => this.draft.loadFilteredName());
+    }, FILTER_DEBOUNCE_MS);
   }
 
-  #recordsOf(set) {
-    if (this.#made.has(set)) return this.#made.get(set);
-    const name = within(set.name, this.draft.zone.name);
-    const records = recordsOf(set);
-    for (const each of records)
-      each.text =
-        `${name} ${inLetters(name)} ${shown(set.type, each.data)} ${each.data} ${each.old ?? ""}`.toLowerCase();
-    this.#made.set(set, records);
+  #cachedRows(set) {
+    if (this.#rowCache.has(set)) return this.#rowCache.get(set);
+    const name = relativeName(set.name, this.draft.zone.name);
+    const records = recordRows(set);
+    for (const item of records)
+      item.text =
+        `${name} ${toUnicode(name)} ${displayRdata(set.type, item.data)} ${item.data} ${item.old ?? ""}`.toLowerCase();
+    this.#rowCache.set(set, records);
     return records;
   }
 
-  /** Each word must be in the name or the value, or be the type or the complete name. */
-  #finder() {
+  /**
+   * Build the filter predicate. Each word must occur in the name or value, or equal the type or full name.
+   */
+  #buildMatcher() {
     const words = this.filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const forms = words.map((word) => [word, word.toUpperCase(), ownerOf(word, this.draft.zone.name)]);
+    const terms = words.map((word) => [word, word.toUpperCase(), parseOwner(word, this.draft.zone.name)]);
     return ({ set, text }) =>
       (!this.types.value || set.type === this.types.value) &&
-      forms.every(([word, type, name]) => text.includes(word) || set.type === type || set.name === name);
+      terms.every(([word, type, name]) => text.includes(word) || set.type === type || set.name === name);
   }
 
   #draw() {
-    const [{ draft, types }, editor] = [this, this.#editor];
-    const all = draft.sets(editor?.bases).flatMap((set) => this.#recordsOf(set));
+    const { draft, types } = this;
+    const editor = this.#editor;
+    const all = draft.sets(editor?.originals).flatMap((set) => this.#cachedRows(set));
     const counts = new Map(types.value ? [[types.value, 0]] : []);
     for (const { set } of all) counts.set(set.type, (counts.get(set.type) ?? 0) + 1);
-    const chosen = types.value;
-    const option = (value) => h("option", { value }, `${value} (${count(counts.get(value))})`);
+    const selectedType = types.value;
+    const option = (value) => h("option", { value }, `${value} (${formatCount(counts.get(value))})`);
     update(types, h("option", { value: "" }, "All types"), [...counts.keys()].sort().map(option));
-    types.value = chosen;
+    types.value = selectedType;
 
-    const finds = this.#finder();
-    draft.wanted = ownerOf(this.filter.value, draft.zone.name);
-    const isFiltered = Boolean(this.filter.value.trim() || chosen);
-    this.#matching = all.filter(finds);
-    const stays = ({ id }) => this.#touched.has(id) || id === editor?.record.id;
-    const items = all.filter((record) => finds(record) || stays(record));
+    const matches = this.#buildMatcher();
+    draft.filteredName = parseOwner(this.filter.value, draft.zone.name);
+    const isFiltered = Boolean(this.filter.value.trim() || selectedType);
+    this.#matching = all.filter(matches);
+    const isPinned = ({ id }) => this.#editedIds.has(id) || id === editor?.record.id;
+    const items = all.filter((record) => matches(record) || isPinned(record));
     if (editor) {
-      const at = items.findIndex(({ id }) => id === (editor.record.id ?? editor.behind));
+      const index = items.findIndex(({ id }) => id === (editor.record.id ?? editor.afterId));
       const item = { id: editor.record.id, element: editor.element };
-      items.splice(editor.record.id ? at : at + 1, editor.record.id ? 1 : 0, item);
+      items.splice(editor.record.id ? index : index + 1, editor.record.id ? 1 : 0, item);
       this.grid.current = item.id;
-      editor.explain();
+      editor.showHints();
     }
     this.grid.element.hidden = !items.length;
     this.grid.show(items);
 
-    const isLoading = draft.serial === null || (draft.isLoading && !draft.isWhole);
-    const total = counted(draft.isWhole ? all.length : draft.zone.records, "record");
-    setText(this.count, isFiltered ? `${count(this.#matching.length)} of ${total}` : total);
+    const isLoading = draft.serial === null || (draft.isLoading && !draft.isComplete);
+    const total = pluralize(draft.isComplete ? all.length : draft.zone.records, "record");
+    setText(this.count, isFiltered ? `${formatCount(this.#matching.length)} of ${total}` : total);
     this.count.setAttribute("aria-busy", Boolean(isLoading));
-    const changeable = isFiltered ? this.#changeable().length : 0;
-    setText(this.all, `Change all ${count(changeable)}`);
-    [this.many.hidden, this.adder.hidden] = [changeable < 2 || isLoading, !draft.mayChange()];
-    const nothing = isLoading ? loading() : empty("No record matches", "Try fewer letters, or all types.");
-    const part = `These are the first ${count(all.length)} records. To see another, type its whole name above.`;
+    const changeable = isFiltered ? this.#editableMatches().length : 0;
+    setText(this.bulkLabel, `Edit all ${formatCount(changeable)}`);
+    this.bulkMenu.hidden = changeable < 2 || isLoading;
+    this.addButton.hidden = !draft.mayChange();
+    const placeholder = isLoading
+      ? loadingState()
+      : emptyState("No matching records", "Try a shorter filter or another type.");
+    const partialNotice = `Showing the first ${formatCount(all.length)} records. To find another, enter its full name in the filter.`;
     update(
-      this.instead,
-      !isLoading && !draft.isWhole && h("p", { class: "lead quiet" }, part),
-      !items.length && nothing,
+      this.notices,
+      !isLoading && !draft.isComplete && h("p", { class: "lead quiet" }, partialNotice),
+      !items.length && placeholder,
     );
   }
 
   #row({ set, data, state }) {
     const { zone } = this.draft;
-    const name = within(set.name, zone.name);
-    const [letters, value] = [inLetters(name), shown(set.type, data)];
-    const verb = state === "deleted" ? "Put back" : "Edit";
-    const label = `${verb} ${letters} ${set.type} ${value.slice(0, 60)}${state && `, ${state}`}`;
-    const may = this.draft.mayChange(set);
+    const name = relativeName(set.name, zone.name);
+    const displayName = toUnicode(name);
+    const value = displayRdata(set.type, data);
+    const verb = state === "deleted" ? "Restore" : "Edit";
+    const label = `${verb} ${displayName} ${set.type} ${value.slice(0, 60)}${state && `, ${state}`}`;
+    const mayEdit = this.draft.mayChange(set);
     const cells = [
-      [letters, letters !== name && aside(name), state && [" ", h("strong", null, state)]],
+      [displayName, displayName !== name && aside(name), state && [" ", h("strong", null, state)]],
       set.type,
       h("span", null, value),
-      h("span", { class: set.ttl === zone.settings.default_ttl_s && "quiet" }, lasting(set.ttl)),
-      may && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb),
+      h("span", { class: set.ttl === zone.settings.default_ttl_s && "quiet" }, formatTtl(set.ttl)),
+      mayEdit && h("button", { class: "plain", tabindex: -1, "aria-label": label }, verb),
     ];
-    return row(COLUMNS, cells, { class: state, tabindex: !may && -1 });
+    return row(COLUMNS, cells, { class: state, tabindex: !mayEdit && -1 });
   }
 }

@@ -1,200 +1,232 @@
-// The bar of a zone's unsaved changes: their difference, what a dry run says of them, and the save.
+// The save bar of a zone. It shows the diff of the unsaved changes, validates them, and saves them.
 
 import { send } from "../../api.js";
-import { Dock, button, difference, tell } from "../../changes.js";
-import { badge, copier, note, refocus } from "../../dom.js";
-import { bare, counted } from "../../format.js";
-import { plain } from "../wording.js";
-import { conflictOf, decided, question } from "./conflicts.js";
-import { keyOf, present, recordsOf, same } from "./draft.js";
-import { nameIn } from "./names.js";
-import { prepareUndo, whoIs } from "./undo.js";
-import { TYPES, lasting, shown } from "./values.js";
+import { button, diffList, notify, SaveBar } from "../../changes.js";
+import { badge, copyButton, note, refocus } from "../../dom.js";
+import { pluralize, stripDot } from "../../format.js";
+import { withoutCliHint } from "../wording.js";
+import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
+import { liveRecords, recordRows, rrsetKey, sameRecords } from "./draft.js";
+import { displayNameIn } from "./names.js";
+import { authorName, prepareUndo } from "./undo.js";
+import { displayRdata, formatTtl, TYPES } from "./values.js";
 
-const PAUSE_MS = 500; // in typing, before the dry run
-const NOTES = 4; // warnings at a time
-const NEEDS_ADDRESS = { MX: "receive mail", NS: "be asked", SRV: "be reached" };
-const NO_RIGHT = "You have no right to save these changes. They stay in this browser.";
-const NOT_KEPT = "This browser can’t keep the changes: save them before you leave.";
+const DRY_RUN_DELAY_MS = 500;
+const MAX_WARNINGS = 4;
+const NEEDS_ADDRESS = { MX: "receive mail", NS: "answer queries", SRV: "be reached" };
+const NO_PERMISSION = "You have no permission to save these changes. They are kept in this browser.";
+const NOT_PERSISTED = "The browser can’t store these changes. Save them before you leave.";
 
-const edited = (change) => recordsOf(change).filter(({ state }) => state);
-const many = (changes) => counted(changes.flatMap(edited).length, "change");
-const remark = (kind, text, mend) => note(badge(kind, text), " ", mend);
-const isRefusal = ({ status }) => status >= 400 && status < 500 && status !== 401;
+const editedRows = (change) => recordRows(change).filter(({ state }) => state);
+const countChanges = (changes) => pluralize(changes.flatMap(editedRows).length, "change");
+const remark = (kind, text, fix) => note(badge(kind, text), " ", fix);
+const isRejection = ({ status }) => status >= 400 && status < 500 && status !== 401;
 
-function bodyOf(changes) {
-  const request = ({ name, type, ttl, was }, data) =>
-    data.length ? { op: "set", name, type, ttl, data, was } : { op: "delete", name, type, was };
-  return { changes: changes.map((change) => request(change, present(change))) };
+function requestBody(changes) {
+  const request = ({ name, type, ttl, was: expected }, data) =>
+    data.length ? { op: "set", name, type, ttl, data, expected } : { op: "delete", name, type, expected };
+  return { changes: changes.map((change) => request(change, liveRecords(change))) };
 }
 
-function linesOf(change, zone) {
+function diffLines(change, zone) {
   const { name, type, ttl, was } = change;
-  const isTimed = ttl !== (was.data.length ? was.ttl : zone.settings.default_ttl_s);
-  const time = (seconds) => (isTimed ? `  (for ${lasting(seconds)})` : "");
-  const line = (sign, data, seconds) => [sign, nameIn(zone, name), type, shown(type, data) + time(seconds)];
-  return edited(change).flatMap(({ state, data, old }) => [
+  const showsTtl = ttl !== (was.data.length ? was.ttl : zone.settings.default_ttl_s);
+  const ttlSuffix = (seconds) => (showsTtl ? `  (TTL ${formatTtl(seconds)})` : "");
+  const line = (sign, data, seconds) => [
+    sign,
+    displayNameIn(zone, name),
+    type,
+    displayRdata(type, data) + ttlSuffix(seconds),
+  ];
+  return editedRows(change).flatMap(({ state, data, old }) => [
     ...(state === "new" ? [] : [line("-", old, was.ttl)]),
     ...(state === "deleted" ? [] : [line("+", data, ttl)]),
   ]);
 }
 
-export class Saving {
+export class SaveController {
   #warnings = [];
-  #checked = "";
-  #checking = new AbortController();
-  #drawn = "";
+  #dryRunState = "";
+  #dryRunController = new AbortController();
+  #renderedState = "";
 
-  /** `add({name, type})` opens an editor, where the page has one. */
+  /** `add({name, type})` opens an editor for a new record. It is falsy on tabs that have no editor. */
   constructor(draft, add) {
     Object.assign(this, { draft, add });
-    this.dock = new Dock({ save: () => this.#save(), discard: () => this.#discard() });
+    this.saveBar = new SaveBar({ save: () => this.#save(), discard: () => this.#discard() });
     draft.addEventListener("change", () => this.draw());
-    draft.signal.addEventListener("abort", () => this.#checking.abort());
+    draft.signal.addEventListener("abort", () => this.#dryRunController.abort());
     this.draw();
   }
 
-  /** Note what the node has against the changes. */
-  #refused({ code, body, reason }) {
+  /** Record the conflicts or the validation error from a rejected request. */
+  #handleRejection({ code, body, reason }) {
     const { draft } = this;
     this.#warnings = [];
-    for (const { now, by, at_ms, ...place } of body.conflicts ?? []) {
-      draft.learn(place, now);
-      draft.conflicts.set(keyOf(place), { theirs: now, by, at_ms });
+    for (const { now: current, by, at_ms, ...rrset } of body.conflicts ?? []) {
+      draft.updateSaved(rrset, current);
+      draft.conflicts.set(rrsetKey(rrset), { theirs: current, by, at_ms });
     }
-    if (code === "changed_since") return draft.keep();
-    const named = [...draft.changes.values()].filter(({ name }) => ` ${body.record} `.includes(` ${name} `));
-    const change = named.find(({ type }) => `${body.record} `.includes(` ${type} `)) ?? named[0];
-    let text = plain(reason.replace(/^in the record `.*?`: /s, ""));
+    if (code === "changed_since") return draft.persist();
+    const candidates = [...draft.changes.values()].filter(({ name }) =>
+      ` ${body.record} `.includes(` ${name} `),
+    );
+    const change = candidates.find(({ type }) => `${body.record} `.includes(` ${type} `)) ?? candidates[0];
+    let text = withoutCliHint(reason.replace(/^in the record `.*?`: /s, ""));
     const { label, example } = TYPES[change?.type]?.[1] ?? {};
     if (/^A+$/.test(change?.type) && body.rule === "syntax" && /address/.test(text))
-      text = `This is no ${label}, such as ${example}. IPv4 has the type A, IPv6 AAAA, a name CNAME.`;
-    if (body.rule === "cname-alone")
-      text = "A name with a CNAME can have no other record, nor a second CNAME.";
-    const where = change ? `${nameIn(draft.zone, change.name)} ${change.type}: ` : "";
-    draft.fault = { key: change && keyOf(change), where, text };
-    return draft.announce();
+      text = `Not a valid ${label} (example: ${example}). Use A for IPv4, AAAA for IPv6, and CNAME for a name.`;
+    if (body.rule === "cname-alone") text = "A CNAME must be the only record with its name.";
+    const where = change ? `${displayNameIn(draft.zone, change.name)} ${change.type}: ` : "";
+    draft.fault = { key: change && rrsetKey(change), where, text };
+    return draft.emit();
   }
 
-  /** Ask for a dry run, once the changes have stayed the same for a moment. It names the authors of `theirs`. */
-  #check(changes, theirs) {
-    const [{ draft }, body, before] = [this, bodyOf(changes), this.#checked];
-    this.#checked = JSON.stringify([body, theirs]);
-    if (this.#checked === before) return;
-    this.#checking.abort();
-    const { signal } = (this.#checking = new AbortController());
+  /** Run a dry run once the changes stop changing. The response also names the authors of conflicts. */
+  #scheduleDryRun(changes, theirs) {
+    const { draft } = this;
+    const body = requestBody(changes);
+    const before = this.#dryRunState;
+    this.#dryRunState = JSON.stringify([body, theirs]);
+    if (this.#dryRunState === before) return;
+    this.#dryRunController.abort();
+    const { signal } = (this.#dryRunController = new AbortController());
     draft.fault = null;
     if (!changes.length) this.#warnings = [];
     setTimeout(async () => {
       if (signal.aborted || !changes.length || !draft.mayChange()) return;
       try {
-        const found = await send("POST", `${draft.dryPath}/records`, body, { signal, repeatable: true });
-        this.#warnings = found.warnings;
-        draft.announce();
+        const result = await send("POST", `${draft.dryRunPath}/records`, body, { signal, repeatable: true });
+        this.#warnings = result.warnings;
+        draft.emit();
       } catch (error) {
-        if (isRefusal(error)) this.#refused(error); // the header tells of a node that fails
+        if (isRejection(error)) this.#handleRejection(error); // The header reports node failures.
       }
-    }, PAUSE_MS);
+    }, DRY_RUN_DELAY_MS);
   }
 
   async #save() {
-    const { draft, dock } = this;
-    draft.announce("close");
-    draft.announce();
-    const [sent, changes] = [[...draft.changes], decided(draft)];
-    const unanswered = () => dock.content.querySelector("fieldset:not(:has(:checked)) input");
-    if (unanswered()) throw (refocus(unanswered()), new Error("choose first what the record shall be"));
-    this.#checking.abort();
-    let answer = null;
+    const { draft, saveBar } = this;
+    draft.emit("close");
+    draft.emit();
+    const sent = [...draft.changes];
+    const changes = resolvedChanges(draft);
+    const unresolvedInput = () => saveBar.content.querySelector("fieldset:not(:has(:checked)) input");
+    if (unresolvedInput()) {
+      refocus(unresolvedInput());
+      throw new Error("choose which version to keep");
+    }
+    this.#dryRunController.abort();
+    let response = null;
     try {
-      // With `was`, a change that has been made is refused the second time.
+      // Retrying is safe: the `expected` precondition rejects a change that was already applied.
       const path = `${draft.path}/records`;
-      if (changes.length) answer = await send("POST", path, bodyOf(changes), { repeatable: true });
-      for (const change of changes) draft.learn(change, change);
+      if (changes.length) response = await send("POST", path, requestBody(changes), { repeatable: true });
+      for (const change of changes) draft.updateSaved(change, change);
     } catch (error) {
-      if (!isRefusal(error)) throw error;
-      this.#refused(error);
+      if (!isRejection(error)) throw error;
+      this.#handleRejection(error);
       if (error.code !== "changed_since") throw new Error("nothing was saved");
-      if (changes.some((each) => !same(each, draft.stored(each)))) return refocus(unanswered() ?? dock.title);
+      if (changes.some((item) => !sameRecords(item, draft.stored(item))))
+        return refocus(unresolvedInput() ?? saveBar.title);
     }
     for (const [key, change] of sent) if (draft.changes.get(key) === change) draft.changes.delete(key);
     this.#finish();
-    const undo = answer?.changed ? () => prepareUndo(draft, ({ serial }) => serial === answer.serial) : null;
-    tell(changes.length ? `Saved ${many(changes)}.` : "The records stay as they were saved.", { undo });
-    draft.load().catch(() => {}); // the page reads them again by itself
+    const undo = response?.changed
+      ? () => prepareUndo(draft, ({ serial }) => serial === response.serial)
+      : null;
+    notify(changes.length ? `Saved ${countChanges(changes)}.` : "Kept the stored records.", { undo });
+    draft.load().catch(() => {}); // If this fails, the next poll reloads the records.
   }
 
   #discard() {
     const { draft } = this;
     const changes = new Map(draft.changes);
-    draft.announce("close");
+    draft.emit("close");
     draft.changes.clear();
     this.#finish();
     const undo = () => {
       for (const [key, change] of changes) if (!draft.changes.has(key)) draft.changes.set(key, change);
-      draft.keep();
+      draft.persist();
     };
-    if (changes.size) tell(`Discarded ${many([...changes.values()])}.`, { undo });
+    if (changes.size) notify(`Discarded ${countChanges([...changes.values()])}.`, { undo });
   }
 
   #finish() {
-    this.draft.undoing = null;
+    this.draft.pendingUndo = null;
     this.draft.conflicts.clear();
-    this.draft.keep();
-    this.draft.announce("return");
+    this.draft.persist();
+    this.draft.emit("return");
   }
 
-  #warning({ name, type, rule, reason }) {
-    const [owner, target] = [nameIn(this.draft.zone, name), /(\S+): /.exec(reason)?.[1]];
-    if (/no such name/.test(reason)) return [`${owner} points to ${bare(target)}, which doesn’t exist.`];
-    if (rule !== "no-address") return [`${owner}${type && ` ${type}`}: ${plain(reason)}`];
-    const place = { name: target.toLowerCase(), type: "A" };
-    const mend = this.add && this.draft.mayChange(place) && (() => this.add(place));
+  #formatWarning({ name, type, rule, reason }) {
+    const owner = displayNameIn(this.draft.zone, name);
+    const target = /(\S+): /.exec(reason)?.[1];
+    if (/no such name/.test(reason)) return [`${owner} points to ${stripDot(target)}, which doesn’t exist.`];
+    if (rule !== "no-address") return [`${owner}${type && ` ${type}`}: ${withoutCliHint(reason)}`];
+    const rrset = { name: target.toLowerCase(), type: "A" };
+    const fix = this.add && this.draft.mayChange(rrset) && (() => this.add(rrset));
     return [
-      `${bare(target)} has no address, so it can’t ${NEEDS_ADDRESS[type]}.`,
-      mend && "Add its address",
-      mend,
+      `${stripDot(target)} has no address record, so it can’t ${NEEDS_ADDRESS[type]}.`,
+      fix && "Add address record",
+      fix,
     ];
   }
 
   draw() {
-    const { draft, dock } = this;
-    const [changes, chosen] = [[...draft.changes.values()], decided(draft)];
-    const conflicts = changes.flatMap((change) => conflictOf(draft, change) ?? []);
+    const { draft, saveBar } = this;
+    const changes = [...draft.changes.values()];
+    const resolved = resolvedChanges(draft);
+    const conflicts = changes.flatMap((change) => findConflict(draft, change) ?? []);
     const theirs = conflicts.map((conflict) => conflict.theirs);
-    this.#check(chosen, theirs);
-    const may = changes.every((change) => draft.mayChange(change));
-    const [{ undoing, isKept }, before] = [draft, this.#drawn];
-    const fault = may && draft.fault?.key !== draft.editing && draft.fault;
-    this.#drawn = JSON.stringify([this.#checked, conflicts, this.#warnings, undoing, fault, may, isKept]);
-    if (!changes.length && !undoing) return dock.hide();
-    if (this.#drawn === before) return;
+    this.#scheduleDryRun(resolved, theirs);
+    const maySave = changes.every((change) => draft.mayChange(change));
+    const { pendingUndo: undoing, isPersisted: isKept } = draft;
+    const before = this.#renderedState;
+    const fault = maySave && draft.fault?.key !== draft.editing && draft.fault;
+    this.#renderedState = JSON.stringify([
+      this.#dryRunState,
+      conflicts,
+      this.#warnings,
+      undoing,
+      fault,
+      maySave,
+      isKept,
+    ]);
+    if (!changes.length && !undoing) return saveBar.hide();
+    if (this.#renderedState === before) return;
 
-    const lines = changes.flatMap((change) => (conflictOf(draft, change) ? [] : linesOf(change, draft.zone)));
-    const text = () => changes.flatMap((change) => linesOf(change, draft.zone).map((line) => line.join(" ")));
-    const copy = copier(() => text().join("\n"), "your changes");
-    const warnings = [...(undoing?.notes ?? []), ...this.#warnings.map((each) => this.#warning(each))];
-    const warning = ([said, mend, work]) =>
-      remark("warn", said, mend && button(mend, work, { class: "plain" }));
+    const lines = changes.flatMap((change) =>
+      findConflict(draft, change) ? [] : diffLines(change, draft.zone),
+    );
+    const text = () =>
+      changes.flatMap((change) => diffLines(change, draft.zone).map((line) => line.join(" ")));
+    const copy = copyButton(() => text().join("\n"), "your changes");
+    const warnings = [...(undoing?.notes ?? []), ...this.#warnings.map((item) => this.#formatWarning(item))];
+    const warning = ([message, fix, work]) =>
+      remark("warn", message, fix && button(fix, work, { class: "plain" }));
     const content = [
-      conflicts.map((conflict) => question(draft, conflict)),
-      lines.length > 0 && difference(lines),
+      conflicts.map((conflict) => conflictPrompt(draft, conflict)),
+      lines.length > 0 && diffList(lines),
       fault && remark("bad", fault.where + fault.text),
-      may ? !isKept && remark("warn", NOT_KEPT, copy) : remark("bad", NO_RIGHT, copy),
-      warnings.slice(0, NOTES).map(warning),
-      warnings.length > NOTES && note(`And ${counted(warnings.length - NOTES, "more warning")}.`),
+      maySave ? !isKept && remark("warn", NOT_PERSISTED, copy) : remark("bad", NO_PERMISSION, copy),
+      warnings.slice(0, MAX_WARNINGS).map(warning),
+      warnings.length > MAX_WARNINGS &&
+        note(`And ${pluralize(warnings.length - MAX_WARNINGS, "more warning")}.`),
     ];
-    const unsaved = undoing?.title ? undoing.title + many(chosen) : `${many(chosen)}, not saved yet`;
-    const state = changes.length ? unsaved : "The undo has nothing to change";
+    const unsaved = undoing?.title
+      ? undoing.title + countChanges(resolved)
+      : pluralize(resolved.flatMap(editedRows).length, "unsaved change");
+    const state = changes.length ? unsaved : "Nothing to undo";
     const title = conflicts.length
-      ? `Not saved: ${whoIs(conflicts[0].by ?? "somebody")} changed the same record meanwhile`
+      ? `Conflict: ${authorName(conflicts[0].by ?? "someone else")} changed the same record`
       : state;
-    const action = chosen.length ? `Save ${many(chosen)}` : "Keep theirs";
-    const focused = dock.content.contains(document.activeElement) && document.activeElement;
-    dock.show(title, content, may && changes.length ? action : null);
-    dock.problem.textContent = ""; // it was about other changes
-    dock.buttons.firstChild.textContent = conflicts.length ? "Discard mine" : "Discard";
-    const again = `[data-key="${CSS.escape(focused.dataset?.key)}"]`;
-    if (focused) refocus(dock.content.querySelector(again) ?? dock.title);
+    const action = resolved.length ? `Save ${countChanges(resolved)}` : "Keep theirs";
+    const focused = saveBar.content.contains(document.activeElement) && document.activeElement;
+    saveBar.show(title, content, maySave && changes.length ? action : null);
+    saveBar.problem.textContent = ""; // Any error referred to the previous changes.
+    saveBar.buttons.firstChild.textContent = conflicts.length ? "Discard mine" : "Discard";
+    const selector = `[data-key="${CSS.escape(focused.dataset?.key)}"]`;
+    if (focused) refocus(saveBar.content.querySelector(selector) ?? saveBar.title);
   }
 }

@@ -1,84 +1,91 @@
-// The values of records: the fields of each type, texts without their quotes, and times in words.
+// Parses and formats record data: the fields of each type, TXT quoting, and TTLs.
 
-import { asText, counted, keyTyped } from "../../format.js";
-import { inLetters } from "./names.js";
+import { asText, keyFromText, pluralize } from "../../format.js";
+import { toUnicode } from "./names.js";
 
-const number = (label, usual) => ({ label, kind: "number", usual });
-const short = (label, usual) => ({ label, kind: "short", usual });
+const number = (label, defaultValue) => ({ label, kind: "number", defaultValue });
+const short = (label, defaultValue) => ({ label, kind: "short", defaultValue });
 const name = (label, example) => ({ label, kind: "name", example });
 const text = (label, example) => ({ label, kind: "text", example });
 const words = (label, example) => ({ label, kind: "words", example });
 
-/** Type → what it is for, and its fields. The last field takes the rest of the data. */
+/** For each record type: a description, followed by its fields. The last field takes the remaining data. */
 export const TYPES = {
   A: ["IPv4 address", words("IPv4 address", "192.0.2.1")],
   AAAA: ["IPv6 address", words("IPv6 address", "2001:db8::1")],
-  CNAME: ["other name", name("Stands for", "pages.hosting.example")],
+  CNAME: ["canonical name", name("Target", "pages.hosting.example")],
   MX: ["mail server", number("Priority", "10"), name("Mail server", "mail.provider.example")],
   TXT: ["text", text("Text", "v=spf1 mx -all")],
   NS: ["name server", name("Name server", "ns1.provider.example")],
-  SRV: ["service", number("Priority", "10"), number("Weight", "0"), number("Port"), name("Server")],
-  CAA: ["certificates", number("Flags", "0"), short("Tag", "issue"), text("Issuer", "letsencrypt.org")],
-  PTR: ["name of an address", name("Name of the host", "www.example.com")],
-  ALIAS: ["copied addresses", name("Addresses of")],
-  HTTPS: ["web service", number("Priority", "1"), short("Server", "."), words("Options", "alpn=h2")],
-  TLSA: ["TLS key", number("Usage", "3"), number("Selector", "1"), number("Matching", "1"), words("Digest")],
+  SRV: ["service", number("Priority", "10"), number("Weight", "0"), number("Port"), name("Target")],
+  CAA: ["allowed CAs", number("Flags", "0"), short("Tag", "issue"), text("Value", "letsencrypt.org")],
+  PTR: ["reverse lookup", name("Host name", "www.example.com")],
+  ALIAS: ["flattened alias", name("Target")],
+  HTTPS: ["service binding", number("Priority", "1"), short("Target", "."), words("Parameters", "alpn=h2")],
+  TLSA: ["DANE", number("Usage", "3"), number("Selector", "1"), number("Match type", "1"), words("Digest")],
   SSHFP: ["SSH key", number("Algorithm", "4"), number("Digest type", "2"), words("Fingerprint")],
-  DS: ["subzone’s key", number("Key tag"), number("Algorithm", "13"), number("Hash", "2"), words("Digest")],
+  DS: [
+    "delegation signer",
+    number("Key tag"),
+    number("Algorithm", "13"),
+    number("Digest type", "2"),
+    words("Digest"),
+  ],
 };
-export const SINGLE = ["CNAME", "ALIAS", "SOA", "DNAME"]; // a name has one such record
+export const SINGLETON_TYPES = ["CNAME", "ALIAS", "SOA", "DNAME"]; // A name can have only one record of these types.
 const SOA_NUMBERS = ["Serial", "Refresh", "Retry", "Expire", "Negative TTL"].map((label) => number(label));
-const STRINGS = /"((?:\\.|[^"\\])*)"/g;
-const STRING_OCTETS = 255;
+const QUOTED_STRING = /"((?:\\.|[^"\\])*)"/g;
+const MAX_STRING_BYTES = 255;
 const UNITS = { day: 86_400, h: 3_600, min: 60, s: 1 };
 
-/** Data that is written as octets (RFC 3597) has no fields. */
-export function fieldsOf(type, data = "") {
-  if (type === "SOA") return [name("First name server"), name("Contact"), ...SOA_NUMBERS];
-  return (!data.startsWith("\\#") && TYPES[type]?.slice(1)) || [words("Data", "as in a zone file")];
+/** Return the editor fields for a type. Data in the generic format of RFC 3597 gets a single field. */
+export function fieldsForType(type, data = "") {
+  if (type === "SOA") return [name("Primary name server"), name("Contact"), ...SOA_NUMBERS];
+  return (!data.startsWith("\\#") && TYPES[type]?.slice(1)) || [words("Data", "zone file syntax")];
 }
 
-function quoted(plain) {
+function quoteText(plain) {
   const escape = (char) => `\\${/["\\]/.test(char) ? char : String(char.charCodeAt(0)).padStart(3, "0")}`;
-  const strings = keyTyped(plain).match(new RegExp(`.{1,${STRING_OCTETS}}`, "gs")) ?? [""];
-  return strings.map((each) => `"${each.replace(/[^ -~]|["\\]/g, escape)}"`).join(" ");
+  const strings = keyFromText(plain).match(new RegExp(`.{1,${MAX_STRING_BYTES}}`, "gs")) ?? [""];
+  return strings.map((item) => `"${item.replace(/[^ -~]|["\\]/g, escape)}"`).join(" ");
 }
 
-/** A text without quotes and escapes, if typing that gives the same record again. */
-function unquoted(data) {
-  const escaped = [...data.matchAll(STRINGS)].map((found) => found[1]).join("");
+/** Remove quotes and escapes from a text, but only if quoting it again yields the same data. */
+function unquoteText(data) {
+  const escaped = [...data.matchAll(QUOTED_STRING)].map((match) => match[1]).join("");
   const octets = escaped.replace(/\\(\d{3}|.)/g, (_, code) => (code[1] ? String.fromCharCode(code) : code));
   const plain = asText(Uint8Array.from(octets, (char) => char.charCodeAt(0)));
-  return plain && !/^[\s"(]|\s$|\p{C}/u.test(plain) && quoted(plain) === data ? plain : data;
+  return plain && !/^[\s"(]|\s$|\p{C}/u.test(plain) && quoteText(plain) === data ? plain : data;
 }
 
-/** What stands in the fields for a record's data. */
-export function split(type, data) {
+/** Split record data into the values of its editor fields. */
+export function splitRdata(type, data) {
   const parts = data.split(" ");
-  return fieldsOf(type, data).map(({ kind }, at, fields) => {
-    const part = at === fields.length - 1 ? parts.slice(at).join(" ") : (parts[at] ?? "");
-    return kind === "text" ? unquoted(part) : kind === "name" ? inLetters(part) : part;
+  return fieldsForType(type, data).map(({ kind }, index, fields) => {
+    const part = index === fields.length - 1 ? parts.slice(index).join(" ") : (parts[index] ?? "");
+    if (kind === "text") return unquoteText(part);
+    return kind === "name" ? toUnicode(part) : part;
   });
 }
 
-/** The data for what was typed; `absolute` completes a name. A text that begins with a quote is as in a zone file. */
-export function joined(fields, typed, absolute) {
-  const part = ({ kind }, at) => {
-    const given = typed[at].trim();
-    if (kind === "name") return absolute(given);
-    if (kind !== "text" || /^(\(?\s*"|$)/.test(given)) return given.replaceAll("\n", " ");
-    return quoted(given.replaceAll("\n", ""));
+/** Join field values into record data. Text that starts with a quote is taken as zone file syntax. */
+export function joinRdata(fields, values, toAbsolute) {
+  const part = ({ kind }, index) => {
+    const value = values[index].trim();
+    if (kind === "name") return toAbsolute(value);
+    if (kind !== "text" || /^(\(?\s*"|$)/.test(value)) return value.replaceAll("\n", " ");
+    return quoteText(value.replaceAll("\n", ""));
   };
   return fields.map(part).join(" ").trim();
 }
 
-/** Data as people read it. */
-export function shown(type, data) {
-  return type === "TXT" ? unquoted(data) : inLetters(data);
+/** Format record data for display. */
+export function displayRdata(type, data) {
+  return type === "TXT" ? unquoteText(data) : toUnicode(data);
 }
 
-/** A TTL, exactly: 5 min, 1 h, 90 s. */
-export function lasting(seconds) {
-  const unit = Object.keys(UNITS).find((each) => seconds > 0 && seconds % UNITS[each] === 0) ?? "s";
-  return counted(seconds / UNITS[unit], unit, unit === "day" ? "days" : unit);
+/** Format a TTL in the largest unit that divides it exactly, as in 5 min, 1 h or 90 s. */
+export function formatTtl(seconds) {
+  const unit = Object.keys(UNITS).find((item) => seconds > 0 && seconds % UNITS[item] === 0) ?? "s";
+  return pluralize(seconds / UNITS[unit], unit, unit === "day" ? "days" : unit);
 }
