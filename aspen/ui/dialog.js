@@ -73,7 +73,7 @@ export function menuButton(label, items, properties) {
     const onclick = () => {
       list.hidePopover();
       button.focus();
-      return attempt(work);
+      attempt(work);
     };
     return h("button", { type: "button", role: "menuitem", autofocus: index === 0, onclick }, text);
   };

@@ -22,9 +22,9 @@ const SHORTCUTS = [
 ];
 const THEMES = { light: "Light theme", dark: "Dark theme", "": "System theme" };
 
-const [main, banner, searchInput] = ["main", "banner", "lookup-text"].map((id) =>
-  document.getElementById(id),
-);
+const main = document.getElementById("main");
+const banner = document.getElementById("banner");
+const searchInput = document.getElementById("lookup-text");
 const statusBadge = h("a");
 const menuLabel = h("span", null, "Menu");
 let lastAnnounced = null;
@@ -62,7 +62,7 @@ function menuItems() {
       "Sign out",
       () => {
         useToken(null);
-        return location.reload();
+        location.reload();
       },
     ],
   ];

@@ -138,7 +138,7 @@ function section(kind, hits, term) {
   const draw = (limit) => {
     const all = () => {
       draw(hits.length);
-      return grid.querySelectorAll("a")[limit].focus();
+      grid.querySelectorAll("a")[limit].focus();
     };
     const more =
       limit < hits.length && h("button", { class: "plain", onclick: all }, `Show all ${hits.length}`);

@@ -1,4 +1,4 @@
-"""The dashboard's files: what they are served with, to whom, and that they ask nobody else for anything."""
+"""Tests of how the dashboard's files are served: headers, access rules and the content security policy."""
 
 import re
 from pathlib import Path
@@ -11,7 +11,7 @@ FOLDER = Path(__file__).parents[2] / "aspen" / "ui"
 NAMES = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*"))
 
 
-async def test_every_file_is_served_under_the_policy_with_its_type_and_tag(node):
+async def test_files_are_served_with_security_and_cache_headers(node):
     policy = (await node.get("/ui/")).headers["content-security-policy"]
     types = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
     for name in NAMES:
@@ -27,7 +27,7 @@ async def test_every_file_is_served_under_the_policy_with_its_type_and_tag(node)
         assert (again.status, again.body, again.headers["etag"]) == (304, b"", answer.headers["etag"])
 
 
-async def test_the_page_is_the_folder_and_nothing_else_is_served(node):
+async def test_only_dashboard_files_are_served(node):
     moved = await node.get("/ui")
     assert (moved.status, moved.headers["location"]) == (308, "ui/")
     page = await node.get("/ui/")
@@ -40,7 +40,7 @@ async def test_the_page_is_the_folder_and_nothing_else_is_served(node):
     assert (await node.put("/ui/app.js", b"x")).error == (405, "method_not_allowed")
 
 
-async def test_the_policy_lets_nothing_in_from_elsewhere_and_nothing_inline(node):
+async def test_policy_blocks_external_and_inline_content(node):
     policy = (await node.get("/ui/")).headers["content-security-policy"]
     rules = dict(rule.split(" ", 1) for rule in policy.split("; "))
     assert rules["default-src"] == "'none'"
@@ -51,27 +51,27 @@ async def test_the_policy_lets_nothing_in_from_elsewhere_and_nothing_inline(node
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_no_file_names_another_host_or_makes_markup_of_text(name):
+def test_file_has_no_external_hosts_or_html_injection(name):
     text = (FOLDER / name).read_text()
     hosts = set(re.findall(r"(?:https?:)?//([\w.-]+\.\w+)", text))
-    assert hosts <= {"www.w3.org", "relay.example"}, "a namespace, and an example that is shown"
+    assert hosts <= {"www.w3.org", "relay.example"}, "only the SVG namespace and an example are allowed"
     for word in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "new Function"):
         assert word not in text
     if name.endswith(".html"):
         assert not re.search(r"\sstyle=|<style|\son\w+=|<script>", text)
 
 
-async def test_a_page_needs_no_token_and_may_be_linked_to_but_what_it_asks_for_does(nodes):
+async def test_page_needs_no_token_but_its_data_does(nodes):
     node = await nodes.start(admin_token="a token of tests")
     assert (await node.get("/ui/", Sec_Fetch_Site="cross-site", Sec_Fetch_Mode="navigate")).status == 200
     assert (await node.get("/v1/cluster/status")).error == (401, "unauthorized")
     assert (await node.get("/metrics")).error == (401, "unauthorized")
 
 
-async def test_without_a_token_it_is_at_loopback_alone_and_browsers_are_led_to_it(nodes, node):
+async def test_dashboard_is_loopback_only_without_a_token(nodes, node):
     public = await nodes.start(http_addr="0.0.0.0:0", admin_addr="127.0.0.1:0")
     admin, beside_admin = Client(public.admin_address), await nodes.start(admin_addr="127.0.0.1:0")
-    for asking, host, error in (
+    for client, host, error in (
         (node, "localhost", None),
         (node, "aspen.example", (403, "forbidden_host")),
         (admin, "localhost", None),
@@ -79,18 +79,18 @@ async def test_without_a_token_it_is_at_loopback_alone_and_browsers_are_led_to_i
         (public, "localhost", (404, "not_found")),
         (beside_admin, "localhost", (404, "not_found")),
     ):
-        page = await asking.get("/ui/", Host=host)
+        page = await client.get("/ui/", Host=host)
         assert page.error == error if error else page.status == 200
-        moved = await asking.get("/", Host=host, Accept="text/html,*/*;q=0.8")
+        moved = await client.get("/", Host=host, Accept="text/html,*/*;q=0.8")
         assert (moved.status, moved.headers.get("location")) == ((200, None) if error else (302, "ui/"))
-        line = await asking.get("/", Host=host)
+        line = await client.get("/", Host=host)
         assert (line.status, line.headers["content-type"]) == (200, "text/plain; charset=utf-8")
         assert line.body.startswith(b"This is Aspen")
 
 
-def test_every_metric_that_the_dashboard_reads_is_one_a_node_exports():
-    told = (Path(__file__).parents[2] / "docs" / "reference/metrics.md").read_text()
+def test_dashboard_reads_only_documented_metrics():
+    reference = (Path(__file__).parents[2] / "docs" / "reference/metrics.md").read_text()
     text = "\n".join((FOLDER / name).read_text() for name in NAMES)
     read = {re.sub(r"_(count|bucket)$", "", name) for name in re.findall(r"aspen_[a-z_]+", text)}
     assert len(read) > 8
-    assert {name for name in read if f"`{name}`" not in told} == set()
+    assert {name for name in read if f"`{name}`" not in reference} == set()

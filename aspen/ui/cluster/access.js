@@ -171,7 +171,7 @@ export function mount(root, { signal, query }) {
     };
     const created = await create("New TSIG key", "/v1/tsig-keys", name, content, body);
     if (!created) return;
-    const purpose = `Configure the other server with this key name, the algorithm ${created.algorithm}, and this secret:`;
+    const purpose = `Configure the other server with this name, the algorithm ${created.algorithm}, and the secret:`;
     if (created.secret)
       await showSecret(`TSIG key ${stripDot(created.name)}`, purpose, created.secret, "the secret");
     notify(`Created ${stripDot(created.name)}. To use the key, add it to a zone’s settings.`);

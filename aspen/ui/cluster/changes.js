@@ -48,7 +48,8 @@ export function addMember(signal) {
     const content = [
       codeBlock("Install Aspen on the new machine, then run:", `aspen cluster join ${ticket}`),
       note(
-        `Keep the ticket secret. Anyone who has it can join and read all data until ${formatDateTime(expiresS * 1_000)}.`,
+        "Keep the ticket secret. ",
+        `Anyone who has it can join and read all data until ${formatDateTime(expiresS * 1_000)}.`,
       ),
       note("To serve DNS to other machines, add ", h("code", null, "--host"), " with the machine’s address."),
       h("p", { role: "status" }, badge("off", "Waiting for the new member…")),
@@ -73,9 +74,8 @@ function voterSummary(members) {
 export function removeMember(member, signal) {
   const { members, node_id: localId, leader_id: leader } = live.status;
   const name = memberName(member);
-  const [current, afterRemoval] = [members, members.filter((other) => other.node_id !== member.node_id)].map(
-    voterSummary,
-  );
+  const current = voterSummary(members);
+  const afterRemoval = voterSummary(members.filter((other) => other.node_id !== member.node_id));
   const line = (tag, cells) =>
     h(
       "tr",
@@ -157,7 +157,8 @@ async function describeNsReferences(member, signal) {
     return isComplete
       ? "No NS record points to this member."
       : "Could not check the NS records of all zones.";
-  const subject = `${isComplete ? "" : "At least "}${pluralize(zones.length, "zone still lists", "zones still list")}`;
+  const zoneCount = pluralize(zones.length, "zone still lists", "zones still list");
+  const subject = isComplete ? zoneCount : `At least ${zoneCount}`;
   const link = h("a", { href: `#/search?q=${encodeURIComponent(nsRecords[0].value)}` }, "Show records");
   return [h("span", { class: "warn" }, `${subject} ${memberName(member)} as a name server. `), link];
 }

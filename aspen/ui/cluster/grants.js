@@ -80,7 +80,11 @@ export async function permissionsField(zones, signal, preselectedZone) {
     other.value = "";
     return checkboxes.get(resource).write.focus();
   };
-  other.addEventListener("keydown", (event) => event.key === "Enter" && (event.preventDefault(), add()));
+  other.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter") return;
+    event.preventDefault();
+    add();
+  });
   const addRow = h("p", { class: "buttons" }, other, button("Add", add));
   const keys = group("Key prefixes", ["keys:", ...folders], addRow);
   const content = [

@@ -26,7 +26,7 @@ const PEER_COLUMNS = [
 
 const latencySeries = (name) => ({ median: quantiles(name, 0.5), "99th percentile": quantiles(name, 0.99) });
 const writeSeries = () => ({
-  "of the whole cluster": rates("cluster-wide"),
+  "cluster-wide": rates("aspen_raft_applied_index"),
   "via this node": rates(`${WRITE_LATENCY}_count`),
 });
 

@@ -40,6 +40,9 @@ const compareNatural = new Intl.Collator("en", { numeric: true }).compare;
 const isMember = ({ members, node_id: localId }) => members.some((member) => member.node_id === localId);
 const mayChange = () => mayWrite("admin") && isMember(live.status) && live.status.failure_tolerance >= 0;
 const NON_MEMBER_HINT = "Use a member’s dashboard instead. The list below may be out of date.";
+const NO_QUORUM_HINT =
+  "Membership changes also require a quorum. Restart unreachable members and repair failed disks. " +
+  "If they are permanently lost, restore the cluster from a backup.";
 
 export function mount(root, { signal, buttons }) {
   const summary = h("div");
@@ -54,7 +57,7 @@ export function mount(root, { signal, buttons }) {
     if (!status) return;
     addButton.hidden = !mayChange();
     const rows = status.members.map((member) => describeMember(member, status));
-    rows.sort((a, other) => compareNatural(a.name, other.name));
+    rows.sort((a, b) => compareNatural(a.name, b.name));
     const nonMemberNotice = h(
       "p",
       { class: "callout" },
@@ -86,7 +89,8 @@ export function mount(root, { signal, buttons }) {
 }
 
 function describeMember(member, status) {
-  const [isLocal, isLeader] = [status.node_id, status.leader_id].map((id) => id === member.node_id);
+  const isLocal = status.node_id === member.node_id;
+  const isLeader = status.leader_id === member.node_id;
   const lag = isLocal
     ? Math.max(0, status.commit_index - status.applied_index)
     : metricValue(live.metrics, "aspen_raft_peer_lag_entries", ({ peer }) => peer === String(member.node_id));
@@ -179,12 +183,7 @@ function clusterSummary(
     "div",
     { class: "callout" },
     h("p", null, badge(kind, h("strong", null, headline)), ` ${advice} ${toSentence(summary)}`),
-    tolerance < 0 &&
-      h(
-        "p",
-        null,
-        "Membership changes also require a quorum. Restart unreachable members and repair failed disks. If they are permanently lost, restore the cluster from a backup.",
-      ),
+    tolerance < 0 && h("p", null, NO_QUORUM_HINT),
     replacement && h("p", null, toSentence(replacement.message)),
     failingChecks.map(({ reason }) => h("p", null, badge("warn", toSentence(reason)))),
   );

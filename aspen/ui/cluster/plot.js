@@ -45,7 +45,7 @@ export class Plot {
     );
     const selectSample = (offset) => {
       this.#selectedOffset = offset;
-      return this.draw();
+      this.draw();
     };
     this.svg.onpointermove = ({ offsetX }) =>
       selectSample(this.#points.filter(([time]) => this.#x(time) > offsetX).length);
@@ -68,7 +68,8 @@ export class Plot {
   draw(series = this.#series) {
     this.#series = series;
     this.#selectedOffset = Math.max(0, Math.min(this.#selectedOffset, this.#points.length - 1));
-    const [end, selected] = [-1, -1 - this.#selectedOffset].map((index) => this.#points.at(index)?.[0] ?? 0);
+    const end = this.#points.at(-1)?.[0] ?? 0;
+    const selected = this.#points.at(-1 - this.#selectedOffset)?.[0] ?? 0;
     const lines = Object.values(series);
     const axisTicks = ticks(Math.max(this.floor, ...lines.flat().map(([, value]) => value ?? 0)));
     const y = (value) => HEIGHT - BOTTOM - ((HEIGHT - BOTTOM - TOP) * value) / axisTicks.at(-1);

@@ -92,7 +92,7 @@ function filter(prefix, separator, go) {
   const separatorSelect = h("select", { id: "key-by", onchange }, ["/", ":", ".", ""].map(option));
   const onsubmit = (event) => {
     event.preventDefault();
-    return go(keyLink(keyFromText(prefixInput.value), null, separatorSelect.value));
+    go(keyLink(keyFromText(prefixInput.value), null, separatorSelect.value));
   };
   const labelled = (text, control) => h("span", null, h("label", { for: control.id }, text), " ", control);
   const parts = [
@@ -242,7 +242,7 @@ export async function mount(root, { signal, go, rest, query, escaped }) {
     onEvent: ({ name, data }) => name === "changes" && onChanges(data.changes),
     onState: (connectionState, error) => {
       feed.setConnectionState(connectionState, error);
-      return error?.code === "compacted" && load();
+      if (error?.code === "compacted") load();
     },
   });
 }

@@ -37,7 +37,9 @@ function diffLines(oldLines, newLines) {
       common[i][j] =
         oldLines[i] === newLines[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
   const lines = [];
-  for (let [i, j] = [0, 0]; i < oldLines.length || j < newLines.length;) {
+  let i = 0;
+  let j = 0;
+  while (i < oldLines.length || j < newLines.length) {
     if (oldLines[i] === newLines[j]) {
       lines.push([" ", oldLines[i++]]);
       j++;

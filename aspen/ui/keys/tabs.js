@@ -14,7 +14,7 @@ export function tabs(label, panels, { first, onSelect } = {}) {
   const buttons = panels.map(([title], index) => {
     const select = () => {
       open(index);
-      return onSelect?.(title);
+      onSelect?.(title);
     };
     return h(
       "button",

@@ -64,9 +64,7 @@ export function denyList(selectedKey, signal, onPacketDeleted) {
         ? table("Denied keys", COLUMNS, pairs.slice(0, MAX_ROWS).map(cells))
         : note("No denied keys."),
       pairs.length > MAX_ROWS &&
-        note(
-          `Showing the first ${MAX_ROWS} of ${formatCount(pairs.length)}. To find another, look up its public key.`,
-        ),
+        note(`Showing the first ${MAX_ROWS} of ${formatCount(pairs.length)}. Look up others by public key.`),
     ];
   }
 

@@ -156,7 +156,8 @@ export function mount(root, { signal, query }) {
     const found = all.filter((item) => matches(item) && !(problemsOnly.checked && item.health === "passing"));
     const services = Map.groupBy(all, (item) => item.service);
     const shown = found.slice(0, MAX_ROWS);
-    const summary = `${pluralize(services.size, "service")}, ${pluralize(all.length, "instance")}${more ? " and more" : ""}`;
+    let summary = `${pluralize(services.size, "service")}, ${pluralize(all.length, "instance")}`;
+    if (more) summary += " and more";
     setText(
       total,
       shown.length < all.length ? `Showing ${formatCount(shown.length)} of ${summary}` : summary,

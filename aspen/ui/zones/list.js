@@ -113,7 +113,7 @@ async function mountList(root, { signal, query, go }) {
   };
   const onsubmit = (event) => {
     event.preventDefault();
-    return results.querySelector("a")?.click();
+    results.querySelector("a")?.click();
   };
   show(root, top, h("form", { class: "filter", oninput: draw, onsubmit }, filter), results);
   return live.subscribe(draw, signal);

@@ -121,7 +121,7 @@ async function importFile(zone, reload) {
   const undoAction = async () => {
     await undo(zone, outcome);
     await reload();
-    return notify("Undid the import.");
+    notify("Undid the import.");
   };
   notify(`Imported ${file.files[0].name}.`, { undo: outcome.serial !== previewedSerial && undoAction });
 }

@@ -84,9 +84,8 @@ function fromServer({ go }) {
   const key = input({ class: "mono" });
   const secret = input({ type: "password" });
   const algorithm = select(ALGORITHMS);
-  const [importOnce, asSecondary] = [true, false].map((checked) =>
-    input({ type: "radio", name: "way", checked }),
-  );
+  const importOnce = input({ type: "radio", name: "zone-type", checked: true });
+  const asSecondary = input({ type: "radio", name: "zone-type" });
   const modes = [
     labelledCheck("Primary zone: import once, then edit here", importOnce),
     labelledCheck("Secondary zone: keep in sync with that server", asSecondary),

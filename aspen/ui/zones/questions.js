@@ -19,7 +19,7 @@ const HINTS = {
   mail: "A host name or IP address. Leave empty to publish a null MX record (no mail).",
   servers: "The host names for the NS records. Leave empty to use the names shown.",
   memberAddress: "The public IP address of this cluster. Ask your administrator if you are unsure.",
-  spf: "The SPF (TXT) record allows only your mail server to send mail. Your provider may need another value.",
+  spf: "The SPF (TXT) record lets only your mail server send mail. Your provider may need another value.",
 };
 
 /** Return the cluster's default name servers, or else those of a recently modified primary zone. */

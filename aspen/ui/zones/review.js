@@ -32,9 +32,8 @@ function findingList(kind, findings) {
   };
   const item = (finding) =>
     h("li", { class: "note" }, badge(kind, prefix(finding) + withoutCliHint(finding.reason)));
-  const [first, rest] = [findings.slice(0, INITIAL_FINDINGS), findings.slice(INITIAL_FINDINGS)].map((group) =>
-    h("ul", null, group.map(item)),
-  );
+  const first = h("ul", null, findings.slice(0, INITIAL_FINDINGS).map(item));
+  const rest = h("ul", null, findings.slice(INITIAL_FINDINGS).map(item));
   const more = h("summary", null, `${formatCount(findings.length - INITIAL_FINDINGS)} more`);
   return [first, findings.length > INITIAL_FINDINGS && h("details", null, more, rest)];
 }
@@ -93,7 +92,8 @@ export class ImportPreview {
     this.result = result;
     this.source = source;
     const { removed, added, rrsets, answer, check } = result;
-    const summary = `${removed ? `${pluralize(removed, "record")} to remove, ` : ""}${pluralize(added, "record")} to add.`;
+    const removals = removed ? `${pluralize(removed, "record")} to remove, ` : "";
+    const summary = `${removals}${pluralize(added, "record")} to add.`;
     const warnings = (answer.warnings ?? []).filter(({ rule }) => rule !== "signed");
     return [
       h("p", null, rrsets.length ? summary : "The zone already has these records."),

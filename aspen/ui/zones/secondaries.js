@@ -14,27 +14,27 @@ const COLUMNS = [["Address"], ["TSIG key", "wrap"], ["Actions", "act"]];
 const NEW_KEY = "Generate a new key";
 const NO_KEY = "No key (allow by IP address)";
 
-/** A configuration template per server. `key` is a key name or "", and `each` repeats a line per member. */
+/** Configuration templates. `key` is a key name or "", and `perMember` repeats a line per member. */
 const CONFIG_TEMPLATES = {
-  BIND: ({ zone, file, each, port, key, algorithm, secret }) => [
+  BIND: ({ zone, file, perMember, port, key, algorithm, secret }) => [
     key && `key "${key}" {\n  algorithm ${algorithm};\n  secret "${secret}";\n};`,
     `zone "${zone}" {\n  type secondary;\n  file "${file}";\n  primaries {`,
-    each((host) => `    ${host} port ${port}${key && ` key "${key}"`};`),
+    perMember((host) => `    ${host} port ${port}${key && ` key "${key}"`};`),
     "  };\n};",
   ],
-  Knot: ({ zone, each, port, key, algorithm, secret }) => [
+  Knot: ({ zone, perMember, port, key, algorithm, secret }) => [
     key && `key:\n  - id: ${key}\n    algorithm: ${algorithm}\n    secret: ${secret}`,
     `remote:\n  - id: aspen-${zone}`,
-    each((host) => `    address: ${host}@${port}`),
+    perMember((host) => `    address: ${host}@${port}`),
     key && `    key: ${key}`,
     `acl:\n  - id: aspen-${zone}\n    remote: aspen-${zone}\n    action: notify`,
     `zone:\n  - domain: ${zone}\n    master: aspen-${zone}\n    acl: aspen-${zone}`,
   ],
-  NSD: ({ zone, file, each, port, key, algorithm, secret }) => [
+  NSD: ({ zone, file, perMember, port, key, algorithm, secret }) => [
     key && `key:\n  name: ${key}\n  algorithm: ${algorithm}\n  secret: "${secret}"`,
     `zone:\n  name: ${zone}\n  zonefile: ${file}`,
-    each((host) => `  request-xfr: ${host}@${port} ${key || "NOKEY"}`),
-    each((host) => `  allow-notify: ${host} ${key || "NOKEY"}`),
+    perMember((host) => `  request-xfr: ${host}@${port} ${key || "NOKEY"}`),
+    perMember((host) => `  allow-notify: ${host} ${key || "NOKEY"}`),
   ],
 };
 
@@ -58,12 +58,12 @@ async function showConfiguration(zone, target, secret) {
   const program = select(Object.keys(CONFIG_TEMPLATES));
   const lines = h("div");
   const hosts = memberAddresses();
-  const each = (line) => (hosts.length ? hosts : ["ADDRESS"]).map(line).join("\n");
+  const perMember = (line) => (hosts.length ? hosts : ["ADDRESS"]).map(line).join("\n");
   const port = live.status?.dns?.port ?? "PORT";
   const values = {
     zone: escapeName(stripDot(zone.name)),
     file: zoneFileName(zone.name),
-    each,
+    perMember,
     port,
     algorithm,
   };
@@ -97,11 +97,11 @@ async function showConfiguration(zone, target, secret) {
 /** Add or remove a secondary, along with its transfer permission, based on the zone's latest settings. */
 async function setSecondary(zone, target, isEnabled) {
   const { settings } = await json(zoneRoute(zone.name));
-  const notify = [...settings.notify.filter((each) => each !== target), ...(isEnabled ? [target] : [])];
-  const grant = (each) => stripDot(each.split("#")[1] ?? withoutPort(each));
+  const notify = [...settings.notify.filter((entry) => entry !== target), ...(isEnabled ? [target] : [])];
+  const grant = (entry) => stripDot(entry.split("#")[1] ?? withoutPort(entry));
   const list = target.includes("#") ? "transfer_keys" : "transfer_acl";
-  const otherGrants = settings[list].filter((each) => stripDot(each) !== grant(target));
-  const isNeeded = notify.some((each) => grant(each) === grant(target));
+  const otherGrants = settings[list].filter((entry) => stripDot(entry) !== grant(target));
+  const isNeeded = notify.some((entry) => grant(entry) === grant(target));
   return updateSettings(zone, { notify, [list]: isNeeded ? [...otherGrants, grant(target)] : otherGrants });
 }
 
@@ -122,7 +122,8 @@ async function add(zone, reload) {
       for (let number = 2; names.has(name); number += 1) name = `transfer${number}-${start}`;
     }
     const target = name ? `${server}#${name}` : server;
-    await setSecondary(zone, target, true); // Do this first, so that a rejected change leaves no unused key behind.
+    // Do this first, so that a rejected change leaves no unused key behind.
+    await setSecondary(zone, target, true);
     if (key.value === NEW_KEY)
       ({ secret } = await send("PUT", `/v1/tsig-keys/${encodeURIComponent(name)}`, {}));
     return { target, secret };

@@ -120,7 +120,7 @@ function editor(zone, reload) {
     control.isTouched = name in draft;
     control.addEventListener("input", () => {
       control.isTouched = true;
-      return draw();
+      draw();
     });
     return field(label, control, hint);
   });

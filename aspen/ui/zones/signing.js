@@ -24,22 +24,25 @@ const ROLLOVER = [
 ];
 const DISABLE = [
   "Disable DNSSEC",
-  "You will first remove the DS record at your registrar. The zone stays signed until it expires from caches.",
+  "First, you remove the DS record at your registrar. The zone stays signed while the DS may be cached.",
   "Start disabling",
   ["DELETE"],
 ];
 const FORCE_DISABLE = [
   "Disable immediately",
-  "Only do this if the DS record has been gone for two days. Otherwise, validating resolvers will reject the zone.",
+  "Only do this if the DS record has been gone for two days. Otherwise, resolvers will reject the zone.",
   "Disable DNSSEC now",
   ["DELETE", undefined, "?force=true"],
 ];
 
 function keyFacts({ keys, expires_at_ms: expires, renews_at_ms: renews }) {
-  const key = ({ tag, role, since_ms: since, lifetime_s: lifetimeS }) => [
-    role === "csk" ? "Key" : `Key (${role.toUpperCase()})`,
-    `${tag}, ${lifetimeS ? `expires ${formatDay(Math.max(Date.now(), since + lifetimeS * 1_000))}` : "no expiry"}`,
-  ];
+  const key = ({ tag, role, since_ms: since, lifetime_s: lifetimeS }) => {
+    const label = role === "csk" ? "Key" : `Key (${role.toUpperCase()})`;
+    const expiry = lifetimeS
+      ? `expires ${formatDay(Math.max(Date.now(), since + lifetimeS * 1_000))}`
+      : "no expiry";
+    return [label, `${tag}, ${expiry}`];
+  };
   const signatures = expires && ["Signatures", `valid until ${formatDay(expires)}`];
   return detailList([...keys.map(key), signatures, renews && ["Next renewal", formatDay(renews)]]);
 }
@@ -118,7 +121,8 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     return [!currentStage() && confirmButton(ROLLOVER), confirmButton(DISABLE)];
   };
   const content = () => {
-    const permissionText = `Changing DNSSEC requires write permission for ${zone.catalog ? "all zones" : "this zone"}.`;
+    const scope = zone.catalog ? "all zones" : "this zone";
+    const permissionText = `Changing DNSSEC requires write permission for ${scope}.`;
     const readOnlyReason = zone.secondary
       ? "A secondary zone can only be signed by its primary."
       : permissionText;

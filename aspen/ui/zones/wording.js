@@ -25,7 +25,8 @@ export function formatDay(ms) {
 export function formatRelativeTime(ms) {
   const isDay = (offsetDays) => formatDay(Date.now() + offsetDays * 86_400_000) === formatDay(ms);
   const relativeDay = ["yesterday", "today", "tomorrow"].find((_, index) => isDay(index - 1));
-  return `${relativeDay ?? formatDay(ms)} at ${new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "short" })}`;
+  const time = new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "short" });
+  return `${relativeDay ?? formatDay(ms)} at ${time}`;
 }
 
 /** Render a highlighted box with a badge and optional details. */

@@ -109,7 +109,7 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
         json(`${path}/dnssec`, { signal }).then(
           (response) => {
             status = response;
-            return drawHead();
+            drawHead();
           },
           () => {},
         );

@@ -58,7 +58,7 @@ export function conflictPrompt(draft, conflict) {
   const option = (pick, set, description) => {
     const onchange = () => {
       draft.conflicts.set(key, { ...conflict, pick });
-      return draft.emit();
+      draft.emit();
     };
     const state = { checked: conflict.pick === pick, "data-key": `${key} ${pick}` };
     const radio = input({ type: "radio", name: key, onchange, ...state });

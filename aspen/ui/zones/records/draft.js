@@ -12,7 +12,8 @@ import { zoneRoute } from "../hosts.js";
 import { sortKey } from "./names.js";
 
 const MAX_PAGES = 50; // A page has 1,000 names. Names beyond the last page are fetched on demand.
-const RELOAD_IDLE_FACTOR = 10; // After loading all records, wait 10 × the duration of the load before reloading.
+/** After loading all records, wait 10 × the duration of the load before reloading. */
+const RELOAD_IDLE_FACTOR = 10;
 
 /** Unsaved changes by zone route. Drafts of one zone share them, because a save can outlive its page. */
 const changesByZone = new Map();

@@ -86,17 +86,17 @@ export class Editor {
         type !== "SOA" &&
         linkButton("Delete", () => {
           this.revert();
-          return actions.remove(record);
+          actions.remove(record);
         }),
       record.old === undefined
         ? !record.set &&
           linkButton("Cancel", () => {
             this.revert();
-            return actions.close();
+            actions.close();
           })
         : linkButton("Revert", () => {
             this.revert();
-            return actions.revertRecord(record);
+            actions.revertRecord(record);
           }),
       h("button", { class: "small" }, "Done"),
     ];
@@ -104,7 +104,7 @@ export class Editor {
       oninput: (event) => this.#onInput(event.target),
       onsubmit: (event) => {
         event.preventDefault();
-        return actions.close();
+        actions.close();
       },
       onkeydown: (event) => {
         if (event.isComposing) return;

@@ -53,7 +53,7 @@ export function mountHistory(root, draft) {
     const lines = entryDiff(entry, draft.zone);
     const open = async () => {
       expanded.set(number, await loadFullEntry(draft, entry));
-      return draw();
+      draw();
     };
     const isTruncated =
       !expanded.has(number) && (lines.length > PREVIEW_LINES || (!entry.complete && isEdit));
@@ -111,7 +111,7 @@ export function mountHistory(root, draft) {
     const all = new Map(
       [...(isContiguous ? entries : []), ...page.changes].map((other) => [other.number, other]),
     );
-    entries = [...all.values()].sort((a, other) => other.number - a.number);
+    entries = [...all.values()].sort((a, b) => b.number - a.number);
     if (earlier || !isContiguous) more = page.more;
     draw();
   };

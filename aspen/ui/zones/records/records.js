@@ -192,9 +192,10 @@ export class Records {
     if (this.#rowCache.has(set)) return this.#rowCache.get(set);
     const name = relativeName(set.name, this.draft.zone.name);
     const records = recordRows(set);
-    for (const item of records)
-      item.text =
-        `${name} ${toUnicode(name)} ${displayRdata(set.type, item.data)} ${item.data} ${item.old ?? ""}`.toLowerCase();
+    for (const record of records) {
+      const values = `${displayRdata(set.type, record.data)} ${record.data} ${record.old ?? ""}`;
+      record.text = `${name} ${toUnicode(name)} ${values}`.toLowerCase();
+    }
     this.#rowCache.set(set, records);
     return records;
   }
@@ -248,7 +249,9 @@ export class Records {
     const placeholder = isLoading
       ? loadingState()
       : emptyState("No matching records", "Try a shorter filter or another type.");
-    const partialNotice = `Showing the first ${formatCount(all.length)} records. To find another, enter its full name in the filter.`;
+    const partialNotice =
+      `Showing the first ${formatCount(all.length)} records. ` +
+      "To find another, enter its full name in the filter.";
     update(
       this.notices,
       !isLoading && !draft.isComplete && h("p", { class: "lead quiet" }, partialNotice),

@@ -75,7 +75,7 @@ export class SaveController {
     let text = withoutCliHint(reason.replace(/^in the record `.*?`: /s, ""));
     const { label, example } = TYPES[change?.type]?.[1] ?? {};
     if (/^A+$/.test(change?.type) && body.rule === "syntax" && /address/.test(text))
-      text = `Not a valid ${label} (example: ${example}). Use A for IPv4, AAAA for IPv6, and CNAME for a name.`;
+      text = `Not a valid ${label}, such as ${example}. Use A for IPv4, AAAA for IPv6, CNAME for a name.`;
     if (body.rule === "cname-alone") text = "A CNAME must be the only record with its name.";
     const where = change ? `${displayNameIn(draft.zone, change.name)} ${change.type}: ` : "";
     draft.fault = { key: change && rrsetKey(change), where, text };

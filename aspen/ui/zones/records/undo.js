@@ -62,10 +62,11 @@ function revertEntry(sets, entry) {
 /** Preview and run an undo on the node, for changes that are too large to stage in the browser. */
 async function undoOnServer(draft, { number, at_ms }) {
   const preview = await send("POST", `${draft.dryRunPath}/undo`, { number });
-  const [removed, added] = ["before", "after"].map((side) =>
-    preview.rrsets.flatMap((item) => item[side] ?? []),
-  );
-  const summary = `This immediately removes ${pluralize(preview.removed, "record")} and adds ${pluralize(preview.added, "record")}.`;
+  const removed = preview.rrsets.flatMap((rrset) => rrset.before ?? []);
+  const added = preview.rrsets.flatMap((rrset) => rrset.after ?? []);
+  const summary =
+    `This immediately removes ${pluralize(preview.removed, "record")} ` +
+    `and adds ${pluralize(preview.added, "record")}.`;
   const content = [h("p", null, summary), diffList(entryDiff({ removed, added }, draft.zone))];
   const run = () => send("POST", `${draft.path}/undo`, { number });
   if (
@@ -141,7 +142,8 @@ export async function prepareUndo(draft, isTarget) {
     const reason = last
       ? `${authorName(last.by)} changed it again ${formatRelativeTime(last.at_ms)}`
       : "it has changed since";
-    const text = `Skipped ${displayNameIn(draft.zone, old.name)} ${old.type}: ${mayEdit ? reason : "you have no permission to change it"}.`;
+    const why = mayEdit ? reason : "you have no permission to change it";
+    const text = `Skipped ${displayNameIn(draft.zone, old.name)} ${old.type}: ${why}.`;
     const forceRestore = () => {
       draft.emit("close");
       for (const set of [...cnameConflicts(old).map((item) => ({ ...item, data: [] })), old]) restore(set);

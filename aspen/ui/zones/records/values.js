@@ -32,7 +32,8 @@ export const TYPES = {
     words("Digest"),
   ],
 };
-export const SINGLETON_TYPES = ["CNAME", "ALIAS", "SOA", "DNAME"]; // A name can have only one record of these types.
+/** A name can have only one record of these types. */
+export const SINGLETON_TYPES = ["CNAME", "ALIAS", "SOA", "DNAME"];
 const SOA_NUMBERS = ["Serial", "Refresh", "Retry", "Expire", "Negative TTL"].map((label) => number(label));
 const QUOTED_STRING = /"((?:\\.|[^"\\])*)"/g;
 const MAX_STRING_BYTES = 255;
