@@ -85,7 +85,8 @@ def test_membership_changes(browser, tmp_path, request):
         page.keyboard.press("Enter")
         shows(page, f"{own_name} is now the leader")
         assert three.leader() is own
-        expect(rows(page, "Members").filter(has_text="Leader")).to_contain_text(own_name)
+        # A plain string would ignore case, and also match the menu item "Make leader".
+        expect(rows(page, "Members").filter(has_text=re.compile("Leader"))).to_contain_text(own_name)
         expect(button(page, f"Actions for {own_name}")).to_be_focused()
 
         lost.kill()

@@ -158,10 +158,7 @@ export function mount(root, { signal, query }) {
     const shown = found.slice(0, MAX_ROWS);
     let summary = `${pluralize(services.size, "service")}, ${pluralize(all.length, "instance")}`;
     if (more) summary += " and more";
-    setText(
-      total,
-      shown.length < all.length ? `Showing ${formatCount(shown.length)} of ${summary}` : summary,
-    );
+    setText(total, shown.length < all.length ? `${summary} (${formatCount(shown.length)} shown)` : summary);
     filter.hidden = !all.length;
     const groups = [...Map.groupBy(shown, (item) => item.service)].map(([name, instances]) => {
       const members = services.get(name);

@@ -51,7 +51,7 @@ export async function mount(root, zoneName, { signal, go, query }) {
   for (const [index, host] of servers.entries()) {
     const glue = `.${host}`.endsWith(`.${zone.name}`) ? await read(host, "A", "AAAA") : [];
     fields.push(
-      [`Name server ${index + 1}`, stripDot(host)],
+      [`Server ${index + 1}`, stripDot(host)],
       ...glue.map((item) => [`Address ${index + 1}`, item]),
     );
   }

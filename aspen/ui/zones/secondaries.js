@@ -157,7 +157,7 @@ export function secondariesSection(zone, reload) {
     const actionButton = (text, work) =>
       button(text, work, { class: "plain", "aria-label": `${text}: ${address}` });
     const remove = mayChange && actionButton("Remove", () => set(target, false));
-    return [address, key, [actionButton("Configuration", () => showConfiguration(zone, target)), remove]];
+    return [address, key, [actionButton("Config", () => showConfiguration(zone, target)), remove]];
   };
   const rows = zone.settings.notify.map(cells);
   const placeholder = emptyState(

@@ -81,7 +81,7 @@ export function mountHistory(root, draft) {
       "li",
       { class: isBeingUndone && "picked" },
       h("p", null, h("strong", null, toSentence(formatRelativeTime(at_ms)).slice(0, -1)), author),
-      isBeingUndone ? h("strong", null, "undo pending") : mayUndo && isSinceCreation && isEdit && undo,
+      isBeingUndone ? h("strong", null, "undoing") : mayUndo && isSinceCreation && isEdit && undo,
       h(
         "div",
         null,
