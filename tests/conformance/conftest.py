@@ -1,4 +1,4 @@
-"""Each test of the kit runs once over each backend: the deterministic cluster, and real nodes."""
+"""Fixtures that run each conformance test on both backends: the deterministic cluster and real nodes."""
 
 import asyncio
 import secrets
@@ -23,11 +23,11 @@ class Deterministic:
         self.nodes: list[Any] = []
 
     async def start(self) -> Any:
-        """A node more, which belongs to no cluster."""
+        """Start a new node that is not yet in any cluster."""
         self.nodes.append(self.cluster.add(len(self.nodes) + 1))
         return self.nodes[-1]
 
-    def named(self, node: Any) -> ClusterNode:
+    def describe(self, node: Any) -> ClusterNode:
         return ClusterNode(node.node_id, node.address, node.identity.z32)
 
     async def crash(self, node: Any) -> None:
@@ -38,7 +38,7 @@ class Deterministic:
 
 
 class Raft:
-    """Nodes as `bootstrap_node` makes them, with disks and QUIC between them."""
+    """Real nodes from `bootstrap_node`, with on-disk storage and QUIC connections."""
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._cookie = folder, secrets.token_urlsafe(24)
@@ -52,7 +52,7 @@ class Raft:
         self.nodes.append(await bootstrap_node(config))
         return self.nodes[-1]
 
-    def named(self, node: Any) -> ClusterNode:
+    def describe(self, node: Any) -> ClusterNode:
         return ClusterNode(node.node_id, "{}:{}".format(*node.quic_address), node.identity.z32)
 
     async def crash(self, node: Any) -> None:
@@ -71,12 +71,12 @@ async def backend(request, tmp_path):
 
 
 @pytest.fixture
-def found(backend):
-    """`await found(3, KvClient)`: a cluster of so many nodes, and such a client of each."""
+def new_cluster(backend):
+    """Return a factory: `await new_cluster(3, KvClient)` bootstraps 3 nodes and returns a client for each."""
 
-    async def found(count: int, client: Callable[[Any], Any] = lambda node: node) -> list[Any]:
+    async def new_cluster(count: int, client: Callable[[Any], Any] = lambda node: node) -> list[Any]:
         nodes = [await backend.start() for _ in range(count)]
-        await RaftControlClient(nodes[0]).init(InitRequest([backend.named(node) for node in nodes]))
+        await RaftControlClient(nodes[0]).init(InitRequest([backend.describe(node) for node in nodes]))
         return [client(node) for node in nodes]
 
-    return found
+    return new_cluster

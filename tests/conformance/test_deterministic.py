@@ -1,4 +1,5 @@
-"""The deterministic cluster, and leases in its time: never gone early, whatever clocks say."""
+"""The deterministic cluster, and lease expiry in simulated time. Clock skew must never expire a lease
+early."""
 
 import os
 import random
@@ -14,7 +15,7 @@ from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.node import bootstrap_node
 
 TTL_MS, LATE_MS = 3_000, 1_000
-STORY = """
+SCRIPT = """
 import asyncio
 from aspen.deterministic import DeterministicCluster
 
@@ -36,15 +37,15 @@ print(asyncio.run(story(1)), asyncio.run(story(2)), sep="|", end="")
 """
 
 
-async def founded(seed: int = 0, size: int = 3) -> DeterministicCluster:
+async def new_cluster(seed: int = 0, size: int = 3) -> DeterministicCluster:
     cluster = DeterministicCluster(range(1, size + 1), seed=seed)
     await cluster[1].control.found(cluster.founders())
     await KvClient(cluster[1]).write(WriteCommand.Set("first", "before"))
     return cluster
 
 
-def there(cluster: DeterministicCluster) -> bool:
-    """Whether any member still has the key."""
+def has_key(cluster: DeterministicCluster) -> bool:
+    """Return True if any running member still has the key `k`."""
     return any(member.is_up and member.kv.get(b"k") is not None for member in cluster)
 
 
@@ -55,14 +56,14 @@ def restore(cluster: DeterministicCluster) -> None:
             cluster.restart(member.node_id)
 
 
-def test_a_seed_tells_the_same_story_in_every_process():
-    command = [sys.executable, "-c", STORY]
-    (told,) = {subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": n}) for n in "12"}
-    assert len(set(told.split(b"|"))) == 2
+def test_seed_gives_the_same_run_in_every_process():
+    command = [sys.executable, "-c", SCRIPT]
+    (output,) = {subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": n}) for n in "12"}
+    assert len(set(output.split(b"|"))) == 2
 
 
-async def test_a_minority_neither_writes_nor_reads_what_is_current():
-    cluster = await founded(size=5)
+async def test_minority_cannot_write_or_read_consistently():
+    cluster = await new_cluster(size=5)
     cluster.partition({1, 2}, {3, 4, 5})
     cluster.run_for(1_000)
     for kv in (KvClient(cluster[1]), KvClient(cluster[2])):
@@ -78,8 +79,8 @@ async def test_a_minority_neither_writes_nor_reads_what_is_current():
 
 
 @pytest.mark.parametrize("node_id", [1, 2])
-async def test_who_asks_as_the_majority_dies_hears_within_five_seconds(node_id):
-    cluster = await founded()
+async def test_write_fails_within_five_seconds_of_quorum_loss(node_id):
+    cluster = await new_cluster()
     for other in {1, 2, 3} - {node_id}:
         cluster.crash(other)
     began_ms = cluster.time.now_ms()
@@ -88,8 +89,8 @@ async def test_who_asks_as_the_majority_dies_hears_within_five_seconds(node_id):
     assert cluster.time.now_ms() - began_ms <= 5_000
 
 
-async def test_all_may_crash_and_nothing_acknowledged_is_lost():
-    cluster = await founded()
+async def test_acknowledged_writes_survive_crash_of_all_members():
+    cluster = await new_cluster()
     for member in cluster:
         cluster.crash(member.node_id)
     with pytest.raises(KeyValueStoreError.Timeout, match="down"):
@@ -98,8 +99,8 @@ async def test_all_may_crash_and_nothing_acknowledged_is_lost():
     assert (await KvClient(cluster[2]).read("first")).value == b"before"
 
 
-async def test_a_node_id_can_be_taken_over_by_another_key():
-    cluster = await founded()
+async def test_node_id_can_be_reused_with_another_key():
+    cluster = await new_cluster()
     control, old = cluster[1].control, cluster[3]
     await control.remove(3)
     new = cluster.add(3)
@@ -111,8 +112,8 @@ async def test_a_node_id_can_be_taken_over_by_another_key():
         cluster.add(0)
 
 
-async def test_bootstrap_node_makes_one_too(tmp_path):
-    """`ControlBackend.DETERMINISTIC`: the same program, without disk and network."""
+async def test_bootstrap_node_supports_the_deterministic_backend(tmp_path):
+    """With `ControlBackend.DETERMINISTIC`, the same program runs without disk or network."""
     backend = ControlBackend.DETERMINISTIC
     config = ClusterBootstrapConfig(node_id=7, data_dir=tmp_path / "none", control_backend=backend)
     async with await bootstrap_node(config) as node:
@@ -123,36 +124,36 @@ async def test_bootstrap_node_makes_one_too(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-async def test_a_key_goes_with_its_lease_and_no_earlier():
-    cluster = await founded(1)
+async def test_key_expires_with_its_lease():
+    cluster = await new_cluster(1)
     kv = KvClient(cluster[2])
     lease = (await kv.grant(TTL_MS)).lease
     await kv.write(WriteCommand.Set("k", "v", lease=lease))
     cluster.run_for(TTL_MS - 50)
-    assert there(cluster)
+    assert has_key(cluster)
     await kv.keep_alive(lease)
     renewed = cluster.time.now_ms()
     cluster.run_for(TTL_MS - 50)
-    assert there(cluster)
-    assert cluster.time.run_until(lambda: not there(cluster), renewed + TTL_MS + LATE_MS)
+    assert has_key(cluster)
+    assert cluster.time.run_until(lambda: not has_key(cluster), renewed + TTL_MS + LATE_MS)
     assert cluster.time.now_ms() >= renewed + TTL_MS
 
 
-async def test_a_new_leader_gives_the_full_time_again():
-    cluster = await founded(2)
+async def test_new_leader_restarts_lease_ttl():
+    cluster = await new_cluster(2)
     await KvClient(cluster[1]).write(WriteCommand.Set("k", "v", ttl_ms=TTL_MS))
     cluster.run_for(TTL_MS - 300)
     cluster.crash(cluster.leader.node_id)
     assert cluster.time.run_until(lambda: cluster.leader is not None, cluster.time.now_ms() + 5_000)
     elected = cluster.time.now_ms()
     cluster.run_for(TTL_MS - 50)
-    assert there(cluster), "the new leader saw it for the first time when it was elected"
-    assert cluster.time.run_until(lambda: not there(cluster), elected + TTL_MS + LATE_MS)
+    assert has_key(cluster), "the TTL must restart at the election"
+    assert cluster.time.run_until(lambda: not has_key(cluster), elected + TTL_MS + LATE_MS)
 
 
 @pytest.mark.parametrize("step_ms", [-86_400_000, -1_000, 1_000, 86_400_000])
-async def test_no_clock_that_steps_ends_a_lease_early(step_ms):
-    cluster = await founded(3)
+async def test_clock_step_does_not_expire_a_lease_early(step_ms):
+    cluster = await new_cluster(3)
     leader = cluster.leader
     followers = [member for member in cluster if member is not leader]
     for member in followers:
@@ -165,16 +166,18 @@ async def test_no_clock_that_steps_ends_a_lease_early(step_ms):
     leader.clock_ahead_ms = -step_ms
     cluster.run_for(1_000)
     await kv.write(WriteCommand.Set("other", "w"))
-    assert cluster.time.run_until(lambda: not there(cluster), written + TTL_MS + LATE_MS)
+    assert cluster.time.run_until(lambda: not has_key(cluster), written + TTL_MS + LATE_MS)
     assert cluster.time.now_ms() >= written + TTL_MS - 10
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_whatever_befalls_the_members_a_lease_kept_alive_lives_and_another_ends(seed):
-    """Leaders crash, are cut off, return; clocks step. A holder renews often enough for each time it
-    succeeds. The key must be there until one time to live after the last renewal that succeeded."""
+async def test_lease_expiry_under_faults(seed):
+    """Renew a lease while members crash, are partitioned and restart, and while their clocks step.
+
+    The key must exist for one TTL after the last successful renewal, and must expire once renewals stop.
+    """
     rng = random.Random(seed)
-    cluster = await founded(100 + seed)
+    cluster = await new_cluster(100 + seed)
     lease = (await KvClient(cluster[1]).grant(TTL_MS)).lease
     await KvClient(cluster[1]).write(WriteCommand.Set("k", "v", lease=lease))
     safe_until = cluster.time.now_ms() + TTL_MS - 20
@@ -182,27 +185,28 @@ async def test_whatever_befalls_the_members_a_lease_kept_alive_lives_and_another
         cluster.run_for(rng.randrange(200, 900))
         for member in cluster:
             member.clock_ahead_ms = rng.choice([0, 0, -10_000_000, 10_000_000])
-        befalls = rng.random()
-        if befalls < 0.25 and all(member.is_up for member in cluster):
+        fault = rng.random()
+        if fault < 0.25 and all(member.is_up for member in cluster):
             cluster.crash(rng.choice([1, 2, 3]))
-        elif befalls < 0.5:
+        elif fault < 0.5:
             alone = rng.choice([1, 2, 3])
             cluster.partition([alone], {1, 2, 3} - {alone})
         else:
             restore(cluster)
-        begun = cluster.time.now_ms()
+        started_ms = cluster.time.now_ms()
         through = rng.choice([member for member in cluster if member.is_up])
         try:
             await KvClient(through).keep_alive(lease)
-            safe_until = max(safe_until, begun + TTL_MS)
+            safe_until = max(safe_until, started_ms + TTL_MS)
         except KeyValueStoreError.LeaseNotFound:
             assert cluster.time.now_ms() >= safe_until
             break
         except KeyValueStoreError:
             pass
-        assert there(cluster) or cluster.time.now_ms() >= safe_until
+        assert has_key(cluster) or cluster.time.now_ms() >= safe_until
     restore(cluster)
-    cluster.run_for(1_000)  # a leader that was cut off steps down: what it was asked has no known outcome
+    # Let a partitioned leader step down. Until it does, writes to it have an unknown outcome.
+    cluster.run_for(1_000)
     await KvClient(cluster[1]).write(WriteCommand.Set("last", ""))
     cluster.run_for(2 * TTL_MS + LATE_MS)
     with pytest.raises(KeyValueStoreError.NotFound):

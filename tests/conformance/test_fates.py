@@ -1,7 +1,7 @@
-"""What a change of the membership is said to have come to is what it came to, whatever befalls the members.
+"""The reported outcome of a membership change matches what happened, under fault injection.
 
-Each story is decided by a seed: nodes crash, come back, are cut off, while one change after the other is
-asked of whoever is there. Each adds a node that nobody has heard of, so that its traces can be told apart.
+Each scenario is determined by a seed. Nodes crash, restart and are partitioned while changes are submitted to
+random running members. Every addition uses a fresh node key, so that its effect can be identified.
 """
 
 import asyncio
@@ -18,20 +18,20 @@ from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob
 from aspen.state.store.environment import STATE_TABLES
 
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
-FOUNDERS = (1, 2, 3)
+INITIAL_MEMBERS = (1, 2, 3)
 
 
-class Story:
-    """One cluster, what befell it, and what was said about each change."""
+class Scenario:
+    """One cluster, the faults injected into it, and the reported outcome of each change."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        self.cluster = DeterministicCluster(FOUNDERS, seed=seed)
-        self.told: dict[bytes, str] = {}
-        """The key of each node whose addition was asked for, and what came of it."""
-        self.rivals: dict[bytes, asyncio.Future[Any]] = {}  # the same of changes that nobody waits for
-        self.seen: set[bytes] = set()  # keys that ever were in a membership
-        self.written: dict[str, str] = {}  # keys of the store whose last write was acknowledged, and it
+        self.cluster = DeterministicCluster(INITIAL_MEMBERS, seed=seed)
+        self.reported: dict[bytes, str] = {}
+        """The reported outcome of each requested addition, by node key."""
+        self.concurrent: dict[bytes, asyncio.Future[Any]] = {}  # concurrent additions that are not awaited
+        self.seen: set[bytes] = set()  # node keys that appeared in any membership
+        self.written: dict[str, str] = {}  # the value of each KV key whose last write was acknowledged
         self._next_id = 10
         for member in self.cluster:
             self._watch(member)
@@ -46,22 +46,27 @@ class Story:
 
         member.store = watched  # type: ignore[method-assign]
 
-    def somebody(self) -> DeterministicMember:
-        up = [member for member in self.cluster if member.is_up and member.node_id in FOUNDERS]
+    def random_member(self) -> DeterministicMember:
+        up = [member for member in self.cluster if member.is_up and member.node_id in INITIAL_MEMBERS]
         return self.rng.choice(up)
 
-    def _stranger(self) -> tuple[int, bytes]:
+    def _new_identity(self) -> tuple[int, bytes]:
         self._next_id += 1
         return self._next_id, Identity.from_seed(self.rng.randbytes(32)).endpoint_id
 
-    def trouble(self) -> None:
-        """Something happens soon, in the midst of what is asked next."""
+    def schedule_fault(self) -> None:
+        """Schedule a random fault to occur during the next request."""
         delay = self.rng.uniform(0, self.rng.choice([0.01, 0.4]))
-        troubles = [*2 * [self._crash], self._cut, *2 * [self.cluster.heal], *3 * [self._rival]]
-        self.cluster.time.call_later(delay, self.rng.choice(troubles))
+        faults = [
+            *2 * [self._crash],
+            self._partition,
+            *2 * [self.cluster.heal],
+            *3 * [self._propose_concurrently],
+        ]
+        self.cluster.time.call_later(delay, self.rng.choice(faults))
 
     def _crash(self) -> None:
-        up = [n for n in FOUNDERS if self.cluster[n].is_up]
+        up = [n for n in INITIAL_MEMBERS if self.cluster[n].is_up]
         if len(up) > 1:
             victim = self.rng.choice(up)
             self.cluster.crash(victim)
@@ -71,38 +76,40 @@ class Story:
         if not self.cluster[node_id].is_up:
             self.cluster.restart(node_id)
 
-    def _cut(self) -> None:
-        alone = self.rng.choice(FOUNDERS)
+    def _partition(self) -> None:
+        alone = self.rng.choice(INITIAL_MEMBERS)
         self.cluster.partition({alone}, {member.node_id for member in self.cluster} - {alone})
 
-    def _rival(self) -> None:
-        """Another change, from another member, at the same time."""
-        member = self.somebody()
-        node_id, key = self._stranger()
+    def _propose_concurrently(self) -> None:
+        """Propose a concurrent membership change on a random member."""
+        member = self.random_member()
+        node_id, key = self._new_identity()
         try:
             change = AddLearner(node_id, key, ()).change(member.roster)
         except ControlPlaneError:
             return
         if member.roster.members and not member.removed and change is not None:
-            self.rivals[key] = member.time.create_future()
-            member.driver.propose(MARKER, self.rivals[key], change=change)
+            self.concurrent[key] = member.time.create_future()
+            member.driver.propose(MARKER, self.concurrent[key], change=change)
 
-    async def ask(self) -> None:
+    async def send_request(self) -> None:
         match self.rng.randrange(6):
             case 0 | 1:
-                node_id, key = self._stranger()
-                adding = self.somebody().control.add_learner(node_id, key, (), timeout_ms=800)
-                self.told[key] = await self._fate(adding)
+                node_id, key = self._new_identity()
+                adding = self.random_member().control.add_learner(node_id, key, (), timeout_ms=800)
+                self.reported[key] = await self._outcome(adding)
             case 2:
-                await self._fate(self.somebody().control.transfer_leader(self.rng.choice(FOUNDERS), 800))
+                await self._outcome(
+                    self.random_member().control.transfer_leader(self.rng.choice(INITIAL_MEMBERS), 800)
+                )
             case 3:
-                learners = [m.node_id for m in self.somebody().roster.members if m.node_id >= 10]
+                learners = [m.node_id for m in self.random_member().roster.members if m.node_id >= 10]
                 if learners:
-                    await self._fate(self.somebody().control.remove(self.rng.choice(learners), 800))
+                    await self._outcome(self.random_member().control.remove(self.rng.choice(learners), 800))
             case _:
                 await self._write()
 
-    async def _fate(self, attempt: Awaitable[None]) -> str:
+    async def _outcome(self, attempt: Awaitable[None]) -> str:
         try:
             await attempt
         except ControlPlaneError.OutcomeUnknown:
@@ -114,7 +121,7 @@ class Story:
     async def _write(self) -> None:
         key, value = f"k{self.rng.randrange(4)}", str(self.rng.random())
         try:
-            await KvClient(self.somebody()).write(WriteCommand.Set(key, value))
+            await KvClient(self.random_member()).write(WriteCommand.Set(key, value))
         except KeyValueStoreError.Timeout:
             return  # certainly not written
         except KeyValueStoreError:
@@ -123,27 +130,27 @@ class Story:
         self.written[key] = value
 
     async def end(self) -> None:
-        """All is well again: everybody up, nobody cut off, and time to agree."""
+        """Heal the partitions, restart all nodes, and let the cluster converge."""
         cluster = self.cluster
         cluster.run_for(2_000)
         cluster.heal()
-        for node_id in FOUNDERS:
+        for node_id in INITIAL_MEMBERS:
             self._restart(node_id)
         cluster.run_for(3_000)
-        for node_id in FOUNDERS:
+        for node_id in INITIAL_MEMBERS:
             await cluster[node_id].read_barrier()
-        for key, future in self.rivals.items():
+        for key, future in self.concurrent.items():
             if future.exception() is None:
-                self.told[key] = DONE if future.result() is True else REFUSED
+                self.reported[key] = DONE if future.result() is True else REFUSED
             else:
-                self.told[key] = {NoLeader: REFUSED, OutcomeUnknown: UNKNOWN}[type(future.exception())]
+                self.reported[key] = {NoLeader: REFUSED, OutcomeUnknown: UNKNOWN}[type(future.exception())]
 
     def check(self) -> None:
-        members = [self.cluster[node_id] for node_id in FOUNDERS]
-        for key, told in self.told.items():
-            assert told == UNKNOWN or (key in self.seen) == (told == DONE)
+        members = [self.cluster[node_id] for node_id in INITIAL_MEMBERS]
+        for key, outcome in self.outcome.items():
+            assert outcome == UNKNOWN or (key in self.seen) == (outcome == DONE)
         assert len({member.roster for member in members}) == 1
-        assert members[0].roster.conf_state.voters == FOUNDERS
+        assert members[0].roster.conf_state.voters == INITIAL_MEMBERS
         tables = [member.replica.tables for member in members]
         for name in STATE_TABLES:
             assert tables[0][name].pairs == tables[1][name].pairs == tables[2][name].pairs
@@ -151,20 +158,20 @@ class Story:
             assert members[0].kv.get(key.encode()).value == value.encode()
 
 
-async def test_no_fate_is_a_lie(monkeypatch):
+async def test_reported_outcomes_are_accurate(monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 600)
     monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 600)
     outcomes = set()
     for seed in range(25):
         print("seed", seed)
-        story = Story(seed)
-        await story.cluster[1].control.found(story.cluster.founders())
+        scenario = Scenario(seed)
+        await scenario.cluster[1].control.found(scenario.cluster.founders())
         for _ in range(40):
-            if story.rng.random() < 0.5:
-                story.trouble()
-            await story.ask()
-            story.cluster.run_for(story.rng.randrange(200))
-        await story.end()
-        story.check()
-        outcomes.update(story.told.values())
-    assert outcomes == {DONE, REFUSED, UNKNOWN}, "every outcome occurs, or the stories would prove little"
+            if scenario.rng.random() < 0.5:
+                scenario.schedule_fault()
+            await scenario.send_request()
+            scenario.cluster.run_for(scenario.rng.randrange(200))
+        await scenario.end()
+        scenario.check()
+        outcomes.update(scenario.reported.values())
+    assert outcomes == {DONE, REFUSED, UNKNOWN}, "the scenarios must cover every outcome"

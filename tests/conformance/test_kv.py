@@ -1,4 +1,4 @@
-"""What `KeyValueStore` promises, held to by every backend alike."""
+"""The `KeyValueStore` contract, checked against every backend."""
 
 import asyncio
 
@@ -11,12 +11,12 @@ from aspen.limits import KV_BATCH_KEYS, KV_KEY_BYTES, KV_SCAN_MAX, KV_VALUE_BYTE
 
 
 @pytest.fixture
-async def kv(found):
-    return (await found(1, KvClient))[0]
+async def kv(new_cluster):
+    return (await new_cluster(1, KvClient))[0]
 
 
 async def write(kv: KvClient, command) -> tuple[int, int]:
-    """The revision, and how many keys were changed."""
+    """Write, and return the revision and the number of changed keys."""
     written = await kv.write(command)
     return written.revision, written.changed
 
@@ -26,10 +26,12 @@ async def keys(kv: KvClient, *prefix: str, **options) -> tuple[list[bytes], bool
     return [entry.key for entry in page.entries], page.more
 
 
-async def test_keys_have_values_and_a_history_and_change_together(kv):
+async def test_writes_are_atomic_and_versioned(kv):
     assert await write(kv, Write.SetMulti({"a": "1", "b": ""})) == (1, 2)
     assert await write(kv, Write.SetMulti((("a", "3"), ("c", "4"), (b"a", b"\x00\xff")))) == (2, 2)
-    assert await kv.read("a") == (b"a", b"\x00\xff", 1, 2, 2, 0), "the last value, and one version"
+    assert await kv.read("a") == (b"a", b"\x00\xff", 1, 2, 2, 0), (
+        "the last value wins and counts as one version"
+    )
     assert await kv.read("b") == (b"b", b"", 1, 1, 1, 0)
     assert await write(kv, Write.DeleteMulti(("a", "a", "c", "absent"))) == (3, 2)
     assert await write(kv, Write.DeleteMulti(("a", "c"))) == await write(kv, Write.Delete("a")) == (3, 0)
@@ -42,7 +44,7 @@ async def test_keys_have_values_and_a_history_and_change_together(kv):
     assert [await kv.increment("n"), await kv.increment("n", 9), await kv.increment("n", -20)] == [1, 10, -10]
 
 
-async def test_refusals_are_told_apart_and_change_nothing(kv):
+async def test_invalid_requests_raise_distinct_errors(kv):
     longest, many = "k" * KV_KEY_BYTES, {f"k{i}": "v" for i in range(KV_BATCH_KEYS + 1)}
     await kv.write(Write.Set(longest, b"v" * KV_VALUE_BYTES))
     for error, *attempts in (
@@ -66,7 +68,7 @@ async def test_refusals_are_told_apart_and_change_nothing(kv):
     assert (await kv.scan()).revision == 1
 
 
-async def test_a_scan_is_in_order_and_goes_on_at_its_revision(kv):
+async def test_scan_is_ordered_and_resumes_at_its_revision(kv):
     await kv.write(Write.SetMulti({key: "old" for key in ("p/2", "p/10", "p/1", "q", "p", b"p/\xff")}))
     assert await keys(kv, "p/") == ([b"p/1", b"p/10", b"p/2", b"p/\xff"], False)
     assert await keys(kv, "p", limit=2) == ([b"p", b"p/1"], True)
@@ -96,8 +98,8 @@ async def test_conditions_and_transactions(kv):
     assert (done.succeeded, done.revision, done.changed) == (False, 5, 1)
 
 
-async def test_reads_idempotency_keys_and_leases_hold_through_any_member(backend, found):
-    one, two, three = stores = await found(3, KvClient)
+async def test_reads_idempotency_keys_and_leases_work_on_any_member(backend, new_cluster):
+    one, two, three = stores = await new_cluster(3, KvClient)
     for i in range(9):
         await stores[i % 3].write(Write.Set("k", str(i)))
         assert (await stores[(i + 1) % 3].read("k")).value == b"%d" % i
@@ -117,8 +119,8 @@ async def test_reads_idempotency_keys_and_leases_hold_through_any_member(backend
     await backend.until(lambda: backend.nodes[1].kv.get(b"short") is None)
 
 
-async def test_a_watch_sees_all_that_is_written_through_any_member(found):
-    one, two, three = await found(3, KvClient)
+async def test_watch_sees_writes_through_any_member(new_cluster):
+    one, two, three = await new_cluster(3, KvClient)
     await one.write(Write.Set("a/0", ""))
     seen = []
 

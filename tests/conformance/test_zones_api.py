@@ -1,4 +1,4 @@
-"""What `ZoneStore` promises, held to by every backend alike."""
+"""The `ZoneStore` contract, checked against every backend."""
 
 from collections.abc import AsyncIterator
 
@@ -16,10 +16,10 @@ www 30 A 192.0.2.1
 """
 
 
-async def test_what_is_written_through_one_member_is_read_through_all(found):
-    stores = await found(3, ZoneClient)
-    made = await stores[0].create(NEW)
-    assert (made.serial, made.changed) == (1, 3)
+async def test_writes_are_visible_on_all_members(new_cluster):
+    stores = await new_cluster(3, ZoneClient)
+    created = await stores[0].create(NEW)
+    assert (created.serial, created.changed) == (1, 3)
     address = RecordChange("set", "www", "A", ("192.0.2.1",), 300)
     changed = await stores[1].change("example.com.", [address, RecordChange("add", "@", "MX", ("10 www",))])
     assert (changed.serial, changed.changed) == (2, 2)
@@ -35,15 +35,15 @@ async def test_what_is_written_through_one_member_is_read_through_all(found):
         await stores[1].records("example.com")
 
 
-async def test_refusals_say_what_and_why_and_change_nothing(found):
-    (store,) = await found(1, ZoneClient)
+async def test_invalid_requests_report_the_rule_and_change_nothing(new_cluster):
+    (store,) = await new_cluster(1, ZoneClient)
     await store.create(NEW)
     with pytest.raises(ZoneError.RuleBroken) as caught:
         await store.change("example.com", [RecordChange("add", "ns1", "CNAME", ("www",))])
     assert caught.value.rule == "cname-alone"
     assert caught.value.record == "ns1.example.com. IN CNAME www.example.com."
     nonsense = RecordChange("add", "www", "A", ("nonsense",))
-    for attempt, error, says in (
+    for attempt, error, pattern in (
         (store.create(NEW), ZoneError.Exists, None),
         (store.import_zone("example.com", FILE, replace=False), ZoneError.Exists, None),
         (store.change("example.com", [nonsense]), ZoneError.RuleBroken, "`www IN A nonsense`"),
@@ -54,19 +54,19 @@ async def test_refusals_say_what_and_why_and_change_nothing(found):
         (store.configure("example.org"), ZoneError.NotFound, None),
         (store.export_zone("example.org"), ZoneError.NotFound, None),
     ):
-        with pytest.raises(error, match=says):
+        with pytest.raises(error, match=pattern):
             await attempt
     assert [summary.serial for summary in await store.list_zones(Consistency.STALE)] == [1]
 
 
-async def test_master_files_go_in_and_come_out(found):
-    (store,) = await found(1, ZoneClient)
+async def test_zone_file_import_and_export(new_cluster):
+    (store,) = await new_cluster(1, ZoneClient)
 
-    async def pieces() -> AsyncIterator[bytes]:
+    async def chunks() -> AsyncIterator[bytes]:
         for start in range(0, len(FILE), 7):
             yield FILE[start : start + 7]
 
-    done = await store.import_zone("example.com", pieces())
+    done = await store.import_zone("example.com", chunks())
     assert (done.serial, done.changed) == (40, 4)
     text = await store.export_zone("example.com")
     assert (await store.import_zone("example.com", text.encode())).serial == 41

@@ -1,4 +1,4 @@
-"""What the DNS tests share: a server without sockets, a store on disk, and both event loops."""
+"""Fixtures for the DNS tests: a server without sockets, an on-disk store, and both event loops."""
 
 import asyncio
 
@@ -28,7 +28,7 @@ def served():
 
 @pytest.fixture
 async def node(tmp_path):
-    """It has the TSIG key `transfer.example`."""
+    """A node with the TSIG key `transfer.example`."""
     async with zone_node(tmp_path) as node:
         await node.add_key()
         yield node

@@ -1,30 +1,19 @@
-"""Unbound as the resolver before us: as a stub and as a forwarder, with 0x20 (`use-caps-for-id`), and
-validating under a signed parent, where a zone of ours is insecure and must not be bogus (RFC 4035 §5.2)."""
+"""Unbound as a resolver in front of Aspen, with stub and forward zones and 0x20 (`use-caps-for-id`).
 
-import asyncio
-import contextlib
-import shutil
-import subprocess
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
+An unsigned Aspen zone under a signed parent must validate as insecure, not bogus (RFC 4035 §5.2).
+"""
 
-import dns.asyncquery
-import dns.exception
 import dns.flags
-import dns.message
 import dns.rcode
 import pytest
 
 from tests.support.dns.dns_servers import Served
 from tests.support.dns.dns_zones import zone_from_text
-from tests.support.dns.knot_peer import KNOTD, knot_serving, process
+from tests.support.dns.knot_peer import KNOTD, knot_serving
 from tests.support.dns.loopback import serving
 from tests.support.dns.packets import Z32
-from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import wait_until
+from tests.support.dns.validators import UNBOUND, ask, unbound
 
-UNBOUND = shutil.which("unbound", path="/usr/sbin:/usr/bin:/usr/local/sbin")
 ZONE = f"""
 a A 192.0.2.1
 *.w TXT "wild"
@@ -36,9 +25,9 @@ big TXT {" ".join(f'"{mark}{"x" * 240}"' for mark in "abcdefgh")}
 sub NS ns1
 """
 PACKET = '_iroh 30 TXT "relay=https://relay.example./"\n_http._tcp 30 SRV 0 0 80 _iroh.KEY.'
-ORIGIN, STARTED = "keys.ours.test.", "start of service"
+ORIGIN = "keys.ours.test."
 UNDER_THE_ORIGIN = [f"_iroh.{Z32}.keys TXT", f"_http._tcp.{Z32}.keys SRV", "keys SOA"]
-# What to ask below the zone, by the response code and how many RRsets the whole answer has
+# Queries relative to the zone, grouped by the expected RCODE and number of answer RRsets.
 QUESTIONS = {
     (dns.rcode.NOERROR, 0): ["a AAAA", "w TXT"],
     (dns.rcode.NOERROR, 1): ["a A", "q.w TXT", "big TXT", "b.sub A", *UNDER_THE_ORIGIN],
@@ -47,63 +36,15 @@ QUESTIONS = {
     (dns.rcode.NXDOMAIN, 0): ["nope A", f"nope.{Z32}.keys TXT"],
 }
 
-SERVER = """server:
-  interface: 127.0.0.1@{port}
-  outgoing-interface: 127.0.0.1
-  chroot: ""
-  username: ""
-  pidfile: ""
-  directory: "{folder}"
-  logfile: "{folder}/unbound.log"
-  use-syslog: no
-  do-daemonize: no
-  do-not-query-localhost: no
-  do-ip6: no
-  num-threads: 1
-  use-caps-for-id: yes
-  minimal-responses: no
-  local-zone: "test." nodefault
-  hide-identity: yes"""
-
 pytestmark = pytest.mark.skipif(UNBOUND is None, reason="unbound is not installed")
 
 
 @pytest.fixture
 async def ours():
-    """Our port."""
+    """Serve the test zones and yield the port."""
     zones = [zone_from_text("ours.test.", ZONE), zone_from_text("sub.ours.test.", "b A 192.0.2.3")]
     async with serving(Served(PACKET, zones, origins=(ORIGIN,)).view) as port:
         yield port
-
-
-@contextlib.contextmanager
-def unbound(folder: Path, *lines: str) -> Iterator[int]:
-    """Unbound with those lines in its configuration; its port, once it serves."""
-    assert UNBOUND is not None
-    for _ in range(5):
-        port = free_port()
-        (folder / "unbound.conf").write_text("\n".join([SERVER.format(folder=folder, port=port), *lines, ""]))
-        with process(UNBOUND, "-d", "-c", str(folder / "unbound.conf")) as running:
-            if serves(running, folder / "unbound.log"):
-                yield port
-                return
-    raise AssertionError("unbound didn't start: other tests took each port it was given")
-
-
-def serves(running: subprocess.Popen[bytes], log: Path) -> bool:
-    """Wait until it does; False if it ends before, as without its port."""
-    wait_until(lambda: running.poll() is not None or (log.exists() and STARTED in log.read_text()), STARTED)
-    return running.poll() is None
-
-
-async def ask(port: int, name: str, rrtype: str, **options: Any) -> dns.message.Message:
-    """Ask until there is somebody to answer."""
-    query = dns.message.make_query(name, rrtype, **options)
-    async with asyncio.timeout(30):
-        while True:
-            with contextlib.suppress(dns.exception.Timeout, OSError):
-                return (await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port))[0]
-            await asyncio.sleep(0.02)
 
 
 async def ask_everything(port: int, *, authenticated: bool = False) -> None:
@@ -115,14 +56,14 @@ async def ask_everything(port: int, *, authenticated: bool = False) -> None:
 
 
 @pytest.mark.parametrize("kind", ["stub", "forward"])
-async def test_a_resolver_gets_every_answer(ours, tmp_path, kind):
+async def test_resolver_gets_every_answer(ours, tmp_path, kind):
     zone = f'{kind}-zone:\n  name: "test."\n  {kind}-addr: 127.0.0.1@{ours}'
     with unbound(tmp_path, '  module-config: "iterator"', zone) as port:
         await ask_everything(port)
 
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
-async def test_rfc4035_5_2_a_zone_of_ours_below_a_signed_parent_is_insecure(ours, tmp_path):
+async def test_rfc4035_5_2_unsigned_zone_below_signed_parent_is_insecure(ours, tmp_path):
     parent = "@ SOA ns h 1 60 60 600 60\n@ NS ns\nns A 127.0.0.1\nsigned TXT secure\n"
     cut = "ours NS ns.ours\nns.ours A 127.0.0.1\n"
     with knot_serving(tmp_path / "knot", [("test.", parent + cut)], signing=True) as knot:

@@ -1,4 +1,4 @@
-"""What answers DNS in a node, without the node: at any time of day, and with or without templates."""
+"""A node's DNS answer pipeline in isolation, with a settable clock and optional response templates."""
 
 import functools
 from collections.abc import Callable, Iterable
@@ -32,7 +32,7 @@ def query_of(name: str, rrtype: str, **options: Any) -> bytes:
 
 
 class Answerer:
-    """Its clock stands still unless it is turned."""
+    """Answers queries from a view. Its clock advances only when the test advances it."""
 
     primary: Any = None
 
@@ -59,7 +59,7 @@ class Answerer:
         return Templates(self.view)
 
     def by_template(self, queries: Iterable[bytes]) -> int:
-        """How many are answered by templates, which must answer as the pipeline does."""
+        """Return how many queries the templates answer, and check those answers against the pipeline."""
         count = 0
         for query in queries:
             if (reply := self._templates.answer(query)) is not None:
@@ -75,7 +75,10 @@ class Answerer:
 
 
 class OriginAnswerer(Answerer):
-    """With a member (192.0.2.7) and the key `web/port`. `limits` of signatures: `cache`, `per_s`."""
+    """Serves a pkarr origin with one member (192.0.2.7) and the KV key `web/port`.
+
+    `limits` are the online signing limits `cache` and `per_s`.
+    """
 
     def __init__(self, origin: str, now_s: float, zone: str, member: bytes, **limits: int) -> None:
         live, zones = LiveNodes(), MemoryZones([zone_from_text(origin, zone)] if zone else [])
@@ -85,11 +88,11 @@ class OriginAnswerer(Answerer):
         super().__init__(now_s, zones, live, texts, self._online, origins=(origin,), kv_prefix="dns/")
 
     def sign(self, ring: KeyRing | None) -> None:
-        """None for a process that doesn't have the keys."""
+        """Set the origin's keys. None simulates a process that does not have them."""
         self._online.replace({self._apex: ring and ZoneKeys(ring)})
 
     def signatures(self) -> tuple[int, int]:
-        """How many were made, and how many were put off."""
+        """Return the number of signatures created and the number delayed."""
         return self._online.signed, self._online.delayed
 
 
@@ -98,6 +101,6 @@ def unsigned(apex: bytes, records: Iterable[Any]) -> Answerer:
 
 
 def checked(apex: bytes, records: Iterable[Any]) -> tuple[list[Any], str]:
-    """Of a zone that may break any rule: its findings, with None after each name, and its master file."""
+    """Return the check findings (None after each name) and the zone file of a possibly invalid zone."""
     zone = MemoryZone(apex, records)
     return list(check_zone(zone)), "".join(write_master_file(apex, zone.walk()))

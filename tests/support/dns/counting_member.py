@@ -1,4 +1,4 @@
-"""A member whose reads of the store are counted."""
+"""A cluster member that counts its reads from the store."""
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
@@ -23,7 +23,7 @@ class CountingTxn(MemoryTxn):
 
 
 class CountingStore(MemoryStore):
-    """Counts what is read outside of commands."""
+    """Counts the reads that happen outside of commands."""
 
     def read(self):
         return CountingTxn()
@@ -32,7 +32,7 @@ class CountingStore(MemoryStore):
 
 
 class Member(OneMember):
-    """A store to which commands are applied, and a worker's answers from it."""
+    """A store that commands are applied to, and a UDP worker's answer path on top of it."""
 
     def __init__(self, zones=0):
         super().__init__(CountingStore())
@@ -46,20 +46,20 @@ class Member(OneMember):
         self.change()
 
     def change(self, *commands):
-        """Apply, and look again as a worker does that is told."""
+        """Apply the commands and invalidate the caches, as a worker does when it is notified."""
         self.apply(*commands)
         self.moment.release()
         self.answers.invalidate_zones(origins=self.view.renew())
 
     def ask(self, query):
-        """The reply, twice; it is that of somebody who has learnt nothing."""
+        """Send the query twice, and check both replies against a fresh view without caches."""
         view = View.build(MemoryRecords(), DnsSettings(), LmdbZones(self.store))
         expected = answer(query, view, DnsTransport.UDP, CLIENT).message[2:]
         assert [self.answers.reply_to(query, CLIENT) for _ in range(2)] == [expected] * 2, query
         return expected
 
     def reads(self, name):
-        """How often the store is read for a query."""
+        """Return the number of store reads needed to answer a query for `name`."""
         before = CountingTxn.reads
         assert self.answers.reply_to(query_for(name), CLIENT) is not None
         assert not self.answers.tally[WorkerMetric.FAILURES]

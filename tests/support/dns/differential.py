@@ -1,8 +1,8 @@
-"""Generated zones × questions: our answers beside Knot's, section by section.
+"""Differential test: compares Aspen's answers with Knot's on generated zones, section by section.
 
     python tests/support/dns/differential.py --zones 2000 --questions 40 --seed 1
 
-docs/reference/dns.md lists where the two differ on purpose; `excused` recognises exactly these.
+docs/reference/dns.md lists the intentional differences, and `known_difference` recognises exactly those.
 """
 
 import tempfile
@@ -33,22 +33,22 @@ def difference(zone: str, question: str, ours: Sections, theirs: Sections) -> st
 
 
 def query_bytes(name: str, rrtype: str, payload: int, number: int) -> bytes:
-    """A query of one question; `payload` 0 is one without EDNS."""
+    """Build a query with one question. A `payload` of 0 omits EDNS."""
     opt = b"\x00\x00\x29" + payload.to_bytes(2, "big") + bytes(6) if payload else b""
     header = number.to_bytes(2, "big") + b"\x01\x00\x00\x01\x00\x00\x00\x00\x00" + bytes((bool(payload),))
     return header + wire(name) + int(from_text(rrtype)).to_bytes(2, "big") + b"\x00\x01" + opt
 
 
-def excused(ours: Sections, theirs: Sections, zone) -> str | None:
-    """The documented exceptions that a difference falls under; None if there is more to it."""
+def known_difference(ours: Sections, theirs: Sections, zone) -> str | None:
+    """Return the names of the documented differences that explain a mismatch, or None if they do not."""
     if ours.answer >= theirs.answer and any(
         rrtype == DNAME and rdata.endswith(owner) for owner, rrtype, _, rdata in ours.answer
     ):
-        # A DNAME that leads below itself: Knot goes round five times, we as often as aliases are
-        # followed at all, and either may run out of room on the way.
+        # A DNAME that points below itself. Knot follows it five times and Aspen up to its alias limit. Either
+        # may run out of space first.
         return "dname-loop"
     if theirs.flags & TC and ours.answer >= theirs.answer and ours.question == theirs.question:
-        return "truncated"  # the client has to ask again by TCP; we put more into the same room
+        return "truncated"  # the client must retry over TCP; Aspen fits more into the same size
     if ours._replace(additional=theirs.additional) != theirs:
         return None
     services = any(record[1] in (SVCB, HTTPS) for record in ours.answer)
@@ -56,13 +56,13 @@ def excused(ours: Sections, theirs: Sections, zone) -> str | None:
     for record in ours.additional ^ theirs.additional:
         owner = record[0]
         if owner.startswith(b"\x01*") and record in theirs.additional:
-            reasons.add("wildcard")  # Knot sends the wildcard itself along
+            reasons.add("wildcard")  # Knot adds the wildcard record itself
         elif zone.node(owner) is None and record in ours.additional:
-            reasons.add("wildcard")  # we send what is made of it
+            reasons.add("wildcard")  # Aspen adds the synthesized record
         elif record in theirs.answer:
-            reasons.add("repeated")  # Knot sends along again what it has just answered
+            reasons.add("repeated")  # Knot repeats a record from the answer section
         elif services and record in ours.additional:
-            reasons.add("service")  # Knot doesn't send all that RFC 9460 §4.1 asks for
+            reasons.add("service")  # Knot omits some records that RFC 9460 §4.1 asks for
         else:
             return None
     return "+".join(sorted(reasons))
@@ -73,7 +73,10 @@ def generate(count: int, seed: int) -> list[GeneratedZone]:
 
 
 def compare(zones: Iterable[GeneratedZone], knot: Knot, questions: int, *, decode: bool) -> tuple:
-    """How many questions, the exceptions by name, and the differences. `decode`: ours by dnspython, too."""
+    """Return the number of queries, the counts of known differences, and the unexplained differences.
+
+    With `decode`, dnspython must also be able to parse each of Aspen's replies.
+    """
     asked, exceptions, differences = 0, Counter[str](), []
     for zone in zones:
         reader = zone_from_text(zone.apex, zone.text())
@@ -85,7 +88,7 @@ def compare(zones: Iterable[GeneratedZone], knot: Knot, questions: int, *, decod
             if decode:
                 dns.message.from_wire(reply)
             ours, theirs = sections_of(reply), sections_of(knot.ask(query))
-            if ours != theirs and (reason := excused(ours, theirs, reader)) is not None:
+            if ours != theirs and (reason := known_difference(ours, theirs, reader)) is not None:
                 exceptions[reason] += 1
             elif ours != theirs:
                 differences.append(difference(zone.text(), f"{name} {rrtype}", ours, theirs))

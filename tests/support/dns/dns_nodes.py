@@ -1,4 +1,4 @@
-"""Whole nodes that have a packet and listen with TLS, or answer before they have started."""
+"""Real nodes for DNS tests: with a published packet, with TLS listeners, or in early start."""
 
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -20,7 +20,7 @@ async def node_with(folder, records, **settings):
 
 @asynccontextmanager
 async def encrypted_node(folder, records, host=HOST):
-    """A node with HTTPS, and its port for DNS over TLS and QUIC."""
+    """Yield a node with HTTPS enabled, and its port for DNS over TLS and QUIC."""
     async with AsyncExitStack() as stack:
         while True:
             with socket.create_server((HOST, 0)) as free:
@@ -36,5 +36,6 @@ async def encrypted_node(folder, records, host=HOST):
 
 
 async def first_answers(config):
-    """What `aspen` starts before the node: workers that answer from the store. None without a cluster."""
+    """Start the DNS workers that answer from the store before the node is up. Return None without a
+    cluster."""
     return await answer_first(config, NO_SOCKETS)

@@ -1,5 +1,8 @@
-"""Queries, replies as text, and the parts of a node that answer, for what a whole node is too slow for:
-a server and a worker without sockets, and a store on disk with its workers."""
+"""Helpers for DNS tests that would be too slow with a real node.
+
+There are query builders, reply formatters, a server and a worker without sockets, and an on-disk store with
+worker processes.
+"""
 
 import gc
 import time
@@ -50,11 +53,11 @@ www 60 CNAME KEY.
 deep.er.down 60 TXT "deep"
 """
 WITH_A_SERVICE = IROH_AND_OTHERS + "_http._tcp 60 SRV 0 5 80 www.KEY.\n"
-"""Such a packet is kept as a zone, and no template answers from it."""
+"""A packet with these records is stored as a zone, so templates do not answer from it."""
 
 
 def long_texts(owner: str, count: int = 4, length: int = 200) -> str:
-    """An RRset that doesn't fit 512 octets."""
+    """Return a TXT RRset that does not fit in 512 octets."""
     return "".join(f'\n{owner} 30 TXT "{number}{"x" * length}"' for number in range(count))
 
 
@@ -63,18 +66,18 @@ def query_for(name: str = KEY_NAME, rrtype: str = "A", **options: Any) -> bytes:
 
 
 def queries_for(names: Iterable[str], rrtypes: str, *options: dict[str, Any]) -> list[bytes]:
-    """One for each name, type and set of options; far quicker than dnspython."""
+    """Build a query for each name, type and set of options. This is much faster than using dnspython."""
     forms = [query_for(".", rrtype, id=7, **each) for rrtype in rrtypes.split() for each in options]
     return [form[:12] + name + form[13:] for name in map(wire, names) for form in forms]
 
 
 def lines(section: Any) -> list[str]:
-    """RRsets in their order, the records of each sorted."""
+    """Return a section as text lines, keeping the RRset order and sorting the records of each RRset."""
     return [line for rrset in section for line in sorted(rrset.to_text().splitlines())]
 
 
 def outline(reply: dns.message.Message) -> tuple[str, int, int]:
-    """The response code, and how many RRsets the answer and the authority section have."""
+    """Return the RCODE and the number of RRsets in the answer and authority sections."""
     return dns.rcode.to_text(reply.rcode()), len(reply.answer), len(reply.authority)
 
 
@@ -83,17 +86,17 @@ def extended_errors(reply: dns.message.Message) -> list[int]:
 
 
 def remembered(part: object) -> int:
-    """How many entries the largest of its tables has."""
+    """Return the size of the largest dict or set that the object references."""
     return max(len(each) for each in gc.get_referents(part) if isinstance(each, dict | set))
 
 
 def publication(records: str, key: bytes = KEY, timestamp_us: int = 1) -> PacketPut:
-    """Without a signature: who proposes a packet has checked that."""
+    """Build a command for an unsigned packet. Signatures are verified before proposing, not when applying."""
     return PacketPut(key, bytes(64) + timestamp_us.to_bytes(8, "big") + make_packet(records, encode_key(key)))
 
 
 class Pairs(LmdbTexts):
-    """A key-value store of whose changes nobody is told, and its registered services at the time `now_s`."""
+    """An in-memory key-value store without change notifications, and its service registry at time `now_s`."""
 
     def __init__(self, pairs=()) -> None:
         self.pairs, self.now_s = dict(pairs), 0.0
@@ -109,15 +112,17 @@ class Pairs(LmdbTexts):
         return bool(self.first_under(prefix, 1))
 
     def seen_by_aliases(self, name: str, times: int) -> list[list[bytes]]:
-        """The IPv4 addresses of a service's name, each time that an ALIAS looks."""
+        """Resolve a service name `times` times as an ALIAS would, and return the IPv4 addresses of each
+        lookup.
+        """
         names = ServiceNames(self.services).without_turns()
         return [list(names.node(wire(name), b"\0")[1].rdatas) for _ in range(times)]
 
 
 class Served:
-    """A server to ask: every answer passes through dnspython, an independent decoder.
+    """A server without sockets. `ask` parses every reply with dnspython, an independent decoder.
 
-    `members` have a node id, a key and addresses.
+    Each of the `members` is a tuple of node ID, key and addresses.
     """
 
     def __init__(self, records="", zones=(), members=(), store: Pairs | None = None, **settings: Any) -> None:
@@ -149,7 +154,7 @@ class Served:
         return answer(query, self.view, DnsTransport.TCP if tcp else DnsTransport.UDP, self.client)
 
     def ask_connected(self, query: bytes, padding: str | None = None, maker=None) -> bytes | None:
-        """As over a connection, where answers get padding and the cookies of `maker`."""
+        """Answer as on a connection, where replies get padding and DNS cookies from `maker`."""
         answers = MessageAnswers(self.view, *([Padding[padding]] if padding else []))
         if maker is not None:
             answers.cookies = lambda: maker
@@ -163,7 +168,7 @@ def unreadable() -> Served:
 
 
 class Worker:
-    """Answers datagrams as a UDP worker does, at the time `now_s`. `rrl` are the settings of its rate."""
+    """Answers datagrams as a UDP worker does, at time `now_s`. `rrl` holds the rate limiting settings."""
 
     def __init__(
         self, served, *, caching=True, cookies="on", maker=None, now_s=1e9, processes=1, forwards=False, **rrl
@@ -187,7 +192,7 @@ class Worker:
         return None if reply is None else dns.message.from_wire(reply)
 
     def assert_alike(self, query: bytes) -> bytes | None:
-        """The pipeline's reply, which is also that of cache and templates."""
+        """Assert that the cache and the templates give the same reply as the pipeline, and return it."""
         reply = self.served.ask_wire(query)
         assert self.ask_wire(query, self.served.client) == reply, query
         return reply
@@ -211,7 +216,7 @@ class Worker:
 
 
 class Replica:
-    """A real store on disk with a status page, written to as the node would."""
+    """A real on-disk store with a status page, written as a node would write it."""
 
     def __init__(self, data_dir: Path) -> None:
         self.data_dir, self.page_path = data_dir, data_dir / "status.page"
@@ -232,18 +237,19 @@ class Replica:
         )
 
     def counted(self, metric: str) -> int:
-        """Workers tell every second, and when they end."""
+        """Return a metric summed over the workers, which publish it every second and on exit."""
         return sum(self.page.worker(index).get(WorkerMetric[metric.upper()]) for index in range(2))
 
     def worker_options(self, descriptor: int) -> str:
-        """The argument of a worker process, but for `parent_pid` and `forward_descriptor`."""
+        """Return a worker process's argument, with placeholders for `parent_pid` and `forward_descriptor`."""
         paths = {"data_dir": str(self.data_dir), "status_page": str(self.page_path)}
         numbers = {"index": 0, "descriptor": descriptor, "forward_descriptor": 0, "parent_pid": 0}
         return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
 
     @asynccontextmanager
     async def workers(self, host="127.0.0.1", count=1, rrl=None, **options: Any):
-        """Worker processes and their port, at which queries wait until they have started."""
+        """Yield worker processes and their port. Queries queue on the socket until the workers have
+        started."""
         sockets, settings = bind_udp(host, 0, count), DnsSettings(rrl=RrlSettings(**rrl or {}))
         udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)
         await udp.start()

@@ -1,4 +1,4 @@
-"""Zones for tests: from master-file text, read by dnspython."""
+"""Builds test zones from zone file text, parsed by dnspython."""
 
 from collections.abc import Iterable
 
@@ -22,7 +22,7 @@ wire = name_from_text
 
 
 def zone_from_text(apex: str, text: str, **settings) -> MemoryZone:
-    """`text` has no SOA and NS of the apex: `SOA_AND_NS` are added."""
+    """Build a zone from `text`. The apex SOA and NS records are added from `SOA_AND_NS`."""
     options = {"origin": dns.name.from_text(apex), "relativize": False, "default_ttl": 300}
     rrsets = dns.zonefile.read_rrsets(SOA_AND_NS + text, rdclass="IN", **options)
     records = [
@@ -33,8 +33,8 @@ def zone_from_text(apex: str, text: str, **settings) -> MemoryZone:
     return zone_of(apex, records, ZoneSettings(**settings))
 
 
-def raising(mistake: Exception) -> None:
-    raise mistake
+def raising(error: Exception) -> None:
+    raise error
 
 
 def read_master_file(data: bytes, origin: bytes, default_ttl_s: int = 3_600) -> list[MasterRecord]:
@@ -55,7 +55,7 @@ def configuration(apex: str, **settings) -> ZoneConfigure:
 
 
 class MemoryZones:
-    """Zones in memory (`Zones`)."""
+    """An in-memory implementation of `Zones`."""
 
     def __init__(self, zones: Iterable[ZoneReader] = ()) -> None:
         self._zones = {zone.apex: zone for zone in zones}

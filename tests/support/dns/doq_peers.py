@@ -1,4 +1,4 @@
-"""A server of DNS over QUIC on loopback, and a client that can break every rule."""
+"""A DNS over QUIC server on loopback, and a client that can violate the protocol."""
 
 from collections import Counter, defaultdict
 
@@ -20,7 +20,7 @@ QUERY = framed(query_for(id=0))
 
 
 class Client(QuicConnectionProtocol):
-    """Sends what it is told on any stream, and keeps what comes back."""
+    """Sends arbitrary data on any stream and records what it receives."""
 
     streams_allowed = property(lambda self: self.quic._remote_max_streams_bidi)
     octets_allowed = property(lambda self: self.quic._remote_max_data)
@@ -43,7 +43,7 @@ class Client(QuicConnectionProtocol):
             self.closed_with = event.error_code
 
     async def wait_closed(self):
-        """It says goodbye, but doesn't stay for the draining period."""
+        """Return immediately instead of waiting for the draining period."""
 
     def send(self, stream_id, data, *, end=True):
         self.quic.send_stream_data(stream_id, data, end)
@@ -82,7 +82,7 @@ class Doq:
         return self.clients[-1]
 
     def client(self, alpn="doq", token=b"", **options):
-        """Its idle time is long: what ends a connection is the server's."""
+        """Connect with a long idle timeout, so that only the server closes the connection."""
         trust = {"server_name": "localhost", "cafile": ca_file(self.folder)}
         options["configuration"] = QuicConfiguration(
             alpn_protocols=[alpn], idle_timeout=36_000, token=token, **trust

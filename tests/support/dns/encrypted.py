@@ -1,4 +1,4 @@
-"""Certificates for tests, and what asks over TLS and QUIC."""
+"""Test certificates, and clients for DNS over TLS and QUIC."""
 
 import asyncio
 import shutil
@@ -22,7 +22,7 @@ def ca_file(directory: Path) -> str:
 
 
 def client_context(directory: Path, *alpn: str) -> ssl.SSLContext:
-    """Verifies, as a client should."""
+    """Return a client context that verifies the server's certificate."""
     context = ssl.create_default_context(cafile=ca_file(directory))
     if alpn:
         context.set_alpn_protocols(list(alpn))
@@ -30,7 +30,7 @@ def client_context(directory: Path, *alpn: str) -> ssl.SSLContext:
 
 
 async def run(*command: str) -> str:
-    """What a command prints; it must succeed."""
+    """Run a command, assert success and return its output."""
     process = await asyncio.create_subprocess_exec(
         *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )
@@ -45,7 +45,7 @@ def needs(program: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(shutil.which(program) is None, reason=f"{program} is not installed")
 
 
-async def ask_by_tls(dig: str, host: str, port: int, directory: Path, way: str, name: str) -> str:
-    """What dig or kdig prints, verifying the server."""
+async def ask_by_tls(dig: str, host: str, port: int, directory: Path, transport_flag: str, name: str) -> str:
+    """Query with dig or kdig, verifying the server's certificate, and return the output."""
     trust = f"+tls-ca={ca_file(directory)}", "+tls-hostname=localhost"
-    return await run(dig, f"@{host}", "-p", str(port), "+time=30", *trust, way, name, "A")
+    return await run(dig, f"@{host}", "-p", str(port), "+time=30", *trust, transport_flag, name, "A")

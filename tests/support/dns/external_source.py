@@ -1,4 +1,4 @@
-"""A source of packets that stands for the DHT, and the parts of a node that wait for it."""
+"""A fake packet source in place of the DHT, and the node components that wait for it."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ CLIENT, WAIT = ("192.0.2.9", 1), "wait"
 
 
 class Elsewhere:
-    """Has `answers`. A lookup lasts until `open` is set, and may fail."""
+    """A source that serves `answers`. Lookups block until `open` is set, and fail if `fails` is set."""
 
     def __init__(self, answers, ours=()):
         self.answers, self.fails = answers, False
@@ -39,7 +39,7 @@ class Elsewhere:
             self.remembered.add(public_key)
 
     async def read(self, *keys, wait_ms=30_000):
-        """All the keys' answers, as one answer reads them, and whether it is foreign."""
+        """Read the keys as one response would. Return their answers and whether any came from the source."""
 
         async def once():
             return [self.records.packet_answers(key) for key in keys], is_foreign()
@@ -52,18 +52,21 @@ class Elsewhere:
 
         return waiting_stream(stream)
 
-    async def ask(self, query, way):
-        if way == "datagram":
+    async def ask(self, query, transport):
+        if transport == "datagram":
             return await WaitingAnswers(self.view, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
         answers = MessageAnswers(self.view, Padding.ASKED, defer=self.deferred())
         return await answers.answer_in_time(query, b"", CLIENT)
 
     def read_at_once(self, key, due=None):
-        """The key's answers, or WAIT. A worker reads if `due` says which keys are due for a check."""
+        """Return the key's answers without blocking, or WAIT.
+
+        If `due` is given, read as a UDP worker does. `due` holds the keys that are due for a check.
+        """
         try:
             records = self.records if due is None else source.RaisingRecords(self.ours, due.__contains__)
             return records.packet_answers(key)
         except source.UnknownKey as unknown:
-            told = unknown.public_key, unknown.source, is_foreign()
-        assert told == (key, self if due is None else None, False)
+            details = unknown.public_key, unknown.source, is_foreign()
+        assert details == (key, self if due is None else None, False)
         return WAIT

@@ -1,10 +1,15 @@
-"""Mutated queries against the pipeline and its shortcut, forever or a million times.
+"""Fuzzes the answer pipeline and its fast path with mutated queries.
 
     python tests/support/dns/fuzz.py --count 1000000 --seed 1 [--keep tests/support/dns/corpus.txt]
 
-For every message: no exception; silence exactly for scraps and answers; never more than the client can
-take; a reply that any decoder reads, and that gets no answer itself; the shortcut's reply is the
-pipeline's. `--keep` writes down the first query of each kind of outcome; the suite goes through these.
+For every message it checks that:
+
+- no exception is raised;
+- only responses and messages shorter than a header go unanswered;
+- the reply fits the client's size limit, is well-formed, and is not answered if sent back;
+- the fast path gives the same reply as the pipeline.
+
+`--keep` saves the first query for each distinct outcome. The test suite replays that corpus.
 """
 
 import random
@@ -67,7 +72,7 @@ def make_served(*, signed: bool = False) -> Served:
 
 @cache
 def make_queries() -> list[bytes]:
-    """Well-formed queries of every kind."""
+    """Return a broad set of well-formed seed queries."""
     keys = [encode_key(key) for key in (KEY, CUT_KEY, NODE_KEY, bytes(32))]
     names = [".", "example.", "a.example.", "q.w.example.", "al.example.", "x.old.example.", "z.up.example."]
     names += ["h.sub.example.", "ent.example.", "big.example.", "svc.example.", "key.example.", "a.closed."]
@@ -107,10 +112,11 @@ def mutate(query: bytes, rng: random.Random) -> bytes:
 
 
 def check(query: bytes, worker: Worker) -> tuple[int, ...] | None:
-    """Ask; raises if anything is wrong. What kind of outcome it was; None for silence."""
+    """Send the query and check the invariants. Return a summary of the outcome, or None if there is no
+    reply."""
     reply = worker.assert_alike(query)
-    silent = len(query) < 12 or query[2] & 0x80
-    assert (reply is None) == bool(silent)
+    expects_no_reply = len(query) < 12 or query[2] & 0x80
+    assert (reply is None) == bool(expects_no_reply)
     if reply is None:
         return None
     try:
@@ -122,16 +128,16 @@ def check(query: bytes, worker: Worker) -> tuple[int, ...] | None:
     assert reply[2] & 0xF8 == 0x80 | query[2] & 0x78
     validate_message(reply)
     assert worker.served.ask_wire(reply) is None
-    whole = worker.served.ask_wire(query, tcp=True)
-    assert 12 <= len(whole) <= 65_535
-    assert (whole[:2], whole[2] & 0x80) == (query[:2], 0x80)
-    assert not (reply[2] & 2 and whole[2] & 2)
+    tcp_reply = worker.served.ask_wire(query, tcp=True)
+    assert 12 <= len(tcp_reply) <= 65_535
+    assert (tcp_reply[:2], tcp_reply[2] & 0x80) == (query[:2], 0x80)
+    assert not (reply[2] & 2 and tcp_reply[2] & 2)
     counts = [min(int.from_bytes(reply[at : at + 2], "big"), 3) for at in range(4, 12, 2)]
     return reply[2] & 0x7E, reply[3] & 15, *counts
 
 
 def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...], bytes]:
-    """Ask `count` mutated queries; the first of each kind of outcome."""
+    """Send `count` mutated queries and return the first query for each distinct outcome."""
     rng = random.Random(seed)
     worker, queries = Worker(make_served(signed=signed), caching=False), make_queries()
     kinds: dict[tuple[int, ...], bytes] = {}
@@ -148,7 +154,7 @@ def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...],
 
 
 def main(count: int = 1_000_000, seed: int = 1, signed: bool = False, keep: Path | None = None) -> None:
-    """--signed signs the origins; --keep writes down one query for each kind of outcome."""
+    """Run the fuzzer. --signed signs the origins, and --keep saves one query for each distinct outcome."""
     started = time.monotonic()
     kinds = run(count, seed, signed=signed)
     print(f"{count} queries, {len(kinds)} kinds of outcome, {time.monotonic() - started:.0f} s")

@@ -1,4 +1,4 @@
-"""Knot DNS on loopback with generated zones, and answers compared with it section by section."""
+"""Runs Knot DNS on loopback, and normalizes responses for comparison with Knot's."""
 
 import contextlib
 import shutil
@@ -39,7 +39,7 @@ zone:"""
 
 
 class Sections(NamedTuple):
-    """An answer, spelling and order inside sections aside."""
+    """A response, normalized to ignore case and the order of records within a section."""
 
     rcode: int
     flags: int
@@ -91,13 +91,13 @@ class Knot:
                     if reply[:2] == query[:2]:
                         return reply
             except (TimeoutError, ConnectionRefusedError):
-                time.sleep(0.05)  # it has not bound its port yet
+                time.sleep(0.05)  # knotd has not bound its port yet
         raise TimeoutError("Knot does not answer")
 
 
 @contextlib.contextmanager
 def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: bool = False) -> Iterator[Knot]:
-    """Knot with zones of (apex, whole master file)."""
+    """Run Knot with the given zones, each a pair of apex and complete zone file."""
     assert KNOTD is not None
     port = free_port()
     lines = [_CONFIGURATION.format(folder=folder, port=port, signing="on" if signing else "off")]
@@ -109,7 +109,7 @@ def knot_serving(folder: Path, zones: Iterable[tuple[str, str]], *, signing: boo
     (folder / "knot.conf").write_text("\n".join(lines) + "\n")
     with process(KNOTD, "-c", str(folder / "knot.conf")) as running, contextlib.closing(Knot(port)) as knot:
         wait_until(lambda: running.poll() is not None or _has_loaded(knot, apex), f"Knot serves {apex}")
-        assert running.poll() is None, "Knot has ended"
+        assert running.poll() is None, "Knot exited"
         yield knot
 
 
@@ -128,7 +128,8 @@ def process(*command: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def _has_loaded(knot: Knot, apex: str) -> bool:
-    """Zones load in the background: until one is there, questions about it are refused."""
+    """Return True once the zone is served. Knot loads zones in the background and refuses queries until
+    then."""
     query = b"\x00\x01\x00\x00\x00\x01" + bytes(6) + name_from_text(apex) + b"\x00\x06\x00\x01"
     with contextlib.suppress(TimeoutError):
         return knot.ask(query)[3] & 15 == 0

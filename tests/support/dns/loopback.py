@@ -1,4 +1,4 @@
-"""A server of DNS on loopback, and what goes over its connections."""
+"""A DNS server on loopback, and helpers to exchange messages with it."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ eventually = partial(http_fakes.within, SECONDS)
 
 
 def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUdp:
-    """Without a `primary`, the view also answers what is passed on."""
+    """Build a UDP server. Without a `primary`, forwarded queries are also answered from the view."""
 
     async def from_view(query: bytes, client: Any) -> bytes | None:
         reply = answer(query, view, DnsTransport.UDP, packed_address(client))
@@ -34,7 +34,7 @@ def udp_server(sockets, view: View, primary=None, **options: Any) -> InProcessUd
 
 @asynccontextmanager
 async def serving(view: View, primary=None, port=0, within=lambda bind: bind()) -> AsyncIterator[int]:
-    """Answer from a view, by UDP and TCP. The port. `within` binds in another namespace."""
+    """Serve a view over UDP and TCP, and yield the port. `within` can bind in another network namespace."""
     udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
     udp = udp_server(udp_sockets, view, primary)
     tcp = TcpServer(view, defer=primary and primary.stream)
@@ -49,7 +49,7 @@ async def serving(view: View, primary=None, port=0, within=lambda bind: bind()) 
 
 @asynccontextmanager
 async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> AsyncIterator[int]:
-    """Answer by UDP alone. The port."""
+    """Serve a view over UDP only, and yield the port."""
     sockets = bind_udp(host, 0, 1)
     udp = udp_server(sockets, view, **options)
     await udp.start()
@@ -60,7 +60,7 @@ async def in_process(view: View, host: str = "127.0.0.1", **options: Any) -> Asy
 
 
 async def exchange(port: int, query: bytes, *, tcp=False, host="127.0.0.1") -> dns.message.Message:
-    """Ask once. Only a reply from the address that was asked counts."""
+    """Send one query and return the reply, which must come from the queried address."""
     if tcp:
         reader, writer = await asyncio.open_connection(host, port)
         with closing(writer):

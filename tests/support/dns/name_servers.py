@@ -1,4 +1,4 @@
-"""Others' name servers on loopback, with the records that a test gives them."""
+"""Fake third-party name servers on loopback."""
 
 import socketserver
 import threading
@@ -9,7 +9,7 @@ import dns.rrset
 
 
 class NameServer(socketserver.UDPServer):
-    """Answers from `records`, texts by name and type; without any, with the SOA of `zone`."""
+    """Answers from `records`, which maps (name, type) to RDATA texts. Other queries get the SOA of `zone`."""
 
     def __init__(self, records: dict, zone: str, rcode: int = 0, at: Any = ("127.0.0.1", 0)) -> None:
         super().__init__(at, socketserver.BaseRequestHandler)
@@ -18,7 +18,7 @@ class NameServer(socketserver.UDPServer):
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def server_close(self) -> None:
-        if hasattr(self, "address"):  # it is bound
+        if hasattr(self, "address"):  # set only if binding succeeded
             self.shutdown()
         super().server_close()
 

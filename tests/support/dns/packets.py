@@ -1,4 +1,4 @@
-"""Packets as publishers sign them, built by dnspython, and a place for them."""
+"""pkarr packets built with dnspython, and an in-memory store for them."""
 
 import struct
 from dataclasses import dataclass, field
@@ -18,8 +18,11 @@ OTHER_Z32 = encode_key(bytes(32))
 
 
 def make_packet(records: str, z32: str = Z32, *, authority: str = "", compress: bool = True) -> bytes:
-    """A pkarr packet's DNS message. Lines are `owner ttl type rdata`; `@` and relative owners are the
-    key's; `KEY` in RDATA stands for its name."""
+    """Build the DNS message of a pkarr packet.
+
+    Each line is `owner ttl type rdata`. Owners are relative to the key's name, and `KEY` in RDATA is replaced
+    by that name.
+    """
     message = dns.message.Message(id=0)
     message.flags = dns.flags.QR
     for section, lines in ((message.answer, records), (message.authority, authority)):
@@ -40,7 +43,7 @@ def make_packet(records: str, z32: str = Z32, *, authority: str = "", compress: 
 
 @dataclass
 class MemoryRecords:
-    """`Records` in a dict."""
+    """An in-memory implementation of `Records`."""
 
     packets: dict[bytes, bytes] = field(default_factory=dict)
 

@@ -1,10 +1,10 @@
-"""Records of every type, as people write them: fields by each type's own RFC, with random values."""
+"""Generates records of every type in presentation format, with random values for the fields of its RFC."""
 
 import base64
 import random
 import re
 
-# In the data, <a|b> is one of these texts, and {field} one of `CHOICES` or what a method of `Fields` makes.
+# In a template, <a|b> picks one alternative, and {field} is filled from `CHOICES` or by a method of `Fields`.
 TYPES = {
     "A": "{ip4}",
     "AAAA": "<::|::1|2001:db8::1|2001:DB8:0:0:1::|::ffff:192.0.2.1>",
@@ -80,11 +80,11 @@ ESCAPED = ["\\;", '\\"', "\\\\", "\\200", "\\032", ";", " ", ",", "(", ")", "é"
 
 
 class Fields(random.Random):
-    """One method for each kind of field that is more than a choice."""
+    """Generates field values. Each field that is not a simple choice has its own method."""
 
     def fill(self, template: str) -> str:
-        chosen = re.sub(r"<(.*?)>", lambda found: self.choice(found[1].split("|")), template)
-        return re.sub(r"{(.*?)}", lambda found: str(self.field(*found[1].split())), chosen).strip()
+        chosen = re.sub(r"<(.*?)>", lambda match: self.choice(match[1].split("|")), template)
+        return re.sub(r"{(.*?)}", lambda match: str(self.field(*match[1].split())), chosen).strip()
 
     def field(self, name: str, *sizes: str) -> object:
         return self.choice(CHOICES[name]) if name in CHOICES else getattr(self, name)(*map(int, sizes))
@@ -148,6 +148,6 @@ class Fields(random.Random):
 
 
 def generate(count: int, seed: int) -> list[tuple[str, str]]:
-    """Pairs of a type and its data, over all types in turn."""
+    """Return `count` pairs of type and RDATA text, cycling through all types."""
     fields, kinds = Fields(seed), [(name, data) for names, data in TYPES.items() for name in names.split()]
     return [(name, fields.fill(data)) for name, data in (kinds[at % len(kinds)] for at in range(count))]

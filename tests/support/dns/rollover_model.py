@@ -1,4 +1,4 @@
-"""A zone in passing time: what caches may hold of it, a registry that reads its CDS, and leaders that die."""
+"""Simulates key rollovers over time, with resolver caches, a registry that polls CDS, and leader crashes."""
 
 import itertools
 import random
@@ -18,7 +18,7 @@ from aspen.state.zones.commands import ZoneStep
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, Copy, SignedWorld, hosts
 
 Answer = tuple[str, frozenset[bytes], frozenset[int]]
-"""`ds`, `keys` or `data`; the DS or DNSKEY records; the tags of the keys that have signed."""
+"""The kind (`ds`, `keys` or `data`), the DS or DNSKEY records, and the tags of the signing keys."""
 NONE: frozenset[Any] = frozenset()
 HOSTS = hosts(3, 6 * HOUR_S)
 
@@ -27,7 +27,7 @@ PUBLICATION = {Stage.PUBLISH, Stage.RESIGN}
 DOUBLE_KSK = {Stage.PUBLISH, Stage.SUBMIT}
 CONSERVATIVE = {Stage.PRESIGN, Stage.PUBLISH, Stage.SUBMIT, Stage.WITHDRAW}
 OF_CSK = {Stage.PRESIGN, Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN}
-# The keys before, what the operator wants, and the stages that lead there
+# For each rollover: the initial policy, the requested change, and the expected stages.
 ROLLOVERS = {
     "CSK": (UNCHANGED, "csk", OF_CSK),
     "KSK": (SPLIT, "ksk", DOUBLE_KSK),
@@ -43,13 +43,13 @@ ROLLOVERS = {
 
 
 class Caches:
-    """What resolvers may hold of a zone, and of its DS at the parent, each independent of the others."""
+    """Every answer about a zone and its DS that resolvers may still have cached, in any combination."""
 
     def __init__(self, apex: bytes = APEX) -> None:
         self._apex, self._until_s = apex, dict[Answer, float]()
 
     def learn(self, now_s: float, *sources: dict[Answer, int]) -> None:
-        """These answers, with their TTLs, have to fit to all that is cached (RFC 4035 §5)."""
+        """Cache these answers for their TTLs, and assert that every combination validates (RFC 4035 §5)."""
         for answer, ttl_s in (each for answers in sources for each in answers.items()):
             self._until_s[answer] = max(now_s + ttl_s, self._until_s.get(answer, 0))
         self._until_s = {answer: until_s for answer, until_s in self._until_s.items() if until_s >= now_s}
@@ -57,7 +57,7 @@ class Caches:
             [each[1:] for each in self._until_s if each[0] == kind] for kind in ("ds", "keys", "data")
         )
         for (ds, _), (keys, signers) in itertools.product(ds_sets, key_sets):
-            for algorithm in {each[2] for each in ds}:  # a strict validator wants all of them
+            for algorithm in {each[2] for each in ds}:  # a strict validator requires every algorithm
                 mine = {key_tag(key): key for key in keys if key[3] == algorithm}
                 anchors = {tag for tag in mine if any(refers_to(each, self._apex, mine[tag]) for each in ds)}
                 assert anchors & signers, "no chain to the DNSKEY RRset"
@@ -69,13 +69,13 @@ def ds_answers(world: SignedWorld) -> dict[Answer, int]:
 
 
 class Rolling(SignedWorld):
-    """Its leader may die over a command: before it is committed, or after that."""
+    """A `SignedWorld` whose leader can crash before or after a command is committed."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.caches = Caches()
-        self.fate: int | None = None  # with a seed, leaders die now and then
-        self.dies_at_each_step = False  # over every step of a rollover: first before, then after
+        self.fate: int | None = None  # if set, the seed for random leader crashes
+        self.dies_at_each_step = False  # crash at each rollover step: first before commit, then after
         self.deaths = 0
         self._died_at: object = None
         self._answers: tuple[int, dict[Answer, int]] = -1, {}
@@ -87,8 +87,8 @@ class Rolling(SignedWorld):
             self._died_at = self.under_way()
         elif self.fate is not None:
             rng = random.Random(self.fate)
-            self.fate, throw = rng.getrandbits(32), rng.randrange(6)
-            is_committed, is_answered = throw > 0, throw > 1
+            self.fate, roll = rng.getrandbits(32), rng.randrange(6)
+            is_committed, is_answered = roll > 0, roll > 1
         result = await super().propose(command) if is_committed else None
         if not is_answered:
             self.deaths += 1
@@ -96,7 +96,7 @@ class Rolling(SignedWorld):
         return result
 
     def answers(self) -> dict[Answer, int]:
-        """What caches may learn from the zone, with the TTLs."""
+        """Return the answers that resolvers can cache now, with their TTLs."""
         if self._answers[0] == self.index:
             return self._answers[1]
         served, signers = self.served(), defaultdict[tuple[bytes, int], set[int]](set)
@@ -104,28 +104,33 @@ class Rolling(SignedWorld):
             if rrtype == RRSIG:
                 signers[owner, covered(rdata)].add(signing_tag(rdata))
         keys = {rdata: ttl_s for _, rrtype, ttl_s, rdata in served if rrtype == DNSKEY}
-        found = {("keys", frozenset(keys), frozenset(signers[APEX, DNSKEY])): max(keys.values(), default=300)}
+        answers = {
+            ("keys", frozenset(keys), frozenset(signers[APEX, DNSKEY])): max(keys.values(), default=300)
+        }
         for owner, rrtype, ttl_s, _ in served:
             if rrtype != RRSIG and rrtype not in KEY_TYPES:
                 answer = "data", NONE, frozenset(signers[owner, rrtype])
-                found[answer] = max(ttl_s, found.get(answer, 0))
-        self._answers = self.index, found
-        return found
+                answers[answer] = max(ttl_s, answers.get(answer, 0))
+        self._answers = self.index, answers
+        return answers
 
     def look(self) -> None:
-        """Whatever is served now may be cached now, and by secondaries' answers a bit later."""
+        """Cache the current answers, with extra time because secondaries may serve them for longer."""
         late = {answer: ttl_s + SPREAD_S - 1 for answer, ttl_s in self.answers().items()}
         self.caches.learn(self.now_s, late, ds_answers(self))
 
     def registry(self, rng: random.Random, chance: float = 0.2) -> None:
-        """A parent zone that reads CDS records (RFC 7344 §6), for one of its servers at a time."""
+        """Simulate a parent that polls CDS records (RFC 7344 §6) and updates one server at a time."""
         if (cds := self.published(CDS)) and rng.random() < chance:
             self.parent.servers[rng.choice(list(self.parent.servers))] = cds - {bytes(5)}
 
     async def live(self, ended: Any = None, seed: int = 0, seen: Any = None, leaders_die: bool = True) -> Any:
-        """Let hours pass until something has `ended`, or else all rollovers. Leaders die unless the seed is
-        0. Returns the stages there were; `seen` is awaited at each."""
-        rng, found, secondary, followed = random.Random(seed), set[Stage](), Copy(self), self.index
+        """Advance hour by hour until `ended()` is true or, by default, until all rollovers are complete.
+
+        Leaders crash at random unless the seed is 0. `seen` is awaited at each new stage. Return the stages
+        that occurred.
+        """
+        rng, stages, secondary, followed = random.Random(seed), set[Stage](), Copy(self), self.index
         self.fate = seed if seed and leaders_die else None
         for _ in range(14 * 24):
             self.look()
@@ -133,7 +138,7 @@ class Rolling(SignedWorld):
             self.look()
             self.registry(rng)
             self.look()
-            if rng.random() < 0.3:  # no rollover holds up changes
+            if rng.random() < 0.3:  # a rollover must not block changes
                 name, op = f"h{rng.randrange(1, 6)}", rng.choice(("set", "delete"))
                 with suppress(OutcomeUnknown):
                     await self.change(f"{op} {name} 600 A 192.0.2.9")
@@ -144,16 +149,16 @@ class Rolling(SignedWorld):
             if followed != self.index:
                 secondary.follow()
                 followed = self.index
-            if self.stages() - found and seen is not None:
+            if self.stages() - stages and seen is not None:
                 await seen()
-            found |= self.stages()
+            stages |= self.stages()
             if ended() if ended else not self.stages():
                 self.fate = None
-                return found
+                return stages
         raise AssertionError(f"still at {self.stages()}")
 
     async def trusted(self, policy: PolicyChange = UNCHANGED, seed: int = 0) -> set[Stage]:
-        """Sign the zone, and live until its parent has its DS."""
+        """Sign the zone and advance until the parent has its DS."""
         self.look()
         await self.secure(policy)
         return await self.live(seed=seed)
@@ -164,7 +169,7 @@ class Rolling(SignedWorld):
 
 @pytest.fixture
 async def world(tmp_path):
-    # Some programs go by the real time, at which signatures of the last days are valid, too.
+    # Some tools use the real time. Starting nine days ago keeps the signatures valid for them.
     world = Rolling(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
     await world.create(*HOSTS)
     yield world

@@ -1,4 +1,4 @@
-"""Primaries that say what a test wants them to say."""
+"""Fake primary servers that send scripted responses."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
@@ -22,12 +22,12 @@ def records_in(zone: dns.zone.Zone) -> list[tuple[bytes, int, int, bytes]]:
 
 
 def records_of(text: str) -> list[tuple[bytes, int, int, bytes]]:
-    """The records of a master file, read by dnspython."""
+    """Return the records of a zone file, parsed by dnspython."""
     return records_in(dns.zone.from_text(text, ZONE, relativize=False, check_origin=False))
 
 
 def answer_with(query: bytes, lines: Iterable[str], rcode: int = 0) -> bytes:
-    """Lines have owner, TTL, type and data."""
+    """Build a response to `query`. Each line is `owner ttl type data`."""
     message = dns.message.make_response(dns.message.from_wire(query))
     message.set_rcode(rcode)
     zone = message.question[0].name
@@ -39,15 +39,15 @@ def answer_with(query: bytes, lines: Iterable[str], rcode: int = 0) -> bytes:
 
 @asynccontextmanager
 async def scripted(messages: Any) -> AsyncIterator[str]:
-    """The address of a server that sends what `messages(query, reader)` yields, and then hangs up."""
+    """Yield the address of a server that sends the output of `messages(query, reader)` and then closes."""
     answering = []
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         answering.append(asyncio.current_task())
-        with suppress(OSError, EOFError):  # the client has enough
+        with suppress(OSError, EOFError):  # the client may disconnect early
             query = await next_message(reader)
-            async with aclosing(messages(query, reader)) as made:
-                async for message in made:
+            async with aclosing(messages(query, reader)) as responses:
+                async for message in responses:
                     writer.write(framed(message))
                     await writer.drain()
         writer.close()

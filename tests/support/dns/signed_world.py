@@ -1,5 +1,4 @@
-"""The parts of a node that sign zones and origins, wired here and nowhere else, with a clock that tests turn
-thousands of times; and what others' programs say of the zones."""
+"""A node's DNSSEC components with a simulated clock, and checks of signed zones by third-party tools."""
 
 import asyncio
 import random
@@ -57,7 +56,7 @@ APEX = name_from_text(ZONE)
 HOUR_S, DAY_S = 3_600, 86_400
 COOKIE = "a cookie for signing zones, long enough"
 SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCKS_S
-"""Until secondaries that miss NOTIFY have a change."""
+"""The time until a change has reached secondaries that missed the NOTIFY."""
 PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
 FILE_HEAD = "@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
 _RECORD = re.compile(r"(\S+)(?: (\d+))?(?: (\S+))?(?: (.*))?")
@@ -65,16 +64,15 @@ LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
 
 
 class ParentZone:
-    """Other servers (`ServersByDns`): those of the parent zone with the DS records that each has, and those
-    of the zone itself."""
+    """A fake `ServersByDns`: the parent zone's servers with their DS records, and the zone's own servers."""
 
     def __init__(self) -> None:
         self.servers: dict[str, set[bytes]] = {"ns1.parent.": set(), "ns2.parent.": set()}
         self.ttl_s = 86_400
         self.failure = ""
         self.providers: dict[bytes, RRset] = {}
-        """The DNSKEY records that name servers of the zone itself have."""
-        self.serials: dict[str, int] = {}  # what secondaries have, by address; others are up to date
+        """The DNSKEY RRset on each of the zone's own name servers."""
+        self.serials: dict[str, int] = {}  # serial by address; unlisted secondaries are up to date
 
     async def ask(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
         rrsets = {name: make_rrset(DS, self.ttl_s, ds) if ds else None for name, ds in self.servers.items()}
@@ -87,13 +85,15 @@ class ParentZone:
         return self.serials.get(server[0], serial) >= serial
 
     def put(self, *ds: bytes) -> None:
-        """Let all servers have these."""
+        """Publish these DS records on all parent servers."""
         self.servers = {name: set(ds) for name in self.servers}
 
 
 class SignedWorld(OneMember):
-    """One member, and what a node puts around it. `now_s` is its clock. Records are given as
-    `name [TTL] type data [| data]`."""
+    """A single member with a node's DNSSEC components. `now_s` is its clock.
+
+    Records are written as `name [TTL] type data [| data]`.
+    """
 
     def __init__(self, folder: Path, now_s: float | None = None) -> None:
         super().__init__(Store.open(folder, map_bytes=256 * 1_048_576))
@@ -101,7 +101,7 @@ class SignedWorld(OneMember):
         self._settings = LmdbSettings(self.store)
         self.now_s = time.time() if now_s is None else now_s
         self.leader_s = 0.0  # how far the leader's clock is ahead
-        self.delay = 0.0  # before a command is applied
+        self.delay = 0.0  # seconds to wait before applying a command
         self.restart()
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
 
@@ -121,7 +121,7 @@ class SignedWorld(OneMember):
         return ZoneSecurity(changes, self._made, self.parent)
 
     def lead_anew(self) -> None:
-        """Another node leads, which knows only what is in the state."""
+        """Simulate a leader change. The new leader knows only the replicated state."""
         self._lead(self._node())
 
     def _lead(self, security: ZoneSecurity) -> None:
@@ -138,19 +138,22 @@ class SignedWorld(OneMember):
         return await super().propose(command)
 
     async def submit(self, command: Command, node: int = 0) -> Any:
-        """As one of two nodes does with a client's change."""
+        """Submit a client's change through node 0 or node 1."""
         return await self._nodes[node].submit(command)
 
     def signed_step(self, edit: Command) -> Any:
-        """The command that a node would make of a change."""
+        """Return the signed command that a node would propose for `edit`."""
         return Drafts(self.store, self._keys, lambda: self.now_s).update(edit).command
 
     async def renew(self, after_s: float = 0, times: int = 1, *, seal: bool = False) -> None:
-        """What the leader does from time to time. `unrenewed` and `waiting` count zones, as metrics do."""
+        """Advance the clock and run the periodic leader tasks.
+
+        Afterwards `unrenewed` and `waiting` count zones, as the metrics do.
+        """
         for _ in range(times):
             self.now_s += after_s
             for duty in self._duties[: 3 if seal or self._origins else 2]:
-                with suppress(ProposalError):  # as the housekeeper
+                with suppress(ProposalError):  # the housekeeper ignores these too
                     await duty.run(int(self.now_s * 1_000), 0)
         self.unrenewed, self.waiting = self._duties[0].failed, self._duties[1].waiting
 
@@ -160,7 +163,7 @@ class SignedWorld(OneMember):
         await self._author.create(NewZone(zone, servers, records=sets))
 
     def create_unchecked(self, zone: NewZone, *more: ZoneRecord) -> None:
-        """As a node of an older version, or one whose replica is late."""
+        """Create a zone without validation, as an older node or one with a lagging replica might."""
         apex = name_from_text(zone.name)
         self.apply(ZoneCreate(apex, ZoneSettings(), (*new_zone_records(zone, apex, 1), *more)))
 
@@ -177,7 +180,7 @@ class SignedWorld(OneMember):
         return status
 
     async def change(self, *lines: str, zone: str = ZONE) -> Any:
-        """Each line is `set`, `add` or `delete`, and a record."""
+        """Apply changes. Each line is `set`, `add` or `delete`, followed by a record."""
         changes = []
         for op, record in (line.split(" ", 1) for line in lines):
             name, ttl, rrtype, data = _RECORD.findall(record)[0]
@@ -220,7 +223,7 @@ class SignedWorld(OneMember):
         return self._security.list_keys(APEX, private=True)
 
     def bring_along(self, *roles: str, algorithm: int = 13) -> None:
-        """New keys, as of another server."""
+        """Replace the zone's keys with new ones, as if they came from another server."""
         ring = KeyRing(new_keys([(Role[role.upper()], algorithm) for role in roles], 0))
         self.overwrite_keys(self._keys.sealed(self.zone_id(), ring))
 
@@ -231,11 +234,11 @@ class SignedWorld(OneMember):
         return list(self._settings.under("dnssec/key/").values())
 
     def keys(self, origin: str = "") -> ZoneKeys:
-        """Of the zone, or of an origin."""
+        """Return the keys of the zone, or of `origin` if given."""
         return self._security.keys_of(name_from_text(origin)) if origin else self._keys.of(self.zone_id())
 
     def news_for_workers(self) -> tuple[bytes, ...] | None:
-        """Answer with the origins' present keys. What UDP workers are sent, if they have changed."""
+        """Reload the origins' keys. Return the messages for UDP workers, or None if nothing changed."""
         return self._origin_keys.messages if self._origin_keys.look() else None
 
     def under_way(self) -> Any:
@@ -245,7 +248,7 @@ class SignedWorld(OneMember):
         return {each.stage for each in self.under_way()}
 
     async def told(self, after_s: float = 0, times: int = 1) -> str:
-        """What the operator hears of the next step when this time has passed."""
+        """Advance the clock and return the next step that the DNSSEC status shows to the operator."""
         await self.renew(after_s, times)
         return (await self.status()).next
 
@@ -259,7 +262,7 @@ class SignedWorld(OneMember):
         return self._zone(zone).serial
 
     def is_signed(self, zone: str = ZONE) -> bool:
-        """In advance, not while answering."""
+        """Return True if the zone has stored signatures, as opposed to online signing."""
         return bool(self._zone(zone).signatures_id)
 
     def differences(self, serial: int) -> Any:
@@ -269,7 +272,7 @@ class SignedWorld(OneMember):
         return self.zones.imports(APEX)
 
     def made(self, *, anew: bool = False) -> dict[bytes, dict[int, RRset]]:
-        """The DNSSEC records by name; or those that signing the whole zone now would make."""
+        """Return the stored DNSSEC records by name, or with `anew` those of a full re-signing now."""
         zone = self._zone()
         if anew:
             return dict(sign_zone(APEX, zone.walk(), ZoneSigner(APEX, self.keys(), int(self.now_s))))
@@ -279,7 +282,7 @@ class SignedWorld(OneMember):
         return dict(self._zone(zone).node(name_from_text(name)) or {})
 
     def served(self, apex: str = ZONE) -> list[ZoneRecord]:
-        """All records that a transfer has."""
+        """Return all records that a zone transfer would contain."""
         return [
             ZoneRecord(owner, rrtype, original_ttl(rdata) if rrtype == RRSIG else rrset.ttl, rdata)
             for owner, node in self._zone(apex).walk_served()
@@ -288,7 +291,7 @@ class SignedWorld(OneMember):
         ]
 
     def published(self, rrtype: int, zone: str = ZONE) -> set[bytes]:
-        if rrtype in KEY_TYPES:  # only at the apex, which is quicker
+        if rrtype in KEY_TYPES:  # these exist only at the apex, so skip the walk
             return set(self._zone(zone).dnssec_node(name_from_text(zone)).get(rrtype, RRset(0, ())).rdatas)
         return {record.rdata for record in self.served(zone) if record.rrtype == rrtype}
 
@@ -299,23 +302,23 @@ class SignedWorld(OneMember):
         return server
 
     def findings(self, now_s: float) -> list[Any]:
-        """What a check says at that time."""
+        """Return the findings of a zone check at the time `now_s`."""
         zone = self._zone()
         of_signatures = check_signatures(zone, int(now_s), renewed=zone.presigned is None)
         return list(filter(None, (*check_zone(zone), *of_signatures)))
 
     def verify(self, program: str, *options: str) -> None:
-        """Have a program of another maker verify the whole zone, if it is installed."""
+        """Verify the whole zone with a third-party tool, if it is installed."""
         (self.folder / "served").write_text(master_file(self.served()))
         if found(program):
             run(self.folder, program, *options, "served")
 
     def check(self) -> None:
-        """The zone is valid at the world's time, for us and for others."""
+        """Assert that Aspen and third-party tools find the zone valid at the simulated time."""
         assert not list(filter(None, check_signatures(self._zone(), int(self.now_s), renewed=True)))
         self.verify("ldns-verify-zone", "-t", time.strftime("%Y%m%d%H%M%S", time.gmtime(self.now_s)))
         self.verify("kzonecheck", "-d", "on", "-t", str(int(self.now_s)), "-o", ZONE)
-        # It goes by the real time, at which signatures of the last days are valid, too.
+        # dnssec-verify uses the real time, so run it only while the signatures are valid at that time.
         if -60 < time.time() - self.now_s < DNSSEC_REFRESH_S:
             self.verify("dnssec-verify", "-z", "-o", ZONE)
 
@@ -325,7 +328,7 @@ async def _once(piece: Any) -> AsyncIterator[Any]:
 
 
 class Asker:
-    """Asks other servers about `zone` as a leader does. They and its resolver, 127.0.0.1, are at `port`."""
+    """Queries other servers about `zone` as a leader does. The servers and the resolver listen on `port`."""
 
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
         self._servers, self._apex = ServersByDns(PlainDns([("127.0.0.1", port)]), port), name_from_text(zone)
@@ -334,12 +337,12 @@ class Asker:
         self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).lacking
 
     async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
-        """Of each server the name, the records, and why they aren't known."""
+        """Return each server's name, DS RRset and error message."""
         return await self._servers.ask(self._apex, servers)
 
 
 class Copy:
-    """A secondary that follows by IXFR (RFC 1995 §4): nothing may be removed that isn't there."""
+    """A secondary that applies IXFR diffs (RFC 1995 §4) and checks that each one applies cleanly."""
 
     def __init__(self, world: SignedWorld) -> None:
         self._world, self._serial, self._records = world, world.serial(), set(world.served())
@@ -368,7 +371,7 @@ def hosts(count: int, ttl_s: int = 300) -> list[str]:
 
 
 def random_changes(rng: random.Random, apex: str) -> tuple[RecordUpdate, ...]:
-    """Changes of hosts, wildcards and delegations of a zone, at a few names below each other."""
+    """Return random changes to hosts, wildcards and delegations at a few nested names."""
     changes = []
     for label in rng.sample(LABELS, rng.randint(1, 3)):
         owner = name_from_text(f"{label}.{apex}")
@@ -384,7 +387,7 @@ def random_changes(rng: random.Random, apex: str) -> tuple[RecordUpdate, ...]:
 
 
 def master_file(records: Sequence[ZoneRecord]) -> str:
-    """By dnspython, which knows nothing of how we write."""
+    """Format records as a zone file with dnspython, independently of Aspen's writer."""
     lines = []
     for owner, rrtype, ttl, rdata in records:
         data = dns.rdata.from_wire("IN", rrtype, rdata, 0, len(rdata))
@@ -397,7 +400,7 @@ def found(program: str) -> str | None:
 
 
 def run(folder: Path, program: str, *arguments: str) -> str:
-    """What a program prints, which must succeed. Without the program, the test is skipped."""
+    """Run a program, assert success and return its output. Skip the test if it is not installed."""
     command = [found(program) or pytest.skip(f"{program} is not installed"), *arguments]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, f"{command}\n{done.stdout[-3_000:]}\n{done.stderr[-3_000:]}"

@@ -1,4 +1,4 @@
-"""A node's listeners for TCP and TLS, with limits of one's choice, and connections to them."""
+"""A node's TCP and TLS listeners with adjustable limits, and client connections to them."""
 
 import asyncio
 from unittest.mock import patch
@@ -30,7 +30,7 @@ class Door:
 
     async def open(self, *, tls=False, host="127.0.0.1", defer=None, **limits):
         view = Served("@ 30 A 192.0.2.1" + long_texts("big", 9)).view
-        # Only what is tested ends a connection.
+        # Use long timeouts, so that only the limit under test closes a connection.
         self._limit(**{"idle_ms": 600_000, "read_ms": 600_000} | limits)
         self.server, self._answers = TcpServer(view, defer=defer, encrypted=tls), []
         self.server.on_answer = lambda _client, reply: self._answers.append(reply)

@@ -1,21 +1,81 @@
-"""Questions with DO through delv and Unbound. An anchor is `DS <data>` or `DNSKEY <data>`."""
+"""Runs delv and Unbound as resolvers and DNSSEC validators. A trust anchor is `DS <data>` or `DNSKEY
+<data>`."""
 
 import asyncio
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
+import dns.asyncquery
+import dns.exception
 import dns.flags
 import dns.message
 import dns.rcode
 import dns.rdatatype
 import pytest
 
-from tests.dns.test_unbound import ask, unbound
+from tests.support.dns.knot_peer import process
 from tests.support.dns.signed_world import found, run
+from tests.support.e2e.ports import free_port
+from tests.support.e2e.processes import wait_until
+
+UNBOUND = shutil.which("unbound", path="/usr/sbin:/usr/bin:/usr/local/sbin")
+STARTED = "start of service"
+SERVER = """server:
+  interface: 127.0.0.1@{port}
+  outgoing-interface: 127.0.0.1
+  chroot: ""
+  username: ""
+  pidfile: ""
+  directory: "{folder}"
+  logfile: "{folder}/unbound.log"
+  use-syslog: no
+  do-daemonize: no
+  do-not-query-localhost: no
+  do-ip6: no
+  num-threads: 1
+  use-caps-for-id: yes
+  minimal-responses: no
+  local-zone: "test." nodefault
+  hide-identity: yes"""
+
+
+@contextlib.contextmanager
+def unbound(folder: Path, *lines: str) -> Iterator[int]:
+    """Run Unbound with these extra configuration lines, and yield its port once it is serving."""
+    assert UNBOUND is not None
+    for _ in range(5):
+        port = free_port()
+        (folder / "unbound.conf").write_text("\n".join([SERVER.format(folder=folder, port=port), *lines, ""]))
+        with process(UNBOUND, "-d", "-c", str(folder / "unbound.conf")) as running:
+            if _wait_for_start(running, folder / "unbound.log"):
+                yield port
+                return
+    raise AssertionError("unbound didn't start: other tests took each port it was given")
+
+
+def _wait_for_start(running: subprocess.Popen[bytes], log: Path) -> bool:
+    """Wait until Unbound is serving. Return False if it exits first, e.g. because its port is taken."""
+    wait_until(lambda: running.poll() is not None or (log.exists() and STARTED in log.read_text()), STARTED)
+    return running.poll() is None
+
+
+async def ask(port: int, name: str, rrtype: str, **options: Any) -> dns.message.Message:
+    """Send a query, retrying until the server answers."""
+    query = dns.message.make_query(name, rrtype, **options)
+    async with asyncio.timeout(30):
+        while True:
+            with contextlib.suppress(dns.exception.Timeout, OSError):
+                return (await dns.asyncquery.udp_with_fallback(query, "127.0.0.1", timeout=1, port=port))[0]
+            await asyncio.sleep(0.02)
 
 
 def outline(reply: dns.message.Message) -> str:
-    """The types in the answer section, a slash, and those in the authority section."""
+    """Return the types in the answer section and in the authority section, separated by a slash."""
     sections = reply.answer, reply.authority
     return "/".join(" ".join(dns.rdatatype.to_text(each.rdtype) for each in section) for section in sections)
 
@@ -30,7 +90,7 @@ async def delv(folder: Path, port: int, zone: str, anchors: list[str], name: str
 
 
 def strict_unbound(folder: Path, zone: str, anchors: list[str], *lines: str) -> AbstractContextManager[int]:
-    """Its port. It uses what it knows of missing names for others (RFC 8198)."""
+    """Run a strict validating Unbound with aggressive NSEC caching (RFC 8198), and yield its port."""
     if not found("unbound"):
         pytest.skip("unbound is not installed")
     strict = "  aggressive-nsec: yes", "  harden-below-nxdomain: yes", "  harden-algo-downgrade: yes"
@@ -43,7 +103,7 @@ def stub(zone: str, port: int) -> str:
 
 
 async def resolved(resolver: int, name: str, rrtype: str) -> tuple[str, bool, int]:
-    """The response code, whether the answer is secure, and how many RRsets of data it has."""
+    """Return the RCODE, whether the answer is secure, and the number of RRsets other than RRSIG."""
     reply = await ask(resolver, name, rrtype, want_dnssec=True)
     data = [rrset for rrset in reply.answer if rrset.rdtype != dns.rdatatype.RRSIG]
     return dns.rcode.to_text(reply.rcode()), bool(reply.flags & dns.flags.AD), len(data)

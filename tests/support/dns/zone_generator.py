@@ -1,4 +1,4 @@
-"""Seeded zones and questions: small trees full of the corners where servers differ."""
+"""Generates small zones and queries from a seed, rich in the edge cases where servers differ."""
 
 import random
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ QTYPES += ("TYPE65400", "CAA", "RRSIG", "NSEC", "DNSKEY")
 
 
 class GeneratedZone(random.Random):
-    """Records by owner (relative text, `@` the apex), kept free of what no zone may hold."""
+    """A random valid zone. `records` is keyed by relative owner name, with `@` for the apex."""
 
     def __init__(self, number: int, seed: str) -> None:
         self.apex = f"z{number}.test."
@@ -20,7 +20,7 @@ class GeneratedZone(random.Random):
         self._fill()
 
     def text(self) -> str:
-        """Without SOA and NS of the apex."""
+        """Return the zone file, without the apex SOA and NS records."""
         lines = []
         for owner, types in self.records.items():
             for rrtype, rdatas in types.items():
@@ -51,7 +51,7 @@ class GeneratedZone(random.Random):
         return ".".join(labels)
 
     def _target(self) -> str:
-        """A host: in the zone (perhaps not existing), or in nobody's."""
+        """Return a target name: usually in the zone, where it may not exist, and sometimes outside."""
         if self.random() < 0.15:
             return self.choice(("www.elsewhere.", "NS.Other.example.", "."))
         known = list(self.records)
@@ -63,7 +63,7 @@ class GeneratedZone(random.Random):
         return self.choice(("a", "b.a", "nope", "mail", "ns", "a.b.c", "*.a"))
 
     def _above(self, owner: str) -> Iterator[str]:
-        """Owners from `owner` up to the apex, in the spelling they have here."""
+        """Yield the existing owners from `owner` up to the apex, in their stored case."""
         folded = {known.lower(): known for known in self.records}
         labels = _split(owner)
         for start in range(len(labels)):
@@ -72,7 +72,8 @@ class GeneratedZone(random.Random):
                 yield folded[name]
 
     def _may_hold(self, owner: str) -> bool:
-        """Whether data may be put at an owner: nothing above it cuts it off, nothing at it excludes it."""
+        """Return True if `owner` may have data: it is not occluded, and is neither a CNAME nor a
+        delegation."""
         for name in self._above(owner):
             types = self.records[name]
             if "CNAME" in types and name.lower() == owner.lower():
@@ -149,7 +150,7 @@ class GeneratedZone(random.Random):
         return [(rrtype, simple[rrtype])]
 
     def questions(self, count: int) -> Iterator[tuple[str, str]]:
-        """(name, type): about what is there, beside it, above it and below it, in any case."""
+        """Yield (name, type) for existing names and their siblings, parents and children, in mixed case."""
         owners = [owner for owner in self.records if owner != "@"]
         for _ in range(count):
             labels = _split(self.choice(owners)) if owners and self.random() < 0.9 else []
@@ -170,5 +171,5 @@ class GeneratedZone(random.Random):
 
 
 def _split(owner: str) -> list[str]:
-    """Labels of a relative name, escaped dots kept in their label."""
+    """Split a relative name into labels, keeping escaped dots inside their label."""
     return owner.replace("\\.", "\0").replace(".", "\1").replace("\0", "\\.").split("\1")

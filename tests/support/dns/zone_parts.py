@@ -1,5 +1,7 @@
-"""Parts of a node by themselves, for what a whole one doesn't show: a clock that stands still, terms that
-come and go, and why a transfer of differences was given up."""
+"""Zone transfer components in isolation.
+
+Unlike a real node, they let a test control the clock and the Raft term, and see why an IXFR was abandoned.
+"""
 
 import asyncio
 import time
@@ -26,7 +28,7 @@ APEX = b"\4zone\7example\0"
 
 
 async def take(address: str, *keys: Any, since: Any = None, late_s: int = 0) -> tuple[str, list[Any]]:
-    """The form of a transfer, and its records, or its differences since an SOA."""
+    """Transfer the zone. Return the transfer kind and the records, or the diffs since the SOA `since`."""
     client = TransferClient({key.name: key for key in keys}, lambda: time.time() - late_s)
     async with client.transfer(APEX, parse_primary(address), since) as transfer:
         if transfer.reader.form.value == "AXFR":
@@ -36,7 +38,7 @@ async def take(address: str, *keys: Any, since: Any = None, late_s: int = 0) -> 
 
 
 def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
-    """The messages of a zone that needn't keep the rules, with room for a signature."""
+    """Return the AXFR messages of a possibly invalid zone, leaving `room` octets for a signature."""
     zone = MemoryZone(APEX, records)
     zone.walk_served = zone.walk
     _, planned = plan_transfer(zone, None, DnsTransport.TCP)
@@ -44,7 +46,7 @@ def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
 
 
 class Leader(World):
-    """It leads in `term`, and follows while that is None."""
+    """A member that is the leader in `term`, or a follower while `term` is None."""
 
     term: int | None = 1
 
@@ -61,24 +63,24 @@ class Leader(World):
         return self.term
 
     async def look(self) -> None:
-        """Have it look for what is due."""
+        """Wake the component and wait until it checks for due work."""
         self.looked.clear()
         self.wake()
         await self.looked.wait()
 
 
 class Announcer(Leader):
-    """It sends NOTIFY."""
+    """A leader that sends NOTIFY messages."""
 
     def begin(self, *keys: Any, delay_ms: int = 5, retry_min_ms: int = 60_000) -> None:
-        """Patches the limits until `patch.stopall`."""
+        """Start the notifier. The limits stay patched until `patch.stopall`."""
         patch.multiple(limits, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
         known = {key.name: key for key in keys}
         self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, None))
         self.sent_and_answered, self.tasks = lambda: (notifier.sent, notifier.answered), asyncio.all_tasks()
 
     async def tell(self) -> None:
-        """Have it look at the zones, and wait until all that it began has ended."""
+        """Make the notifier scan the zones, and wait for all tasks that it starts."""
         async with asyncio.timeout(30):
             await self.look()
             while begun := asyncio.all_tasks() - self.tasks:
@@ -86,11 +88,11 @@ class Announcer(Leader):
 
 
 class Follower(Leader):
-    """It refreshes the zones that follow primaries."""
+    """A leader that refreshes secondary zones."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.refuses: list[type] = []  # commands that find no leader, once each
+        self.refuses: list[type] = []  # command types that fail once with NoLeader
         transfers = Mock(wraps=TransferClient({}, time.time))
         followed = FollowedZones(self, self.zones, transfers)
         self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
@@ -117,13 +119,13 @@ class Follower(Leader):
         return next(zone for zone in self.zones.followed() if zone.apex == APEX)
 
     def complaint(self, later_ms: int = 0) -> str | None:
-        """Why its health is degraded."""
+        """Return the reason why the health check is degraded, if it is."""
         check = check_followed(self.zones, self.time_ms + later_ms)
         assert (check.name, check.status.name == "DEGRADED") == ("followed", bool(check.reason))
         return check.reason
 
     async def until(self, condition: Callable[[], Any]) -> None:
-        """And until the refresh that brought it about is over."""
+        """Wait until the condition is true and the refresh that caused it has finished."""
         async with asyncio.timeout(30):
             while not condition():
                 await self.look()
@@ -136,9 +138,10 @@ class Follower(Leader):
         await self.until(lambda: reason in self.copy().state.error)
 
     async def asks_after(self, seconds: int) -> bool:
-        """Whether a primary is asked when this time has passed."""
+        """Advance the clock and return True if that triggers a request to a primary."""
         refreshes = (task for task in asyncio.all_tasks() if task.get_name() == "refresh of a zone")
-        await asyncio.gather(*refreshes)  # one that ends later would count from the later time
+        # a refresh still running would schedule the next one from the new time
+        await asyncio.gather(*refreshes)
         asked = self.asked.call_count
         self.time_ms += seconds * 1_000
         for _ in range(2):
