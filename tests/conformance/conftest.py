@@ -41,11 +41,13 @@ class Raft:
     """Real nodes from `bootstrap_node`, with on-disk storage and QUIC connections."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._cookie = folder, secrets.token_urlsafe(24)
+        self._folder = folder
+        self._cookie = secrets.token_urlsafe(24)
         self.nodes: list[Any] = []
 
     async def start(self) -> Any:
-        node_id, key = len(self.nodes) + 1, Identity.generate().seed.hex()
+        node_id = len(self.nodes) + 1
+        key = Identity.generate().seed.hex()
         iroh = IrohConfig(secret_key=key, enable_gossip=False, enable_mdns=False)
         settings = {"node_id": node_id, "cookie": self._cookie, "iroh": iroh}
         config = config_of(self._folder / f"node-{node_id}", {"enable": False}, **settings)

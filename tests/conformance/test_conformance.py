@@ -10,7 +10,8 @@ from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.identity import Identity
 
 WRITE = api.WriteCommand.Set("k", "v")
-NOWHERE, STRANGER = "127.0.0.1:1", Identity.generate().z32
+NOWHERE = "127.0.0.1:1"
+STRANGER = Identity.generate().z32
 
 
 def shorten_timeouts(patch: pytest.MonkeyPatch) -> None:
@@ -36,7 +37,8 @@ async def add_learner_node(backend: Any, through: RaftControlClient) -> RaftCont
 async def test_requests_fail_before_init(backend, monkeypatch):
     shorten_timeouts(monkeypatch)
     node = await backend.start()
-    control, kv = RaftControlClient(node), KvClient(node)
+    control = RaftControlClient(node)
+    kv = KvClient(node)
     await all_raise(
         ControlPlaneError.NotInitialized,
         control.current_state(),
@@ -48,8 +50,10 @@ async def test_requests_fail_before_init(backend, monkeypatch):
 
 
 async def test_init_validates_members_and_succeeds_once(backend):
-    node, other = await backend.start(), backend.describe(await backend.start())
-    control, member = RaftControlClient(node), backend.describe(node)
+    node = await backend.start()
+    other = backend.describe(await backend.start())
+    control = RaftControlClient(node)
+    member = backend.describe(node)
     nameless = ClusterNode(2, member.address), ClusterNode(2, member.address, "not a key")
     seconds = member, ClusterNode(0, member.address, other.endpoint_id), *nameless
     wrong = [], [other], [ClusterNode(1, "no port", member.endpoint_id)], *([member, one] for one in seconds)
@@ -94,9 +98,11 @@ async def test_three_members_tolerate_one_failure(backend, new_cluster):
 
 async def test_cluster_grows_and_shrinks(backend, new_cluster):
     (first,) = await new_cluster(1)
-    one, kv = RaftControlClient(first), KvClient(first)
+    one = RaftControlClient(first)
+    kv = KvClient(first)
     await kv.write(WRITE)
-    two, three = await add_learner_node(backend, one), await add_learner_node(backend, one)
+    two = await add_learner_node(backend, one)
+    three = await add_learner_node(backend, one)
     state = await one.current_state()
     assert (state.members, state.learners) == ((1,), (2, 3))
     state = await three.change_membership(ChangeMembershipRequest([1, 2, 3]))
@@ -152,7 +158,8 @@ async def test_last_voter_stays_and_unreachable_learner_is_not_promoted(backend,
 async def test_requests_fail_without_quorum(backend, new_cluster, monkeypatch):
     nodes = await new_cluster(3)
     leader = nodes.pop((await RaftControlClient(nodes[0]).current_state()).leader_id - 1)
-    control, kv = RaftControlClient(leader), KvClient(leader)
+    control = RaftControlClient(leader)
+    kv = KvClient(leader)
     await kv.write(api.WriteCommand.Set("k", "1"))
     for node in nodes:
         await backend.crash(node)

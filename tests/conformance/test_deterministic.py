@@ -14,7 +14,8 @@ from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.node import bootstrap_node
 
-TTL_MS, LATE_MS = 3_000, 1_000
+TTL_MS = 3_000
+LATE_MS = 1_000
 SCRIPT = """
 import asyncio
 from aspen.deterministic import DeterministicCluster
@@ -101,7 +102,8 @@ async def test_acknowledged_writes_survive_crash_of_all_members():
 
 async def test_node_id_can_be_reused_with_another_key():
     cluster = await new_cluster()
-    control, old = cluster[1].control, cluster[3]
+    control = cluster[1].control
+    old = cluster[3]
     await control.remove(3)
     new = cluster.add(3)
     assert new.endpoint_id != old.endpoint_id

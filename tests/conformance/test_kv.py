@@ -45,7 +45,8 @@ async def test_writes_are_atomic_and_versioned(kv):
 
 
 async def test_invalid_requests_raise_distinct_errors(kv):
-    longest, many = "k" * KV_KEY_BYTES, {f"k{i}": "v" for i in range(KV_BATCH_KEYS + 1)}
+    longest = "k" * KV_KEY_BYTES
+    many = {f"k{i}": "v" for i in range(KV_BATCH_KEYS + 1)}
     await kv.write(Write.Set(longest, b"v" * KV_VALUE_BYTES))
     for error, *attempts in (
         (Error.EmptyKey, kv.write(Write.Set("", "v")), kv.write(Write.Delete("")), kv.read("")),
@@ -137,6 +138,7 @@ async def test_watch_sees_writes_through_any_member(new_cluster):
     await one.write(Write.DeletePrefix("a/1"))
     await two.write(Write.Set("a/0", "last"))
     await asyncio.wait_for(watching, 30)
-    put, delete = KvChange.PUT, KvChange.DELETE
+    put = KvChange.PUT
+    delete = KvChange.DELETE
     assert seen[:3] == [(1, put, b"a/0"), (3, put, b"a/1"), (3, put, b"a/2")]
     assert seen[3:] == [(4, delete, b"a/1"), (5, put, b"a/0")]

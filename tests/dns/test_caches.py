@@ -1,4 +1,4 @@
-"""Cached replies and what is learnt of zones: always true, little, and lost only with its packet or zone."""
+"""The reply cache and cached zone lookups: correct, bounded, and invalidated per packet or zone."""
 
 import asyncio
 import random
@@ -20,9 +20,9 @@ from tests.support.dns.dns_servers import (
     Pairs,
     Served,
     Worker,
+    largest_table_size,
     queries_for,
     query_for,
-    remembered,
 )
 from tests.support.dns.dns_zones import configuration, creation, wire
 from tests.support.dns.loopback import exchange
@@ -41,7 +41,7 @@ def page(tmp_path):
         yield page
 
 
-def test_a_reader_hears_of_each_changed_packet_once_and_whatever_else_concerns_everything(page):
+def test_status_page_reports_each_change_once(page):
     assert page.changes_since(0) == (0, [])
     page.note_changes({key(1)})
     page.note_changes({key(2), key(3)})
@@ -56,8 +56,10 @@ def test_a_reader_hears_of_each_changed_packet_once_and_whatever_else_concerns_e
         assert marks is None
 
 
-def test_the_ring_goes_round_and_who_slept_through_half_of_it_forgets_everything(page):
-    rng, seen, number = random.Random(1), 0, 0
+def test_reader_half_a_ring_behind_must_flush_everything(page):
+    rng = random.Random(1)
+    seen = 0
+    number = 0
     while number < 3 * DNS_CHANGES:
         noted = {key(number + each + 1) for each in range(rng.randrange(1, DNS_CHANGES // 4))}
         number += len(noted)
@@ -75,21 +77,23 @@ def name_of(number):
     return f"{encode_key(key(number))}.aspen.local."
 
 
-def test_a_packet_takes_its_own_replies_and_no_others():
+def test_packet_change_invalidates_only_its_replies():
     served = Served()
     served.put(f"@ 30 A 192.0.2.1\nto 30 CNAME {name_of(2)}", key(1))
     served.put("@ 30 A 192.0.2.2", key(2))
     names = [name_of(1), f"nope.{name_of(1)}", f"to.{name_of(1)}", name_of(2), "aspen.local"]
-    worker, queries = Worker(served), list(map(query_for, names))
+    worker = Worker(served)
+    queries = list(map(query_for, names))
     for query in queries:
         worker.ask(query)
     for changed, left in (([3], queries), ([1], queries[3:]), ([2, 2], queries[4:])):
-        worker.hear_of(*map(key, changed))
+        worker.invalidate(*map(key, changed))
         assert set(worker.cached) == {query[2:] for query in left}
 
 
 def test_the_cache_is_bounded(served):
-    worker, sample = Worker(served), query_for("aaaaaa.aspen.local")
+    worker = Worker(served)
+    sample = query_for("aaaaaa.aspen.local")
     for number in range(DNS_CACHE_ENTRIES + 10):
         query = sample.replace(b"aaaaaa", b"%06d" % number)
         worker.ask_wire(query)
@@ -98,7 +102,7 @@ def test_the_cache_is_bounded(served):
     assert len(worker.cached) == 10
 
 
-def test_a_thrashing_cache_is_bypassed_at_once(served):
+def test_thrashing_cache_is_bypassed_immediately(served):
     worker = Worker(served)
     sample = query_for("aaaaaa.aspen.local")
     queries = [sample.replace(b"aaaaaa", b"%06d" % number) for number in range(DNS_CACHE_ENTRIES + 10)]
@@ -108,16 +112,18 @@ def test_a_thrashing_cache_is_bypassed_at_once(served):
 
 
 def test_templates_are_bounded():
-    plans, places = (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN), ("a.b00000", DNS_PLACES, None)
+    plans = (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN)
+    places = ("a.b00000", DNS_PLACES, None)
     for name, bound, rcode in (plans, places):
-        worker, sample = Worker(Served("@ 30 A 192.0.2.1")), query_for(name)
+        worker = Worker(Served("@ 30 A 192.0.2.1"))
+        sample = query_for(name)
         for number in range(bound * 2 + 10):
             answered = worker.rcode_by_template(sample.replace(b"b00000", b"b%05d" % number))
             assert rcode in (answered, None)
-            assert remembered(worker.templates) <= bound
+            assert largest_table_size(worker.templates) <= bound
 
 
-def test_cached_replies_end_after_their_time(served):
+def test_cached_replies_expire(served):
     worker = Worker(served)
     worker.ask(query_for(IROH, "TXT"))
     for _ in range(LIFE_TICKS):
@@ -126,11 +132,13 @@ def test_cached_replies_end_after_their_time(served):
     assert not worker.cached
 
 
-def test_the_cache_rests_while_names_don_t_repeat(served):
-    worker, sample = Worker(served), query_for("aaaaa.aspen.local")
+def test_cache_is_suspended_while_names_do_not_repeat(served):
+    worker = Worker(served)
+    sample = query_for("aaaaa.aspen.local")
 
     def ask(first, count=10_001):
-        """How many more replies are cached after the second in which so many names are asked for."""
+        """Query `count` distinct names within one tick, and return how many replies were added to the
+        cache."""
         before = len(worker.cached)
         for number in range(first, first + count):
             worker.ask_wire(sample.replace(b"aaaaa", b"%05d" % number))
@@ -140,22 +148,22 @@ def test_the_cache_rests_while_names_don_t_repeat(served):
 
     assert ask(0) == ask(20_000) == 10_001, "an empty cache has no hits at first"
     for _ in range(10):
-        assert ask(0, 10) == ask(30_000) == 0, "few queries say nothing"
-    assert ask(40_000) == 10_001, "it is tried again"
+        assert ask(0, 10) == ask(30_000) == 0, "a few queries do not end the suspension"
+    assert ask(40_000) == 10_001, "caching is retried"
     worker = Worker(served)
     for _ in range(3):
         ask(0)
-    assert ask(50_000, 10) == 10, "names that repeat stay"
+    assert ask(50_000, 10) == 10, "repeated names keep the cache enabled"
 
 
 @pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
-def test_what_is_known_of_keys_ends_after_its_time(origins):
+def test_cached_kv_lookups_expire(origins):
     store = Pairs()
     worker = Worker(Served(store=store, origins=origins, kv_prefix="dns/"))
     for store.pairs in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
         for _ in range(LIFE_TICKS):
             worker.tick()
-        worker.assert_alike(query_for("port.kv.aspen.local.", "TXT"))
+        worker.assert_matches_pipeline(query_for("port.kv.aspen.local.", "TXT"))
 
 
 def add(apex, owner, rrtype, rdata):
@@ -190,9 +198,10 @@ def random_command(rng):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_after_any_change_the_answer_is_the_pipelines(seed):
-    """Zones come and go below one another, open and close, and have their records changed."""
-    rng, member = random.Random(seed), Member()
+def test_cache_matches_pipeline_after_random_changes(seed):
+    """Nested zones are created, deleted, disabled and restricted, and their records change."""
+    rng = random.Random(seed)
+    member = Member()
     parents = "test.", "a.test.", "b.a.test.", "aspen.local.", "A.test.", ""
     names = [f"{label}.{parent}" for label in (*LABELS, "WwW", "y" * 63) for parent in parents]
     kinds = ("A", {}), ("TXT", {"use_edns": 0}), ("MX", {})
@@ -203,7 +212,7 @@ def test_after_any_change_the_answer_is_the_pipelines(seed):
             member.ask(query)
 
 
-def test_a_query_reads_as_much_among_many_zones_as_among_few():
+def test_store_reads_do_not_grow_with_zone_count():
     def work(member, number):
         member.reads("www.z0.example.")  # the index of zones is read once
         return [member.reads(f"{label}.z{number}.example.") for label in ("www", "nope", "nope")]
@@ -212,17 +221,18 @@ def test_a_query_reads_as_much_among_many_zones_as_among_few():
     assert work(Member(zones=20), 7) == work(many, 7) == work(many, 477)
 
 
-def test_a_change_in_one_zone_leaves_what_was_learnt_of_others():
+def test_zone_change_keeps_other_zones_cached():
     member = Member(zones=3)
     for number in (1, 2):
         member.reads(f"www.z{number}.example.")
     member.change(add("z1.example.", "www.z1.example.", 1, bytes(4)))
-    _, changed, kept = (member.reads(f"www.z{number}.example.") for number in range(3))
-    assert kept <= 2 < changed
+    _, changed, unchanged = (member.reads(f"www.z{number}.example.") for number in range(3))
+    assert unchanged <= 2 < changed
 
 
-def test_an_rrset_that_fits_no_datagram_is_looked_up_once_in_whatever_case_until_it_changes():
-    member, full = Member(zones=1), "full.z0.example."
+def test_oversized_rrset_is_cached_until_it_changes():
+    member = Member(zones=1)
+    full = "full.z0.example."
     member.change(*(add("z0.example.", full, 1, number.to_bytes(4, "big")) for number in range(500)))
     first = member.reads(full)
     for name in (full, "FuLL.z0.eXample.", "full.Z0.example."):
@@ -233,19 +243,22 @@ def test_an_rrset_that_fits_no_datagram_is_looked_up_once_in_whatever_case_until
 
 
 @pytest.mark.parametrize("changing", ["packets", "zone"])
-async def test_a_worker_never_tells_what_was_before_a_change(replica, changing):
-    """While data changes all the time, each answer is what was true when it was asked for, or later."""
-    member, packets = OneMember(replica.store), [random.Random(number).randbytes(32) for number in range(4)]
+async def test_worker_never_serves_stale_data(replica, changing):
+    """While the data keeps changing, each answer is at least as recent as its query."""
+    member = OneMember(replica.store)
+    packets = [random.Random(number).randbytes(32) for number in range(4)]
     member.apply(creation("still.test.", "www TXT still"), creation("moves.test.", ""))
-    names, still = ["n.moves.test."], "www.still.test."
+    names = ["n.moves.test."]
+    still = "www.still.test."
     if changing == "packets":
-        names, still = [f"n.{encode_key(packet)}.aspen.local" for packet in packets], IROH
+        names = [f"n.{encode_key(packet)}.aspen.local" for packet in packets]
+        still = IROH
     asked = written = 0
-    ending = threading.Event()
+    stop = threading.Event()
 
     def write():
         nonlocal written
-        while not ending.wait(0.002):
+        while not stop.wait(0.002):
             text = f"{written + 1:09}"
             if changing == "packets":
                 for packet in packets:
@@ -261,14 +274,15 @@ async def test_a_worker_never_tells_what_was_before_a_change(replica, changing):
         writing = asyncio.create_task(asyncio.to_thread(write))
         try:
             while (asked < 400 or written < 30) and not writing.done():
-                asked, before = asked + 1, written
+                asked = asked + 1
+                before = written
                 reply = await exchange(port, query_for(names[asked % len(names)], "TXT"))
                 assert (int(reply.answer[0][0].strings[0]) if reply.answer else 0) >= before
                 assert (await exchange(port, query_for(still, "TXT"))).answer
         finally:
-            ending.set()
+            stop.set()
             await writing
     if changing == "packets":
         assert replica.counted("forgotten") > 20
         assert replica.counted("flushed") <= 2
-        assert replica.counted("hits") > asked * 3 // 4, "replies from the other packet stay"
+        assert replica.counted("hits") > asked * 3 // 4, "replies from the unchanged packet stay cached"

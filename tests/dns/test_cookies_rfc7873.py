@@ -1,4 +1,4 @@
-"""DNS cookies: RFC 7873's rules and RFC 9018's vectors."""
+"""DNS cookies: the rules of RFC 7873 and the test vectors of RFC 9018."""
 
 from ipaddress import ip_address
 
@@ -15,7 +15,7 @@ from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker, Standing, add_cookie, take_cookie
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_COOKIES_PROVEN
-from tests.support.dns.dns_servers import IROH, KEY_NAME, Served, Worker, query_for, remembered
+from tests.support.dns.dns_servers import IROH, KEY_NAME, Served, Worker, largest_table_size, query_for
 
 SECRET = bytes.fromhex("e5e973e5a6b2a43f48e7dc849e37bfcf")
 OLD = bytes.fromhex("dd3bdf9344b678b185a6f5cb60fca715")
@@ -24,57 +24,60 @@ CLIENT = bytes.fromhex("2464c4abcf10c957")
 ADDRESS = ip_address("198.51.100.100").packed
 NOW = 1_559_731_985
 SERVER = bytes.fromhex("010000005cf79f111f8130c3eee29480")
-"""What RFC 9018 A.1 makes of those."""
-GOOD, BAD = Standing.GOOD, Standing.BAD
+"""The server cookie that RFC 9018 A.1 derives from these values."""
+GOOD = Standing.GOOD
+BAD = Standing.BAD
 
 
 def maker(current=SECRET, previous=b""):
     return CookieMaker(CookieSecrets(current, bytes(16), previous))
 
 
-def test_rfc9018_a_1_and_2_a_client_learns_a_cookie_and_renews_it_after_forty_minutes():
+def test_rfc9018_a_1_and_2_cookie_is_learned_and_renewed():
     assert maker().make(CLIENT, ADDRESS, NOW) == SERVER
     standing, server = maker().validate(CLIENT, SERVER, ADDRESS, 1_559_734_385)
     assert (standing, server.hex()) == (GOOD, "010000005cf7a871d4a564a1442aca77")
 
 
-def test_rfc9018_a_3_reserved_octets_are_under_the_mac_and_not_repeated():
-    client, learned = bytes.fromhex("fc93fc62807ddb86"), bytes.fromhex("01abcdef5cf78f71a314227b6679ebf5")
+def test_rfc9018_a_3_reserved_octets_are_authenticated_but_not_echoed():
+    client = bytes.fromhex("fc93fc62807ddb86")
+    learned = bytes.fromhex("01abcdef5cf78f71a314227b6679ebf5")
     address = ip_address("203.0.113.203").packed
     standing, server = maker().validate(client, learned, address, 1_559_727_985)
     assert (standing, server[:4]) == (GOOD, b"\x01\x00\x00\x00")
-    # The example's own moment is almost two hours later: the cookie has had its time (§4.3).
+    # The RFC's example runs almost two hours later, when the cookie has expired (§4.3).
     standing, server = maker().validate(client, learned, address, 1_559_734_700)
     assert (standing, server.hex()) == (BAD, "010000005cf7a9acf73a7810aca2381e")
 
 
-def test_rfc9018_a_4_a_cookie_of_the_previous_secret_is_good_and_replaced():
-    client, learned = bytes.fromhex("22681ab97d52c298"), bytes.fromhex("010000005cf7c57926556bd0934c72f8")
+def test_rfc9018_a_4_cookie_of_previous_secret_is_accepted_and_replaced():
+    client = bytes.fromhex("22681ab97d52c298")
+    learned = bytes.fromhex("010000005cf7c57926556bd0934c72f8")
     address = ip_address("2001:db8:220:1:59de:d0f4:8769:82b8").packed
     standing, server = maker(NEW, OLD).validate(client, learned, address, 1_559_741_961)
     assert (standing, server.hex()) == (GOOD, "010000005cf7c609a6bb79d16625507a")
 
 
 @given(st.binary(max_size=48), st.binary(min_size=16, max_size=16))
-def test_the_mac_is_siphash_2_4_as_pynacl_has_it(address, secret):
-    """We call libsodium below PyNaCl's public binding: here is to be seen if that moves."""
+def test_mac_matches_pynacl_siphash_2_4(address, secret):
+    """Aspen calls libsodium below PyNaCl's public binding. This test fails if that interface changes."""
     server = maker(secret).make(CLIENT, address, NOW)
     assert server[8:] == crypto_shorthash_siphash24(CLIENT + server[:8] + address, secret)
 
 
-def test_a_cookie_is_good_for_an_hour_and_renewed_after_half_of_it():
-    remembering = maker()
+def test_cookie_is_valid_for_an_hour_and_renewed_after_half():
+    caching_maker = maker()
     for age, standing, same in (
         *((-301, BAD, False), (-300, GOOD, True), (0, GOOD, True), (1_799, GOOD, True)),
         *((1_800, GOOD, False), (3_600, GOOD, False), (3_601, BAD, False)),
     ):
-        for each in (maker(), remembering, remembering):
-            judged, renewed = each.validate(CLIENT, SERVER, ADDRESS, NOW + age)
-            assert (judged, renewed == SERVER) == (standing, same), age
+        for each in (maker(), caching_maker, caching_maker):
+            verdict, renewed = each.validate(CLIENT, SERVER, ADDRESS, NOW + age)
+            assert (verdict, renewed == SERVER) == (standing, same), age
     assert maker().validate(CLIENT, maker().make(CLIENT, ADDRESS, 2**32 - 10), ADDRESS, 2**32 + 10)[0] is GOOD
 
 
-def test_a_cookie_is_bound_to_each_of_its_bits_the_address_the_client_cookie_and_the_secret():
+def test_changing_any_input_invalidates_the_cookie():
     shared = maker()
     assert shared.validate(CLIENT, SERVER, ADDRESS, NOW)[0] is GOOD
     for bit in range(128):
@@ -85,24 +88,25 @@ def test_a_cookie_is_bound_to_each_of_its_bits_the_address_the_client_cookie_and
     assert maker(OLD).validate(CLIENT, SERVER, ADDRESS, NOW)[0] is BAD
 
 
-def test_a_flood_of_good_cookies_takes_bounded_memory():
-    remembering = maker()
+def test_cookie_cache_is_bounded():
+    caching_maker = maker()
     for number in range(DNS_COOKIES_PROVEN + 10):
         client = number.to_bytes(8, "big")
-        server = remembering.make(client, ADDRESS, NOW)
-        assert remembering.validate(client, server, ADDRESS, NOW) == (GOOD, server)
-    assert 0 < remembered(remembering) <= DNS_COOKIES_PROVEN
+        server = caching_maker.make(client, ADDRESS, NOW)
+        assert caching_maker.validate(client, server, ADDRESS, NOW) == (GOOD, server)
+    assert 0 < largest_table_size(caching_maker) <= DNS_COOKIES_PROVEN
 
 
-def test_members_a_whole_roll_apart_agree():
+def test_members_one_secret_rotation_apart_agree():
     before = CookieSecrets(OLD, NEW)
-    one, other = CookieMaker(before), CookieMaker(before.rotate(SECRET, 1))
-    for making, judging in ((one, other), (other, one)):
-        assert judging.validate(CLIENT, making.make(CLIENT, ADDRESS, NOW), ADDRESS, NOW)[0] is GOOD
+    one = CookieMaker(before)
+    other = CookieMaker(before.rotate(SECRET, 1))
+    for issuer, validator in ((one, other), (other, one)):
+        assert validator.validate(CLIENT, issuer.make(CLIENT, ADDRESS, NOW), ADDRESS, NOW)[0] is GOOD
 
 
 def query_with(cookie, *more, name=IROH, version=0, **options):
-    """A query whose cookie comes last, as dig writes it."""
+    """Build a query whose last option is the cookie, as dig does."""
     edns = [*more] if cookie is None else [*more, GenericOption(10, cookie)]
     return query_for(name, "TXT", id=0, use_edns=version, options=edns, **options)
 
@@ -128,7 +132,7 @@ def standings_of(worker):
 
 
 @pytest.mark.parametrize("policy", ["on", "required"])
-def test_5_2_who_sends_a_cookie_gets_a_good_one_and_the_answer_unless_a_good_one_is_required(served, policy):
+def test_5_2_server_cookie_is_issued_and_policy_enforced(served, policy):
     recent = maker().make(CLIENT, ADDRESS, NOW - 60)
     for sent, standing in ((b"", Standing.NEW), (bytes(16), BAD), (bytes(24), BAD), (recent, GOOD)):
         worker = worker_of(served, policy)
@@ -138,17 +142,20 @@ def test_5_2_who_sends_a_cookie_gets_a_good_one_and_the_answer_unless_a_good_one
         assert cookie_of(reply) == CLIENT + (recent if standing is GOOD else SERVER)
         assert reply.ednsflags & DO
         assert standings_of(worker) == {standing: 1}
-    assert ask(worker, query_with(None)).rcode() == NOERROR, "§5.2.1: nobody knows that we want one"
+    assert ask(worker, query_with(None)).rcode() == NOERROR, (
+        "§5.2.1: a client without cookies is still answered"
+    )
 
 
-def test_5_2_2_a_malformed_cookie_is_a_format_error_and_a_cut_off_query_answers_for_no_other(served):
+def test_5_2_2_malformed_cookie_is_formerr(served):
     for length in (0, 1, 7, 9, 15, 41, 60):
         assert ask(worker_of(served), query_with(bytes(length))).rcode() == FORMERR, length
-    worker, query = worker_of(served), query_with(CLIENT)
+    worker = worker_of(served)
+    query = query_with(CLIENT)
     assert [ask(worker, each).rcode() for each in (query[:-8], query) * 2] == [FORMERR, NOERROR] * 2
 
 
-def test_5_4_a_query_without_question_asks_for_the_cookie_and_is_malformed_without(served):
+def test_5_4_query_without_question_requires_a_cookie(served):
     worker = worker_of(served)
     assert ask(worker, without_question(query_with(None))).rcode() == FORMERR
     assert not standings_of(worker)
@@ -157,7 +164,7 @@ def test_5_4_a_query_without_question_asks_for_the_cookie_and_is_malformed_witho
         assert (reply.rcode(), reply.question, cookie_of(reply)) == (rcode, [], CLIENT + SERVER)
 
 
-def test_5_2_the_answer_gives_way_where_the_cookie_has_no_room():
+def test_5_2_answer_is_truncated_to_fit_the_cookie():
     for size in (400, 483, 484, 485, 486, 512, 513, 600):  # without the 28 octets of the cookie
         served = Served(f"_iroh 30 TXT {'x' * 250} {'y' * (size - len(query_with(None)) - 264)}")
         assert len(served.ask_wire(query_with(None, payload=1232))) == size
@@ -166,7 +173,7 @@ def test_5_2_the_answer_gives_way_where_the_cookie_has_no_room():
         assert cookie_of(reply) == CLIENT + SERVER
 
 
-def test_a_cookie_is_taken_from_among_other_options_but_not_from_a_signed_message():
+def test_cookie_is_stripped_unless_the_message_is_signed():
     other = GenericOption(65_001, b"abc")
     query = query_with(CLIENT, other)
     asked = take_cookie(query, ADDRESS, NOW, maker())
@@ -176,7 +183,7 @@ def test_a_cookie_is_taken_from_among_other_options_but_not_from_a_signed_messag
 
 
 @given(st.binary(max_size=120), st.integers(0, 80))
-def test_splitting_is_total(garbage, keep):
+def test_take_cookie_handles_arbitrary_input(garbage, keep):
     for query in (garbage, query_with(CLIENT, name="x.aspen.local")[:keep] + garbage):
         try:
             asked = take_cookie(query, ADDRESS, NOW, maker())
@@ -186,12 +193,12 @@ def test_splitting_is_total(garbage, keep):
             assert len(query) - len(asked.stripped_query) in (12, *range(20, 45))
 
 
-def test_a_reply_without_edns_gets_no_cookie_and_none_does_while_they_are_off(served):
+def test_no_cookie_without_edns_or_when_disabled(served):
     assert add_cookie(bytes(12), bytes(24), 512) == bytes(12)
     assert cookie_of(ask(worker_of(served, "off"), query_with(CLIENT))) == b""
 
 
-def test_fresh_cookies_are_answered_from_ready_replies(served):
+def test_queries_with_new_cookies_hit_the_reply_cache(served):
     worker = worker_of(served)
     for number in range(3):
         client = bytes((number,)) * 8
@@ -204,12 +211,13 @@ def test_fresh_cookies_are_answered_from_ready_replies(served):
     before = ask(worker, query_with(CLIENT))
     served.put('_iroh 30 TXT "new"')
     assert ask(worker, query_with(CLIENT)).answer == before.answer
-    worker.hear_of(bytes(range(32)))
+    worker.invalidate(bytes(range(32)))
     assert ask(worker, query_with(CLIENT)).answer != before.answer
 
 
-def test_response_codes_beyond_the_header_are_counted_by_their_names(served):
-    worker, new_version = worker_of(served, "required"), query_with(None, version=1)
+def test_extended_rcodes_are_counted(served):
+    worker = worker_of(served, "required")
+    new_version = query_with(None, version=1)
     for query, rcode in (
         *((new_version, BADVERS), (new_version, BADVERS), (b"\0\0\x11" + new_version[3:], BADVERS)),
         *((query_with(CLIENT), BADCOOKIE), (without_question(query_with(CLIENT + bytes(16))), BADCOOKIE)),
@@ -225,7 +233,7 @@ def test_response_codes_beyond_the_header_are_counted_by_their_names(served):
     assert (worker.rcodes(), standings_of(worker)) == ({BADVERS: 2}, {Standing.NEW: 2})
 
 
-def test_over_tcp_cookies_are_answered_too(served):
+def test_cookies_work_over_tcp(served):
     assert cookie_of(dns.message.from_wire(served.ask_connected(query_with(CLIENT)))) == b""
     for served.client in (ADDRESS, bytes(10) + b"\xff\xff" + ADDRESS):
         cookie = cookie_of(dns.message.from_wire(served.ask_connected(query_with(CLIENT), maker=maker())))

@@ -1,4 +1,4 @@
-"""Datagrams in batches: what came is seen as the socket module sees it; each client gets its own reply."""
+"""Batched UDP receive and send: addresses match the socket module's, and each client gets its own reply."""
 
 import itertools
 import socket
@@ -19,7 +19,7 @@ ENDS = [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.7"), ("::", "::1"), (":
 
 @pytest.fixture(params=ENDS)
 def ends(request):
-    """A server's socket, a client's that is connected to an address of it, and the server's batches."""
+    """Yield a server socket, a client socket connected to it, and the server's `Datagrams`."""
     host, asked = request.param
     try:
         (server,) = bind_udp(host, 0, 1)
@@ -40,20 +40,20 @@ def reply(datagrams: Datagrams, slot: int, octets: bytes) -> None:
 
 def test_each_query_gets_its_own_reply(ends):
     _, client, datagrams = ends
-    for round_ in range(3):  # the same memory again and again
+    for round_ in range(3):  # the buffers are reused
         for number in range(5):
             client.send(bytes((round_, number)) + b"?" * number)
         sizes = datagrams.receive()
         assert sizes == [2, 3, 4, 5, 6]
         assert all(datagrams.forwarded(slot, 2).query == bytes((round_, slot)) for slot in range(5))
-        for slot in (0, 1, 3, 4):  # one stays without
+        for slot in (0, 1, 3, 4):  # slot 2 gets no reply
             reply(datagrams, slot, b"!" * 100 * (slot + 1))
         assert datagrams.send(0, 2) == datagrams.send(3, 5) == 0
-        got = [client.recv(2_000) for _ in range(4)]  # connected: from the address that was asked, or nothing
+        got = [client.recv(2_000) for _ in range(4)]  # a connected socket accepts only the queried address
         assert got == [bytes((round_, slot)) + b"!" * 100 * (slot + 1) for slot in (0, 1, 3, 4)]
 
 
-def test_a_client_is_known_as_the_socket_module_knows_it(ends):
+def test_client_address_matches_the_socket_module(ends):
     server, client, datagrams = ends
     client.send(b"to be forwarded")
     (size,) = datagrams.receive()
@@ -67,7 +67,7 @@ def test_a_client_is_known_as_the_socket_module_knows_it(ends):
 
 
 @on_loopback
-def test_a_batch_is_bounded_and_a_long_datagram_shows(ends):
+def test_batch_is_bounded_and_oversized_datagram_is_detected(ends):
     server, client, datagrams = ends
     client.send(bytes(DNS_QUERY_BYTES + 1_000))
     for _ in range(DNS_UDP_BATCH + 3):
@@ -81,7 +81,7 @@ def test_a_batch_is_bounded_and_a_long_datagram_shows(ends):
 
 
 @on_loopback
-def test_a_reply_that_the_kernel_refuses_stops_no_other(ends):
+def test_failed_send_does_not_block_other_replies(ends):
     server, client, datagrams = ends
     for number in range(4):
         client.send(bytes((0, number)))
@@ -97,8 +97,9 @@ def test_a_reply_that_the_kernel_refuses_stops_no_other(ends):
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_udp_and_tcp_get_the_same_port_which_is_not_shared(count, monkeypatch):
-    monkeypatch.setattr(time, "monotonic", itertools.count().__next__)  # it waits for the port in vain
+def test_udp_and_tcp_bind_the_same_exclusive_port(count, monkeypatch):
+    # skip the wait for the port to become free
+    monkeypatch.setattr(time, "monotonic", itertools.count().__next__)
     udp, tcp = bind_udp_and_tcp("127.0.0.1", 0, count)
     with ExitStack() as stack:
         (address,) = {stack.enter_context(sock).getsockname() for sock in (*udp, tcp)}

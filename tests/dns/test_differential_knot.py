@@ -1,4 +1,4 @@
-"""Our answers beside Knot's for generated zones; `support/dns/differential.py` runs thousands."""
+"""Compares Aspen's answers with Knot's on generated zones. `support/dns/differential.py` runs far more."""
 
 import inspect
 import re
@@ -6,22 +6,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dns.differential import compare, excused, generate
+from tests.support.dns.differential import compare, generate, known_difference
 from tests.support.dns.dns_zones import SOA_AND_NS
 from tests.support.dns.knot_peer import KNOTD, knot_serving
 
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
-def test_answers_are_knots_section_by_section(tmp_path):
+def test_answers_match_knot(tmp_path):
     zones = generate(120, seed=7)
     with knot_serving(tmp_path / "knot", [(zone.apex, SOA_AND_NS + zone.text()) for zone in zones]) as knot:
         asked, exceptions, differences = compare(zones, knot, 25, decode=True)
     assert not differences, "\n".join(map(str, differences[:3]))
     assert asked == 120 * 25
-    assert sum(exceptions.values()) < asked // 50  # exceptions stay exceptions
+    assert sum(exceptions.values()) < asked // 50  # known differences must stay rare
 
 
-def test_every_exception_beside_knot_is_documented():
+def test_known_differences_are_documented():
     document = (Path(__file__).parents[2] / "docs" / "reference/dns.md").read_text("utf-8")
     documented = re.findall(r"<!-- ([a-z-]+) -->", document.split("## Differences from Knot")[1])
-    assert set(re.findall(r'(?:return|add\()\s*"([a-z-]+)"', inspect.getsource(excused))) == set(documented)
+    assert set(re.findall(r'(?:return|add\()\s*"([a-z-]+)"', inspect.getsource(known_difference))) == set(
+        documented
+    )

@@ -1,4 +1,4 @@
-"""The real `dig`, `delv` and `kdig` against a node: what an operator sees."""
+"""Queries a node with the real `dig`, `delv` and `kdig`, and checks their output."""
 
 import time
 
@@ -11,7 +11,8 @@ from tests.support.dns.encrypted import V4_AND_V6, ask_by_tls, needs, run
 from tests.support.dns.loopback import exchange
 
 RELAY = "relay=https://relay.example./"
-BIG, PLAIN = f"big.{KEY_NAME} TXT", f"{KEY_NAME} A +nocookie +noad +norec"
+BIG = f"big.{KEY_NAME} TXT"
+PLAIN = f"{KEY_NAME} A +nocookie +noad +norec"
 SEEN = {
     f"{IROH} TXT": [RELAY],
     f"+short www.{KEY_NAME} A": [f"{KEY_NAME}\n192.0.2.1\n"],
@@ -63,20 +64,20 @@ async def port(tmp_path):
 
 @needs("delv")
 @pytest.mark.parametrize("command", ["delv -i", "delv -i +tcp"])
-async def test_delv_takes_answers_and_denials_for_what_they_are(port, command):
-    """A validator asks with DO and CD, and must be able to tell unsigned from bogus."""
-    found = {f"{IROH} TXT": [RELAY], f"www.{KEY_NAME} A": ["192.0.2.1"]}
+async def test_delv_accepts_unsigned_answers_and_denials(port, command):
+    """A validator queries with DO and CD, and must be able to distinguish unsigned from bogus."""
+    positive = {f"{IROH} TXT": [RELAY], f"www.{KEY_NAME} A": ["192.0.2.1"]}
     denied = {f"no.{KEY_NAME} A": ["ncache nxdomain"], f"{IROH} A": ["ncache nxrrset"]}
-    await assert_shown(command, port, found | denied)
+    await assert_shown(command, port, positive | denied)
 
 
 @needs("dig")
 @needs("kdig")
-async def test_rfc7873_dig_and_kdig_take_our_cookies(turn_clock, port):
-    ends_s = time.monotonic() + 60
+async def test_rfc7873_dig_and_kdig_accept_server_cookies(turn_clock, port):
+    deadline_s = time.monotonic() + 60
     while not (await exchange(port, query_for(options=[GenericOption(10, bytes(8))]))).options:
-        assert time.monotonic() < ends_s
-        turn_clock(0.02)  # until the leader has made the secret
+        assert time.monotonic() < deadline_s
+        turn_clock(0.02)  # until the leader has generated the cookie secret
     text = await assert_shown("dig +time=30 +cookie", port, {f"{IROH} TXT": ["(good)", RELAY]})
     cookie = text.partition("; COOKIE: ")[2].partition(" ")[0]
     await assert_shown(f"dig +time=30 +cookie={cookie}", port, {IROH: [f"COOKIE: {cookie} (good)"]})
@@ -86,14 +87,14 @@ async def test_rfc7873_dig_and_kdig_take_our_cookies(turn_clock, port):
 @needs("dig")
 @needs("kdig")
 @pytest.mark.parametrize("host", V4_AND_V6)
-async def test_kdig_and_dig_ask_by_tls_quic_and_http_2_and_verify(tmp_path, host):
+async def test_kdig_and_dig_query_over_tls_quic_and_https(tmp_path, host):
     async with encrypted_node(tmp_path, IROH_AND_OTHERS, host) as (node, port):
         by_https = dict.fromkeys(("+https", "+https-get"), (node.http.https_address[1], "HTTP/2"))
-        ways = {"+padding": (port, "PADDING"), "+quic": (port, "QUIC session (QUICv1)"), **by_https}
-        for way, (port, said) in ways.items():
-            text = await ask_by_tls("kdig", host, port, tmp_path, way, KEY_NAME)
-            assert all(part in text for part in ("192.0.2.1", said, "Received 468 B")), text
+        transports = {"+padding": (port, "PADDING"), "+quic": (port, "QUIC session (QUICv1)"), **by_https}
+        for flag, (port, expected) in transports.items():
+            text = await ask_by_tls("kdig", host, port, tmp_path, flag, KEY_NAME)
+            assert all(part in text for part in ("192.0.2.1", expected, "Received 468 B")), text
         if "+[no]https" not in await run("dig", "-h"):
             pytest.skip("this dig has no +https")
-        for way, (port, _) in by_https.items():
-            assert "192.0.2.1" in await ask_by_tls("dig", host, port, tmp_path, way, f"www.{KEY_NAME}")
+        for flag, (port, _) in by_https.items():
+            assert "192.0.2.1" in await ask_by_tls("dig", host, port, tmp_path, flag, f"www.{KEY_NAME}")

@@ -1,5 +1,8 @@
-"""Answers from zones that Aspen or BIND has signed (RFC 4035 §3.1, RFC 5155 §7.2): section by section, beside
-Knot's, and as validators see them. Zones of other signers are verified, and their keys can move in."""
+"""Answers from zones signed by Aspen or BIND (RFC 4035 §3.1, RFC 5155 §7.2).
+
+Responses are checked section by section, compared with Knot's, and run through validators. The second half
+covers importing presigned zones and the keys of other signers.
+"""
 
 import asyncio
 import functools
@@ -45,7 +48,7 @@ safe NS ns1
 safe DS 1 13 2 00000000000000000000000000000000000000000000000000000000000000ff
 z A 192.0.2.9
 """
-# Name, type, response code, and the types of each section: for validators, nothing may be missing.
+# Name, type, RCODE, the types in each section, and the NSEC owners that a validator needs.
 QUESTIONS = {
     "data": ("a", "A", "NOERROR", "A RRSIG/", ""),
     "apex": ("@", "DNSKEY", "NOERROR", "DNSKEY RRSIG/", ""),
@@ -68,7 +71,7 @@ QUESTIONS = {
     "NSEC": ("a", "NSEC", "NOERROR", "NSEC RRSIG/", "a"),
 }
 CHAINS = {"NSEC": "", "NSEC3": "-3 -", "salt and iterations": "-3 ab12 -H 5", "opt-out": "-3 - -A"}
-# The zones below aren't there.
+# The delegated zones are not served, so a resolver cannot follow the referrals.
 RESOLVABLE = {kind: each for kind, each in QUESTIONS.items() if "delegation" not in kind and kind != "NSEC"}
 each_signer = pytest.mark.parametrize("signer", ["Aspen", *CHAINS])
 LATER = RECORDS.replace("z A", "y A") + "new A 192.0.2.8\n*.new.a MX 1 a"
@@ -84,7 +87,7 @@ def text_of(serial: int = 7, records: str = RECORDS) -> str:
 
 
 class BindSigner:
-    """`dnssec-signzone` with the keys in a folder. If there are none, with a new KSK and ZSK."""
+    """Runs `dnssec-signzone` with the keys in a folder, generating a KSK and a ZSK if it has none."""
 
     def __init__(self, folder: Path, algorithm: str = "") -> None:
         self.folder = folder
@@ -106,12 +109,12 @@ class BindSigner:
 
 @pytest.fixture(scope="module")
 def bind(tmp_path_factory):
-    """The signer with keys of an algorithm."""
+    """Return a cached factory of one `BindSigner` per algorithm."""
     return functools.cache(lambda algorithm="13": BindSigner(tmp_path_factory.mktemp("keys"), algorithm))
 
 
 def check_templates(world: SignedWorld) -> None:
-    """Templates answer as the pipeline does, and not with signatures that have expired."""
+    """Check that templates answer as the pipeline does, and never with expired signatures."""
     names = [name_of(name) for name, *_ in QUESTIONS.values()]
     names += [f"{label}.{above}" for above in names for label in ("x", "Y", "nope", "longer-than-that")]
     names += map(name_of, ("ns1", "hostmaster", "NS1", "aB", "z", "zzz", "mail", "0", "c.d", "d"))
@@ -119,11 +122,11 @@ def check_templates(world: SignedWorld) -> None:
     kinds = [(rrtype, payload) for rrtype in ("A", "AAAA", "TXT", "CAA") for payload in (512, 1232)]
     queries = [query_of(name, rrtype, payload=size) for name in names for rrtype, size in kinds]
     server = world.server()
-    first = server.by_template(queries)
+    first = server.count_template_answers(queries)
     server.turn(60)
-    assert first + server.by_template(queries) > 300  # the second time, from what was kept
+    assert first + server.count_template_answers(queries) > 300  # the second pass uses cached templates
     server.turn(2 * DNSSEC_SIGNATURE_S)
-    assert not server.by_template(query_of(name_of(name), "A") for name in ("a", "nope"))
+    assert not server.count_template_answers(query_of(name_of(name), "A") for name in ("a", "nope"))
 
 
 @pytest.fixture
@@ -133,7 +136,7 @@ def signer():
 
 @pytest.fixture
 async def dnskey(signer, world, bind):
-    """The world has the zone, with this key."""
+    """Load the signed zone into `world` and return its DNSKEY."""
     if signer == "Aspen":
         return (await world.signed(*RECORDS.strip().splitlines())).dnskey
     await world.bring_in(bind().sign(signer), presigned=True)
@@ -157,13 +160,13 @@ def test_sections_with_do(world, dnskey):
 
 
 @pytest.mark.parametrize("signer", ["NSEC3", "salt and iterations"])
-def test_rfc5155_7_2_sections_in_which_one_nsec3_is_the_proof(world, dnskey):
+def test_rfc5155_7_2_proofs_with_a_single_nsec3(world, dnskey):
     kinds = "no data", "no data at an empty non-terminal", "wildcard", "alias to a wildcard", "no DS"
     for name, rrtype, _, sections, _ in map(QUESTIONS.get, (*kinds, "unsigned delegation")):
         assert outline(world.server().ask(name_of(name), rrtype)) == sections.replace("NSEC", "NSEC3")
 
 
-def test_answers_without_do_are_those_of_an_unsigned_zone(world, dnskey):
+def test_answers_without_do_match_an_unsigned_zone(world, dnskey):
     plain = unsigned(APEX, [each for each in world.served() if each.rrtype not in GENERATED_TYPES])
     for (name, rrtype, *_), edns, by in itertools.product(QUESTIONS.values(), (None, 0), TRANSPORTS):
         if rrtype not in ("DNSKEY", "NSEC"):
@@ -171,13 +174,13 @@ def test_answers_without_do_are_those_of_an_unsigned_zone(world, dnskey):
             assert world.server().octets(query, by) == plain.octets(query, by)
 
 
-def test_signatures_can_be_asked_for(world, dnskey):
+def test_rrsig_can_be_queried(world, dnskey):
     for dnssec_ok in (False, True):
-        found = world.server().ask(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
-        assert {each.covers.name: each.ttl for each in found} == {"A": 300, "TXT": 300, "NSEC": 3}
+        rrsigs = world.server().ask(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
+        assert {each.covers.name: each.ttl for each in rrsigs} == {"A": 300, "TXT": 300, "NSEC": 3}
 
 
-async def test_an_additional_address_and_the_target_of_an_alias_are_signed_by_their_own_zones(world, dnskey):
+async def test_additional_records_and_cname_targets_are_signed_by_their_zones(world, dnskey):
     validate(*world.server().ask(name_of("mail"), "MX").additional, ZONE, dnskey)  # from a wildcard
     other = await world.signed("q A 192.0.2.7", zone="other.test")
     alias, its_rrsig, address, rrsig = world.server().ask(name_of("far"), "A").answer
@@ -185,21 +188,21 @@ async def test_an_additional_address_and_the_target_of_an_alias_are_signed_by_th
     validate(address, rrsig, "other.test", other.dnskey)
 
 
-async def test_a_change_is_answered_with_its_proof(world, dnskey):
+async def test_nsec_reflects_a_change(world, dnskey):
     await world.change("delete a")
     await world.change("set a TXT anew")
     _, _, nsec, _ = world.server().ask(name_of("a"), "A").authority
     assert nsec[0].to_text() == f"alias.{ZONE}. TXT RRSIG NSEC"
 
 
-def test_a_signature_that_doesn_t_fit_is_asked_for_by_tcp(world, dnskey):
+def test_truncates_when_signatures_do_not_fit(world, dnskey):
     message = world.server().octets(query_of(name_of("lost"), "A", payload=512), "UDP")
     assert int.from_bytes(message[2:4]) & dns.flags.TC
     assert len(message) <= 512
 
 
 def test_expired_signatures_are_not_sent(world, dnskey):
-    """A node that was cut off for long: the resolver is to ask another one (RFC 8914 §4.8)."""
+    """A node that was partitioned for long returns SERVFAIL, so resolvers try another (RFC 8914 §4.8)."""
     plain = query_of(name_of("a"), "A", want_dnssec=False)
     before = world.server().octets(plain, "UDP")
     for away_s, rcode, errors in ((9 * DAY_S, 0, []), (DNSSEC_SIGNATURE_S, dns.rcode.SERVFAIL, [7])):
@@ -216,7 +219,7 @@ def test_templates_answer_as_the_pipeline_does(world, dnskey):
 
 @pytest.mark.skipif(KNOTD is None, reason="knotd is not installed")
 @pytest.mark.parametrize("signer", CHAINS)
-def test_proofs_are_those_of_knot(signer, world, dnskey, bind, tmp_path):
+def test_proofs_match_knot(signer, world, dnskey, bind, tmp_path):
     names = {name for name, *_ in QUESTIONS.values()}
     names |= {f"{label}.{name}" for name in names - {"@"} for label in ("q", "0", "zz")}
     server = world.server()
@@ -233,8 +236,8 @@ def test_proofs_are_those_of_knot(signer, world, dnskey, bind, tmp_path):
 async def test_delv_validates_every_answer(signer, world, dnskey, tmp_path):
     async with world.server().serving() as port:
         for name, rrtype, *_ in [*RESOLVABLE.values(), *[QUESTIONS["NSEC"]] * (signer == "Aspen")]:
-            said = await delv(tmp_path, port, ZONE, [f"DNSKEY {dnskey}"], name_of(name), rrtype)
-            assert "fully validated" in said or (signer == "opt-out" and "unsigned answer" in said), name
+            output = await delv(tmp_path, port, ZONE, [f"DNSKEY {dnskey}"], name_of(name), rrtype)
+            assert "fully validated" in output or (signer == "opt-out" and "unsigned answer" in output), name
 
 
 @each_signer
@@ -244,7 +247,7 @@ async def test_unbound_validates_every_answer(signer, world, dnskey, tmp_path):
             for kind, (name, rrtype, expected, *_) in RESOLVABLE.items():
                 rcode, is_secure, _ = await resolved(resolver, name_of(name), rrtype)
                 assert rcode == expected, kind
-                # With opt-out, there may be an unsigned delegation instead of no name (RFC 5155 §9.2).
+                # With opt-out, a missing name might be an unsigned delegation (RFC 5155 §9.2).
                 assert is_secure or signer == "opt-out", kind
 
 
@@ -252,13 +255,13 @@ async def test_unbound_validates_every_answer(signer, world, dnskey, tmp_path):
 
 
 def lines_of(file: str) -> list[str]:
-    """Its records as dnspython reads them."""
+    """Return the records of a zone file as lines, normalized by dnspython."""
     records = dns.zone.from_text(file, ZONE, relativize=False).iterate_rdatas()
     return [f"{str(owner).lower()} {ttl} IN {data.rdtype.name} {data}\n" for owner, ttl, data in records]
 
 
-async def bring(world: SignedWorld, file: str) -> int:
-    """Import a file, of which every record is served as it came. Its serial."""
+async def import_presigned(world: SignedWorld, file: str) -> int:
+    """Import a presigned file, check that every record is served unchanged, and return the serial."""
     done = await world.bring_in(file, presigned=True)
     assert set(lines_of(master_file(world.served()))) == set(lines_of(file))
     return done.serial
@@ -266,10 +269,10 @@ async def bring(world: SignedWorld, file: str) -> int:
 
 @pytest.mark.parametrize("algorithm", ["RSASHA1", "RSASHA256", "ECDSAP384SHA384", "ED25519", "ED448"])
 async def test_each_algorithm_can_be_verified(algorithm, world, bind):
-    assert await bring(world, bind(algorithm).sign()) == 7
+    assert await import_presigned(world, bind(algorithm).sign()) == 7
 
 
-async def test_a_zone_that_knot_signed(world, tmp_path):
+async def test_imports_zone_signed_by_knot(world, tmp_path):
     (tmp_path / "zone").write_text(text_of())
     for folder in ("db", "out"):
         (tmp_path / folder).mkdir()
@@ -278,19 +281,19 @@ async def test_a_zone_that_knot_signed(world, tmp_path):
     (tmp_path / "conf").write_text(f"database:\n  storage: {tmp_path}/db\n{policy}{zone}")
     run(tmp_path, "kzonesign", "-c", "conf", "-o", "out", ZONE)
     (signed,) = (tmp_path / "out").iterdir()
-    await bring(world, signed.read_text())
+    await import_presigned(world, signed.read_text())
 
 
 @pytest.mark.parametrize("chain", CHAINS)
-async def test_a_zone_and_its_next_version_pass_on_to_a_secondary(chain, world, bind, tmp_path):
-    """First whole, then as an exact difference."""
+async def test_presigned_zone_transfers_to_a_secondary(chain, world, bind, tmp_path):
+    """The first version arrives in full, and the next as an exact diff."""
     primary = SignedWorld(tmp_path / "primary")
-    assert await bring(primary, bind().sign(chain)) == 7
+    assert await import_presigned(primary, bind().sign(chain)) == 7
     primary.verify("dnssec-verify", "-z", "-o", ZONE)
     assert (await world.transfer_in(primary.served())).serial == 7
     had = set(primary.served())
     assert set(world.served()) == had
-    await bring(primary, bind().sign(chain, 8, LATER))
+    await import_presigned(primary, bind().sign(chain, 8, LATER))
     has = set(primary.served())
     (step,) = primary.differences(7)
     assert (set(step.removed), set(step.added)) == (had - has, has - had)
@@ -311,7 +314,7 @@ async def faults_of(world: SignedWorld, file: str) -> list[str]:
 
 
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
-async def test_what_was_changed_after_signing(chain, world, bind):
+async def test_import_detects_changes_after_signing(chain, world, bind):
     file = "".join(lines_of(bind().sign(chain)))
     unfit = "a.example.com. A: its signature doesn't match its data, or wasn't made with a key of the zone"
     assert await faults_of(world, file.replace("192.0.2.1\n", "192.0.2.7\n")) == [unfit]
@@ -326,7 +329,7 @@ async def test_what_was_changed_after_signing(chain, world, bind):
 
 @pytest.mark.long
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
-async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(chain, world, bind):
+async def test_missing_record_detection_matches_dnssec_verify(chain, world, bind):
     lines = lines_of(bind().sign(chain))
     for lost in (line for line in lines[::6] if " SOA " not in line):
         text = "".join(line for line in lines if line != lost)
@@ -342,7 +345,7 @@ async def test_a_lost_record_is_noticed_if_dnssec_verify_notices_it(chain, world
             await world.delete()
 
 
-async def test_files_that_aren_t_signed_zones_now(world, bind, monkeypatch):
+async def test_import_rejects_unsigned_or_invalid_zones(world, bind, monkeypatch):
     assert "it has no DNSKEY" in (await faults_of(world, text_of()))[0]
     set_limit(monkeypatch, "DNSSEC_ITERATIONS", 4)
     many = bind().sign("salt and iterations")
@@ -352,9 +355,9 @@ async def test_files_that_aren_t_signed_zones_now(world, bind, monkeypatch):
         assert await faults_of(world, bind().sign("NSEC")) == [f"example.com. DNSKEY: its signature {reason}"]
 
 
-async def test_only_the_signer_s_next_version_changes_it(world, bind):
-    """Aspen doesn't renew it, and tells when it ends."""
-    await bring(world, bind().sign("NSEC3"))
+async def test_presigned_zone_changes_only_by_import(world, bind):
+    """Aspen does not renew the signatures, and warns before they expire."""
+    await import_presigned(world, bind().sign("NSEC3"))
     with refused("another server signs this zone") as refusal:
         await world.change("set a A 192.0.2.2")
     assert refusal.value.rule == "presigned"
@@ -362,9 +365,9 @@ async def test_only_the_signer_s_next_version_changes_it(world, bind):
         with refused("another server signs this zone"):
             await change
     with refused("its serial 7 isn't newer"):
-        await bring(world, bind().sign("NSEC3"))
-    await bring(world, bind().sign("NSEC3", 8, LATER))
-    assert (await world.told()).startswith("Another server signs this zone: import it again before 20")
+        await import_presigned(world, bind().sign("NSEC3"))
+    await import_presigned(world, bind().sign("NSEC3", 8, LATER))
+    assert (await world.next_step()).startswith("Another server signs this zone: import it again before 20")
     assert world.unrenewed == 0
     assert (await world.status()).dnskey.replace(" ", "") == bind().ksk.replace(" ", "")
     expires_s = (await world.status()).expires_at_ms // 1_000
@@ -380,9 +383,9 @@ async def test_only_the_signer_s_next_version_changes_it(world, bind):
 
 
 @pytest.mark.parametrize("chain", ["NSEC", "NSEC3"])
-async def test_a_broken_chain_breaks_no_answer(chain, world, bind):
-    """A followed zone isn't verified."""
-    await bring(world, bind().sign(chain))
+async def test_broken_chain_still_answers(chain, world, bind):
+    """Secondary zones are not verified, so their chain can have gaps."""
+    await import_presigned(world, bind().sign(chain))
     links = [each for each in world.served() if each.rrtype == dns.rdatatype.from_text(chain)]
     (soa,) = (each for each in world.served() if each.rrtype == dns.rdatatype.SOA)
     newer = soa._replace(rdata=soa.rdata[:-20] + (8).to_bytes(4) + soa.rdata[-16:])
@@ -393,10 +396,10 @@ async def test_a_broken_chain_breaks_no_answer(chain, world, bind):
 
 
 @pytest.mark.parametrize("algorithm", ["RSASHA256", "13", "ED25519"])
-async def test_aspen_goes_on_with_the_keys_of_bind_and_bind_with_ours(algorithm, world, bind, tmp_path):
-    """Without a gap: validators may have cached the DNSKEY RRset, and signatures, of either side."""
+async def test_keys_migrate_from_and_to_bind(algorithm, world, bind, tmp_path):
+    """Validation must never break: validators may have cached DNSKEYs and signatures from either signer."""
     signer = bind(algorithm)
-    await bring(world, signer.sign("NSEC3"))
+    await import_presigned(world, signer.sign("NSEC3"))
     before = world.published(DNSKEY)
     with refused("Import its keys first"):
         await world.secure()
@@ -405,7 +408,7 @@ async def test_aspen_goes_on_with_the_keys_of_bind_and_bind_with_ours(algorithm,
     assert world.published(DNSKEY) == before
     await world.change("set a 60 A 192.0.2.2")
     world.verify("dnssec-verify", "-z", "-o", ZONE)
-    assert "Another server" not in await world.told()
+    assert "Another server" not in await world.next_step()
     with refused("already signs the zone"):
         await world.import_keys(signer.stored_keys())
     for key, shown in zip(world.keys().ring.keys, world.export_keys(), strict=True):
@@ -417,8 +420,8 @@ async def test_aspen_goes_on_with_the_keys_of_bind_and_bind_with_ours(algorithm,
     assert [f" {key.tag} " in again for key in world.export_keys()] == [True, True]
 
 
-async def test_a_validator_that_cached_the_old_server_s_data_stays_content(world, bind, tmp_path):
-    await bring(world, bind().sign("NSEC3"))
+async def test_validator_cache_survives_migration(world, bind, tmp_path):
+    await import_presigned(world, bind().sign("NSEC3"))
     async with world.server().serving() as port:
         with strict_unbound(tmp_path, ZONE, [f"DNSKEY {bind().ksk}"], stub(ZONE, port)) as resolver:
             for name in ("a", "nope"):

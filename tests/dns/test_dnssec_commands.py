@@ -1,4 +1,4 @@
-"""`aspen zone secure`, `dnssec`, `ds`, `rollover`, `ds-seen`, `key-seen` and `unsecure`, as they are used."""
+"""The `aspen zone` commands `secure`, `dnssec`, `ds`, `rollover`, `ds-seen`, `key-seen` and `unsecure`."""
 
 import asyncio
 import json
@@ -16,12 +16,13 @@ from aspen.client.zones import NodeZones
 from tests.support.dns.name_servers import NameServer
 from tests.support.state.real_node import real_node, url_of
 
-ZONE, DAY_S = "example.com", 86_400
+ZONE = "example.com"
+DAY_S = 86_400
 
 
 @pytest.fixture
 def parent():
-    """It is the node's resolver, too."""
+    """The parent zone's name server, which is also the node's resolver."""
     with NameServer({}, "com.") as server:
         yield server
 
@@ -30,13 +31,13 @@ def parent():
 async def node(turn_clock, parent, tmp_path, monkeypatch):
     async with real_node(tmp_path, dns={"resolvers": [parent.address]}) as node:
         monkeypatch.setenv("ASPEN_ADDR", url_of(node))
-        with capture_logs():  # or they would be taken for a command's output
+        with capture_logs():  # keep log lines out of the commands' output
             await aspen("create", ZONE, "--ns", "ns1", "--record", "ns1 300 A 192.0.2.53")
             yield node
 
 
 async def aspen(*arguments: str) -> tuple[int, str, str]:
-    """The exit code and output of `aspen zone …` or `aspen record …`."""
+    """Run `aspen zone …` or `aspen record …`, and return the exit code, stdout and stderr."""
     group = () if arguments[0] == "record" else ("zone",)
     done = await asyncio.to_thread(CliRunner().invoke, app, [*group, *arguments], prog_name="aspen")
     return done.exit_code, done.stdout, done.stderr
@@ -48,40 +49,40 @@ async def until_next(sentence: str) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_a_check_may_leave_out_the_signatures(node, turn_clock):
+async def test_check_can_skip_signatures(node, turn_clock):
     await aspen("secure", ZONE)
-    await node.housekeeper.stop()  # it would renew the signatures at once
+    await node.housekeeper.stop()  # otherwise it would renew the signatures immediately
     turn_clock(90 * DAY_S, timers=False)
     async with NodeClient(url_of(node)) as client:
         assert not (await NodeZones(client).check(ZONE, signatures=False))["problems"]
         assert (await NodeZones(client).check(ZONE))["problems"]
 
 
-async def test_a_secondary_stops_before_its_signatures_expire(node):
-    """SOA EXPIRE is set for a zone whose author left it to Aspen, and warned of in others."""
+async def test_soa_expire_is_shorter_than_signature_validity(node):
+    """Signing lowers a default SOA EXPIRE, and warns about one that the user chose."""
 
     async def soa() -> tuple[int, str]:
-        (found,) = await ZoneClient(node).records(ZONE, "@", "SOA")
-        return found.ttl, found.data[0].split(" ", 3)[3]
+        (record,) = await ZoneClient(node).records(ZONE, "@", "SOA")
+        return record.ttl, record.data[0].split(" ", 3)[3]
 
     assert (await soa())[1] == "7200 900 1209600 3"
-    _, _, warned = await aspen("secure", ZONE)
-    assert ((await soa())[1], warned) == ("7200 900 777600 3", "")
+    _, _, stderr = await aspen("secure", ZONE)
+    assert ((await soa())[1], stderr) == ("7200 900 777600 3", "")
     assert (await aspen("check", ZONE))[:2] == (0, "0 problems, 0 warnings\n")
 
     chosen = "ns1 o\\'neil 1 7200 900 2419200 60"
     await aspen("record", "set", "--zone", ZONE, "@", "SOA", chosen, "--ttl", "600")
     assert (await aspen("secure", ZONE))[2].startswith("warning: the SOA's EXPIRE is 2419200 seconds, but")
     assert "EXPIRE is 2419200" in (await aspen("check", ZONE))[1]
-    _, _, warned = await aspen("dnssec", ZONE)
-    command = shlex.split(warned.split("`")[1])
+    _, _, stderr = await aspen("dnssec", ZONE)
+    command = shlex.split(stderr.split("`")[1])
     assert command[:3] == ["aspen", "record", "set"]
     assert (await aspen(*command[1:]))[0] == 0
     assert await soa() == (600, "7200 900 777600 60")
     assert (await aspen("dnssec", ZONE))[2] == ""
 
 
-async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
+async def test_signed_zone_lifecycle(node, parent, turn_clock):
     unsigned = "example.com. is not signed. To sign it, run `aspen zone secure example.com.`.\n"
     assert await aspen("ds", ZONE) == (1, "", unsigned)
     for option, reason in (
@@ -95,12 +96,12 @@ async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
         assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"
 
     options = ("--no-single-type-signing", "--algorithm", "ed25519", "--zsk-lifetime", "14")
-    code, said, _ = await aspen("secure", ZONE, *options, "--parent", parent.address)
+    code, stdout, _ = await aspen("secure", ZONE, *options, "--parent", parent.address)
     assert code == 0
-    assert "the parent zone can get the DS record from `aspen zone ds example.com.`" in said
-    code, said, warned = await aspen("ds", ZONE)
-    assert said.startswith("example.com. IN DS ")
-    assert "when unsigned answers have expired from caches" in warned  # it is too early
+    assert "the parent zone can get the DS record from `aspen zone ds example.com.`" in stdout
+    code, stdout, stderr = await aspen("ds", ZONE)
+    assert stdout.startswith("example.com. IN DS ")
+    assert "when unsigned answers have expired from caches" in stderr  # it is too early
 
     assert (await aspen("ds-seen", ZONE))[2].startswith("aspen: caches aren't ready for a new DS before ")
     turn_clock(DAY_S)
@@ -113,41 +114,41 @@ async def test_the_life_of_a_signed_zone(node, parent, turn_clock):
     assert (await aspen("rollover", ZONE))[2] == "aspen: a rollover of this key is already in progress\n"
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
-    parent.records[f"{ZONE}.", "DS"] = [said.partition(" DS ")[2].strip()]
+    parent.records[f"{ZONE}.", "DS"] = [stdout.partition(" DS ")[2].strip()]
     assert f"({parent.address} still has the DS of key" in (await aspen("unsecure", ZONE))[1]
-    code, said, next_step = await aspen("ds", ZONE)  # a script must not hand it over again
-    assert (code, said) == (1, "")
+    code, stdout, next_step = await aspen("ds", ZONE)  # a script must not submit the DS again
+    assert (code, stdout) == (1, "")
     assert "once its parent zone has removed the DS" in next_step
     assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[1]
 
 
 async def steps(*command: str) -> str:
-    """Stages that are done, the [present] one, and (later) ones."""
-    found = json.loads((await aspen(*command, "--json"))[1])["steps"]
+    """Return the stages as text: completed ones plain, the [current] one, and (later) ones."""
+    stages = json.loads((await aspen(*command, "--json"))[1])["steps"]
     forms = {"done": "{}", "now": "[{}]", "later": "({})"}
-    return " ".join(forms[each["state"]].format(each["stage"]) for each in found)
+    return " ".join(forms[each["state"]].format(each["stage"]) for each in stages)
 
 
-async def test_a_domain_that_its_parent_doesnt_know_has_its_ds_at_once(node, parent):
-    look = "dnssec", ZONE, "--look"
-    assert await steps(*look) == ""
+async def test_undelegated_domain_skips_the_wait_for_caches(node, parent):
+    check_parent = "dnssec", ZONE, "--look"
+    assert await steps(*check_parent) == ""
     assert await steps("secure", ZONE, "--parent", parent.address) == "[settle] (join)"
     for parent.rcode in (NOERROR, SERVFAIL):
-        assert await steps(*look) == "[settle] (join)"
+        assert await steps(*check_parent) == "[settle] (join)"
     parent.rcode = NXDOMAIN
     await aspen("configure", ZONE, "--notify", parent.address)  # a secondary may have the unsigned zone
-    assert await steps(*look) == "[settle] (join)"
+    assert await steps(*check_parent) == "[settle] (join)"
     await aspen("configure", ZONE, "--notify", "")
-    assert await steps(*look) == "settle [join]"
+    assert await steps(*check_parent) == "settle [join]"
 
     parent.rcode = NOERROR
     parent.records[f"{ZONE}.", "DS"] = [json.loads((await aspen("ds", ZONE, "--json"))[1])["ds"]]
-    assert await steps(*look) == "settle join"
+    assert await steps(*check_parent) == "settle join"
     assert await steps("rollover", ZONE) == "presign [publish] (submit) (resign)"
     assert await steps("unsecure", ZONE) == "[leave]"
 
 
-async def test_the_operator_tells_that_another_provider_publishes_the_new_key(node, turn_clock):
+async def test_key_seen_confirms_publication_by_another_provider(node, turn_clock):
     await aspen("secure", ZONE, "--no-single-type-signing")
     turn_clock(DAY_S)
     await until_next("Validators trust the zone once")
@@ -156,5 +157,5 @@ async def test_the_operator_tells_that_another_provider_publishes_the_new_key(no
     await aspen("record", "add", "--zone", ZONE, "@", "DNSKEY", f"256 3 13 {86 * 'A'}==")
     assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key is waiting for other providers\n")
     assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]
-    code, said, _ = await aspen("key-seen", ZONE)
-    assert (code, "when every resolver has the new key, it starts signing the zone" in said) == (0, True)
+    code, stdout, _ = await aspen("key-seen", ZONE)
+    assert (code, "when every resolver has the new key, it starts signing the zone" in stdout) == (0, True)

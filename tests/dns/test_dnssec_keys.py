@@ -1,4 +1,4 @@
-"""Keys and records of DNSSEC: the examples of RFC 4034, 6605 and 8080, and keys of Knot and PowerDNS."""
+"""DNSSEC keys and records: the examples of RFC 4034, 6605 and 8080, and keys from Knot and PowerDNS."""
 
 import base64
 import functools
@@ -21,7 +21,8 @@ from aspen.dns.wire.rrset import RRset
 from aspen.errors import InputError
 from tests.support.dns.signed_world import APEX, ZONE, run
 
-A, NOW_S = 1, 1_800_000_000
+A = 1
+NOW_S = 1_800_000_000
 POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
 PKCS8 = serialization.Encoding.DER, serialization.PrivateFormat.PKCS8
 # RFC 6605 §6.1
@@ -30,7 +31,7 @@ PUBLIC = "GojIhhXUN/u4v54ZQqGSnyhWJwaubCvTmeexv7bR6edbkrSqQpF64cYbcB7wNcP+e+MAnL
 SIGNATURE = "qx6wLYqmh+l9oCKTN6qIc+bw6ya+KJ8oMz0YP107epXAyGmt+3SNruPFKG7tZoLBLlUzGGus7ZwmwWep666VCw=="
 
 
-def test_files_of_private_keys():
+def test_private_key_file_formats():
     def pem(octets: bytes) -> str:
         body = base64.b64encode(octets).decode()
         return f"-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n"
@@ -58,13 +59,14 @@ def test_files_of_private_keys():
             read_key(wrong)
 
 
-def test_keys_that_can_not_sign():
+def test_unusable_keys_are_rejected():
     private = rsa.generate_private_key(65_537, 2_048)
     encrypted = private.private_bytes(*PKCS8, serialization.BestAvailableEncryption(b"secret"))
     for key in ((encrypted, 8), (b"", 8), (bytes(32), 13), (b"", 13), (b"short", 15), (b"", 99)):
         with pytest.raises(InputError, match=r"not a private key|must be one of"):
             check_key(StoredKey(*key))
-    ksk, zsk = StoredKey(bytes(31) + b"a", role=Role.KSK), StoredKey(bytes(31) + b"b", role=Role.ZSK)
+    ksk = StoredKey(bytes(31) + b"a", role=Role.KSK)
+    zsk = StoredKey(bytes(31) + b"b", role=Role.ZSK)
     assert [key.role for key in with_roles([ksk])] == [Role.CSK]
     assert with_roles([ksk, zsk]) == (ksk, zsk)
     for several in ([], [zsk], [zsk, zsk], [ksk, zsk, zsk], [ksk, StoredKey(b"b" * 32, 15, Role.ZSK)]):
@@ -72,13 +74,15 @@ def test_keys_that_can_not_sign():
             with_roles(several)
 
 
-def test_the_key_of_rfc_6605_and_what_it_signed():
-    key, zone = ZoneKey(StoredKey(SECRET)), name_from_text("example.net")
+def test_rfc6605_example():
+    key = ZoneKey(StoredKey(SECRET))
+    zone = name_from_text("example.net")
     assert key.dnskey == bytes((1, 1, 3, 13)) + base64.b64decode(PUBLIC)
     assert key.tag == 55648
     digest = "b4c8c1fe2e7477127b27115656ad6256f424625bf5c1e2770ce6d6e37df61d17"
     assert ds_of(zone, key.dnskey).hex() == f"{55648:04x}0d02{digest}"
-    owner, address = name_from_text("www.example.net"), RRset(3600, (bytes((192, 0, 2, 1)),))
+    owner = name_from_text("www.example.net")
+    address = RRset(3600, (bytes((192, 0, 2, 1)),))
     fields = rrsig_fields(owner, A, 3600, 13, 55648, zone, (1_281_607_479, 1_284_026_679))
     public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), b"\x04" + base64.b64decode(PUBLIC))
     r, s = divmod(int.from_bytes(base64.b64decode(SIGNATURE)), 2**256)
@@ -87,8 +91,8 @@ def test_the_key_of_rfc_6605_and_what_it_signed():
     assert key.sign(data) == ZoneKey(StoredKey(SECRET)).sign(data)  # RFC 6979
 
 
-def test_what_rfc_8080_signed():
-    """§6.1, the first example: Ed25519 always makes the same signature."""
+def test_rfc8080_example():
+    """The first example of §6.1. Ed25519 signatures are deterministic."""
     key = ZoneKey(StoredKey(base64.b64decode("ODIyNjAzODQ2MjgwODAxMjI2NDUxOTAyMDQxNDIyNjI="), 15))
     assert key.dnskey[4:] == base64.b64decode("l02Woi0iS8Aa25FQkUd9RMzZHJpBoRQwAQEX1SxZJA4=")
     assert key.tag == 3613
@@ -98,7 +102,7 @@ def test_what_rfc_8080_signed():
     assert key.sign(records.signed_data(fields, APEX, 15, mx)) == base64.b64decode(signature)
 
 
-def test_fields_of_a_signature():
+def test_rrsig_fields():
     rrsig = rrsig_fields(b"\x01*\x01a" + APEX, A, 60, 13, 7, APEX, (NOW_S - 5, NOW_S + 9)) + bytes(64)
     assert rrsig[3] == 3  # RFC 4034 §3.1.3: without the asterisk
     assert (covered(rrsig), records.original_ttl(rrsig), records.signer_name(rrsig)) == (A, 60, APEX)
@@ -106,14 +110,14 @@ def test_fields_of_a_signature():
     assert (seconds_left(rrsig, NOW_S + 10), records.seconds_valid(rrsig, NOW_S - 6)) == (-1, -1)
 
 
-def test_the_type_bitmap_of_rfc_4034():
+def test_rfc4034_type_bitmap():
     # §4.3: A, MX, RRSIG, NSEC and TYPE1234
     wire = bytes.fromhex("0006400100000003") + bytes((4, 27)) + bytes(26) + b"\x20"
     assert nsec_rdata(b"", (1, 15, 46, 47, 1234)) == wire
 
 
 @pytest.mark.parametrize("algorithm", ["8", "13", "15"])
-def test_keys_of_knot_s(algorithm, tmp_path):
+def test_reads_knot_keys(algorithm, tmp_path):
     keymgr = functools.partial(run, tmp_path, "keymgr", "-D", str(tmp_path), ZONE)
     for _ in range(1 if algorithm == "8" else 4):
         keymgr("generate", f"algorithm={algorithm}", "ksk=yes")
@@ -126,14 +130,15 @@ def test_keys_of_knot_s(algorithm, tmp_path):
 @pytest.mark.parametrize(
     ("algorithm", "roles"), [("rsasha256 2048", "ksk"), ("ecdsa256", "ksk zsk"), ("ed25519", "ksk zsk")]
 )
-async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
+async def test_zone_from_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path):
     (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=database\ngsqlite3-dnssec=yes\n")
     with closing(sqlite3.connect(tmp_path / "database")) as database:
         database.executescript("PRAGMA synchronous = OFF;" + POWERDNS_SCHEMA.read_text())  # noqa: ASYNC240
     powerdns = functools.partial(run, tmp_path, "pdnsutil", "--config-dir=.")
     powerdns("create-zone", ZONE, f"ns1.{ZONE}")
     powerdns("add-record", ZONE, "ns1", "A", "192.0.2.53")
-    keys, dnskeys = [], set()
+    keys = []
+    dnskeys = set()
     for number, role in enumerate(roles.split(), 1):
         powerdns("add-zone-key", ZONE, role, "active", *algorithm.split())
         keys.append(read_key(powerdns("export-zone-key", ZONE, str(number)), role=Role[role.upper()]))
@@ -144,7 +149,7 @@ async def test_a_zone_of_powerdns_keeps_its_ds(algorithm, roles, world, tmp_path
     assert {format_rdata(DNSKEY, rdata) for rdata in world.published(DNSKEY)} == dnskeys
 
 
-async def test_the_parent_may_have_the_ds_of_imported_keys_already(world):
+async def test_parent_may_already_have_ds_of_imported_keys(world):
     await world.create()
-    world.bring_along("csk")
+    world.replace_keys("csk")
     assert "already, leave it there. If not, add it on 20" in (await world.secure()).next

@@ -1,4 +1,4 @@
-"""Origins that are signed while answering (RFC 9824): section by section, and as validators see them."""
+"""Online signing of pkarr origins (RFC 9824), checked section by section and with validators."""
 
 import asyncio
 import time
@@ -23,7 +23,9 @@ from tests.support.dns.packets import KEY
 from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
 
 ORIGIN = "keys.test."
-Z32, OTHER, NODE = encode_key(KEY), encode_key(bytes(32)), encode_key(bytes([7] * 32))
+Z32 = encode_key(KEY)
+OTHER = encode_key(bytes(32))
+NODE = encode_key(bytes([7] * 32))
 PATTERNS = encode_key(bytes([9] * 32))
 PACKET = """
 _iroh 30 TXT "relay=https://relay.example./"
@@ -56,7 +58,7 @@ RING, NEXT = (msgspec.convert([[[number.to_bytes(32)]]], KeyRing) for number in 
 ANCHORS = [f"DNSKEY {format_rdata(dns.rdatatype.DNSKEY, ZoneKeys(RING).published[0].dnskey)}"]
 NOW_S = 1_800_000_000
 
-# Name, type, the types of each section, and what the NSEC says. Signed answers have NXDOMAIN for no name.
+# Name, type, the types in each section, and the NSEC bitmap. Signed answers never use NXDOMAIN here.
 QUESTIONS = {
     "a packet's record": (f"_iroh.{Z32}", "TXT", "TXT RRSIG/", ""),
     "another type of it": (f"_iroh.{Z32}", "A", "/SOA RRSIG NSEC RRSIG", "TXT RRSIG NSEC"),
@@ -111,8 +113,8 @@ RESOLVED = [each[:3] for each in QUESTIONS.values() if each[1] not in ("NSEC", "
 RESOLVED += [(Z32, "A", "A RRSIG/"), ("@", "NS", "NS RRSIG/"), ("kv", "NS", "/")]
 
 
-def origin(authored: bool = False, ring: KeyRing | None = RING, now_s=NOW_S, signed=True, **limits):
-    server = OriginAnswerer(ORIGIN, now_s, ZONE * authored, bytes([7] * 32), **limits)
+def origin(with_primary_zone: bool = False, ring: KeyRing | None = RING, now_s=NOW_S, signed=True, **limits):
+    server = OriginAnswerer(ORIGIN, now_s, ZONE * with_primary_zone, bytes([7] * 32), **limits)
     server.publish(PACKET, KEY)
     server.publish(WITH_PATTERNS, bytes([9] * 32))
     if signed:
@@ -129,7 +131,7 @@ def ask(server: OriginAnswerer, relative: str, rrtype: str = "TXT", by: str = "T
 
 
 def validate(reply: dns.message.Message, now_s: int = NOW_S, ring: KeyRing = RING) -> None:
-    """Validate every signature by dnspython; each RRset that must have one has it."""
+    """Check with dnspython that every RRset that must be signed has a valid signature."""
     dnskeys = [format_rdata(dns.rdatatype.DNSKEY, key.dnskey) for key in ZoneKeys(ring).published]
     keys = dns.rrset.from_text_list(ORIGIN, 3_600, "IN", "DNSKEY", dnskeys)
     for section in (reply.answer, reply.authority):
@@ -144,11 +146,11 @@ def validate(reply: dns.message.Message, now_s: int = NOW_S, ring: KeyRing = RIN
 
 
 def nsec_types(reply: dns.message.Message) -> str:
-    """The bitmap of the only NSEC, after a look at its names (RFC 9824 §3.1, §3.4)."""
-    found = [each for each in (*reply.answer, *reply.authority) if each.rdtype == dns.rdatatype.NSEC]
-    if not found:
+    """Check the names of the only NSEC record (RFC 9824 §3.1, §3.4) and return its type bitmap."""
+    nsecs = [each for each in (*reply.answer, *reply.authority) if each.rdtype == dns.rdatatype.NSEC]
+    if not nsecs:
         return ""
-    (nsec,) = found
+    (nsec,) = nsecs
     following, _, bitmap = nsec[0].to_text().partition(" ")
     label, _, above = nsec.name.to_text().partition(".")
     is_cut = bitmap.startswith("NS ") and nsec.name.to_text().lower() != ORIGIN
@@ -157,16 +159,17 @@ def nsec_types(reply: dns.message.Message) -> str:
 
 
 @pytest.mark.parametrize("case", [str.lower, str.upper, str.title])
-@pytest.mark.parametrize("authored", [False, True], ids=["an origin", "a zone with its name"])
-def test_rfc9824_3_sections(authored, case):
-    for kind, (relative, rrtype, sections, bitmap) in (IN_A_ZONE if authored else QUESTIONS).items():
-        reply = origin(authored).ask(case(name_of(relative)), rrtype)
+@pytest.mark.parametrize("with_primary_zone", [False, True], ids=["an origin", "a zone with its name"])
+def test_rfc9824_3_sections(with_primary_zone, case):
+    for kind, (relative, rrtype, sections, bitmap) in (IN_A_ZONE if with_primary_zone else QUESTIONS).items():
+        reply = origin(with_primary_zone).ask(case(name_of(relative)), rrtype)
         assert (reply.rcode(), outline(reply), nsec_types(reply)) == (0, sections, bitmap), kind
         validate(reply)
 
 
-def test_rfc9824_5_1_the_response_code_is_for_those_who_want_it_and_3_5_nxname_is_no_question():
-    server, compact = origin(), dns.flags.DO | 0x4000
+def test_rfc9824_nxdomain_is_opt_in_and_nxname_is_no_query_type():
+    server = origin()
+    compact = dns.flags.DO | 0x4000
     for name, rcode in ((OTHER, dns.rcode.NXDOMAIN), (Z32, dns.rcode.NOERROR)):
         reply = ask(server, name, ednsflags=compact)
         assert (reply.rcode(), reply.ednsflags & 0xFFFF) == (rcode, compact)
@@ -177,42 +180,45 @@ def test_rfc9824_5_1_the_response_code_is_for_those_who_want_it_and_3_5_nxname_i
         assert (reply.rcode(), [each.code for each in reply.options]) == (dns.rcode.FORMERR, [30])
 
 
-def test_what_may_be_published_soon_is_denied_for_three_seconds():
+def test_negative_ttl_is_three_seconds():
     for name in (f"_iroh.{OTHER}", OTHER, f"nope.{Z32}", Z32, "nope"):
         reply = ask(origin(), name)
         assert {rrset.ttl for rrset in reply.authority} == {3}
         validate(reply)
 
 
-def test_answers_without_do_are_those_of_an_unsigned_origin():
-    signed, unsigned = origin(), origin(signed=False)
+def test_answers_without_do_match_an_unsigned_origin():
+    signed = origin()
+    unsigned = origin(signed=False)
     for (name, rrtype, sections, _), edns, by in product(QUESTIONS.values(), (None, 0), ("UDP", "TCP")):
         if rrtype not in ("DNSKEY", "CDS") and not (name.endswith("kv") and sections[0] == "/"):
             query = query_of(name_of(name), rrtype, want_dnssec=False, use_edns=edns)
             assert signed.octets(query, by) == unsigned.octets(query, by)
     assert outline(ask(signed, "@", "DNSKEY", want_dnssec=False)) == "DNSKEY/"
-    # No part of it is a zone of its own, whoever asks.
+    # No subdomain appears as a separate zone, to any client.
     assert ask(signed, "kv", "SOA", want_dnssec=False).authority[0].name.to_text() == ORIGIN
 
 
-@pytest.mark.parametrize("authored", [False, True])
-def test_templates_answer_as_the_pipeline_does(authored):
-    server = origin(authored)
+@pytest.mark.parametrize("with_primary_zone", [False, True])
+def test_templates_answer_as_the_pipeline_does(with_primary_zone):
+    server = origin(with_primary_zone)
     queries = [
         query_of(case(name_of(relative)), rrtype, **options)
         for relative, rrtype, *_ in (*QUESTIONS.values(), *IN_A_ZONE.values())
         for case in (str.lower, str.upper)
         for options in ({"want_dnssec": False}, {}, {"payload": 512})
     ]
-    count = server.by_template(2 * queries)  # the second time, from what was kept
+    count = server.count_template_answers(2 * queries)  # the second pass uses cached templates
     server.publish("_iroh 60 TXT changed\n@ 60 AAAA 2001:db8::1", KEY)
-    count += server.by_template(queries)
+    count += server.count_template_answers(queries)
     server.turn(DNSSEC_ONLINE_STEP_S // 2)
-    assert count + server.by_template(queries) > 200
+    assert count + server.count_template_answers(queries) > 200
 
 
-def test_every_node_sends_the_same_signatures_all_day():
-    query, server, changes = query_of(name_of(OTHER), "TXT"), origin(), 0
+def test_signatures_are_deterministic_within_a_day():
+    query = query_of(name_of(OTHER), "TXT")
+    server = origin()
+    changes = 0
     first = origin().octets(query, "UDP")
     for now_s in range(NOW_S, NOW_S + 2 * DNSSEC_ONLINE_STEP_S, 600):
         reply = server.octets(query, "UDP")
@@ -225,7 +231,7 @@ def test_every_node_sends_the_same_signatures_all_day():
     assert 2 <= changes <= 4  # the SOA and the NSEC, each at its own time of day
 
 
-def test_signatures_are_made_once_in_whatever_letters_and_a_bounded_cache_keeps_those_in_use():
+def test_signature_cache_is_case_insensitive_and_bounded():
     server = origin()
     for case in 2 * (str.lower, str.upper, str.title):
         server.ask(case(name_of(f"_iroh.{Z32}")), "TXT")
@@ -239,7 +245,7 @@ def test_signatures_are_made_once_in_whatever_letters_and_a_bounded_cache_keeps_
     assert server.signatures() == (102, 0)
 
 
-def test_too_many_new_signatures_send_clients_to_tcp():
+def test_signing_rate_limit_sends_clients_to_tcp():
     server = origin(per_s=10)
     replies = [ask(server, f"n{number}", by="UDP") for number in range(12)]
     assert [bool(reply.flags & dns.flags.TC) for reply in replies] == [False] * 9 + [True] * 3
@@ -252,7 +258,7 @@ def test_too_many_new_signatures_send_clients_to_tcp():
         validate(reply)
 
 
-def test_a_process_without_the_key_sends_nothing_unsigned():
+def test_process_without_key_sends_nothing_unsigned():
     for server, has_key in ((origin(ring=None), False), (origin(now_s=0), True)):
         for relative, rrtype, *_ in QUESTIONS.values():
             if rrtype not in ("DNSKEY", "CDS") or has_key:
@@ -261,7 +267,7 @@ def test_a_process_without_the_key_sends_nothing_unsigned():
                 assert ask(server, relative, rrtype).rcode() == dns.rcode.SERVFAIL
 
 
-def test_both_keys_are_published_while_one_follows_the_other():
+def test_both_keys_are_published_during_rollover():
     ring = with_rollover(RING, NEXT.keys, NOW_S, online=True)
     reply = ask(origin(ring=ring), "@", "DNSKEY")
     assert [len(rrset) for rrset in reply.answer] == [2, 2]
@@ -274,24 +280,25 @@ def mixed_case(name: str) -> str:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("authored", [False, True])
-async def test_delv_validates_every_answer(authored, tmp_path):
-    async with origin(authored, now_s=time.time()).serving() as port:
+@pytest.mark.parametrize("with_primary_zone", [False, True])
+async def test_delv_validates_every_answer(with_primary_zone, tmp_path):
+    async with origin(with_primary_zone, now_s=time.time()).serving() as port:
         for name, rrtype, _ in RESOLVED:
             asked = mixed_case(name_of(name)), rrtype
             assert "fully validated" in await delv(tmp_path, port, ORIGIN, ANCHORS, *asked), asked
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("authored", [False, True])
-async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_path):
-    server = origin(authored, now_s=int(time.time()))
+@pytest.mark.parametrize("with_primary_zone", [False, True])
+async def test_unbound_validates_every_answer_and_finds_new_keys(with_primary_zone, tmp_path):
+    server = origin(with_primary_zone, now_s=int(time.time()))
     async with server.serving() as port, asyncio.timeout(60):
         with strict_unbound(tmp_path, ORIGIN, ANCHORS, stub(ORIGIN, port)) as resolver:
             for (name, rrtype, sections), case in product(RESOLVED, (str.lower, mixed_case)):
                 rrsets = sum(each != "RRSIG" for each in sections.partition("/")[0].split())
                 assert await resolved(resolver, case(name_of(name)), rrtype) == ("NOERROR", True, rrsets)
-            # Keys next to one that was denied: first another name was asked for, then the same.
+            # Publish keys adjacent to a denied one: first after a query for another name, then for the same
+            # name.
             keys = [bytes(31) + bytes((last,)) for last in (1, 2)]
             first, second = (name_of(f"_iroh.{encode_key(key)}") for key in keys)
             for denied in (first.removeprefix("_iroh."), second):
@@ -303,7 +310,9 @@ async def test_unbound_validates_every_answer_and_finds_new_keys(authored, tmp_p
                 await asyncio.sleep(0.1)  # Unbound keeps the denial for its TTL
 
 
-LONG, B62, X55 = ".".join(["y" * 61] * 3), "b" * 62, "x" * 55
+LONG = ".".join(["y" * 61] * 3)
+B62 = "b" * 62
+X55 = "x" * 55
 SIBLINGS = {"a": "a\\000", "\\255" * 63 + ".a": "a\\000", "\\255" * 63: "@"}
 SIBLINGS |= {B62 + "b": B62 + "c", B62 + "\\@": B62 + "[", B62 + "\\255": "b" * 61 + "c"}  # full labels
 SIBLINGS |= {f"{x}.{LONG}": f"{x}\\000.{LONG}" for x in (X55, X55 + "x")}  # names that are almost full
@@ -311,8 +320,8 @@ SIBLINGS |= {f"{X55}xx.{LONG}": f"{X55}xy.{LONG}"}
 
 
 @pytest.mark.parametrize(("name", "sibling"), SIBLINGS.items())
-def test_rfc4470_4_the_next_name(name, sibling):
-    """It is the first below the name if there is room; after a delegation, the first that isn't below it."""
+def test_rfc4470_4_successor_name(name, sibling):
+    """The successor is the first name below, if it fits. After a delegation it is the first not below."""
     server = OriginAnswerer(ORIGIN, NOW_S, f"{name} NS ns1", bytes(32))
     server.sign(RING)
     has_room = len(name_from_text(name_of(name))) < 254

@@ -1,5 +1,8 @@
-"""Unbound and delv validate a zone at each stage of each rollover, with the DS that each server of the parent
-zone has at that moment. Knot, as a secondary, validates each version; NSD and BIND follow, too."""
+"""Key rollovers against third-party software.
+
+Unbound and delv validate the zone at each stage, with the DS that each parent server has at that moment.
+Knot, NSD and BIND act as secondaries, and Knot also validates each version.
+"""
 
 import asyncio
 import time
@@ -23,8 +26,8 @@ QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR",
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]
 AT_THE_APEX = [(ZONE, rrtype, "NOERROR", 1) for rrtype in ("SOA", "DNSKEY", "CDS")]
 KINDS = ["CSK", "KSK and ZSK", "CSK to KSK and ZSK", "13 to 15"]
-FOLLOWERS = [(ValidatingKnot, kind) for kind in (*KINDS, "KSK and ZSK to CSK")]
-FOLLOWERS += [(Nsd, "CSK"), (Bind, "CSK")]
+SECONDARIES = [(ValidatingKnot, kind) for kind in (*KINDS, "KSK and ZSK to CSK")]
+SECONDARIES += [(Nsd, "CSK"), (Bind, "CSK")]
 
 
 @pytest.mark.long
@@ -32,7 +35,7 @@ FOLLOWERS += [(Nsd, "CSK"), (Bind, "CSK")]
 async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
     folders = []
 
-    async def seen() -> None:
+    async def validate() -> None:
         for ds in {frozenset(each) for each in world.parent.servers.values()}:
             anchors = [f"DS {format_rdata(DS, each)}" for each in ds]
             folders.append(folder := tmp_path / str(len(folders)))
@@ -47,42 +50,44 @@ async def test_resolvers_validate_at_each_stage(kind, world, tmp_path):
     before, change, _ = ROLLOVERS[kind]
     await world.trusted(before)
     await world.begin(change)
-    await world.live(seen=seen)
-    await seen()
+    await world.live(seen=validate)
+    await validate()
     assert len(folders) >= 3
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("server", "kind"), FOLLOWERS)
-async def test_a_secondary_has_each_version_by_ixfr(server, kind, world, tmp_path):
+@pytest.mark.parametrize(("server", "kind"), SECONDARIES)
+async def test_secondary_receives_each_version_by_ixfr(server, kind, world, tmp_path):
     before, change, _ = ROLLOVERS[kind]
     world.configure(transfer_acl=(HOST,))
     await world.trusted(before)
-    propose, versions = world.propose, 0
+    propose = world.propose
+    versions = 0
     notify = dns.message.make_query(ZONE, "SOA", flags=dns.flags.AA)
     notify.set_opcode(dns.opcode.NOTIFY)
 
     async def propose_and_notify(command):
         nonlocal versions
         result = await propose(command)
-        await dns.asyncquery.udp(notify, HOST, port=follower.port, timeout=30)
-        await asyncio.to_thread(follower.wait_serial, world.serial())
+        await dns.asyncquery.udp(notify, HOST, port=secondary.port, timeout=30)
+        await asyncio.to_thread(secondary.wait_serial, world.serial())
         versions += 1
         return result
 
     async with world.server(time.time()).serving() as port:
-        with capture_logs() as logs, server(tmp_path, port, key=False, zone=f"{ZONE}.") as follower:
-            follower.start()
-            await asyncio.to_thread(follower.wait_serial, world.serial())
+        with capture_logs() as logs, server(tmp_path, port, key=False, zone=f"{ZONE}.") as secondary:
+            secondary.start()
+            await asyncio.to_thread(secondary.wait_serial, world.serial())
             world.propose = propose_and_notify
             await world.begin(change)
             await world.live()
             await world.renew()
-            theirs = await asyncio.to_thread(contents_at, follower.port, zone=ZONE)
+            theirs = await asyncio.to_thread(contents_at, secondary.port, zone=ZONE)
             assert theirs == await asyncio.to_thread(contents_at, port, zone=ZONE)
     assert versions > 5
     if server is ValidatingKnot:
-        assert follower.log().count("incremental validation successful") == versions
+        assert secondary.log().count("incremental validation successful") == versions
     else:
         forms = [each["form"] for each in logs if each["event"] == "zone_transferred"]
-        assert forms == ["AXFR", *versions * ["IXFR"], "AXFR"]  # at last to us, who compare
+        # the last AXFR is the test's own, for the comparison
+        assert forms == ["AXFR", *versions * ["IXFR"], "AXFR"]

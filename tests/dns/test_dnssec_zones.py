@@ -1,4 +1,4 @@
-"""Signed zones in the state: every way of changing them leaves them valid, as others' programs confirm."""
+"""Signed zones stay valid after every kind of change, as verified by third-party tools."""
 
 import asyncio
 import random
@@ -31,15 +31,20 @@ from tests.support.dns.signed_world import (
     PUBLISHED_S,
     SPREAD_S,
     ZONE,
-    Copy,
+    IxfrSecondary,
     hosts,
     refused,
 )
 from tests.support.state.real_node import set_limit
 
-A, NS, SOA, TXT, ZONEMD = 1, 2, 6, 16, 63
+A = 1
+NS = 2
+SOA = 6
+TXT = 16
+ZONEMD = 63
 DS_DATA = f"1 13 2 {32 * '00'}"
-SUB, NS1 = f"sub.{ZONE}", f"ns1.{ZONE}."
+SUB = f"sub.{ZONE}"
+NS1 = f"ns1.{ZONE}."
 
 
 def add(owner: str, last: int = 1) -> commands.RecordUpdate:
@@ -56,8 +61,8 @@ def without(records, *rrtypes: int) -> tuple[ZoneRecord, ...]:
     return tuple(record for record in records if record.rrtype not in rrtypes)
 
 
-async def signed_anew(world, *changes: str) -> set[tuple[bytes, int]]:
-    """Make changes. The first labels and types of what gets a new signature."""
+async def newly_signed(world, *changes: str) -> set[tuple[bytes, int]]:
+    """Apply changes, and return the first label and type of each RRset that got a new signature."""
     before = set(world.served())
     await world.change(*changes)
     new = (each for each in set(world.served()) - before if each.rrtype == RRSIG)
@@ -65,7 +70,7 @@ async def signed_anew(world, *changes: str) -> set[tuple[bytes, int]]:
 
 
 async def trusted(world) -> None:
-    """Let time pass until the parent can have the zone's DS, and has it."""
+    """Advance until the DS may be published, and confirm that the parent has it."""
     await world.renew(2 * PUBLISHED_S)
     await world.ds_seen()
 
@@ -73,7 +78,7 @@ async def trusted(world) -> None:
 # --- changes ----------------------------------------------------------------------------------------
 
 
-async def test_a_zone_is_signed_unsigned_and_signed_with_the_same_key(world):
+async def test_sign_unsign_and_sign_again_with_the_same_key(world):
     signals = "_signal CDS 0 0 0 00", "_signal CDNSKEY 0 3 0 AA=="  # of another zone (RFC 9615)
     cuts = "sub NS ns.sub", "sub A 192.0.2.9", "ns.sub A 192.0.2.2", "safe NS ns1", f"safe DS {DS_DATA}"
     others = "a.b.c TXT x", "*.w A 192.0.2.1", "@ 3600 NS NS.Example.NET."
@@ -96,18 +101,18 @@ async def test_a_zone_is_signed_unsigned_and_signed_with_the_same_key(world):
     assert (status.signed, status.serial) == (False, signed.serial + 1)
     assert without(world.served(), SOA) == plain
     await world.change("set b 60 A 192.0.2.2")
-    assert (await world.secure()).ds == signed.ds  # the parent's DS holds again
+    assert (await world.secure()).ds == signed.ds  # the parent's DS is valid again
     world.check()
 
 
-async def test_each_way_of_changing_a_zone_signs_in_the_same_command(world):
+async def test_every_change_is_signed_in_the_same_command(world):
     await world.signed("alias CNAME b")
     world.commands.clear()
     done = await world.change("set b 60 A 192.0.2.2")
     assert done.changed == 1  # as for an unsigned zone
     result = await world.submit(update_if_in_use("b"))
     assert (result.status, result.serial) == ("done", done.serial + 1)
-    result = await world.submit(update_if_in_use("x"))  # refusals are those of an unsigned zone
+    result = await world.submit(update_if_in_use("x"))  # rejected as for an unsigned zone
     assert (result.status, result.rcode) == (commands.ZoneStatus.PREREQUISITE, 3)
     with refused("is an alias") as refusal:
         await world.change("add alias 60 A 192.0.2.2")
@@ -121,22 +126,23 @@ async def test_each_way_of_changing_a_zone_signs_in_the_same_command(world):
     world.check()
 
 
-async def test_a_change_signs_what_it_must_and_what_is_due_and_no_more(world):
+async def test_change_signs_only_affected_and_due_records(world):
     await world.signed(*hosts(20))
-    # The serial; the link to the new name; the name
+    # The SOA, the NSEC that points to the new name, and the new name's records.
     fresh = {(b"example", SOA), (b"h9", NSEC), (b"i", A), (b"i", NSEC)}
-    assert await signed_anew(world, "set i A 192.0.2.7") == fresh
-    begun_s, names = int(world.now_s), [f"h{number}" for number in range(20)]
-    first_s, *_, last_s = sorted(fields.seconds_left(each, begun_s) for each in world.published(RRSIG))
+    assert await newly_signed(world, "set i A 192.0.2.7") == fresh
+    start_s = int(world.now_s)
+    names = [f"h{number}" for number in range(20)]
+    first_s, *_, last_s = sorted(fields.seconds_left(each, start_s) for each in world.published(RRSIG))
     assert limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S < first_s < last_s <= limits.DNSSEC_SIGNATURE_S
     for later_s, renewed in ((first_s - limits.DNSSEC_AHEAD_S, 0), (last_s + 1, 20)):
-        world.now_s = begun_s + later_s - limits.DNSSEC_REFRESH_S
-        fresh = await signed_anew(world, *(f"set {name} TXT {later_s}" for name in names))
+        world.now_s = start_s + later_s - limits.DNSSEC_REFRESH_S
+        fresh = await newly_signed(world, *(f"set {name} TXT {later_s}" for name in names))
         assert [rrtype for _, rrtype in fresh].count(A) == renewed
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_random_changes_leave_the_chain_that_signing_anew_makes(seed, world):
+async def test_incremental_signing_matches_full_signing(seed, world):
     await world.signed()
     rng = random.Random(seed)
     kinds = [[], [], ["60 A 192.0.2.1"], ["300 A 192.0.2.2"], ["NS ns1"], ["NS ns1", f"DS {DS_DATA}"]]
@@ -151,9 +157,10 @@ async def test_random_changes_leave_the_chain_that_signing_anew_makes(seed, worl
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, world):
+async def test_random_changes_give_a_valid_zone_and_exact_diffs(seed, world):
     await world.signed()
-    rng, copy = random.Random(seed), Copy(world)
+    rng = random.Random(seed)
+    copy = IxfrSecondary(world)
     for number in range(1, 251):
         if not number % 50:
             await world.renew(5 * DAY_S)
@@ -164,7 +171,7 @@ async def test_random_changes_leave_a_valid_zone_and_exact_differences(seed, wor
             world.check()
 
 
-async def test_writers_on_several_nodes_try_again(world):
+async def test_concurrent_writers_retry(world):
     await world.signed()
     world.delay = 0.001
     writes = [world.submit(ZoneEdit(APEX, (add(f"h{i}", i),)), node=i % 2) for i in range(24)]
@@ -173,14 +180,14 @@ async def test_writers_on_several_nodes_try_again(world):
     world.check()
 
 
-async def test_changes_that_wait_go_out_together(world):
+async def test_queued_changes_are_batched(world):
     serial = (await world.signed("alias CNAME a")).serial
     world.commands.clear()
     world.delay = 0.001
     edits = [ZoneEdit(APEX, (add(f"h{number}"), add(f"h{number}", 2))) for number in range(30)]
     assert {result.changed for result in await asyncio.gather(*map(world.submit, edits))} == {2}
     assert len(world.commands) == world.serial() - serial == 1
-    # One that breaks a rule is told so, and doesn't hold up the rest.
+    # An invalid change is rejected without affecting the rest of its batch.
     edits = [ZoneEdit(APEX, (add(name, 3),)) for name in ("h1", "h2", "alias", "h3", "h3")]
     results = await asyncio.gather(*map(world.submit, edits))
     assert [result.status for result in results] == ["done", "done", "rule_broken", "done", "done"]
@@ -188,10 +195,11 @@ async def test_changes_that_wait_go_out_together(world):
 
 
 @pytest.mark.parametrize("conflicts", [0, 1, limits.DNSSEC_TRIES])
-async def test_a_zone_that_changes_while_it_is_being_signed(conflicts, world):
-    """Before each chunk of signatures, and before so many tries to put them to use."""
+async def test_zone_changes_during_signing(conflicts, world):
+    """The zone changes before each chunk of signatures, and before `conflicts` attempts to activate them."""
     await world.create(*hosts(300))
-    propose, tries = world.propose, []
+    propose = world.propose
+    tries = []
 
     async def change_and_propose(command):
         if isinstance(command, commands.ZoneSign):
@@ -209,7 +217,7 @@ async def test_a_zone_that_changes_while_it_is_being_signed(conflicts, world):
     world.check()
 
 
-async def test_a_signer_with_a_wrong_clock_is_refused(world):
+async def test_signer_with_wrong_clock_is_rejected(world):
     await world.signed()
     before = world.served()
     for leader_s in (2 * limits.DNSSEC_SIGNATURE_S, -DAY_S):
@@ -219,10 +227,11 @@ async def test_a_signer_with_a_wrong_clock_is_refused(world):
     assert world.served() == before
 
 
-async def test_ill_formed_steps_change_nothing(world):
-    """Whatever a later version's signer does wrong, what is served stays valid."""
+async def test_malformed_signed_diffs_change_nothing(world):
+    """The served zone stays valid even if a later version's signer has a bug."""
     await world.signed("a A 192.0.2.1", "b A 192.0.2.1")
-    edit, before = ZoneEdit(APEX, (add("a", 2),)), world.served()
+    edit = ZoneEdit(APEX, (add("a", 2),))
+    before = world.served()
     step = world.signed_step(edit)
     for removed, added, rule in (
         (step.removed, without(step.added, RRSIG), "signature"),
@@ -234,22 +243,24 @@ async def test_ill_formed_steps_change_nothing(world):
         result = world.apply(ZoneStep(APEX, step.zone_id, step.serial, removed, added))
         assert (result.status, result.rule) == ("rule_broken", rule)
     stale = [(step.zone_id + 1, step.serial), (step.zone_id, step.serial + 1)]
-    # The edit is of a node that doesn't know yet that the zone is signed.
+    # The plain edit comes from a node that does not yet know that the zone is signed.
     for command in (edit, *(ZoneStep(APEX, *each, step.removed, step.added) for each in stale)):
         assert world.apply(command).status is commands.ZoneStatus.CONFLICT
     assert world.served() == before
     assert world.apply(step).status == "done"
 
 
-async def test_no_command_whatever_stops_a_member(world):
-    """What is committed must be applied, and what is wrong with it told."""
+async def test_mutated_commands_never_crash_apply(world):
+    """A committed command must always apply. If it is invalid, the result says so."""
     await world.signed("a A 192.0.2.1", "b MX 10 a", "sub NS ns1")
     encoded = encode_command(world.signed_step(ZoneEdit(APEX, (add("a", 2), add("new.b", 3)))))
-    rng, results = random.Random(1), set()
+    rng = random.Random(1)
+    results = set()
     for _ in range(3_000):
         parts = msgspec.msgpack.decode(encoded)
         records = parts[rng.choice((4, 5))]
-        record, kind = rng.choice(records), rng.randrange(6)
+        record = rng.choice(records)
+        kind = rng.randrange(6)
         if kind == 0:
             records.remove(record)
         elif kind == 1:
@@ -271,7 +282,7 @@ async def test_no_command_whatever_stops_a_member(world):
     assert results == {"done", "rule_broken"}
 
 
-async def test_what_can_t_be_signed(world, monkeypatch):
+async def test_signing_preconditions(world, monkeypatch):
     world.restart(f"keys.{ZONE}", "aspen.test")
     with pytest.raises(ZoneError.NotFound):
         await world.secure()
@@ -292,7 +303,7 @@ async def test_what_can_t_be_signed(world, monkeypatch):
     assert (await signing).signed
 
 
-async def test_signing_that_fails_leaves_nothing_staged(world):
+async def test_failed_signing_leaves_nothing_staged(world):
     names = tuple(RecordSet(f"h{number}", "A", 300, ("192.0.2.1",)) for number in range(200))
     nsec = ZoneRecord(b"\x01z" + APEX, NSEC, 300, APEX + b"\x00\x01\x40")  # as older versions accepted it
     world.create_unchecked(NewZone(ZONE, ("ns.example.",), records=names), nsec)
@@ -302,7 +313,7 @@ async def test_signing_that_fails_leaves_nothing_staged(world):
     assert not world.imports()
 
 
-async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(world):
+async def test_rfc8976_zonemd_is_dropped_on_change_or_signing(world):
     digest = "@ 300 ZONEMD 7 1 1 " + "ab" * 48
     await world.signed(digest, zone="signed.test")
     assert ZONEMD not in world.node("signed.test", "signed.test")
@@ -320,10 +331,11 @@ async def test_rfc8976_the_digest_of_a_zone_that_is_changed_or_signed_here_goes(
 
 
 @pytest.mark.parametrize("count", [0, 30])
-async def test_signatures_renew_by_themselves_and_the_serial_moves(count, world):
+async def test_renewal_is_automatic_and_increments_the_serial(count, world):
     await world.signed(*hosts(count))
     for _ in range(80):
-        serial, served = world.serial(), world.served()
+        serial = world.serial()
+        served = world.served()
         await world.renew(DAY_S / 2)
         assert (world.serial() > serial) == (served != world.served())
         left_s = min(fields.seconds_left(each, int(world.now_s)) for each in world.published(RRSIG))
@@ -331,12 +343,14 @@ async def test_signatures_renew_by_themselves_and_the_serial_moves(count, world)
     world.check()
 
 
-async def test_the_work_of_renewal_is_the_same_every_day(world, monkeypatch):
-    """And a secondary that was away for three days receives only what has changed."""
+async def test_renewal_is_spread_evenly(world, monkeypatch):
+    """Also, the journal still has the diffs for a secondary that was offline for three days."""
     set_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
     await world.signed()
     await world.bring_in(FILE_HEAD + "\n".join(hosts(600)))
-    renewed, serials, before = [], [], set(world.served())
+    renewed = []
+    serials = []
+    before = set(world.served())
     for _ in range(24):
         serials.append(world.serial())
         await world.renew(DAY_S / 4, 4)
@@ -360,13 +374,14 @@ async def test_rfc9077_a_new_minimum_reaches_every_nsec(world):
 # --- keys -------------------------------------------------------------------------------------------
 
 
-async def test_keys_are_sealed_and_sealed_anew(world):
-    """Signing anew replaces one that nobody can open."""
+async def test_keys_are_reencrypted_after_secret_rotation(world):
+    """Also, signing again replaces a key that cannot be decrypted."""
     ds = (await world.signed()).ds
     (sealed,) = world.sealed_keys()
     world.restart(cookies=["the cookie that follows the first one", COOKIE])
     await world.renew(seal=True)
-    assert isinstance(world.commands[-1], ZoneStep)  # of one serial: no exchange of the key is undone
+    # tied to one serial, so it cannot undo a concurrent rollover
+    assert isinstance(world.commands[-1], ZoneStep)
     assert world.sealed_keys() not in ([], [sealed])
     await world.change("set a A 192.0.2.1")
     world.restart()
@@ -379,14 +394,17 @@ async def test_keys_are_sealed_and_sealed_anew(world):
     assert not world.sealed_keys()
 
 
-async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
-    """At each moment, the DS that the parent has (or a cache still has) leads to a key that signs the DNSKEY
-    RRset; and what caches may hold was signed by a key of it."""
+async def test_rfc6781_4_1_3_rollover_timing(world):
+    """The chain of trust is intact at every moment.
+
+    The DS at the parent or in a cache matches a key that signs the DNSKEY RRset, and all data that may be
+    cached is signed by a key in that RRset.
+    """
     world.now_s -= 5 * DAY_S  # see `check`
     old = (await world.signed(*hosts(20))).key_tag
 
     async def tags(after_s: int = 0) -> tuple[set[int], ...]:
-        """Of the keys there are, of those that sign them, of those that sign everything else."""
+        """Return the tags of the published keys, of the keys that sign them, and of those that sign data."""
         await world.renew(after_s)
         rrsigs = world.published(RRSIG)
         signers = {(fields.signing_tag(each), covered(each) in fields.KEY_TYPES) for each in rrsigs}
@@ -404,7 +422,8 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
         await world.ds_seen()
     at_first = await tags(PUBLISHED_S)
     status = await world.status()
-    new, (zsk,) = status.key_tag, [key.tag for key in status.keys if key.role == "zsk"]
+    new = status.key_tag
+    (zsk,) = [key.tag for key in status.keys if key.role == "zsk"]
     assert "once the parent zone has the DS record from `aspen zone ds example.com.`" in status.next
     all_three = {old, new, zsk}, {old, new}
     await world.change("set a 60 A 192.0.2.2")
@@ -424,8 +443,8 @@ async def test_rfc6781_4_1_3_each_step_of_a_rollover_comes_at_its_moment(world):
     world.check()
 
 
-async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world):
-    """RFC 7344 §4, §5; none before caches have lost what wasn't signed."""
+async def test_cds_and_cdnskey_timing(world):
+    """RFC 7344 §4, §5. Neither is published until unsigned data has expired from caches."""
 
     def asked() -> list[str]:
         return [format_rdata(rrtype, each) for rrtype in (CDS, CDNSKEY) for each in world.published(rrtype)]
@@ -434,7 +453,7 @@ async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world):
     await world.create(*hosts(1, DAY_S))
     await world.change("set h0 60 A 192.0.2.1")
     old = await world.secure()
-    await world.renew(DAY_S)  # as long as caches may have the address with its former TTL
+    await world.renew(DAY_S)  # caches may still have the address with its former TTL
     assert asked() == []
     await world.renew(SPREAD_S)
     assert asked() == [old.ds, old.dnskey]
@@ -451,12 +470,13 @@ async def test_cds_and_cdnskey_ask_the_parent_at_the_right_moments(world):
     assert asked() == [new.ds, new.dnskey]
 
 
-async def test_an_import_while_the_key_is_being_exchanged(world, monkeypatch):
-    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEP_MS", 1)  # as if it took long
+async def test_import_during_rollover(world, monkeypatch):
+    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEP_MS", 1)  # simulate a slow import
     world.now_s -= DAY_S  # see `check`
     await world.signed()
     await trusted(world)
-    world.delay, propose = 0.002, world.propose
+    world.delay = 0.002
+    propose = world.propose
 
     async def roll_over_and_propose(command):
         if len(world.imports()) == 2:  # its signatures are being staged, too
@@ -471,9 +491,10 @@ async def test_an_import_while_the_key_is_being_exchanged(world, monkeypatch):
     world.check()
 
 
-async def test_keys_of_another_provider_stand_next_to_ours(world):
+async def test_keys_of_another_provider_are_published(world):
     """RFC 8901 §2.1.2: each provider signs with its own keys, and publishes those of all."""
-    ksk, zsk = bytes((1, 1, 3, 13)) + 64 * b"k", bytes((1, 0, 3, 13)) + 64 * b"z"
+    ksk = bytes((1, 1, 3, 13)) + 64 * b"k"
+    zsk = bytes((1, 0, 3, 13)) + 64 * b"z"
     adding = [f"add @ DNSKEY {format_rdata(DNSKEY, ksk)} | {format_rdata(DNSKEY, zsk)}"]
     adding += [f"add @ CDS {format_rdata(CDS, signed_world.ds_for(ksk))}"]
     await world.create()
@@ -487,7 +508,7 @@ async def test_keys_of_another_provider_stand_next_to_ours(world):
     signatures = {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
     await world.change("set a 60 A 192.0.2.2")
     assert signatures == {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
-    # They outlast a rollover of ours and an import.
+    # The other provider's keys survive a rollover and an import.
     await trusted(world)
     await world.roll_over()
     assert len(world.published(DNSKEY)) == 5
@@ -503,8 +524,8 @@ async def test_keys_of_another_provider_stand_next_to_ours(world):
 # --- parent zones -----------------------------------------------------------------------------------
 
 
-async def test_a_signed_parent_here_delegates_by_itself(world):
-    """Creating and deleting a zone changes its parent in the same command; its DS follows."""
+async def test_signed_local_parent_delegates_automatically(world):
+    """Creating or deleting a zone changes its parent in the same command. The DS is added later."""
     await world.signed("old.sub A 192.0.2.1")
     before = without(world.served(), SOA, *GENERATED_TYPES)
     await world.create(zone=SUB, servers=("ns1", NS1))
@@ -534,7 +555,7 @@ async def test_a_signed_parent_here_delegates_by_itself(world):
     assert NS in world.node(SUB)
 
 
-async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world):
+async def test_zone_is_rejected_if_parent_cannot_delegate(world):
     await world.signed("sub CNAME ns1")
     before = world.served()
     with refused(r"can't delegate the zone: .* is an alias"):
@@ -544,10 +565,10 @@ async def test_a_parent_that_can_t_delegate_a_zone_refuses_it(world):
     assert world.served() == before
 
 
-async def test_a_parent_that_is_signed_later(world):
+async def test_parent_signed_later_adds_delegations(world):
     for zone in (ZONE, SUB, f"deep.{SUB}"):
         await world.create(zone=zone, servers=(NS1,))
-    assert not world.node(SUB)  # as ever
+    assert not world.node(SUB)  # an unsigned parent adds no delegation
     await world.secure(zone=SUB)
     assert NS in world.node(f"deep.{SUB}", SUB)
     await world.renew(PUBLISHED_S)
@@ -558,8 +579,8 @@ async def test_a_parent_that_is_signed_later(world):
     world.check()
 
 
-async def test_a_parent_delegates_many_zones_by_few_commands(world):
-    """One that it can't delegate doesn't keep it from delegating the others."""
+async def test_delegations_are_batched(world):
+    """A zone that cannot be delegated does not prevent delegating the others."""
     names = [f"s{number}.{ZONE}" for number in range(120)]
     await world.create("s7 CNAME ns1")
     for name in names:
@@ -574,8 +595,8 @@ async def test_a_parent_delegates_many_zones_by_few_commands(world):
     assert NS in world.node(names[7])
 
 
-async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world):
-    """It may be an origin, which is signed while answering."""
+async def test_unsigned_parent_with_delegation_gets_the_ds(world):
+    """The parent might be a pkarr origin, which uses online signing."""
     await world.create("sub NS ns1")
     await world.signed(zone=SUB)
     await world.renew(PUBLISHED_S)
@@ -583,7 +604,7 @@ async def test_an_unsigned_parent_that_delegates_a_zone_gets_its_ds(world):
     assert "once you run `aspen zone secure example.com.`" in (await world.status(SUB)).next
 
 
-async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
+async def test_zone_created_while_parent_is_being_signed(world):
     await world.signed()
     world.create_unchecked(NewZone(SUB, (NS1,)))
     assert not world.node(SUB)
@@ -594,21 +615,21 @@ async def test_a_zone_that_is_created_while_its_parent_is_being_signed(world):
 # --- secondaries ------------------------------------------------------------------------------------
 
 
-async def transferred(world, query: dns.message.Message, meanwhile=None) -> list[dns.rrset.RRset]:
-    """The records of the answer. `meanwhile` is awaited with the number of each message."""
+async def transferred(world, query: dns.message.Message, on_message=None) -> list[dns.rrset.RRset]:
+    """Return the transferred records. `on_message` is awaited with the number of each message."""
     sent = []
 
     async def send(message: bytes) -> None:
         sent.append(dns.message.from_wire(message, xfr=True, one_rr_per_rrset=True))
-        if meanwhile:
-            await meanwhile(len(sent))
+        if on_message:
+            await on_message(len(sent))
 
     await world.server().transfer(query.to_wire(), send)
     return [record for message in sent for record in message.answer]
 
 
-async def test_a_transfer_begins_and_ends_with_the_same_serial(world):
-    """RFC 5936 §2.2, though the zone changes and its key is exchanged in between."""
+async def test_transfer_begins_and_ends_with_the_same_serial(world):
+    """RFC 5936 §2.2, even if the zone changes and a rollover starts during the transfer."""
     await world.signed(*hosts(500))
     world.configure(transfer_acl=("127.0.0.1",))
     serial = world.serial()
@@ -625,8 +646,8 @@ async def test_a_transfer_begins_and_ends_with_the_same_serial(world):
     assert [each.rdtype for each in records].count(DNSKEY) == 1
 
 
-async def test_secondaries_hear_that_a_zone_is_signed_and_unsigned(world):
-    """The serial moves, and who has the old one doesn't hear that it is up to date."""
+async def test_signing_and_unsigning_reach_secondaries(world):
+    """The serial increases, so an IXFR from the old serial is not answered as up to date."""
 
     async def types_since(serial: int) -> set[int]:
         query = dns.message.make_query(ZONE, "IXFR")

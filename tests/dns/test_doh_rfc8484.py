@@ -1,4 +1,4 @@
-"""DNS over HTTPS: RFC 8484 (messages), and questions and answers as JSON."""
+"""DNS over HTTPS: the wire format of RFC 8484, and the JSON API."""
 
 import asyncio
 import base64
@@ -26,7 +26,9 @@ txt 30 TXT "two words" "and \\"quotes\\""
 _http._tcp 60 SRV 0 5 80 host.example.
 odd 60 TYPE65280 \\# 3 abcdef
 """ + long_texts("big", length=120)
-MESSAGE, DNS_JSON, JSON = "application/dns-message", "application/dns-json", "application/json"
+MESSAGE = "application/dns-message"
+DNS_JSON = "application/dns-json"
+JSON = "application/json"
 QUERY = query_for(id=0)
 ADDRESSES = [f"{KEY_NAME} 120 IN A 192.0.2.{number}" for number in (1, 2)]
 
@@ -36,7 +38,7 @@ class Doh:
         self.node = node
 
     async def ask(self, path, method="GET", body=None, **headers):
-        """Status, headers, body."""
+        """Send a request and return the status, headers and body."""
         headers = {name.replace("_", "-"): value for name, value in headers.items()}
         session = aiohttp.ClientSession(url_of(self.node), skip_auto_headers=["Accept", "Content-Type"])
         async with session, session.request(method, path, data=body, headers=headers) as response:
@@ -59,7 +61,7 @@ async def doh(tmp_path):
 
 @pytest.fixture(params=V4_AND_V6)
 async def https(request, tmp_path):
-    """The host and port of HTTPS, and the port of HTTP."""
+    """Yield the HTTPS host and port, and the HTTP port."""
     async with encrypted_node(tmp_path, RECORDS, request.param) as (node, _):
         yield request.param, node.http.https_address[1], node.http.address[1]
 
@@ -68,7 +70,7 @@ def in_url(message):
     return "/dns-query?dns=" + base64.urlsafe_b64encode(message).rstrip(b"=").decode()
 
 
-async def test_4_1_a_message_in_the_url(doh):
+async def test_4_1_get(doh):
     doh.node.proposer.freshness = lambda: SimpleNamespace(applied_index=42, leader_id=1, last_contact_ms=7)
     for accept in ({}, *({"Accept": to} for to in ("*/*", MESSAGE, "application/*", "text/html, */*;q=0.1"))):
         status, headers, body = await doh.ask(in_url(QUERY), **accept)
@@ -80,10 +82,10 @@ async def test_4_1_a_message_in_the_url(doh):
     status, of_head, nothing = await doh.ask(in_url(QUERY), "HEAD")
     assert (status, nothing, int(of_head["Content-Length"])) == (200, b"", len(body))
     assert all(of_head[name] == headers[name] for name in ("Content-Type", "Cache-Control", "Content-Length"))
-    assert (await doh.ask(in_url(QUERY) + "%3D" * (-len(QUERY) % 3)))[0] == 200, "padding does no harm"
+    assert (await doh.ask(in_url(QUERY) + "%3D" * (-len(QUERY) % 3)))[0] == 200, "base64 padding is tolerated"
 
 
-async def test_4_1_a_message_as_the_body_after_a_preflight(doh):
+async def test_4_1_post_with_cors_preflight(doh):
     status, headers, _ = await doh.ask("/dns-query", "OPTIONS", Origin="https://page.example")
     allowed = headers["Access-Control-Allow-Methods"], headers["Access-Control-Allow-Headers"]
     assert (status, *allowed) == (204, "GET, HEAD, OPTIONS, POST", "*")
@@ -95,20 +97,20 @@ async def test_4_1_a_message_as_the_body_after_a_preflight(doh):
     assert (status, outline(dns.message.from_wire(body))[0]) == (200, "FORMERR")
 
 
-async def test_4_2_1_what_dns_says_is_200_and_5_1_kept_as_long_as_the_shortest_ttl(doh):
-    for name, rrtype, rcode, kept in (
-        (KEY_NAME, "A", "NOERROR", "max-age=120"),  # one RRset of several TTLs has the least
+async def test_4_2_1_any_rcode_is_200_and_5_1_max_age_is_the_lowest_ttl(doh):
+    for name, rrtype, rcode, cache_control in (
+        (KEY_NAME, "A", "NOERROR", "max-age=120"),  # an RRset with mixed TTLs gets the lowest
         (f"www.{KEY_NAME}", "A", "NOERROR", "max-age=60"),  # the CNAME before the addresses
         (f"nope.{KEY_NAME}", "A", "NXDOMAIN", "max-age=3"),  # RFC 2308 §5: the SOA's minimum
         (f"www.{KEY_NAME}", "MX", "NOERROR", "max-age=3"),
         ("www.example.com", "A", "REFUSED", "no-store"),
     ):
         status, headers, body = await doh.ask(in_url(query_for(name, rrtype)))
-        assert (status, headers["Cache-Control"]) == (200, kept)
+        assert (status, headers["Cache-Control"]) == (200, cache_control)
         assert outline(dns.message.from_wire(body))[0] == rcode
 
 
-async def test_what_is_no_question_is_told_why_and_garbage_never_fails_the_server(doh):
+async def test_invalid_requests_are_rejected_with_a_reason(doh):
     async def refusal(asking):
         status, headers, body = await asking
         assert headers["Content-Type"] == JSON
@@ -140,7 +142,7 @@ async def test_what_is_no_question_is_told_why_and_garbage_never_fails_the_serve
         assert (await doh.ask(f"/dns-query?name={text.replace('%', '%25')}"))[0] in (200, 400)
 
 
-async def test_tls_without_http_is_ended(https, tmp_path):
+async def test_tls_without_http_is_closed(https, tmp_path):
     context = client_context(tmp_path, "http/1.1")
     reader, writer = await asyncio.open_connection(*https[:2], ssl=context)
     writer.write(b"\x00\x1d\x00\x00\x01\x00\r\n\r\n")  # DNS over TLS, at the wrong port
@@ -148,37 +150,40 @@ async def test_tls_without_http_is_ended(https, tmp_path):
     writer.close()
 
 
-async def test_json_has_absolute_names_data_as_a_master_file_has_it_and_denials(doh):
-    said, www = await doh.json(f"name=www.{KEY_NAME[:-1]}&type=A"), f"www.{KEY_NAME}"
+async def test_json_format(doh):
+    result = await doh.json(f"name=www.{KEY_NAME[:-1]}&type=A")
+    www = f"www.{KEY_NAME}"
     flags = {"Status": 0, "TC": False, "RD": True, "RA": False, "AA": True, "AD": False, "CD": False}
-    assert {name: said[name] for name in flags} == flags
-    assert said["Question"] == [{"name": www, "type": 1}]
+    assert {name: result[name] for name in flags} == flags
+    assert result["Question"] == [{"name": www, "type": 1}]
     addresses = [{"name": KEY_NAME, "type": 1, "TTL": 120, "data": f"192.0.2.{number}"} for number in (1, 2)]
-    assert said["Answer"] == [{"name": www, "type": 5, "TTL": 60, "data": KEY_NAME}, *addresses]
-    assert "Authority" not in said
+    assert result["Answer"] == [{"name": www, "type": 5, "TTL": 60, "data": KEY_NAME}, *addresses]
+    assert "Authority" not in result
     for flag in ("do=1", "do=true", "do", "cd=0&do=false"):
         assert (await doh.json(f"name={KEY_NAME}&{flag}"))["Status"] == 0
     for name, rrtype, data in (
         ("mail", "MX", [f"10 mx.{KEY_NAME}"]),
         ("txt", "16", ['"two words" "and \\"quotes\\""']),
-        ("txt", "TXT&rd=true", ['two wordsand "quotes"']),  # as iroh-dns-server's clients ask
+        ("txt", "TXT&rd=true", ['two wordsand "quotes"']),  # as clients of iroh-dns-server send it
         ("_http._tcp", "srv", ["0 5 80 host.example."]),
         ("odd", "TYPE65280", ["\\# 3 abcdef"]),
         ("big", "TXT", [f'"{number}{"x" * 120}"' for number in range(4)]),
     ):
-        said = await doh.json(f"name={name}.{KEY_NAME}&type={rrtype}")
-        assert [record["data"] for record in said["Answer"]] == data
-    said = await doh.json(f"name=nope.{KEY_NAME}")
-    (soa,) = said["Authority"]
-    assert (said["Status"], "Answer" in said, soa["name"], soa["type"]) == (3, False, "aspen.local.", 6)
+        result = await doh.json(f"name={name}.{KEY_NAME}&type={rrtype}")
+        assert [record["data"] for record in result["Answer"]] == data
+    result = await doh.json(f"name=nope.{KEY_NAME}")
+    (soa,) = result["Authority"]
+    assert (result["Status"], "Answer" in result, soa["name"], soa["type"]) == (3, False, "aspen.local.", 6)
     assert soa["data"].startswith("ns1.aspen.local. hostmaster.aspen.local. ")
-    said = await doh.json("name=www.example.com", Host="any.example")
-    assert (said["Status"], said["Comment"][:6]) == (5, "EDE 20")
+    result = await doh.json("name=www.example.com", Host="any.example")
+    assert (result["Status"], result["Comment"][:6]) == (5, "EDE 20")
 
 
-async def test_accept_settles_the_form_of_the_answer(doh):
-    words, url = f"?name={KEY_NAME}&type=A", in_url(QUERY)
-    query, resolve = f"/dns-query{words}", f"/resolve{words}"
+async def test_accept_header_selects_the_format(doh):
+    words = f"?name={KEY_NAME}&type=A"
+    url = in_url(QUERY)
+    query = f"/dns-query{words}"
+    resolve = f"/resolve{words}"
     for answered, *requests in (
         (DNS_JSON, (query, DNS_JSON), (resolve, DNS_JSON), (url, DNS_JSON), (url, f"{MESSAGE};q=0, */*")),
         (DNS_JSON, (query, "application/x-javascript"), (resolve, "application/x-javascript")),
@@ -191,7 +196,7 @@ async def test_accept_settles_the_form_of_the_answer(doh):
             assert (status, headers["Content-Type"], headers["Vary"]) == (200, answered, "Accept"), accept
 
 
-async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(tmp_path):
+async def test_query_acl_applies_also_behind_a_trusted_proxy(tmp_path):
     settings = {"trusted_proxies": ["127.0.0.1"], "admin_token": "t" * 32}
     async with real_node(tmp_path, dns={"query_acl": ["192.0.2.0/24"]}, **settings) as node:
         for client, status in ((None, 5), ("192.0.2.7", 0), ("198.51.100.7", 5)):
@@ -200,15 +205,17 @@ async def test_a_query_acl_holds_here_too_and_for_whom_a_trusted_proxy_names(tmp
 
 
 @needs("curl")
-async def test_curl_asks_in_every_way_and_resolves_a_name_by_us(https, tmp_path):
+async def test_curl_queries_and_resolves_over_doh(https, tmp_path):
     host, port, plain_port = https
     host = f"[{host}]" if ":" in host else host
     curl = ("curl", "-sS", "--fail", "--cacert", ca_file(tmp_path), "--resolve", f"localhost:{port}:{host}")
-    query, answer, url = tmp_path / "query", tmp_path / "answer", f"https://localhost:{port}/dns-query"
+    query = tmp_path / "query"
+    answer = tmp_path / "answer"
+    url = f"https://localhost:{port}/dns-query"
     query.write_bytes(QUERY)
     post = ["-H", f"Content-Type: {MESSAGE}", "--data-binary", f"@{query}", url]
-    for way in ([f"https://localhost:{port}{in_url(QUERY)}"], post):
-        await run(*curl, "-o", str(answer), *way)
+    for arguments in ([f"https://localhost:{port}{in_url(QUERY)}"], post):
+        await run(*curl, "-o", str(answer), *arguments)
         assert lines(dns.message.from_wire(answer.read_bytes()).answer) == ADDRESSES
     assert '"data":"192.0.2.1"' in await run(*curl, "-H", f"Accept: {DNS_JSON}", f"{url}?name={KEY_NAME}")
     by_us = ("--noproxy", "*", "--doh-insecure", "--doh-url", f"https://{host}:{port}/dns-query")

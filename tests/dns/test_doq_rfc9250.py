@@ -1,4 +1,4 @@
-"""DNS over QUIC: RFC 9250, by kdig, dnspython and a client that breaks every rule."""
+"""DNS over QUIC (RFC 9250), tested with dnspython and with a client that violates the protocol."""
 
 import asyncio
 import gc
@@ -34,18 +34,18 @@ async def start(tmp_path):
         yield start_one
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # it forgets a socket
-async def test_dnspython_asks_and_verifies(start):
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # dnspython leaks a socket
+async def test_dnspython_queries_and_verifies(start):
     doq = start(host="::")
     tls = {"verify": ca_file(doq.folder), "server_hostname": "localhost"}
     for host in V4_AND_V6:
         reply = await asyncio.to_thread(dns.query.quic, BIG, host, SECONDS, doq.port, **tls)
         assert len(reply.answer[0]) == 40
-    gc.collect()  # here, where that is forgiven
+    gc.collect()  # collect the leaked socket while the warning is ignored
 
 
 @pytest.mark.both_loops
-async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start, monkeypatch):
+async def test_4_2_streams_are_independent(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TCP_READ_MS", 60_000)  # the first query is incomplete until the end
     doq = start()
     async with doq.client() as client:
@@ -56,12 +56,14 @@ async def test_4_2_each_query_has_a_stream_and_none_waits_for_another(start, mon
             assert {(reply.id, len(reply.answer)) for reply in replies} == {(0, 1)}
         assert (await client.ask(0, QUERY[20:])).answer
         assert doq.answered == 400
-        assert client.streams_allowed <= 400 + 2 * DOQ_STREAMS, "credit moves on, and doesn't grow"
+        assert client.streams_allowed <= 400 + 2 * DOQ_STREAMS, (
+            "stream credit is replenished but does not grow"
+        )
         assert client.octets_allowed <= 400 * len(QUERY) + 262_144
 
 
 @pytest.mark.both_loops
-async def test_many_long_answers_at_once(start):
+async def test_many_concurrent_large_answers(start):
     async with start().client() as client:
         for number in range(DOQ_STREAMS):
             client.quic.send_stream_data(4 * number, framed(BIG.to_wire()), True)
@@ -70,13 +72,14 @@ async def test_many_long_answers_at_once(start):
             assert len((await client.reply(4 * number)).answer[0]) == 40
 
 
-async def test_a_connection_from_its_handshake_to_the_servers_goodbye(start):
-    doq, tickets = start(), []
+async def test_connection_lifecycle(start):
+    doq = start()
+    tickets = []
     async with doq.client(session_ticket_handler=tickets.append) as client:
         client.send(0, QUERY, end=False)
         assert (await client.reply(0)).answer, "§4.2: also before the stream ends"
         client.send(0, b"")
-        for stream in range(4, 84, 4):  # §4.3.1: a query taken back is no error
+        for stream in range(4, 84, 4):  # §4.3.1: cancelling a query is not an error
             client.send(stream, b"\x00\x30" + bytes(20), end=False)
             client.quic.reset_stream(stream, REQUEST_CANCELLED)
         assert (await client.ask(84)).answer
@@ -91,7 +94,7 @@ async def test_a_connection_from_its_handshake_to_the_servers_goodbye(start):
 
 
 @pytest.mark.both_loops
-async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(start):
+async def test_4_3_3_protocol_errors_close_the_connection(start):
     doq = start()
     breaches = {
         "a message id that is not 0": (0, framed(query_for(id=1))),
@@ -116,7 +119,7 @@ async def test_4_3_3_whoever_breaks_the_rules_is_told_and_closed(start):
     assert doq.closing_codes[PROTOCOL_ERROR] == len(breaches)
 
 
-async def test_4_1_1_only_doq_is_spoken(start):
+async def test_4_1_1_other_alpn_is_rejected(start):
     doq = start()
     with pytest.raises(ConnectionError):
         async with doq.client("h3"):
@@ -125,15 +128,15 @@ async def test_4_1_1_only_doq_is_spoken(start):
 
 
 async def is_open_after(seconds, turn_clock, doq, client):
-    """Whether the server keeps the connection, although the client shows that it is there."""
+    """Return True if the connection is still open after `seconds`, during which the client only pings."""
     await client.ping()
-    await client.ping()  # the first has acknowledged all
+    await client.ping()  # by now the first ping has acknowledged everything
     turn_clock(seconds)
-    await asyncio.sleep(0.001)  # a timer behind all that are due
+    await asyncio.sleep(0.001)  # let all due timers run
     return doq.connections == 1
 
 
-async def test_5_5_1_an_idle_connection_ends(turn_clock, start, monkeypatch):
+async def test_5_5_1_idle_connection_is_closed(turn_clock, start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 600_000)
     monkeypatch.setattr("aspen.limits.DOQ_QUIET_MS", 60_000_000)
     doq = start()
@@ -145,7 +148,9 @@ async def test_5_5_1_an_idle_connection_ends(turn_clock, start, monkeypatch):
 @pytest.mark.parametrize(
     ("limit", "octets", "code"), [("DNS_TCP_READ_MS", QUERY, EXCESSIVE_LOAD), ("DOQ_QUIET_MS", b"", NO_ERROR)]
 )
-async def test_neither_single_octets_nor_pings_gain_time(turn_clock, start, monkeypatch, limit, octets, code):
+async def test_single_octets_and_pings_do_not_extend_timeouts(
+    turn_clock, start, monkeypatch, limit, octets, code
+):
     for name in ("DOQ_IDLE_MS", "DOQ_QUIET_MS", limit):
         monkeypatch.setattr(f"aspen.limits.{name}", 3_000_000 if name == limit else 30_000_000)
     doq = start()
@@ -157,7 +162,7 @@ async def test_neither_single_octets_nor_pings_gain_time(turn_clock, start, monk
     assert doq.closing_codes == {code: 1}
 
 
-async def test_5_3_3_an_answer_may_take_its_time_and_many_messages(start):
+async def test_5_3_3_slow_multi_message_answer(start):
     async def defer(query, peer, send):
         assert peer[0] == "127.0.0.1"
         for number in range(100):
@@ -165,12 +170,12 @@ async def test_5_3_3_an_answer_may_take_its_time_and_many_messages(start):
 
     async with start(defer=defer).client() as client:
         client.send(0, TRANSFER)
-        assert (await client.ask(4)).answer, "others don't wait"
+        assert (await client.ask(4)).answer, "other queries are not blocked"
         await eventually(lambda: 0 in client.ended)
         assert len(client.streams[0]) == 100 * len(TRANSFER) + 99 * 10_000
 
 
-async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start):
+async def test_aborted_answer_does_not_look_complete(start):
     async def defer(query, peer, send):
         await send(query)
         raise RuntimeError("half-way")
@@ -182,7 +187,7 @@ async def test_an_answer_that_breaks_off_is_not_taken_for_whole(start):
         assert (await client.ask(4)).answer
 
 
-async def test_who_leaves_before_the_answer_ends_it(start):
+async def test_client_disconnect_cancels_the_answer(start):
     answering = []
 
     async def defer(query, peer, send):
@@ -196,8 +201,9 @@ async def test_who_leaves_before_the_answer_ends_it(start):
 
 
 @pytest.mark.both_loops
-async def test_garbage_costs_nothing(start):
-    doq, rng = start(), random.Random(9250)
+async def test_garbage_is_ignored(start):
+    doq = start()
+    rng = random.Random(9250)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for _ in range(200):
             garbage = bytearray(rng.randbytes(rng.choice((1, 20, 100, 1_200, 1_400))))
@@ -209,20 +215,20 @@ async def test_garbage_costs_nothing(start):
         await eventually(lambda: doq.connections == 1)
 
 
-async def test_8_1_2_many_newcomers_prove_their_address_first(start, monkeypatch):
+async def test_8_1_2_address_validation_under_load(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
     async with start().client() as client:
         assert (await client.ask(0)).answer
-        assert client.was_sent_back
+        assert client.got_retry
 
 
 @pytest.mark.parametrize("is_crowded", [False, True])
-async def test_rfc9000_8_1_3_foreign_token_counts_as_none(start, monkeypatch, is_crowded):
+async def test_rfc9000_8_1_3_foreign_token_is_ignored(start, monkeypatch, is_crowded):
     if is_crowded:
         monkeypatch.setattr("aspen.limits.DOQ_RETRY_ABOVE", 0)
     async with asyncio.timeout(SECONDS), start().client(token=b"of another server" * 4) as client:
         assert (await client.ask(0)).answer
-        assert client.was_sent_back == is_crowded
+        assert client.got_retry == is_crowded
 
 
 async def test_4_2_late_fin_may_follow_the_next_query(start):
@@ -239,7 +245,7 @@ async def test_4_2_late_fin_may_follow_the_next_query(start):
         assert (await client.ask(8)).answer
 
 
-async def test_one_client_has_so_many_connections_and_no_more(start, monkeypatch):
+async def test_connections_per_client_are_limited(start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_CONNECTIONS_PER_CLIENT", 3)
     doq = start()
     async with doq.client() as first, doq.client() as second, doq.client() as third:

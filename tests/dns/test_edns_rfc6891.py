@@ -1,4 +1,4 @@
-"""Form of queries and EDNS: RFC 1035 §4.1.1, RFC 6891 §6–7, RFC 3225 §3, RFC 6895 §2–3, RFC 7830."""
+"""Query format and EDNS: RFC 1035 §4.1.1, RFC 6891 §6–7, RFC 3225 §3, RFC 6895 §2–3, RFC 7830."""
 
 import struct
 from itertools import product
@@ -29,22 +29,29 @@ from tests.support.dns.dns_zones import wire, zone_from_text
 from tests.support.dns.loopback import exchange, framed, serving
 
 OPT = b"\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00"  # root, OPT, 1232, version 0, no flags, no options
-NSID, SUBNET, EXPIRE, COOKIE, KEEPALIVE, PADDING, UNKNOWN = 3, 8, 9, 10, 11, 12, 100
-SOA, TXT = 6, 16
+NSID = 3
+SUBNET = 8
+EXPIRE = 9
+COOKIE = 10
+KEEPALIVE = 11
+PADDING = 12
+UNKNOWN = 100
+SOA = 6
+TXT = 16
 
 
 def query(records=b"", counts=None, *, qtype=1, qclass=1, flags=RD):
-    """By hand, so that anything can be wrong with it."""
+    """Build a query from raw octets, so that any field can be invalid."""
     header = struct.pack(">6H", 0xABCD, flags, *(counts or (1, 0, 0, bool(records))))
     return header + wire(KEY_NAME) + struct.pack(">HH", qtype, qclass) + records
 
 
 def assert_header_only(reply, rcode):
-    """Only the header, saying which query it means: what was asked may not even be readable."""
+    """Assert that the reply is a bare header that matches the query, whose question may be unreadable."""
     assert (reply[:2], reply[2] & 0x80, reply[3] & 15, reply[4:]) == (b"\xab\xcd", 0x80, rcode, bytes(8))
 
 
-def test_rfc1035_4_1_1_answers_and_scraps_meet_silence_and_other_opcodes_are_not_implemented(served):
+def test_rfc1035_4_1_1_non_queries_are_dropped_and_other_opcodes_are_notimp(served):
     for message in (query(flags=QR | RD), *(query()[:size] for size in range(12))):
         assert served.ask_wire(message) is None
     for opcode in range(1, 16):
@@ -54,7 +61,7 @@ def test_rfc1035_4_1_1_answers_and_scraps_meet_silence_and_other_opcodes_are_not
         assert_header_only(served.ask_wire(query(flags=opcode << 11)[:12]), NOTIMP)
 
 
-def test_rfc1035_4_1_and_rfc6891_6_1_what_is_malformed_is_said_to_be(served):
+def test_rfc1035_4_1_and_rfc6891_6_1_malformed_query_is_formerr(served):
     good = query(OPT)
     for bad in (
         *(good[:end] for end in range(12, len(good))),
@@ -69,14 +76,14 @@ def test_rfc1035_4_1_and_rfc6891_6_1_what_is_malformed_is_said_to_be(served):
         assert_header_only(served.ask_wire(bad), FORMERR)
 
 
-def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(served):
-    """Without, clients would take the server for one that doesn't know EDNS."""
+def test_rfc6891_7_formerr_for_a_bad_option_includes_opt(served):
+    """Without the OPT record, clients would conclude that the server does not support EDNS."""
     worker = Worker(served, maker=CookieMaker(CookieSecrets(bytes(16), bytes(16))))
     for options, count in (
         (b"\x00\x01\x00", 1),  # an option's header cut off
         (b"\x00\x05\x00\x0a\x00\x02x", 1),  # an option longer than the record
         (b"\x00\x06\x00\x0a\x00\x02ab", 1),  # a cookie of two octets
-        (b"\x10\x04\x00\x0c\x10\x00" + bytes(DNS_QUERY_BYTES), 1),  # more than a query may have
+        (b"\x10\x04\x00\x0c\x10\x00" + bytes(DNS_QUERY_BYTES), 1),  # longer than the query size limit
         (b"\x00\x00" + OPT, 2),  # two records
     ):
         reply = worker.ask(query(OPT[:-2] + options, (1, 0, 0, count)), bytes(4))
@@ -84,7 +91,7 @@ def test_rfc6891_7_an_error_has_opt_whatever_is_wrong_with_an_option(served):
 
 
 @pytest.mark.parametrize(("name", "rcode"), [(KEY_NAME, 0), ("x.aspen.local", 3), ("example.", 5)])
-def test_rfc6891_7_opt_is_answered_with_opt_and_rfc3225_3_do_with_do(served, name, rcode):
+def test_rfc6891_7_and_rfc3225_3_opt_and_do_are_echoed(served, name, rcode):
     assert served.ask(name, "A").opt is None
     reply = served.ask(name, "A", use_edns=0)
     assert (reply.edns, reply.payload, reply.rcode(), reply.ednsflags) == (0, 1232, rcode, 0)
@@ -98,7 +105,7 @@ def test_rfc6891_6_1_3_an_unknown_version_is_badvers(served, version):
     assert (outline(reply), reply.edns, reply.payload, len(reply.question)) == (("BADVERS", 0, 0), 0, 1232, 1)
 
 
-def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored_and_rfc1995_3_other_sections(served):
+def test_rfc6891_6_1_2_unknown_options_flags_and_records_are_ignored(served):
     soa = b"\xc0\x0c\x00\x06\x00\x01" + bytes(4) + b"\x00\x16" + bytes(22)
     reply = dns.message.from_wire(served.ask_wire(query(soa + OPT, (1, 0, 1, 1))))
     assert (outline(reply), reply.edns) == (("NOERROR", 1, 0), 0)
@@ -110,7 +117,8 @@ def test_rfc6891_6_1_2_unknown_options_and_flags_are_ignored_and_rfc1995_3_other
 
 @pytest.mark.parametrize("offered", [0, 100, 512, 513, 1000, 1232, 65_535])
 def test_rfc6891_6_2_3_tc_is_set_exactly_when_the_answer_does_not_fit(offered):
-    limit, asked = min(max(offered, 512), 1232), query_for(rrtype="TYPE65280", use_edns=0, payload=offered)
+    limit = min(max(offered, 512), 1232)
+    asked = query_for(rrtype="TYPE65280", use_edns=0, payload=offered)
     for size in (200, limit - 1, limit, limit + 1, limit + 200):
         length = size - len(asked) - 12
         served = Served(f"@ 30 TYPE65280 \\# {length} {'00' * length}")
@@ -163,20 +171,21 @@ COMPLIANCE = [
     *(Case(version=0, size=512, qtype=TXT, tcp=tcp) for tcp in (False, True)),
     *(Case(version=0, tcp=True), Case(version=0, options=(KEEPALIVE,), tcp=True)),
     *(Case(CD, 0, DO), Case(version=0, options=(NSID, EXPIRE, SUBNET, COOKIE))),
-    *(Case(AD, 0, DO, (COOKIE,)), Case(AD, 0, 0, (COOKIE,))),  # as BIND and dig ask
+    *(Case(AD, 0, DO, (COOKIE,)), Case(AD, 0, 0, (COOKIE,))),  # as sent by BIND and dig
 ]
 
 
-async def test_the_questions_of_iscs_edns_compliance_tester():
-    """What the tester calls "ok": RFC 1035, RFC 6891, RFC 6840 §5.7, RFC 7873 §5.2.3."""
+async def test_isc_edns_compliance_queries():
+    """Expect what the tester reports as "ok" (RFC 1035, RFC 6891, RFC 6840 §5.7, RFC 7873 §5.2.3)."""
     served = Served(zones=[zone_from_text("example.", long_texts("@"))], nsid="ns-7.aspen")
     async with serving(served.view) as port:
         replies = [await exchange(port, case.query(), tcp=case.tcp) for case in COMPLIANCE]
     for case, reply in zip(COMPLIANCE, replies, strict=True):
         rcode = BADVERS if case.version else NOTIMP if case.opcode else NOERROR
         assert (reply.id, reply.rcode(), reply.opcode()) == (0x5A5A, rcode, case.opcode), case
-        # Of the header's flags only RD is anybody's to copy, of those of EDNS only DO.
-        answered, cut = rcode == NOERROR, case.qtype == TXT and not case.tcp
+        # Only RD is copied from the header flags, and only DO from the EDNS flags.
+        answered = rcode == NOERROR
+        cut = case.qtype == TXT and not case.tcp
         assert int(reply.flags) & 0x87F0 == QR | AA * answered | case.flags & RD | TC * cut, case
         assert reply.edns == (-1 if case.version is None else 0), case
         assert reply.ednsflags & 0xFFFF == case.edns_flags & DO, case
@@ -189,10 +198,16 @@ async def test_the_questions_of_iscs_edns_compliance_tester():
             assert sections == ([[SOA], []] if case.qtype == SOA else [[], [SOA]]), case
 
 
-def test_rfc4892_a_server_tells_its_name_or_keeps_it_to_itself():
-    telling, silent = Served(identity="ns-7"), Served(version="", identity="")
-    told = {"version.bind": "Aspen", "VERSION.server": "Aspen", "id.server": "ns-7", "hostname.bind": "ns-7"}
-    for name, text in told.items():
+def test_rfc4892_server_identity_is_optional():
+    telling = Served(identity="ns-7")
+    silent = Served(version="", identity="")
+    expected_texts = {
+        "version.bind": "Aspen",
+        "VERSION.server": "Aspen",
+        "id.server": "ns-7",
+        "hostname.bind": "ns-7",
+    }
+    for name, text in expected_texts.items():
         assert lines(telling.ask(name, rdclass="CH").answer) == [f'{name}. 0 CH TXT "{text}"']
         assert outline(telling.ask(name, "A", rdclass="CH"))[:2] == ("NOERROR", 0)
         assert silent.ask(name, rdclass="CH").rcode() == REFUSED
@@ -204,12 +219,12 @@ def test_rfc1035_6_2_an_answer_in_class_any_is_not_authoritative():
     assert (len(reply.answer), reply.flags & AA) == (1, 0)
 
 
-def test_rfc8914_4_19_a_listener_closed_to_a_client_refuses_everything():
+def test_rfc8914_4_19_listener_acl_refuses_every_query():
     served = Served("@ 30 A 192.0.2.1", query_acl=("192.0.2.0/24",))
     for name in (KEY_NAME, "nope.aspen.local", "example."):
         reply = served.ask(name, use_edns=0)
         assert (reply.rcode(), extended_errors(reply)) == (REFUSED, [18])
-    worker = Worker(served)  # what one client was told is not kept for another
+    worker = Worker(served)  # a reply to one client must not be cached for another
     for client, records in (((192, 0, 2, 1), 1), ((198, 51, 100, 1), 0), ((192, 0, 2, 2), 1)):
         reply = worker.ask(query(), bytes(client))
         assert (reply.rcode(), len(reply.answer)) == (NOERROR if records else REFUSED, records)
@@ -219,12 +234,12 @@ PADS = {"options": [GenericOption(PADDING, b"")]}
 PADDED = {
     "ASKED": [(PADS, True), ({"use_edns": 0}, False), ({}, False)],  # RFC 7830 §4
     "EDNS": [({"use_edns": 0}, True), ({}, False)],  # RFC 9250 §5.4
-    None: [(PADS, False)],  # in the clear
+    None: [(PADS, False)],  # unencrypted
 }
 
 
 @pytest.mark.parametrize("policy", PADDED)
-def test_rfc8467_4_1_encrypted_answers_fill_blocks_of_468_octets(policy):
+def test_rfc8467_4_1_encrypted_answers_are_padded_to_468_octets(policy):
     served = Served(long_texts("big"))
     for (options, is_padded), (name, size) in product(PADDED[policy], (("nope", 468), ("big", 3 * 468))):
         reply = served.ask_connected(query_for(f"{name}.{KEY_NAME}", "TXT", **options), policy)
@@ -232,7 +247,7 @@ def test_rfc8467_4_1_encrypted_answers_fill_blocks_of_468_octets(policy):
         assert [option.otype for option in dns.message.from_wire(reply).options] == [PADDING] * is_padded
 
 
-def test_padding_leaves_a_signature_at_the_end():
+def test_padding_keeps_tsig_last():
     message = dns.message.make_query("a.example", "TXT", **PADS)
     message.use_tsig({"key.": b"secret"})
     signed = message.to_wire()
@@ -240,7 +255,7 @@ def test_padding_leaves_a_signature_at_the_end():
 
 
 @pytest.mark.parametrize("size", [465, 467, 468, 469, 65_000, 65_531, 65_532, 65_533, 65_535])
-def test_padding_lets_no_answer_grow_over_what_fits(size):
+def test_padding_respects_the_size_limit(size):
     message = query(OPT[:-2] + framed(b"\xfd\xe9" + framed(bytes(size - len(query(OPT)) - 4))))
     result = padded(message)
     assert size == len(message) <= len(result) <= 65_535
@@ -249,5 +264,5 @@ def test_padding_lets_no_answer_grow_over_what_fits(size):
 
 
 @given(st.binary(max_size=80))
-def test_the_options_of_garbage_are_looked_for_without_an_error(garbage):
+def test_option_lookup_handles_garbage(garbage):
     assert isinstance(option_codes(garbage), frozenset | None)

@@ -1,4 +1,7 @@
-"""Templates answer as the pipeline does; both answer anything, and keep nothing. `fuzz.py` runs a million."""
+"""Fuzz tests: templates match the pipeline, both survive any input, and neither leaks memory.
+
+`support/dns/fuzz.py` runs the same checks on a million queries.
+"""
 
 import gc
 import random
@@ -45,12 +48,13 @@ def served(request):
     return make_served(signed=request.param)
 
 
-def test_well_formed_queries_of_every_kind_and_the_corpus(served):
+def test_seed_queries_and_corpus(served):
     worker = Worker(served, caching=False)
     assert {check(query, worker)[1] for query in make_queries()} >= {0, 3, 4, 5, 6}
-    corpus, worker = list(map(bytes.fromhex, CORPUS.read_text().split())), Worker(served, caching=False)
+    corpus = list(map(bytes.fromhex, CORPUS.read_text().split()))
+    worker = Worker(served, caching=False)
     assert len(corpus) > 40
-    for query in corpus + corpus[::-1]:  # the second time with templates at hand
+    for query in corpus + corpus[::-1]:  # the second pass uses cached templates
         check(query, worker)
 
 
@@ -62,7 +66,8 @@ def test_mutated_queries(signed):
 @settings(max_examples=200)
 @given(st.integers(0, 2**32), st.binary(min_size=10, max_size=10), st.binary(max_size=120))
 def test_queries_mutated_by_hypothesis(served, seed, header, tail):
-    rng, worker = random.Random(seed), Worker(served, caching=False)
+    rng = random.Random(seed)
+    worker = Worker(served, caching=False)
     query = rng.choice(make_queries())
     counts = rng.choice((header[1:], b"\0\0\1" + header[4:]))
     headed = query[:2] + bytes((header[0] & 1,)) + counts + query[12:]
@@ -109,21 +114,23 @@ def in_zones():
 def test_templates_answer_as_the_pipeline_does(world, quick):
     served, queries = world()
     worker = Worker(served, caching=False)
-    replies = [worker.assert_alike(query) for query in queries]
+    replies = [worker.assert_matches_pipeline(query) for query in queries]
     assert [worker.ask_wire(query) for query in queries] == replies  # with templates
     assert sum(worker.rcode_by_template(query) is not None for query in queries) >= quick
     for reply in replies[::11]:
         dns.message.from_wire(reply)
 
 
-def test_a_name_that_a_zone_lacks_is_denied_by_template():
+def test_missing_name_is_denied_by_template():
     assert Worker(in_zones()[0]).rcode_by_template(query_for("later.zone.test")) == 3
 
 
 @pytest.mark.parametrize("world", [under_keys, in_zones])
-def test_mutated_and_random_datagrams_leave_nothing_in_memory(world):
-    (served, queries), rng = world(), random.Random(20_240_601)
-    rcodes, blocks = set(), []
+def test_garbage_does_not_leak_memory(world):
+    (served, queries) = world()
+    rng = random.Random(20_240_601)
+    rcodes = set()
+    blocks = []
     for _ in range(2):
         worker = Worker(served, caching=False)
         for _ in range(3_000):

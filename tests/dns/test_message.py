@@ -1,4 +1,4 @@
-"""Whole messages: RFC 1035 §4.1; known RDATA by each type's RFC; unknown types RFC 3597 §3."""
+"""Message validation: RFC 1035 §4.1, known RDATA by each type's RFC, and unknown types (RFC 3597 §3)."""
 
 import random
 from contextlib import suppress
@@ -47,11 +47,11 @@ d 300 DNAME other.example.
 
 
 @pytest.mark.parametrize("compress", [True, False])
-def test_every_type_dnspython_writes_is_valid(compress):
+def test_dnspython_messages_are_valid(compress):
     validate_message(make_packet(ALL_TYPES, authority="@ 300 NS ns.KEY.", compress=compress))
 
 
-def test_what_dnslib_writes_is_valid():
+def test_dnslib_messages_are_valid():
     record = dnslib.DNSRecord(dnslib.DNSHeader(qr=1), q=dnslib.DNSQuestion(f"{Z32}."))
     record.add_answer(*dnslib.RR.fromZone(f'{Z32}. 60 IN TXT "a" "b"\n{Z32}. 60 IN MX 10 a.{Z32}.'))
     record.add_ar(dnslib.EDNS0(udp_len=1232))
@@ -78,7 +78,8 @@ def record(rrtype: int, rdata: bytes, section: int = 1) -> bytes:
         (35, [bytes(4) + b"\x00\x00\x00\x00"], [bytes(7)]),
         (43, [bytes(4)], [bytes(3)]),
         (65, [b"\0\1\0", b"\0\1\0\0\3\0\2\x01\xbb"], [b"\0\1\0\0\3\0\3\x01\xbb"]),
-        (64, [b"\x00\x01\x00" + bytes(4)], [b"\x00\x01\x00" + bytes(8), b"\x00\x01\x00\x00"]),  # a key twice
+        # duplicate key
+        (64, [b"\x00\x01\x00" + bytes(4)], [b"\x00\x01\x00" + bytes(8), b"\x00\x01\x00\x00"]),
         (257, [b"\x00\x05issueca"], [b"\x00\x06issue", b"\x00"]),
         (41, [b"", b"\x00\x0a\x00\x01x"], [b"\x00", b"\x00\x0a\x00\x02x"]),
         (65_280, [b"", b"anything"], []),
@@ -86,7 +87,7 @@ def record(rrtype: int, rdata: bytes, section: int = 1) -> bytes:
     ],
 )
 @pytest.mark.parametrize("section", [1, 2, 3])
-def test_rdata_has_its_types_fields(rrtype, good, bad, section):
+def test_rdata_is_validated_by_type(rrtype, good, bad, section):
     for rdata in good:
         validate_message(record(rrtype, rdata, section))
     for rdata in bad:
@@ -94,7 +95,7 @@ def test_rdata_has_its_types_fields(rrtype, good, bad, section):
             validate_message(record(rrtype, rdata, section))
 
 
-def test_rfc1035_4_1_counts_are_kept_and_nothing_stands_after_the_end():
+def test_rfc1035_4_1_wrong_counts_and_trailing_data_are_rejected():
     validate_message(bytes(12))
     with pytest.raises(DnsWireError, match="after the end"):
         validate_message(record(1, bytes(4)) + b"\x00")
@@ -110,7 +111,8 @@ def test_any_octets_validate_or_raise(data):
 
 
 def test_mutated_messages_validate_or_raise():
-    rng, good = random.Random(1035), make_packet(ALL_TYPES)
+    rng = random.Random(1035)
+    good = make_packet(ALL_TYPES)
     for _ in range(1_000):
         message = bytearray(good)
         for _ in range(rng.randint(1, 4)):

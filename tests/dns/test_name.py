@@ -17,7 +17,7 @@ def wire(*parts: bytes) -> bytes:
 
 
 @given(labels)
-def test_rfc1035_3_1_a_plain_name_reads_as_it_stands_and_5_1_as_text_as_in_dnspython(parts):
+def test_rfc1035_3_1_and_5_1_wire_and_text_match_dnspython(parts):
     name = wire(*parts)
     if len(name) > 255:
         with pytest.raises(DnsWireError):
@@ -27,21 +27,22 @@ def test_rfc1035_3_1_a_plain_name_reads_as_it_stands_and_5_1_as_text_as_in_dnspy
         assert name_from_text(name_to_text(name)) == dns.name.from_text(name_to_text(name)).to_wire() == name
 
 
-def test_rfc1035_4_1_4_pointers_are_followed_backwards_and_what_is_no_name_is_refused():
+def test_rfc1035_4_1_4_pointers_must_point_backwards():
     message = HEADER + wire(b"aspen", b"local") + b"\x03www\xc0\x0c" + b"\xc0\x19"
     assert read_name(message, 25) == (wire(b"www", b"aspen", b"local"), 31)
     assert read_name(message, 31) == (wire(b"www", b"aspen", b"local"), 33)
     loops = (b"\xc0\x0c", b"\x01a\xc0\x0c")
     forwards_or_into_the_header = (b"\xc0\x0e\x00", b"\xc0\x00", b"\xc0\x04")
-    cut_off, reserved = (b"\xc0", b"\x05abc", b"\x01a", b""), (b"\x40\x00", b"\x80\x00")
+    cut_off = (b"\xc0", b"\x05abc", b"\x01a", b"")
+    reserved = (b"\x40\x00", b"\x80\x00")
     for tail in (*loops, *forwards_or_into_the_header, *cut_off, *reserved):
         with pytest.raises(DnsWireError):
             read_name(HEADER + tail, 12)
     with pytest.raises(DnsWireError):
-        read_name(HEADER + b"\x01a\xc0\x10\x01b\xc0\x0c", 16)  # two pointers at each other
+        read_name(HEADER + b"\x01a\xc0\x10\x01b\xc0\x0c", 16)  # two pointers that point to each other
 
 
-def test_rfc1035_2_3_4_pointers_make_neither_a_name_past_255_octets_nor_a_long_staircase():
+def test_rfc1035_2_3_4_name_length_and_pointer_chains_are_limited():
     message = HEADER + wire(b"a" * 63, b"b" * 63, b"c" * 63)
     start = len(message)
     assert len(read_name(message + b"\x3d" + b"d" * 61 + b"\xc0\x0c", start)[0]) == 255
@@ -70,7 +71,7 @@ def test_relative_names_and_their_parents_respect_label_boundaries():
     assert relative_to(wire(b"a", b"b", b"aspen", b"local"), origin) == b"\x01a\x01b"
     assert relative_to(origin, origin) == b""
     assert relative_to(wire(b"notaspen", b"local"), origin) is None
-    # A label that ends in the very octets of the origin, length octet and all.
+    # A label whose last octets equal the origin, including its length octet.
     assert relative_to(wire(b"x\x05aspen", b"local"), origin) is None
     assert relative_to(wire(b"local"), origin) is None
     assert relative_to(wire(b"com"), b"\x00") == b"\x03com"
@@ -78,7 +79,7 @@ def test_relative_names_and_their_parents_respect_label_boundaries():
     assert parents(b"") == []
 
 
-def test_rfc1035_5_1_escapes_are_read_and_bad_spellings_refused():
+def test_rfc1035_5_1_escapes_are_parsed_and_validated():
     for text in ("a..b", ".a", "a" * 64, "a\\25", "a\\256", "x." * 128, "a\\"):
         with pytest.raises(DnsWireError):
             name_from_text(text)

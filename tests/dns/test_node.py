@@ -1,5 +1,8 @@
-"""What a node adds to answers: barriers, its members (RFC 2782, RFC 6763 §6), its staleness (RFC 8914 §4.4,
-§4.20, §4.23), zones and keys from the log, and first answers before it is put together."""
+"""DNS behaviour that needs a node.
+
+This covers read barriers, member records (RFC 2782, RFC 6763 §6), staleness (RFC 8914 §4.4, §4.20, §4.23),
+replicated zones and KV keys, and answering during startup.
+"""
 
 import asyncio
 import socket
@@ -16,7 +19,7 @@ from aspen.errors import ConfigError, NoLeader, StorageError
 from aspen.limits import DNS_KV_TEXT_BYTES
 from aspen.node import bootstrap_node
 from aspen.state.zones.commands import ZoneDelete, ZoneStatus
-from tests.support.dns.dns_nodes import first_answers
+from tests.support.dns.dns_nodes import start_early_dns
 from tests.support.dns.dns_servers import KEY_NAME, Served, Worker, extended_errors, lines, outline, query_for
 from tests.support.dns.dns_zones import configuration, creation, wire, zone_from_text
 from tests.support.dns.encrypted import SECONDS
@@ -26,7 +29,8 @@ from tests.support.state.real_node import COOKIE, config_of, real_node, url_of
 
 KINDS = ("stale", "consistent", "leader")
 TEXT = "a A 192.0.2.1\n*.w TXT wild\nto CNAME a.leader."
-ONE, TWO = bytes(range(1, 33)), bytes(range(2, 34))
+ONE = bytes(range(1, 33))
+TWO = bytes(range(2, 34))
 NODES = (
     (1, ONE, (("192.0.2.1", 7300), ("2001:db8::1", 7301), ("a.name", 1), ("0.0.0.0", 2))),
     (2, TWO, (("192.0.2.2", 7300),)),
@@ -40,7 +44,7 @@ async def by_http(node, query):
         return dns.message.from_wire(await response.read())
 
 
-async def test_a_zone_is_read_behind_the_barrier_it_asks_for_or_not_at_all(tmp_path):
+async def test_zone_consistency_selects_the_read_barrier(tmp_path):
     async def barrier(consistency):
         if is_blocked:
             raise NoLeader("nobody leads")
@@ -49,7 +53,8 @@ async def test_a_zone_is_read_behind_the_barrier_it_asks_for_or_not_at_all(tmp_p
     async with real_node(tmp_path) as node:
         for kind in KINDS:
             await create(node, kind, TEXT, consistency=kind)
-        node.proposer.barrier, port = barrier, node.dns_address[1]
+        node.proposer.barrier = barrier
+        port = node.dns_address[1]
         for name, blocked, passed, rcode in (
             ("a.stale.", False, (), "NOERROR"),
             ("a.consistent.", False, (Consistency.CONSISTENT,), "NOERROR"),
@@ -59,7 +64,9 @@ async def test_a_zone_is_read_behind_the_barrier_it_asks_for_or_not_at_all(tmp_p
             ("a.consistent.", True, (), "SERVFAIL"),
             ("a.stale.", True, (), "NOERROR"),
         ):
-            barriers, is_blocked, query = [], blocked, query_for(name, use_edns=0)
+            barriers = []
+            is_blocked = blocked
+            query = query_for(name, use_edns=0)
             replies = [await exchange(port, query, tcp=tcp) for tcp in (False, True)]
             for reply in (*replies, await by_http(node, query)):
                 assert (outline(reply)[0], bool(reply.answer)) == (rcode, rcode == "NOERROR")
@@ -67,21 +74,23 @@ async def test_a_zone_is_read_behind_the_barrier_it_asks_for_or_not_at_all(tmp_p
             assert tuple(barriers) == 3 * passed
 
 
-def test_a_view_out_of_touch_says_so():
+def test_stale_view_marks_or_fails_answers():
     served = Served("@ 30 A 192.0.2.1", [zone_from_text("example.", "a A 192.0.2.1")])
-    found = dict.fromkeys((f"{KEY_NAME} A", "a.example. A", "a.example. AAAA"), ("NOERROR", [3]))
+    positive = dict.fromkeys((f"{KEY_NAME} A", "a.example. A", "a.example. AAAA"), ("NOERROR", [3]))
     denied = dict.fromkeys((f"x.{KEY_NAME} TXT", "b.example. A"), ("NXDOMAIN", [19]))
     for staleness in ("fresh", "marked", "silent", "fresh"):
         served.become(staleness)
         worker = Worker(served, caching=False)
-        for question, marked in (found | denied).items():
+        for question, marked in (positive | denied).items():
             others = {"fresh": (marked[0], []), "silent": ("SERVFAIL", [22])}
             rcode, errors = others.get(staleness, marked)
             for options in ({"use_edns": 0}, {}):
                 query = query_for(*question.split(), **options)
-                reply = dns.message.from_wire(worker.assert_alike(query))
+                reply = dns.message.from_wire(worker.assert_matches_pipeline(query))
                 assert (outline(reply)[0], extended_errors(reply)) == (rcode, errors if options else [])
-        assert outline(served.ask("elsewhere."))[0] == "REFUSED", "what is not ours doesn't go stale"
+        assert outline(served.ask("elsewhere."))[0] == "REFUSED", (
+            "staleness does not affect names outside our zones"
+        )
 
 
 @pytest.fixture
@@ -94,17 +103,18 @@ def data_of(reply):
     return [line.split(" IN ")[1] for line in lines(reply.answer)]
 
 
-def test_a_node_is_found_by_its_endpoint_id_until_a_packet_says_otherwise(members):
-    name, addresses = f"_iroh.{encode_key(ONE)}.aspen.local.", ("192.0.2.1:7300", "[2001:db8::1]:7301")
+def test_member_record_is_served_until_a_packet_overrides_it(members):
+    name = f"_iroh.{encode_key(ONE)}.aspen.local."
+    addresses = ("192.0.2.1:7300", "[2001:db8::1]:7301")
     assert lines(members.ask(name).answer) == [f'{name} 30 IN TXT "addr={each}"' for each in addresses]
-    Worker(members, caching=False).assert_alike(query_for(name, "TXT"))
+    Worker(members, caching=False).assert_matches_pipeline(query_for(name, "TXT"))
     for missing in (f"x.{encode_key(ONE)}", f"_iroh.{OTHER_Z32}"):
         assert outline(members.ask(f"{missing}.aspen.local."))[0] == "NXDOMAIN"
     members.put('_iroh 30 TXT "relay=https://relay.example./"', ONE)
     assert data_of(members.ask(name)) == ['TXT "relay=https://relay.example./"']
 
 
-def test_those_who_want_to_join_find_every_node_but_what_is_authored_comes_first(members):
+def test_discovery_records_list_members_unless_overridden(members):
     service = "_aspen._udp.aspen.local."
     reply = members.ask(service, "SRV")
     targets = ("7300 node-1", "7300 node-2", "7301 node-1")
@@ -122,8 +132,8 @@ def test_those_who_want_to_join_find_every_node_but_what_is_authored_comes_first
 
 
 @pytest.fixture
-def silent():
-    """The port of a socket that never answers."""
+def unresponsive_port():
+    """Yield the port of a socket that never answers."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.bind(("127.0.0.1", 0))
         yield sock.getsockname()[1]
@@ -137,7 +147,7 @@ async def ask(node, name, rrtype="A", *, tcp=False, until=lambda reply: True, **
     return reply
 
 
-def founding(folder, peers=(), **dns):
+def bootstrap_config(folder, peers=(), **dns):
     return config_of(folder, dns, node_id=1, cookie=COOKIE, init=True, peers=list(peers))
 
 
@@ -145,17 +155,17 @@ async def create(node, apex, text, **settings):
     assert (await node.proposer.propose(creation(apex, text, **settings))).status is ZoneStatus.DONE
 
 
-async def assert_tells_where_it_is(node):
+async def assert_serves_own_address(node):
     name = f"_iroh.{node.identity.z32}.aspen.local."
     reply = await ask(node, name, "TXT", until=lambda reply: reply.answer)
     assert lines(reply.answer) == [f'{name} 30 IN TXT "addr=127.0.0.1:{node.quic_address[1]}"']
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-async def test_a_node_answers_for_itself_and_the_zones_of_its_log(tmp_path, workers):
+async def test_node_serves_its_own_record_and_replicated_zones(tmp_path, workers):
     async with real_node(tmp_path, dns={"workers": workers}) as node:
         assert outline(await ask(node, "www.aspen.local."))[0] == "NXDOMAIN"
-        await assert_tells_where_it_is(node)
+        await assert_serves_own_address(node)
         for kind in KINDS:
             await create(node, kind, TEXT, consistency=kind)
         await create(node, "closed.", TEXT, query_acl=("192.0.2.0/24",))
@@ -168,11 +178,12 @@ async def test_a_node_answers_for_itself_and_the_zones_of_its_log(tmp_path, work
                 assert outline(await ask(node, f"no.{kind}.", tcp=tcp))[0] == "NXDOMAIN"
             closed = await ask(node, "a.closed.", tcp=tcp)
             assert (outline(closed)[0], extended_errors(closed)) == ("REFUSED", [18])
-            # The zone named like the origin: its records, and its SOA in negative answers about keys.
+            # A zone with the origin's name supplies static records, and the SOA of negative answers under
+            # keys.
             assert data_of(await ask(node, "www.aspen.local.", tcp=tcp)) == ["A 192.0.2.80"]
             (soa,) = lines((await ask(node, KEY_NAME, tcp=tcp)).authority)
             assert soa.startswith("aspen.local. 3 IN SOA ns1.aspen.local. hostmaster")
-        # What is disabled or deleted is gone with the answer to whoever did it, on this node.
+        # On this node, a zone stops being served as soon as disabling or deleting it is acknowledged.
         await node.proposer.propose(configuration("stale.", enabled=False))
         assert outline(await ask(node, "a.stale."))[0] == "REFUSED"
         await node.proposer.propose(ZoneDelete(wire("aspen.local.")))
@@ -180,12 +191,12 @@ async def test_a_node_answers_for_itself_and_the_zones_of_its_log(tmp_path, work
         assert (outline(gone)[0], lines(gone.authority)[0][:21]) == ("NXDOMAIN", "aspen.local. 3 IN SOA")
 
 
-async def test_the_dht_is_not_asked_for_a_member(tmp_path, turn_clock, silent):
-    """This one never answers, so that a lookup fails."""
-    settings = {"enable_dht_fallback": True, "dht_bootstrap_nodes": [f"127.0.0.1:{silent}"]}
+async def test_member_names_skip_the_dht(tmp_path, turn_clock, unresponsive_port):
+    """The DHT never answers here, so any lookup fails."""
+    settings = {"enable_dht_fallback": True, "dht_bootstrap_nodes": [f"127.0.0.1:{unresponsive_port}"]}
     async with real_node(tmp_path, dns=settings) as node:
-        turn_clock(1)  # DNS looks at the members
-        await assert_tells_where_it_is(node)
+        turn_clock(1)  # let DNS poll the membership
+        await assert_serves_own_address(node)
         unknown = asyncio.create_task(ask(node, KEY_NAME))
         while not (await asyncio.wait([unknown], timeout=0.01))[0]:
             turn_clock(0.3)
@@ -193,19 +204,20 @@ async def test_the_dht_is_not_asked_for_a_member(tmp_path, turn_clock, silent):
 
 
 @pytest.mark.parametrize(("prefix", "apex"), [("dns/", "kv.aspen.local."), (None, "aspen.local.")])
-async def test_there_is_a_zone_of_keys_only_if_asked_for(tmp_path, prefix, apex):
+async def test_kv_zone_is_opt_in(tmp_path, prefix, apex):
     async with real_node(tmp_path, dns={"kv_prefix": prefix}) as node:
         assert str((await ask(node, "web.kv.aspen.local.", "TXT")).authority[0].name) == apex
 
 
-async def test_a_name_is_a_key_read_from_its_highest_label_and_what_is_not_there_is_denied(tmp_path):
+async def test_kv_names_map_to_keys_in_reverse_label_order(tmp_path):
     values = {"dns/web/port": "8080", "dns/deep/er/key": "", "dns/long": "x" * 300, "other": "hidden"}
     async with real_node(tmp_path, dns={"kv_prefix": "dns/"}) as node:
         for key, value in (values | {"dns/huge": "x" * (DNS_KV_TEXT_BYTES + 1)}).items():
             await KvClient(node).write(WriteCommand.Set(key, value))
         await create(node, "own.kv.aspen.local.", 'port TXT "authored"')
         texts = {"port.web": (b"8080",), "key.er.deep": (b"",), "long": (b"x" * 255, b"x" * 45)}
-        for name, strings in (texts | {"port.own": (b"authored",)}).items():  # an authored zone comes first
+        # a primary zone takes precedence
+        for name, strings in (texts | {"port.own": (b"authored",)}).items():
             assert (await ask(node, f"{name}.kv.aspen.local.", "TXT")).answer[0][0].strings == strings
         empty = "web", "huge"  # an empty non-terminal, and a value too long to be shown
         for name in (*empty, "we", "other", "port", "x.port.web", ".".join(["y" * 60] * 3)):
@@ -217,46 +229,47 @@ async def test_a_name_is_a_key_read_from_its_highest_label_and_what_is_not_there
 
 
 @pytest.mark.parametrize(
-    ("workers", "answers", "said"), [(0, "mark", ("NOERROR", [3])), (1, "refuse", ("SERVFAIL", [22]))]
+    ("workers", "answers", "expected"), [(0, "mark", ("NOERROR", [3])), (1, "refuse", ("SERVFAIL", [22]))]
 )
-async def test_a_node_without_its_cluster_says_so(tmp_path, workers, answers, said):
+async def test_node_without_quorum_reports_staleness(tmp_path, workers, answers, expected):
     async with await bootstrap_node(config_of(tmp_path / "2", node_id=2, cookie=COOKIE)) as other:
         peers = [f"2@{other.identity.z32}@127.0.0.1:{other.quic_address[1]}"]
         async with real_node(tmp_path / "1", peers=peers):
             pass
-    config = founding(tmp_path / "1", peers, workers=workers, max_stale_ms=1, stale_answers=answers)
+    config = bootstrap_config(tmp_path / "1", peers, workers=workers, max_stale_ms=1, stale_answers=answers)
     async with await bootstrap_node(config) as node:
         reply = await ask(node, "aspen.local.", "SOA", until=extended_errors)
-        assert (outline(reply)[0], extended_errors(reply)) == said
+        assert (outline(reply)[0], extended_errors(reply)) == expected
         assert (await ask(node, "id.server", "TXT", rdclass="CH")).answer[0][0].to_text() == '"node-1"'
 
 
-async def test_the_first_answers_come_from_what_the_last_run_left(tmp_path):
+async def test_early_start_serves_the_existing_store(tmp_path):
     async with real_node(tmp_path) as node:
         await create(node, "kept.test", "")
-    config = founding(tmp_path, workers=1)
-    first = await first_answers(config)
-    address, pids = first.tcp_socket.getsockname(), first.workers.pids
+    config = bootstrap_config(tmp_path, workers=1)
+    first = await start_early_dns(config)
+    address = first.tcp_socket.getsockname()
+    pids = first.workers.pids
     assert len((await exchange(address[1], query_for("kept.test", "SOA"))).answer) == 1
     change = dns.update.UpdateMessage("kept.test")
     change.add("a", 60, "A", "192.0.2.1")
-    waiting = asyncio.create_task(exchange(address[1], change.to_wire()))  # for the node
+    waiting = asyncio.create_task(exchange(address[1], change.to_wire()))  # queued until the node is up
     async with await bootstrap_node(config, ground=first) as node:
         assert (await waiting).rcode() == dns.rcode.REFUSED
         assert (node.dns_address, first.workers.pids) == (address, pids)
         async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:
             assert 'aspen_dns_worker_open_fds{worker="0"}' in await response.text()
     assert first.workers.pids == []
-    await first.close()  # once more does no harm
+    await first.close()  # closing twice is harmless
 
 
-async def test_nothing_is_kept_without_a_cluster_a_port_or_the_lock(tmp_path, silent):
-    config = founding(tmp_path, workers=1)
-    assert await first_answers(config.replace(init=False, auto_cluster=3)) is None
+async def test_early_start_needs_a_cluster_a_port_and_the_lock(tmp_path, unresponsive_port):
+    config = bootstrap_config(tmp_path, workers=1)
+    assert await start_early_dns(config.replace(init=False, auto_cluster=3)) is None
     assert not (tmp_path / "lock").exists()
     with pytest.raises(ConfigError, match="DNS can't bind"):
-        await first_answers(founding(tmp_path, workers=1, dns_port=silent))
-    first = await first_answers(config)
+        await start_early_dns(bootstrap_config(tmp_path, workers=1, dns_port=unresponsive_port))
+    first = await start_early_dns(config)
     with pytest.raises(StorageError, match="in use by process"):
-        await first_answers(config)
+        await start_early_dns(config)
     await first.close()

@@ -1,4 +1,4 @@
-"""NOTIFY (RFC 1996): the leader tells secondaries, which are sockets of the test."""
+"""NOTIFY (RFC 1996) from the leader to fake secondaries."""
 
 import asyncio
 from typing import Any
@@ -15,18 +15,20 @@ from aspen.errors import ConfigError
 from aspen.state.zones.commands import ZoneConfigure, ZoneSettings
 from tests.support.dns.loopback import eventually
 from tests.support.dns.scripted_primary import KEY
-from tests.support.dns.zone_parts import Announcer
+from tests.support.dns.zone_parts import NotifyingLeader
 from tests.support.state.zone_node import KEYRING
 from tests.support.state.zone_world import WWW, ZONE, add, n, txt
 
 
 class Secondary(asyncio.DatagramProtocol):
-    """Takes NOTIFYs, and answers all but the first `silent`."""
+    """Receives NOTIFY messages and answers all but the first `silent` of them."""
 
-    silent, rcode = 0, dns.rcode.NOERROR
+    silent = 0
+    rcode = dns.rcode.NOERROR
 
     def connection_made(self, transport: Any) -> None:
-        self.transport, self.received = transport, []
+        self.transport = transport
+        self.received = []
         self.address = "{}:{}".format(*transport.get_extra_info("sockname"))
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
@@ -40,7 +42,7 @@ class Secondary(asyncio.DatagramProtocol):
         return [message.answer[0][0].serial for message in self.received]
 
 
-class Leader(Announcer):
+class Leader(NotifyingLeader):
     def has_secondaries(self, *targets: str, **times: int) -> None:
         self.create(ZONE, settings=ZoneSettings(notify=targets))
         self.begin(KEY, **times)
@@ -53,7 +55,8 @@ class Leader(Announcer):
 @pytest.fixture
 async def parties():
     """A leader and two secondaries."""
-    listen, leader = asyncio.get_running_loop().create_datagram_endpoint, Leader()
+    listen = asyncio.get_running_loop().create_datagram_endpoint
+    leader = Leader()
     secondaries = [(await listen(Secondary, local_addr=("127.0.0.1", 0)))[1] for _ in range(2)]
     yield leader, *secondaries
     await leader.close()
@@ -62,7 +65,7 @@ async def parties():
         secondary.transport.close()
 
 
-async def test_changes_are_told_once_with_the_new_soa_section_3_7(parties):
+async def test_3_7_change_is_notified_once_with_the_new_soa(parties):
     leader, secondary, added = parties
     leader.has_secondaries(secondary.address)
     await leader.tell()
@@ -80,7 +83,7 @@ async def test_changes_are_told_once_with_the_new_soa_section_3_7(parties):
     assert (secondary.serials(), added.serials()) == ([1, 51], [51])
 
 
-async def test_changes_of_a_moment_are_told_of_together(parties):
+async def test_rapid_changes_are_coalesced(parties):
     leader, secondary, _ = parties
     leader.has_secondaries(secondary.address, delay_ms=60_000)
     for _ in range(50):
@@ -89,7 +92,7 @@ async def test_changes_of_a_moment_are_told_of_together(parties):
     assert not leader.looked.is_set()
 
 
-async def test_silence_is_met_with_patience_section_3_6(parties):
+async def test_3_6_unanswered_notify_is_retried(parties):
     leader, secondary, _ = parties
     secondary.silent = 2
     leader.has_secondaries(secondary.address, retry_min_ms=20)
@@ -98,7 +101,7 @@ async def test_silence_is_met_with_patience_section_3_6(parties):
     assert leader.sent_and_answered() == (len(secondary.received), 1)
 
 
-async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(parties):
+async def test_change_during_retries_restarts_with_the_newest_serial(parties):
     leader, secondary, _ = parties
     secondary.silent = 1
     leader.has_secondaries(secondary.address)
@@ -109,7 +112,7 @@ async def test_a_change_meanwhile_begins_anew_with_the_newest_serial(parties):
     assert secondary.serials() == [1, 2]
 
 
-async def test_a_refusal_is_an_answer_and_a_target_with_a_key_is_told_signed(parties):
+async def test_refusal_ends_retries_and_keyed_target_gets_tsig(parties):
     leader, refusing, signing = parties
     refusing.rcode = dns.rcode.REFUSED
     leader.has_secondaries(refusing.address, signing.address + "#Transfer.Example")
@@ -117,7 +120,7 @@ async def test_a_refusal_is_an_answer_and_a_target_with_a_key_is_told_signed(par
     assert (leader.sent_and_answered(), signing.received[0].had_tsig) == ((2, 2), True)
 
 
-async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(parties):
+async def test_only_the_leader_notifies_and_a_new_leader_notifies_all_zones(parties):
     leader, secondary, _ = parties
     leader.has_secondaries(secondary.address)
     for term, serials in ((None, []), (5, [1]), (None, [1]), (7, [1, 2]), (8, [1, 2, 2])):
@@ -128,8 +131,9 @@ async def test_only_a_leader_speaks_and_a_new_one_tells_of_all(parties):
         assert secondary.serials() == serials
 
 
-def test_a_target_is_an_address_a_port_and_a_key():
-    v4, v6 = "192.0.2.1", "2001:db8::1"
+def test_target_syntax():
+    v4 = "192.0.2.1"
+    v6 = "2001:db8::1"
     targets = {v4: (v4, 53, None), f"{v4}:5353": (v4, 5353, None), f" {v4}#k ": (v4, 53, "k")}
     targets |= {v6: (v6, 53, None), f"[{v6}]": (v6, 53, None)}
     for text, target in (targets | {"[2001:DB8::1]:5353#k.example": (v6, 5353, "k.example")}).items():

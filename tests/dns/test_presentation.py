@@ -1,5 +1,7 @@
-"""Text and octets of records, judged by BIND; and data as people type it, of which nothing is cut off or
-split without a word."""
+"""Presentation and wire format of records, compared with BIND.
+
+Data typed by users must never be truncated or split silently.
+"""
 
 import random
 import re
@@ -28,7 +30,8 @@ SHARED = Path(__file__).parents[3] / "shared" / "inputs"
 OCTETS = re.compile(r"TYPE(\d+)\s+\\# (\d+)\s*([0-9A-F ]*)")
 needs_judge = pytest.mark.skipif(not shutil.which("named-rrchecker"), reason="needs named-rrchecker")
 needs_inputs = pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
-TXT, CAA = 16, 257
+TXT = 16
+CAA = 257
 HEAD = ["$TTL 60", "@ SOA a a 1 1 1 1 1", "@ NS a", "a A 192.0.2.1"]
 ONLY_AT_THE_TOP = ("SOA", "MD", "MF")
 
@@ -38,28 +41,29 @@ def run(command: str, *lines: str) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run(command.split(), input=text.encode(), capture_output=True, timeout=30)
 
 
-def judged(line: str) -> tuple[int, bytes] | None:
-    """What BIND makes of a record: type and octets, or None if it refuses."""
+def parse_with_bind(line: str) -> tuple[int, bytes] | None:
+    """Return the type and RDATA that BIND parses from a record, or None if BIND rejects it."""
     done = run("named-rrchecker -u -o example.", f"IN {line}")
     return None if done.returncode else octets_in(done.stdout.decode())
 
 
 def octets_in(text: str) -> tuple[int, bytes]:
-    found = OCTETS.search(text)
-    return int(found[1]), bytes.fromhex(found[3])
+    match = OCTETS.search(text)
+    return int(match[1]), bytes.fromhex(match[3])
 
 
-def all_judged(lines: list[str]) -> list[tuple[int, bytes] | None]:
-    """BIND reads as many as it can as one zone: a single process, not thousands."""
+def parse_all_with_bind(lines: list[str]) -> list[tuple[int, bytes] | None]:
+    """Parse as many records as possible in one zone, to avoid starting thousands of BIND processes."""
     zone = [f"r{at} {line}" for at, line in enumerate(lines) if line.split()[0] not in ONLY_AT_THE_TOP]
     lenient = " ".join(f"-{check} ignore" for check in "kmnrMSW")
     raw = run(f"named-compilezone -q -i none {lenient} -F raw=0 -o - example -", *HEAD, *zone).stdout
-    found, at = {}, 12
-    while at < len(raw):  # sets of records, each with its size, type and owner
+    parsed = {}
+    at = 12
+    while at < len(raw):  # each RRset has its size, type and owner
         size, _, rrtype, _, _, _, name = struct.unpack_from("!IHHHIIH", raw, at)
-        found[raw[at + 21 : at + 21 + raw[at + 20]]] = (rrtype, raw[at + 22 + name : at + size])
+        parsed[raw[at + 21 : at + 21 + raw[at + 20]]] = (rrtype, raw[at + 22 + name : at + size])
         at += size
-    return [found.get(b"r%d" % at) or judged(line) for at, line in enumerate(lines)]
+    return [parsed.get(b"r%d" % at) or parse_with_bind(line) for at, line in enumerate(lines)]
 
 
 def read(line: str) -> tuple[int, bytes]:
@@ -80,15 +84,17 @@ def typed(rrtype: int, data: str) -> bytes:
 
 
 @needs_judge
-def test_records_of_all_types_are_read_and_written_as_bind_does():
+def test_all_types_match_bind():
     lines = [" ".join(record) for record in generate(2_000, seed=2026)]
     ours = list(map(read, lines))
     written = [f"{type_name(number)} {format_rdata(number, rdata)}" for number, rdata in ours]
     for texts in (lines, written):
-        assert [(t, o, b) for t, o, b in zip(texts, ours, all_judged(texts), strict=True) if o != b] == []
+        assert [
+            (t, o, b) for t, o, b in zip(texts, ours, parse_all_with_bind(texts), strict=True) if o != b
+        ] == []
 
 
-def test_what_is_shown_of_a_record_can_be_typed():
+def test_displayed_records_are_valid_input():
     for rrtype, rdata in (read(" ".join(record)) for record in generate(1_500, seed=4)):
         check_rdata(rrtype, rdata)
         assert typed(rrtype, format_rdata(rrtype, rdata)) == rdata
@@ -96,7 +102,7 @@ def test_what_is_shown_of_a_record_can_be_typed():
 
 EXPRESSIONS = ["!^*$!a!", "!a++!a!", "!(a!a!", "!a|!a!", "![a!a!", "![^]!a!", "![b-a]!a!", "![[:foo:]]!a!"]
 EXPRESSIONS += ["!a{2,1}!a!", "!a{300}!a!", "!!a!", "!a!b!x", "!a!b", "iaibi", r"!(a)!\\2!", r"!(a)!\\0!"]
-EXPRESSIONS += ["![" + 48 * "[.a.]" + "!a!"]  # with nothing to try again and again
+EXPRESSIONS += ["![" + 48 * "[.a.]" + "!a!"]  # must not cause backtracking
 REFUSED = [
     *(r'TXT "\06"', r"TXT a\1", "DS 1 8 SHA-512 ab", "DNSKEY ZONE|SEP 3 8 AQID", "TLSA 256 1 1 ab"),
     *("LOC 90 0 0.001 N 0 E 0", "LOC 0 N 180 0 1 W 0", "LOC 0 60 N 0 E 0", "LOC 0 N 0 E 1.005m"),
@@ -107,24 +113,26 @@ REFUSED = [
 
 @needs_judge
 @pytest.mark.parametrize("line", REFUSED)
-def test_what_bind_refuses_is_refused(line):
-    assert (judged(line), is_refused(read, line)) == (None, True)
+def test_text_that_bind_rejects_is_rejected(line):
+    assert (parse_with_bind(line), is_refused(read, line)) == (None, True)
 
 
 def mutated(rrtype: int, rdata: bytes, chosen: random.Random) -> tuple[int, bytes]:
-    at, octet = chosen.randint(0, len(rdata)), bytes((chosen.choice([0, 1, 2, 255, chosen.getrandbits(8)]),))
+    at = chosen.randint(0, len(rdata))
+    octet = bytes((chosen.choice([0, 1, 2, 255, chosen.getrandbits(8)]),))
     rests = [b"", rdata[at + 1 :], octet + rdata[at:], octet + rdata[at + 1 :]]
     return rrtype, rdata[:at] + chosen.choice(rests)
 
 
 @needs_judge
-def test_octets_that_bind_refuses_are_refused():
-    """BIND as a secondary would refuse the whole zone."""
-    chosen, generated = random.Random(2), generate(4_000, seed=2)
+def test_rdata_that_bind_rejects_is_rejected():
+    """Otherwise a BIND secondary would reject the whole zone."""
+    chosen = random.Random(2)
+    generated = generate(4_000, seed=2)
     records = [mutated(*read(" ".join(each)), chosen) for each in generated if each[0] not in ONLY_AT_THE_TOP]
     lines = [f"r{at} TYPE{rrtype} \\# {len(data)} {data.hex()}" for at, (rrtype, data) in enumerate(records)]
-    told = run("named-checkzone -i none -k ignore example /dev/stdin", *HEAD, *lines).stdout
-    numbers = re.findall(rb"dns_rdata_fromtext: \S+?:(\d+)", told)
+    output = run("named-checkzone -i none -k ignore example /dev/stdin", *HEAD, *lines).stdout
+    numbers = re.findall(rb"dns_rdata_fromtext: \S+?:(\d+)", output)
     refused = [records[int(line) - len(HEAD) - 1] for line in numbers]
     assert len(refused) > 1_000
     assert [record for record in refused if not is_refused(check_rdata, *record)] == []
@@ -137,12 +145,13 @@ ODD_WORDS = [
 ]  # fmt: skip
 
 
-def test_any_word_in_a_record_is_read_or_refused():
-    """A typing mistake is an error of one kind, whatever the type."""
+def test_any_token_parses_or_is_rejected():
+    """A typo raises the same exception type for every record type."""
     chosen = random.Random(14)
     refused = 0
     for kind, data in generate(2_000, seed=14):
-        rrtype, words = type_number(kind), split_words(data) or [""]
+        rrtype = type_number(kind)
+        words = split_words(data) or [""]
         words[chosen.randrange(len(words))] = chosen.choice(ODD_WORDS)
         try:
             rdata = parse_rdata(rrtype, words, ORIGIN)
@@ -154,7 +163,7 @@ def test_any_word_in_a_record_is_read_or_refused():
 
 
 @needs_inputs
-def test_what_people_bring_has_the_right_octets_or_is_refused_if_its_type_does_not_allow_it():
+def test_real_world_records_parse_correctly_or_are_rejected():
     texts = [(SHARED / name).read_text("utf-8") for name in ("record-types.txt", "malformed-records.txt")]
     good, bad = ([line for line in text.splitlines() if line and line[0] != "#"] for text in texts)
     assert good
@@ -164,12 +173,12 @@ def test_what_people_bring_has_the_right_octets_or_is_refused_if_its_type_does_n
 
 
 @pytest.mark.parametrize(("kind", "rest"), [("MX", "mail"), ("DS", "8 2 ab")])
-def test_a_number_of_thousands_of_digits_is_refused(kind, rest):
+def test_huge_number_is_rejected(kind, rest):
     with pytest.raises(InputError):
         parse_rdata(type_number(kind), ["9" * 5_000, *rest.split()], ORIGIN)
 
 
-def test_what_is_no_data_of_its_type_is_shown_as_octets():
+def test_invalid_rdata_is_shown_in_generic_format():
     short = b"\xec\x45\x08\x02" + bytes(20)
     assert format_rdata(43, short) == f"\\# 24 ec450802{'00' * 20}"
     with pytest.raises(InputError, match="invalid DS data"):
@@ -178,7 +187,7 @@ def test_what_is_no_data_of_its_type_is_shown_as_octets():
     assert format_rdata(2, ROOT) == "."
 
 
-# --- as people type it ----------------------------------------------------------------------------
+# --- user input -----------------------------------------------------------------------------------
 
 TYPED = [
     ("TXT", "v=DMARC1; p=none; rua=mailto:x@example.com", '"v=DMARC1; p=none; rua=mailto:x@example.com"'),
@@ -202,11 +211,11 @@ TYPED = [
 
 
 @pytest.mark.parametrize(("kind", "data", "stored"), TYPED)
-def test_data_is_stored_as_it_was_meant(kind, data, stored):
+def test_user_input_is_stored_as_intended(kind, data, stored):
     assert format_rdata(type_number(kind), typed(type_number(kind), data)) == stored
 
 
-def test_what_would_be_cut_off_or_lose_a_backslash_is_refused():
+def test_input_that_would_lose_data_is_rejected():
     rests = "; p=none", ' ; "p=none"', " p=none ; rua=mailto:x@a.test"
     for rrtype, data in (
         *((TXT, f'"v=DMARC1"{rest}') for rest in rests),
@@ -222,7 +231,7 @@ def test_what_would_be_cut_off_or_lose_a_backslash_is_refused():
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\\"), min_size=1, max_size=600))
-def test_a_text_without_quotes_is_stored_whole(text):
+def test_unquoted_text_is_stored_whole(text):
     meant = text.strip(string.whitespace).encode()
     if meant and not text.lstrip("(" + string.whitespace).startswith('"'):
         strings = [meant[at : at + 255] for at in range(0, len(meant), 255)]
@@ -234,12 +243,12 @@ QUOTABLE = st.text(st.characters(exclude_categories=["Cs"], exclude_characters='
 
 
 @given(st.lists(QUOTABLE, min_size=1))
-def test_strings_in_quotes_are_read_as_in_a_master_file(texts):
+def test_quoted_strings_follow_zone_file_syntax(texts):
     data = " ".join(f'"{text}"' for text in texts)
     assert typed(TXT, data) == parse_rdata(TXT, split_words(data), ROOT)
 
 
-def test_a_pkarr_record_is_read_likewise():
+def test_pkarr_records_use_the_same_syntax():
     dmarc = "_dmarc 60 IN TXT v=DMARC1; p=none"
     lines = [dmarc, '_iroh TXT "relay=https://relay.example./" addr=192.0.2.1:1']
     shown = format_message(build_message(Identity.from_seed(bytes(32)).endpoint_id, lines))

@@ -1,4 +1,4 @@
-"""The query log of a node: what is taken of the answers, what a line says, what is left out."""
+"""The query log: sampling, the fields of a line, and omitted lines."""
 
 import asyncio
 import fcntl
@@ -19,30 +19,32 @@ from tests.support.state.real_node import real_node, set_limit
 
 
 class Logging:
-    """A client of a node with a query log. The clock stands until lines are to be written."""
+    """A client of a node with a query log. The clock advances only to flush the log."""
 
     def __init__(self, node, turn_clock) -> None:
-        self.node, self.port, self.turn_clock = node, node.dns_address[1], turn_clock
+        self.node = node
+        self.port = node.dns_address[1]
+        self.turn_clock = turn_clock
 
     async def ask(self, count: int = 1, name: str = "example.com") -> None:
-        """By TCP. The lines are written afterwards."""
+        """Send queries over TCP, and then flush the log."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         with closing(writer):
             writer.write(framed(query_for(name)) * count)
             for _ in range(count):
                 await next_message(reader)
-        await self.passes(QUERY_LOG_FLUSH_MS / 1_000)
+        await self.advance(QUERY_LOG_FLUSH_MS / 1_000)
 
-    async def ask_at_once(self, *queries: bytes, answers: int | None = None) -> None:
-        """By UDP, so that the node reads them as one batch."""
+    async def ask_batch(self, *queries: bytes, answers: int | None = None) -> None:
+        """Send queries over UDP, so that the node reads them as one batch."""
         with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as udp:
             for query in queries:
                 udp.sendto(query, ("127.0.0.1", self.port))
             for _ in range(answers or len(queries)):
                 await asyncio.get_running_loop().sock_recv(udp, 4_096)
-        await self.passes(0)
+        await self.advance(0)
 
-    async def passes(self, seconds: float) -> None:
+    async def advance(self, seconds: float) -> None:
         self.turn_clock(seconds + 1e-6)
         for _ in range(5):
             await asyncio.sleep(0)
@@ -68,7 +70,7 @@ async def start(turn_clock, tmp_path, file, monkeypatch):
         for zone in zones:
             await ZoneClient(node).create(NewZone(zone, ("ns.example.",)))
         stack.enter_context(turn_clock.stopped())
-        await (client := Logging(node, turn_clock)).passes(0)  # timers that are due come first
+        await (client := Logging(node, turn_clock)).advance(0)  # run the timers that are already due
         return client
 
     async with AsyncExitStack() as stack:
@@ -80,30 +82,32 @@ def lines_of(text: str | bytes) -> list[dict]:
 
 
 @pytest.mark.parametrize(("every", "taken"), [(1, range(24)), (5, (4, 9, 14, 19)), (24, (23,)), (25, ())])
-async def test_one_of_every_so_many_is_taken(start, file, every, taken):
-    client, names = await start(every), [f"n{number}.example.com." for number in range(24)]
+async def test_every_nth_query_is_sampled(start, file, every, taken):
+    client = await start(every)
+    names = [f"n{number}.example.com." for number in range(24)]
     for first, end in ((0, 3), (3, 11), (11, 12), (12, 24)):
-        await client.ask_at_once(*map(query_for, names[first:end]))
+        await client.ask_batch(*map(query_for, names[first:end]))
     file.touch()
-    await client.passes(1)
+    await client.advance(1)
     lines = lines_of(file.read_text())
     assert [line["name"] for line in lines] == [names[number] for number in taken]
     assert all((line["client"], line["transport"]) == ("127.0.0.1", "udp") for line in lines)
 
 
-async def test_queries_without_an_answer_or_a_question_and_too_many_are_left_out(start):
-    client, query = await start(QUERY_SAMPLES_PER_S=5), query_for("example.com", use_edns=0)
+async def test_invalid_and_excess_queries_are_not_sampled(start):
+    client = await start(QUERY_SAMPLES_PER_S=5)
+    query = query_for("example.com", use_edns=0)
     without_question = query[:4] + bytes(7) + b"\1" + query[-11:]
-    await client.ask_at_once(query[:5], without_question, query, answers=2)
+    await client.ask_batch(query[:5], without_question, query, answers=2)
     assert await client.zones() == {"example.com.": 1}
-    await client.ask_at_once(*[query] * 8)
+    await client.ask_batch(*[query] * 8)
     assert await client.zones() == {"example.com.": 4}
-    await client.passes(1)
-    await client.ask_at_once(query)
+    await client.advance(1)
+    await client.ask_batch(query)
     assert await client.zones() == {"example.com.": 5}
 
 
-async def test_a_node_leaves_no_reader_in_the_event_loop_of_its_program(tmp_path):
+async def test_shutdown_removes_the_event_loop_reader(tmp_path):
     before = set(descriptors := asyncio.get_running_loop()._selector.get_map())
     async with real_node(tmp_path, dns={"query_log_every": 1}):
         assert set(descriptors) > before
@@ -111,7 +115,7 @@ async def test_a_node_leaves_no_reader_in_the_event_loop_of_its_program(tmp_path
 
 
 @pytest.mark.parametrize("transport", ["udp", "tcp"])
-async def test_a_line_has_what_operators_ask_for_and_is_written_at_the_end(tmp_path, file, transport):
+async def test_line_fields_and_flush_on_shutdown(tmp_path, file, transport):
     async with real_node(tmp_path / "data", dns={"query_log": str(file), "query_log_every": 1}) as node:
         await ZoneClient(node).create(NewZone("example.com", ("ns.example.",)))
         queries = query_for("WWW.Example.com", "AAAA"), query_for("other.test")
@@ -137,7 +141,7 @@ async def test_lines_over_the_rate_or_without_a_file_are_counted(start, file):
     await client.ask(100)
     file.rmdir()
     await client.ask(3)
-    await client.passes(1)
+    await client.advance(1)
     await client.ask(2)
     assert [line.get("omitted") for line in lines_of(file.read_text())] == [103, None]
 
@@ -145,16 +149,16 @@ async def test_lines_over_the_rate_or_without_a_file_are_counted(start, file):
 async def test_a_full_disk_is_reported_once_and_all_lost_lines_are_counted(start, file):
     file.symlink_to("/dev/full")
     client = await start()
-    with structlog.testing.capture_logs() as told:
+    with structlog.testing.capture_logs() as logs:
         for _ in range(3):
             await client.ask(2)
-    assert [entry["error"] for entry in told if "file" in entry] == ["[Errno 28] No space left on device"]
+    assert [entry["error"] for entry in logs if "file" in entry] == ["[Errno 28] No space left on device"]
     file.unlink()
     await client.ask()
     assert json.loads(file.read_text())["omitted"] == 6
 
 
-async def test_a_pipe_that_nobody_reads_holds_up_nothing_and_lines_stay_whole_in_a_full_one(start, file):
+async def test_blocked_pipe_does_not_stall_or_split_lines(start, file):
     os.mkfifo(file)
     client = await start()
     await client.ask()

@@ -1,4 +1,4 @@
-"""Refresh, retry and expiry of zones that follow primaries (RFC 1034 §4.3.5), NOTIFY (RFC 1996)."""
+"""Refresh, retry and expiry of secondary zones (RFC 1034 §4.3.5), and incoming NOTIFY (RFC 1996)."""
 
 import asyncio
 import time
@@ -18,23 +18,28 @@ from aspen.state.commands import ClockRewind
 from aspen.state.zones.commands import ZoneChunk, ZoneNotice, ZoneRefresh
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
-from tests.support.dns.zone_parts import APEX, Follower
+from tests.support.dns.zone_parts import APEX, RefreshingLeader
 from tests.support.state.zone_node import OPEN, zone_node
 
-REFRESH_S, RETRY_S, EXPIRE_S = 3_600, 600, 86_400
-"""As in `SOA`."""
+REFRESH_S = 3_600
+RETRY_S = 600
+EXPIRE_S = 86_400
+"""The timers in `SOA`."""
 PATH = f"/v1/zones/{ZONE}"
 
 
 class Server(AsyncExitStack):
-    """A primary of every zone."""
+    """A fake primary that serves any zone."""
 
-    serial, records, silent = 5, ("@ 300 NS ns.elsewhere.example.",), ()
+    serial = 5
+    records = ("@ 300 NS ns.elsewhere.example.",)
+    silent = ()
     ixfr: Any = None
-    """The lines and the RCODE of its answer to IXFR, if that isn't the whole zone."""
+    """The records and RCODE of the IXFR response. If None, the full zone is sent."""
 
     async def answer(self, query: bytes, reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-        (question,), soa = dns.message.from_wire(query).question, SOA.format(self.serial)
+        (question,) = dns.message.from_wire(query).question
+        soa = SOA.format(self.serial)
         if question.name.to_wire() in self.silent:
             await reader.read()
         elif self.ixfr and question.rdtype == dns.rdatatype.IXFR:
@@ -58,8 +63,8 @@ def server(servers):
 
 @pytest.fixture
 async def member(server):
-    """It follows the server, and has serial 5."""
-    member = Follower()
+    """A member with a secondary zone of `server`, at serial 5."""
+    member = RefreshingLeader()
     await member.follow(APEX, [server.address])
     yield member
     await member.close()
@@ -67,7 +72,7 @@ async def member(server):
 
 @pytest.fixture
 async def node(turn_clock, tmp_path, server):
-    """It follows the server."""
+    """A node with a secondary zone of `server`."""
     async with zone_node(tmp_path) as node:
         await node.send("POST", PATH + "/primaries", {"primaries": [server.address]})
         yield node
@@ -82,58 +87,58 @@ async def notify(node: Any, serial: int | None = None, host: str = "127.0.0.1") 
     return reply and dns.message.from_wire(reply)
 
 
-async def test_the_timers_of_the_soa_decide(server, member):
+async def test_refresh_follows_the_soa_timers(server, member):
     assert (member.zones.existing(APEX).serial, member.copy().primaries) == (5, (server.address,))
     server.serial = 6
-    assert [await member.asks_after(seconds) for seconds in (REFRESH_S - 1, 1)] == [False, True]
-    await member.gets(6)
+    assert [await member.polls_after(seconds) for seconds in (REFRESH_S - 1, 1)] == [False, True]
+    await member.wait_for_serial(6)
     server.serial = 5
-    assert await member.asks_after(REFRESH_S)
-    await member.fails("has serial 5, older than 6 here")
+    assert await member.polls_after(REFRESH_S)
+    await member.wait_for_error("has serial 5, older than 6 here")
     server.serial = 7
-    assert [await member.asks_after(seconds) for seconds in (RETRY_S - 1, 1)] == [False, True]
-    await member.gets(7)
+    assert [await member.polls_after(seconds) for seconds in (RETRY_S - 1, 1)] == [False, True]
+    await member.wait_for_serial(7)
     assert not member.copy().state.error
     await server.aclose()
-    assert await member.asks_after(EXPIRE_S - 1)
-    await member.fails("no server answers at")
+    assert await member.polls_after(EXPIRE_S - 1)
+    await member.wait_for_error("no server answers at")
     assert not member.copy().expired
-    assert await member.asks_after(1)
+    assert await member.polls_after(1)
     await member.until(lambda: member.copy().expired)
 
 
-async def test_health_names_a_zone_that_is_overdue_or_failing_or_expired(server, member):
+async def test_health_reports_overdue_failing_and_expired_zones(server, member):
     late_ms = 1_000 * (REFRESH_S + RETRY_S) + ZONE_REFRESH_LATE_MS
-    complains = [bool(member.complaint(later_ms)) for later_ms in (0, late_ms, late_ms + 1)]
+    complains = [bool(member.health_reason(later_ms)) for later_ms in (0, late_ms, late_ms + 1)]
     assert complains == [False, False, True]
     await server.aclose()
-    assert await member.asks_after(REFRESH_S)
-    await member.fails("no server answers at")
-    assert member.complaint().endswith(ZONE)
-    assert await member.asks_after(EXPIRE_S - REFRESH_S)
+    assert await member.polls_after(REFRESH_S)
+    await member.wait_for_error("no server answers at")
+    assert member.health_reason().endswith(ZONE)
+    assert await member.polls_after(EXPIRE_S - REFRESH_S)
     await member.until(lambda: member.copy().expired)
-    assert "zone.example. (expired)" in member.complaint()
+    assert "zone.example. (expired)" in member.health_reason()
 
 
-async def test_a_refresh_in_the_future_is_due_again_after_a_rewind(server, member):
-    assert await member.asks_after(30 * EXPIRE_S)
-    assert not await member.asks_after(-30 * EXPIRE_S)
+async def test_clock_rewind_reschedules_the_refresh(server, member):
+    assert await member.polls_after(30 * EXPIRE_S)
+    assert not await member.polls_after(-30 * EXPIRE_S)
     await member.propose(ClockRewind())
-    assert await member.asks_after(REFRESH_S)
+    assert await member.polls_after(REFRESH_S)
 
 
 async def test_a_retry_is_not_postponed_by_a_clock_that_goes_back(server, member):
     await server.aclose()
-    assert await member.asks_after(30 * EXPIRE_S)
-    await member.fails("no server answers at")
-    assert await member.asks_after(REFRESH_S - 30 * EXPIRE_S)
+    assert await member.polls_after(30 * EXPIRE_S)
+    await member.wait_for_error("no server answers at")
+    assert await member.polls_after(REFRESH_S - 30 * EXPIRE_S)
 
 
 async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, node, servers):
-    async def ask(stands: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
-        """When the zone stands so."""
+    async def ask(condition: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
+        """Wait until the zone's status satisfies `condition`, and then query it."""
         async with asyncio.timeout(30):
-            while not stands((await node.get(PATH))["follows"]):  # noqa: ASYNC110
+            while not condition((await node.get(PATH))["follows"]):  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         query = dns.message.make_query(name, rrtype, use_edns=0)
         return await exchange(node.address[1], query.to_wire(), tcp=True)
@@ -143,7 +148,7 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, n
     await notify(node)
     assert (await ask(lambda zone: zone["error"])).answer
     turn_clock(EXPIRE_S)
-    await node.zones.configure(ZONE, default_ttl_s=1)  # it looks at the clock after any change
+    await node.zones.configure(ZONE, default_ttl_s=1)  # any change makes the refresher check the clock
     for question in ((), ("AXFR", ZONE)):
         reply = await ask(lambda zone: zone["expired"], *question)
         assert (reply.rcode(), [option.code for option in reply.options]) == (SERVFAIL, [24])
@@ -151,7 +156,7 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, n
     assert (await ask(lambda zone: not zone["expired"])).answer
 
 
-async def test_after_a_notify_the_newest_of_several_primaries_counts(servers, member):
+async def test_notify_selects_the_primary_with_the_newest_serial(servers, member):
     await member.follow(APEX, [server.address for server in servers])
     await member.until(lambda: member.copy().state.handled == member.copy().state.notices)
     notices = member.copy().state.notices
@@ -159,79 +164,83 @@ async def test_after_a_notify_the_newest_of_several_primaries_counts(servers, me
     servers[1].serial = 6
     servers[2].serial = 7
     await asyncio.gather(*(member.notified(APEX) for _ in range(20)))
-    await member.gets(7)
+    await member.wait_for_serial(7)
     await member.until(lambda: member.copy().state.handled == notices + 1)
-    assert member.copy().state.notices == notices + 1, "they were stored together"
+    assert member.copy().state.notices == notices + 1, "the notifications must be coalesced"
 
 
-async def test_a_notify_ends_an_error_and_a_flood_of_them_costs_few_writes(server, member, monkeypatch):
+async def test_notify_clears_an_error_and_is_rate_limited(server, member, monkeypatch):
     monkeypatch.setattr("aspen.limits.ZONE_NOTICES_APART_MS", 400)
     began_s = time.monotonic()
     server.serial = 4
     await member.notified(APEX)
-    await member.fails("has serial 4, older than 5 here")
+    await member.wait_for_error("has serial 4, older than 5 here")
     server.serial = 6
     await member.notified(APEX)
     assert time.monotonic() - began_s >= 0.4
-    await member.gets(6)
+    await member.wait_for_serial(6)
     assert not member.copy().state.error
 
 
-async def test_a_new_leader_goes_on(server, member):
+async def test_new_leader_resumes_refreshing(server, member):
     member.term = None
     server.serial = 6
     await member.notified(APEX)
-    assert not await member.asks_after(REFRESH_S), "a follower transfers nothing"
+    assert not await member.polls_after(REFRESH_S), "a follower transfers nothing"
     member.term = 2
-    await member.gets(6)
+    await member.wait_for_serial(6)
     member.refuses = [ZoneChunk, ZoneRefresh]
     server.serial = 7
-    assert await member.asks_after(REFRESH_S)
+    assert await member.polls_after(REFRESH_S)
     await member.until(lambda: not member.refuses)
-    assert await member.asks_after(1)
-    await member.gets(7)
+    assert await member.polls_after(1)
+    await member.wait_for_serial(7)
 
 
 @pytest.mark.parametrize("first", [5, 4], ids=["not exact", "of another serial"])
-async def test_the_whole_zone_comes_if_a_difference_can_not_be_used(server, member, first):
-    old, server.serial = SOA.format(first), 6
+async def test_falls_back_to_axfr_on_an_unusable_diff(server, member, first):
+    old = SOA.format(first)
+    server.serial = 6
     server.ixfr = ([new := SOA.format(6), old, "unknown 300 A 0.0.0.0", new, new],)
     await member.notified(APEX)
-    await member.gets(6)
+    await member.wait_for_serial(6)
     assert (member.results["axfr"], member.results["ixfr"]) == (1, 0)
 
 
-async def test_the_whole_zone_comes_from_a_primary_that_can_not_answer_ixfr(server, member):
+async def test_falls_back_to_axfr_if_ixfr_fails(server, member):
     for rcode in (NOERROR, FORMERR, SERVFAIL, NOTIMP, REFUSED, NOTAUTH):
-        server.ixfr, server.serial = ([], rcode), server.serial + 1
-        assert await member.asks_after(REFRESH_S)
-        await member.gets(server.serial)
+        server.ixfr = ([], rcode)
+        server.serial = server.serial + 1
+        assert await member.polls_after(REFRESH_S)
+        await member.wait_for_serial(server.serial)
 
 
-async def test_a_refused_zone_leaves_nothing_staged(server, member):
-    server.serial, server.records = 6, ()
+async def test_rejected_zone_leaves_nothing_staged(server, member):
+    server.serial = 6
+    server.records = ()
     await member.notified(APEX)
-    await member.fails("NS")
+    await member.wait_for_error("NS")
     assert not member.zones.imports(APEX)
 
 
-async def test_silent_primaries_hold_up_no_other_zone(server, member, monkeypatch):
+async def test_unresponsive_primaries_do_not_block_other_zones(server, member, monkeypatch):
     monkeypatch.setattr("aspen.limits.ZONE_REFRESH_BEGUN_MS", 200)
     silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESHES_BEGUN + 1)]
     for apex in silent:
         await member.follow(apex, [server.address])
     server.serial = 6
-    server.silent, asked = silent, member.asked.call_count
+    server.silent = silent
+    asked = member.asked.call_count
     await asyncio.gather(*map(member.notified, silent))
     await member.until(lambda: member.asked.call_count >= asked + ZONE_REFRESHES_BEGUN)
     await member.notified(APEX)
-    await member.gets(6)
-    assert member.asked.call_count == asked + len(silent) + 1, "none was given up"
+    await member.wait_for_serial(6)
+    assert member.asked.call_count == asked + len(silent) + 1, "no refresh was abandoned"
     assert not member.results["failed"]
 
 
-async def test_following_fails_at_once_and_changes_nothing(server):
-    member = Follower()
+async def test_failed_secondary_setup_changes_nothing(server):
+    member = RefreshingLeader()
     await server.aclose()
     with pytest.raises(ZoneError.TransferFailed, match="no server answers"):
         await member.follow(APEX, [server.address])
@@ -243,7 +252,7 @@ async def test_following_fails_at_once_and_changes_nothing(server):
     await member.close()
 
 
-async def test_notify_is_taken_from_primaries_only(node, monkeypatch):
+async def test_notify_is_accepted_only_from_primaries(node, monkeypatch):
     def stored() -> int:
         return sum(isinstance(command, ZoneNotice) and command.notified for command in node.commands)
 
@@ -254,4 +263,4 @@ async def test_notify_is_taken_from_primaries_only(node, monkeypatch):
         assert reply.flags & dns.flags.AA
     assert ((await notify(node, 6, "127.0.0.7")).rcode(), stored()) == (REFUSED, 2)
     node.instead = AsyncMock(side_effect=NoLeader("none is known"))
-    assert await notify(node, 6) is None, "the primary tries again"
+    assert await notify(node, 6) is None, "without a reply, the primary retries"

@@ -1,6 +1,8 @@
-"""Whatever operators, registries and secondaries do, and whenever: no cache ever holds what validators refuse
-together, and every rollover ends. In these random walks time often goes on to the very moment at which a step
-is due."""
+"""Random walks over the actions of operators, registries and secondaries.
+
+No combination of cached answers may fail validation, and every rollover must finish. Time often advances to
+the exact moment at which a step is due.
+"""
 
 import random
 import struct
@@ -16,16 +18,17 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, ZoneError
 from aspen.limits import DNSSEC_CACHED_S
-from tests.support.dns.rollover_model import HOSTS, NONE, Answer, Rolling, ds_answers
+from tests.support.dns.rollover_model import HOSTS, NONE, Answer, RolloverWorld, ds_answers
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
 
-ABOVE, SECONDARY = "com", "192.0.2.9"
+ABOVE = "com"
+SECONDARY = "192.0.2.9"
 ACTS = ["secure", "rollover", "rollover", "unsecure", "timers", "ttl", "import", "ds ttl"]
 ACTS += ["secondary", "cut off"]
 
 
-def answers_of(world: Rolling, zone: str) -> dict[Answer, int]:
-    """What caches may learn from the zone, or from its parent zone here, with the TTLs."""
+def answers_of(world: RolloverWorld, zone: str) -> dict[Answer, int]:
+    """Return the answers that resolvers can cache from the zone or its local parent, with their TTLs."""
     if zone == ZONE:
         return world.answers()
     ds = world.node(ZONE, ABOVE).get(DS, RRset(0, ()))
@@ -35,23 +38,28 @@ def answers_of(world: Rolling, zone: str) -> dict[Answer, int]:
 class Secondary:
     """Answers from its copy, which it refreshes after REFRESH, or after RETRY if that fails."""
 
-    def __init__(self, world: Rolling, zone: str, address: str = "") -> None:
-        self._world, self.zone, self.address = world, zone, address
+    def __init__(self, world: RolloverWorld, zone: str, address: str = "") -> None:
+        self._world = world
+        self.zone = zone
+        self.address = address
         self.is_cut_off = False
         self.refresh()
 
     def refresh(self) -> None:
         if not self.is_cut_off:
-            (soa,), now_s = self._world.node(self.zone, self.zone)[SOA].rdatas, self._world.now_s
+            (soa,) = self._world.node(self.zone, self.zone)[SOA].rdatas
+            now_s = self._world.now_s
             serial, refresh_s, retry_s, expire_s = struct.unpack(">4I", soa[-20:-4])
-            self.due_s, self.expires_s = now_s + refresh_s + retry_s, now_s + expire_s
+            self.due_s = now_s + refresh_s + retry_s
+            self.expires_s = now_s + expire_s
             self.answers = answers_of(self._world, self.zone)
             self._world.parent.serials[self.address] = serial
 
 
 class Walk:
-    def __init__(self, world: Rolling, seed: int) -> None:
-        self.world, self.rng = world, random.Random(seed)
+    def __init__(self, world: RolloverWorld, seed: int) -> None:
+        self.world = world
+        self.rng = random.Random(seed)
         self.kind = ("parent elsewhere", "parent here", "moved in")[seed % 3]
         self.zones = [ZONE, ABOVE] if self.kind == "parent here" else [ZONE]
         self.secondaries: list[Secondary] = []
@@ -63,13 +71,14 @@ class Walk:
             await world.signed(zone=ABOVE)
         await world.create(*HOSTS)
         if self.kind == "moved in":
-            world.bring_along(*self.rng.choice((["csk"], ["ksk", "zsk"])))
+            world.replace_keys(*self.rng.choice((["csk"], ["ksk", "zsk"])))
             await world.secure()
-            made = world.made()[APEX]
-            world.parent.put(ds_for(max(made[DNSKEY].rdatas)))
-            world.parent.providers[name_from_text("ns1." + ZONE)] = made[DNSKEY]
-            former = Secondary(world, ZONE)  # the server that it came from
-            former.is_cut_off, former.expires_s = True, world.now_s + self.rng.choice((0, 3, 10)) * DAY_S
+            apex_records = world.made()[APEX]
+            world.parent.put(ds_for(max(apex_records[DNSKEY].rdatas)))
+            world.parent.providers[name_from_text("ns1." + ZONE)] = apex_records[DNSKEY]
+            former = Secondary(world, ZONE)  # the server that the zone migrated from
+            former.is_cut_off = True
+            former.expires_s = world.now_s + self.rng.choice((0, 3, 10)) * DAY_S
             former.answers = dict.fromkeys(former.answers, DAY_S)
             self.secondaries.append(former)
         else:
@@ -79,7 +88,7 @@ class Walk:
         self.look()
 
     def look(self) -> None:
-        """Whatever is served now may be cached now."""
+        """Cache everything that is currently served."""
         world = self.world
         seen = [answers_of(world, zone) for zone in self.zones]
         seen += [each.answers for each in self.secondaries if world.now_s < each.expires_s]
@@ -88,7 +97,8 @@ class Walk:
         world.caches.learn(world.now_s, *capped)
 
     async def pass_time(self) -> None:
-        world, rng = self.world, self.rng
+        world = self.world
+        rng = self.rng
         skew_s = rng.choice((0, 0, 300))  # of the leader's clock
         to_s = world.now_s + rng.choice((60, 3_600, 20_000, DAY_S))
         if world.is_signed() and rng.random() < 0.8:
@@ -106,23 +116,27 @@ class Walk:
         self.look()
         if self.kind == "moved in" and world.now_s >= self.secondaries[0].expires_s:
             world.parent.providers.clear()
-        world.lead_anew()
+        world.change_leader()
         await world.renew(skew_s)
         world.now_s -= skew_s
         self.look()
 
     def notify(self) -> None:
-        """Some secondaries have a fresh copy just before a change."""
+        """Refresh some secondaries just before a change."""
         for each in self.secondaries:
             if self.rng.random() < 0.5:
                 each.refresh()
 
     async def act(self) -> None:
-        """What people do."""
-        rng, world = self.rng, self.world
-        act, zone = rng.choice(ACTS), rng.choice(self.zones)
-        algorithm, single = rng.choice((None, 13, 15)), rng.choice((None, True, False))
-        role, ttl_s = rng.choice(("ksk", "zsk", "csk")), rng.choice((60, 21_600, 3 * DAY_S))
+        """Perform a random operator action."""
+        rng = self.rng
+        world = self.world
+        act = rng.choice(ACTS)
+        zone = rng.choice(self.zones)
+        algorithm = rng.choice((None, 13, 15))
+        single = rng.choice((None, True, False))
+        role = rng.choice(("ksk", "zsk", "csk"))
+        ttl_s = rng.choice((60, 21_600, 3 * DAY_S))
         timers = rng.choice(("7200 900 777600", "300 60 3600", "86400 3600 1209600"))
         self.story.append((world.now_s, world.stages(), act, zone, algorithm, single, role, ttl_s, timers))
         soa = f"ns1 hostmaster {world.serial(zone) + 1} {timers} 300"
@@ -154,7 +168,9 @@ class Walk:
 
 @pytest.mark.parametrize("seed", [*range(6), 2062, 3016])
 async def test_no_walk_makes_a_zone_bogus(seed, tmp_path):
-    world = Rolling(tmp_path / "store", now_s=1_800_000_000)  # a seed is always the same walk
+    world = RolloverWorld(
+        tmp_path / "store", now_s=1_800_000_000
+    )  # a fixed start time makes the walk reproducible
     walk = Walk(world, seed)
     await walk.begin()
     world.fate = seed if seed & 1 else None

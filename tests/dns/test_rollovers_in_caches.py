@@ -1,8 +1,10 @@
-"""Unbound validates a zone through every kind of rollover, beside what makes rollovers hard: the zone has
-just moved in, another provider signs it, too, secondaries miss NOTIFY, or it becomes unsigned meanwhile.
+"""Unbound validates a zone through every kind of rollover, under difficult conditions.
 
-Unbound asks one cache, which the test plays. That holds each answer until its TTL ends, whichever server gave
-it, and returns every combination of the DS, the keys and the data that it holds at that moment.
+The zone has just migrated, is also signed by another provider, has secondaries that miss NOTIFY, or is
+unsigned during the rollover.
+
+Unbound queries a simulated cache. The cache keeps each server's answers until their TTLs expire, and serves
+every combination of the DS, keys and data that it currently has.
 """
 
 import asyncio
@@ -26,31 +28,36 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 from tests.support.dns.answerer import query_of
-from tests.support.dns.rollover_model import HOSTS, ROLLOVERS, Rolling
+from tests.support.dns.rollover_model import HOSTS, ROLLOVERS, RolloverWorld
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
 from tests.support.dns.validators import resolved, strict_unbound
 
 pytestmark = pytest.mark.long
 
-ABOVE, SECONDARY, SERVERS = "com", "192.0.2.9", (f"ns1.{ZONE}.", "ns2.other.net.")
-TICK_S, DS_TTL_S = 1_200, 4 * HOUR_S
+ABOVE = "com"
+SECONDARY = "192.0.2.9"
+SERVERS = (f"ns1.{ZONE}.", "ns2.other.net.")
+TICK_S = 1_200
+DS_TTL_S = 4 * HOUR_S
 KINDS = ["CSK", "KSK", "ZSK", "13 to 15"]
 DATA = [(f"h0.{ZONE}", "A"), (f"h0.{ZONE}", "TXT"), (f"nope.{ZONE}", "A"), (ZONE, "SOA")]
-KEYS, TRUST, TOP = (ZONE, "DNSKEY"), (ZONE, "DS"), (ABOVE, "DNSKEY")
+KEYS = (ZONE, "DNSKEY")
+TRUST = (ZONE, "DS")
+TOP = (ABOVE, "DNSKEY")
 
 Question = tuple[str, str]
 Ask = Callable[[Question], bytes]
 read = functools.cache(dns.message.from_wire)
 
 
-def server(world: Rolling) -> Ask:
+def server(world: RolloverWorld) -> Ask:
     timeless = world.server(now_s=0)
     ask = functools.cache(lambda question, _index: timeless.octets(query_of(*question)))
     return lambda question: ask(question, world.index)
 
 
 class Cache(asyncio.DatagramProtocol):
-    """Holds answers, and gives a validator the chosen ones."""
+    """Stores answers and serves a chosen combination of them to a validator."""
 
     def __init__(self) -> None:
         self._held: dict[Question, dict[bytes, float]] = {each: {} for each in (*DATA, KEYS, TRUST, TOP)}
@@ -58,18 +65,20 @@ class Cache(asyncio.DatagramProtocol):
         self._seen: set[tuple[bytes, ...]] = set()
 
     def fill(self, now_s: float, question: Question, servers: list[Ask], ttl_s: int = 0) -> None:
-        """`ttl_s` instead of that of the answer."""
+        """Cache each server's answer. `ttl_s` overrides the answer's TTL."""
         for each in servers:
-            answer, held = each(question), self._held[question]
+            answer = each(question)
+            held = self._held[question]
             lowest_s = min(rrset.ttl for rrset in (*read(answer).answer, *read(answer).authority))
             held[answer] = max(now_s + (ttl_s or lowest_s), held.get(answer, 0))
 
     def combinations(self, now_s: float) -> Iterator[tuple[Question, bytes]]:
-        """Chooses each combination that is new, and at least one."""
+        """Select each combination that has not been tried yet, and at least one."""
         for held in self._held.values():
             for wire in [wire for wire, until_s in held.items() if until_s <= now_s]:
                 del held[wire]
-        above, asked = next(iter(self._held[TOP])), False
+        above = next(iter(self._held[TOP]))
+        asked = False
         for ds, keys, question in itertools.product(self._held[TRUST], self._held[KEYS], DATA):
             for data in self._held[question]:
                 if not asked or (ds, keys, data) not in self._seen:
@@ -96,30 +105,33 @@ class Cache(asyncio.DatagramProtocol):
 
 
 class Scene:
-    """The zone, its parent zone, and who else answers for it."""
+    """The zone, its parent, and any other servers that answer for it."""
 
     def __init__(self, folder: Path, kind: str) -> None:
-        self.folder, self.cache = folder, Cache()
+        self.folder = folder
+        self.cache = Cache()
         self.policy, self.change, _ = ROLLOVERS[kind]
-        self.world = self.registry = Rolling(folder / "zone")
-        self.worlds, self.servers = [self.world], [server(self.world)]
+        self.world = self.registry = RolloverWorld(folder / "zone")
+        self.worlds = [self.world]
+        self.servers = [server(self.world)]
         self.others_ds: list[bytes] = []
 
-    def another(self, name: str) -> Rolling:
-        self.worlds.append(Rolling(self.folder / name, now_s=self.world.now_s))
+    def another(self, name: str) -> RolloverWorld:
+        self.worlds.append(RolloverWorld(self.folder / name, now_s=self.world.now_s))
         return self.worlds[-1]
 
-    async def sign(self, world: Rolling) -> None:
+    async def sign(self, world: RolloverWorld) -> None:
         await world.create(HOSTS[0], servers=SERVERS)
         await world.secure(self.policy)
 
-    async def found_parent(self, world: Rolling) -> None:
-        self.registry, self.above = world, server(world)
+    async def create_parent(self, world: RolloverWorld) -> None:
+        self.registry = world
+        self.above = server(world)
         await world.signed(*(f"example {DAY_S} NS {each}" for each in SERVERS), zone=ABOVE)
 
-    async def trusted(self, above: Rolling) -> None:
+    async def trusted(self, above: RolloverWorld) -> None:
         """Sign the zone, and wait until validators trust it."""
-        await self.found_parent(above)
+        await self.create_parent(above)
         await self.sign(self.world)
         for _ in range(2 * DAY_S // TICK_S):
             self.tick()
@@ -128,13 +140,14 @@ class Scene:
         assert not self.world.stages()
 
     async def follow_cds(self) -> None:
-        """As a registry that looks every few hours."""
+        """Simulate a registry that polls CDS every few hours."""
         looks = self.registry is not self.world and int(self.world.now_s) % (5 * HOUR_S) < TICK_S
         if looks and (cds := self.world.published(CDS)):
             await self.put_ds(*cds)
 
     async def put_ds(self, *ds: bytes) -> None:
-        both, there = {*ds, *self.others_ds}, self.registry.node(ZONE, ABOVE).get(DS)
+        both = {*ds, *self.others_ds}
+        there = self.registry.node(ZONE, ABOVE).get(DS)
         if there is None or both != set(there.rdatas):
             data = " | ".join(format_rdata(DS, each) for each in both)
             await self.registry.change(f"set example {DS_TTL_S} DS {data}", zone=ABOVE)
@@ -151,13 +164,15 @@ class Scene:
             self.cache.fill(self.world.now_s, question, servers)
 
     async def live(self, others: Any = None) -> None:
-        """Let time pass, and ask every 20 minutes, also for a day after the end. `others` act as often."""
+        """Validate every 20 minutes until a day after the rollover ends. `others` runs at the same
+        interval."""
         listen = asyncio.get_running_loop().create_datagram_endpoint
         transport, _ = await listen(lambda: self.cache, local_addr=("127.0.0.1", 0))
-        anchor, ends = f"DS {(await self.registry.status(ABOVE)).ds}", 0
+        anchor = f"DS {(await self.registry.status(ABOVE)).ds}"
+        ends = 0
         port = transport.get_extra_info("sockname")[1]
         lines = [
-            '  val-override-date: "-1"',  # the test turns the clock
+            '  val-override-date: "-1"',  # the test uses simulated time
             f'remote-control:\n  control-enable: yes\n  control-interface: "{self.folder}/control"',
             f'forward-zone:\n  name: "."\n  forward-addr: 127.0.0.1@{port}',
         ]
@@ -171,7 +186,7 @@ class Scene:
                 await self.follow_cds()
                 self.fill()
                 for world in self.worlds:
-                    world.lead_anew()
+                    world.change_leader()
                     await world.renew()
                 self.fill()
                 await self.ask(resolver)
@@ -198,19 +213,20 @@ def scene(kind, tmp_path):
         world.store.close()
 
 
-def ds_of_keys(world: Rolling) -> list[bytes]:
+def ds_of_keys(world: RolloverWorld) -> list[bytes]:
     return [dns.rdata.from_text("IN", "DS", each.ds).to_wire() for each in world.export_keys() if each.ds]
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_after_moving_in(scene):
+async def test_after_migration(scene):
     """Caches have the former server's DNSKEY records for a day."""
-    world, former = scene.world, scene.another("former")
-    await scene.found_parent(scene.another("com"))
+    world = scene.world
+    former = scene.another("former")
+    await scene.create_parent(scene.another("com"))
     await scene.sign(former)
     await scene.put_ds(*ds_of_keys(former))
     await world.create(HOSTS[0], servers=SERVERS)
-    await world.take_keys(former)
+    await world.copy_keys_from(former)
     await world.secure()
     for question in (KEYS, *DATA):
         scene.cache.fill(world.now_s, question, [server(former)], DAY_S if question is KEYS else 0)
@@ -219,19 +235,21 @@ async def test_after_moving_in(scene):
 
 
 @pytest.mark.parametrize("kind", KINDS[:3])
-async def test_beside_another_provider(scene):
-    """Its operator copies our new keys after a day (RFC 8901 §6.2)."""
+async def test_with_another_provider(scene):
+    """The other provider's operator copies our new keys after a day (RFC 8901 §6.2)."""
     await scene.trusted(scene.another("com"))
-    ours, theirs, begun_s = scene.world, scene.another("other"), scene.world.now_s
+    ours = scene.world
+    theirs = scene.another("other")
+    start_s = scene.world.now_s
     await scene.sign(theirs)
     scene.servers.append(server(theirs))
 
-    async def copy(source: Rolling, to: Rolling) -> None:
+    async def copy(source: RolloverWorld, to: RolloverWorld) -> None:
         keys = (each.dnskey for each in source.export_keys() if each.role != "ksk")
         await to.change(f"add @ {HOUR_S} DNSKEY {' | '.join(keys)}")
 
     async def operate() -> None:
-        if round(ours.now_s - begun_s) == DAY_S:
+        if round(ours.now_s - start_s) == DAY_S:
             await copy(ours, theirs)
         for name, world in zip(SERVERS, (ours, theirs), strict=True):
             ours.parent.providers[name_from_text(name)] = world.made()[APEX][DNSKEY]
@@ -249,16 +267,18 @@ async def test_beside_another_provider(scene):
 
 @pytest.mark.parametrize("kind", KINDS)
 async def test_with_secondaries_that_miss_notify(scene):
-    """One asks by itself, after REFRESH. One has no connection for two days at a time."""
+    """One secondary polls every REFRESH. The other is disconnected for two days at a time."""
     await scene.trusted(scene.another("com"))
-    world, primary, begun_s = scene.world, scene.servers[0], scene.world.now_s
+    world = scene.world
+    primary = scene.servers[0]
+    start_s = scene.world.now_s
     world.configure(notify=(SECONDARY,))
     secondaries = [("", 7_200, {}), (SECONDARY, 2 * DAY_S, {})]
     scene.servers += [copy.get for *_, copy in secondaries]
 
     async def refresh() -> None:
         for address, pause_s, copy in secondaries:
-            if round(world.now_s - begun_s) % pause_s == 0:
+            if round(world.now_s - start_s) % pause_s == 0:
                 copy.update({question: primary(question) for question in (*DATA, KEYS)})
                 world.parent.serials[address] = world.serial()
 
@@ -268,8 +288,8 @@ async def test_with_secondaries_that_miss_notify(scene):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_when_it_becomes_unsigned_by_force(scene):
-    """The parent zone is here, too, and has a DS."""
+async def test_forced_unsigning(scene):
+    """The parent zone is in the same cluster and has a DS."""
     await scene.trusted(scene.world)
     await scene.world.begin(scene.change)
     scene.fill()

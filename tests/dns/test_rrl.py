@@ -1,4 +1,4 @@
-"""Response rate limiting: who is limited, how much, and who never is."""
+"""Response rate limiting: rates, slip, and exemptions."""
 
 import random
 from collections import Counter
@@ -18,8 +18,8 @@ from tests.support.dns.dns_servers import (
     KEY_NAME,
     Served,
     Worker,
+    largest_table_size,
     query_for,
-    remembered,
 )
 
 HOST = "203.0.113.9"
@@ -34,21 +34,21 @@ class World(Worker):
         return super().ask(query_for(name, rrtype, **options), ip_address(host).packed)
 
     def flood(self, count, **options):
-        """How many replies come whole, how many truncated, and how many not at all."""
+        """Send `count` queries and return the numbers of full, truncated and dropped replies."""
         replies = (self.ask(**options) for _ in range(count))
         kinds = Counter(None if reply is None else reply.flags & TC for reply in replies)
         return kinds[0], kinds[TC], kinds[None]
 
 
-def test_a_flood_gets_its_rate_and_every_second_of_the_rest_truncated():
+def test_flood_is_limited_and_half_of_the_excess_slips():
     world = World(rate=5)
-    assert world.flood(45) == (10, 17, 18), "five until it is watched, five from its full bucket"
+    assert world.flood(45) == (10, 17, 18), "five before the client is tracked, and five from its full bucket"
     assert (world.counted("slipped"), world.counted("limited")) == (17, 18)
     slipped = world.ask()
     assert (slipped.flags & TC, slipped.rcode(), slipped.sections[1:]) == (TC, 0, [[], [], []])
 
 
-def test_the_bucket_fills_again_at_the_rate():
+def test_bucket_refills_at_the_rate():
     world = World(rate=10, slip=0)
     assert world.flood(100) == (20, 0, 80)
     world.now_s += 0.35
@@ -56,14 +56,15 @@ def test_the_bucket_fills_again_at_the_rate():
 
 
 @pytest.mark.parametrize(("slip", "slipped"), [(0, 0), (1, 30), (2, 15), (3, 10)])
-def test_slip_says_how_many_are_truncated(slip, slipped):
+def test_slip_sets_the_share_of_truncated_replies(slip, slipped):
     world = World(rate=5, slip=slip)
     world.flood(10)
     assert world.flood(30) == (0, slipped, 30 - slipped)
 
 
-def test_kinds_of_answers_are_counted_apart():
-    """Data by name; no data, no such name and each error as one, whatever was asked."""
+def test_response_classes_are_limited_separately():
+    """Positive answers are counted per name. NODATA, NXDOMAIN and each error have one bucket for all
+    names."""
     world = World(rate=5, slip=0)
     for number in range(20):
         world.ask(f"x{number}.aspen.local")
@@ -75,9 +76,10 @@ def test_kinds_of_answers_are_counted_apart():
     assert world.ask(IROH, "TXT") is not None
 
 
-def test_a_network_of_24_or_56_bits_is_limited_alone_and_until_it_calms_down():
+def test_limit_applies_per_24_or_56_bit_prefix_until_the_flood_ends():
     for hosts in ("192.0.2.1 192.0.2.254 192.0.3.1", "2001:db8:0:10::1 2001:db8:0:1f::2 2001:db8:0:110::1"):
-        world, (one, same, other) = World(rate=5, slip=0), hosts.split()
+        world = World(rate=5, slip=0)
+        (one, same, other) = hosts.split()
         world.flood(20, host=one)
         assert (world.ask(host=same), bool(world.ask(host=other))) == (None, True)
     world = World(rate=5, slip=0)
@@ -91,18 +93,18 @@ def test_a_network_of_24_or_56_bits_is_limited_alone_and_until_it_calms_down():
     assert world.ask() is not None
 
 
-def test_a_good_cookie_is_never_limited():
+def test_valid_cookie_is_never_limited():
     maker = CookieMaker(CookieSecrets(bytes(16), bytes(16)))
     world = World(rate=5, slip=1, maker=maker)
     good = bytes(8) + maker.make(bytes(8), CLIENT, 10**9)
     world.flood(50)
     assert all(world.ask(options=[GenericOption(10, good)]).answer for _ in range(20))
     reply = world.ask(options=[GenericOption(10, bytes(8))])
-    assert (reply.rcode(), reply.options[0].to_wire()) == (BADCOOKIE, good), "instead of being sent to TCP"
+    assert (reply.rcode(), reply.options[0].to_wire()) == (BADCOOKIE, good), "BADCOOKIE replaces truncation"
     assert world.ask(host="203.0.113.77", options=[GenericOption(10, good)]).rcode() == BADCOOKIE
 
 
-def test_loopback_is_exempt_unless_configured_and_everybody_without_a_rate():
+def test_loopback_is_exempt_by_default_and_no_rate_disables_limiting():
     for settings, whole in (({}, 50), ({"exempt": ()}, 10), ({"exempt": ("10.0.0.0/8",)}, 10)):
         assert World(rate=5, slip=0, **settings).flood(50, host="127.0.0.1") == (whole, 0, 50 - whole)
     assert World().flood(300) == (300, 0, 0)
@@ -110,29 +112,32 @@ def test_loopback_is_exempt_unless_configured_and_everybody_without_a_rate():
         World(rate=1, exempt=("10.0.0.0/99",))
 
 
-def test_floods_from_everywhere_fill_nothing_up():
-    world, query = World(rate=1), query_for()
+def test_distributed_flood_uses_bounded_memory():
+    world = World(rate=1)
+    query = query_for()
     for number in range(10_000):
         assert world.ask_wire(query, bytes((10, *divmod(number, 100), 1)))
-    assert remembered(world.limiter) <= DNS_RRL_PREFIXES
+    assert largest_table_size(world.limiter) <= DNS_RRL_PREFIXES
 
 
-def test_at_high_rates_one_answer_in_so_many_is_sampled_and_stands_for_them():
+def test_high_rates_are_sampled():
     limiter = World(rate=1_000, processes=2).limiter
     assert (limiter.rate, limiter.stride) == (500, 16)
-    rng, at, sampled = random.Random(1), 0, []
+    rng = random.Random(1)
+    at = 0
+    sampled = []
     while at < 1_000:
         count = rng.randrange(1, 40)
         sampled += [at + answer for answer in limiter.sampled(count)]
         at += count
-    assert sampled == list(range(0, at, 16)), "whatever the batches"
+    assert sampled == list(range(0, at, 16)), "sampling is independent of batch sizes"
     for _ in range(500 // 16):
         assert not limiter.watched
         limiter.sample(CLIENT)
     assert limiter.watched == {CLIENT[:3]}
 
 
-def test_a_slip_of_a_reply_without_question_is_a_bare_header():
+def test_slipped_reply_without_question_is_a_bare_header():
     world = World(rate=5, slip=1)
     replies = [world.ask_wire(bytes(12), CLIENT) for _ in range(11)]
     assert replies == [b"\0\0\x80\x01" + bytes(8)] * 10 + [b"\0\0\x82\x01" + bytes(8)]

@@ -15,7 +15,7 @@ from aspen.limits import DNS_TCP_PIPELINE
 from tests.support.dns.dns_servers import KEY_NAME, query_for, unreadable
 from tests.support.dns.encrypted import SECONDS, V4_AND_V6, client_context
 from tests.support.dns.loopback import eventually, exchange, framed, receive, serving
-from tests.support.dns.transports import Door
+from tests.support.dns.transports import StreamListener
 from tests.support.http.http_fakes import turns_until
 
 QUERY = framed(query_for())
@@ -25,10 +25,10 @@ with_and_without_tls = pytest.mark.parametrize("tls", [False, True], ids=["tcp",
 
 
 @pytest.fixture
-async def door(tmp_path, monkeypatch):
+async def listener(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
     async with AsyncExitStack() as stack:
-        yield Door(tmp_path, stack)
+        yield StreamListener(tmp_path, stack)
 
 
 async def assert_answered(reader, writer):
@@ -37,10 +37,10 @@ async def assert_answered(reader, writer):
 
 
 async def rest_of(reader):
-    """What comes until the server closes or resets the connection."""
+    """Return what the server sends until it closes or resets the connection."""
     with suppress(OSError):
         return await asyncio.wait_for(reader.read(), SECONDS)
-    assert reader.exception(), "it stays open"
+    assert reader.exception(), "the connection is still open"
     return b""
 
 
@@ -57,20 +57,20 @@ async def trickle(reader, writer, octets):
 
 @both_loops
 @with_and_without_tls
-async def test_6_2_1_1_pipelined_queries_are_all_answered(door, tls):
-    await door.open(tls=tls)
-    reader, writer = await door.connect()
+async def test_6_2_1_1_pipelined_queries_are_all_answered(listener, tls):
+    await listener.open(tls=tls)
+    reader, writer = await listener.connect()
     ids = range(3 * DNS_TCP_PIPELINE + 1)
     writer.write(b"".join(QUERY[:2] + number.to_bytes(2, "big") + QUERY[4:] for number in ids))
     assert {(await receive(reader)).id for _ in ids} == set(ids)
-    assert door.answered == len(ids)
+    assert listener.answered == len(ids)
     writer.close()
-    await eventually(lambda: door.connections == 0)
+    await eventually(lambda: listener.connections == 0)
 
 
-async def test_8_a_message_may_come_in_any_pieces_and_its_answer_outgrow_a_datagram(door):
-    await door.open()
-    reader, writer = await door.connect()
+async def test_8_fragmented_query_and_large_answer(listener):
+    await listener.open()
+    reader, writer = await listener.connect()
     data = QUERY + framed(query_for(BIG, "TXT"))
     for start, end in ((0, 1), (1, 2), (2, 5), (5, 70), (70, len(data))):
         writer.write(data[start:end])
@@ -79,48 +79,48 @@ async def test_8_a_message_may_come_in_any_pieces_and_its_answer_outgrow_a_datag
 
 
 @both_loops
-async def test_6_2_4_a_half_closed_client_gets_its_answers(door):
-    await door.open()
-    reader, writer = await door.connect()
+async def test_6_2_4_a_half_closed_client_gets_its_answers(listener):
+    await listener.open()
+    reader, writer = await listener.connect()
     writer.write(QUERY * 300 + QUERY[:20])  # and an unfinished one
     writer.write_eof()
     for _ in range(300):
         assert (await receive(reader)).answer
     assert await rest_of(reader) == b""
-    assert door.connections == 0
+    assert listener.connections == 0
 
 
 @both_loops
 @with_and_without_tls
-async def test_6_2_3_an_idle_connection_is_closed(door, tls):
-    await door.open(tls=tls)
-    reader, writer = await door.connect()
+async def test_6_2_3_an_idle_connection_is_closed(listener, tls):
+    await listener.open(tls=tls)
+    reader, writer = await listener.connect()
     await assert_answered(reader, writer)
-    door.shorten_idle_time(0.1)
+    listener.shorten_idle_time(0.1)
     await assert_answered(reader, writer)
-    silent, _ = await door.connect()
+    silent, _ = await listener.connect()
     assert await rest_of(reader) == await rest_of(silent) == b""
-    await eventually(lambda: door.connections == 0)
+    await eventually(lambda: listener.connections == 0)
 
 
 @both_loops
-async def test_an_octet_at_a_time_is_not_activity(door):
-    await door.open(read_ms=200)
+async def test_trickled_octets_do_not_reset_the_timeout(listener):
+    await listener.open(read_ms=200)
     started = time.monotonic()
-    assert await trickle(*await door.connect(), QUERY) == b""
+    assert await trickle(*await listener.connect(), QUERY) == b""
     assert time.monotonic() - started > 0.15
 
 
 @both_loops
-async def test_a_client_that_takes_no_answers_is_cut_off(door):
-    await door.open(write_ms=100)
-    reader, writer = await door.connect()
+async def test_client_that_does_not_read_is_disconnected(listener):
+    await listener.open(write_ms=100)
+    reader, writer = await listener.connect()
     await assert_answered(reader, writer)
     writer.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
     writer.transport.pause_reading()
     queries = framed(query_for(BIG, "TXT")) * 100
     async with asyncio.timeout(SECONDS):
-        while door.connections:
+        while listener.connections:
             if not writer.is_closing():
                 writer.write(queries)
             await asyncio.sleep(0.002)
@@ -129,30 +129,30 @@ async def test_a_client_that_takes_no_answers_is_cut_off(door):
 @both_loops
 @with_and_without_tls
 @pytest.mark.parametrize("limit", ["connections_max", "connections_per_client"])
-async def test_the_longest_idle_connection_makes_room(door, tls, limit):
-    await door.open(tls=tls, **{limit: 2})
-    first, second = [await door.connect() for _ in range(2)]
+async def test_longest_idle_connection_is_evicted(listener, tls, limit):
+    await listener.open(tls=tls, **{limit: 2})
+    first, second = [await listener.connect() for _ in range(2)]
     await assert_answered(*second)
     await assert_answered(*first)
-    await assert_answered(*await door.connect())
+    await assert_answered(*await listener.connect())
     assert await rest_of(second[0]) == b""
     await assert_answered(*first)
-    assert (door.refused, door.connections) == (0, 2)
+    assert (listener.refused, listener.connections) == (0, 2)
 
 
 @both_loops
-async def test_a_client_cannot_exceed_its_limit_with_new_connections(door):
-    await door.open(connections_per_client=1)
-    await door.connect()
-    assert await rest_of((await door.connect())[0]) == b""
-    assert door.refused == 1
-    await assert_answered(*await door.connect(local_addr=("127.0.0.2", 0)))
+async def test_a_client_cannot_exceed_its_limit_with_new_connections(listener):
+    await listener.open(connections_per_client=1)
+    await listener.connect()
+    assert await rest_of((await listener.connect())[0]) == b""
+    assert listener.refused == 1
+    await assert_answered(*await listener.connect(local_addr=("127.0.0.2", 0)))
 
 
 @pytest.mark.parametrize("junk", [b"", b"abc", b"\x00\x01\x80" + bytes(9)])
-async def test_malformed_queries_get_formerr_but_who_does_not_ask_is_closed(door, junk):
-    await door.open()
-    reader, writer = await door.connect()
+async def test_malformed_query_is_formerr_and_non_query_closes(listener, junk):
+    await listener.open()
+    reader, writer = await listener.connect()
     good = query_for()
     writer.write(b"".join(map(framed, (good + b"x", good[:-1], good + bytes(60_000), good, junk))))
     assert [(await receive(reader)).rcode() for _ in range(4)] == [dns.rcode.FORMERR] * 3 + [0]
@@ -161,84 +161,84 @@ async def test_malformed_queries_get_formerr_but_who_does_not_ask_is_closed(door
 
 @both_loops
 @with_and_without_tls
-async def test_garbage_breaks_nothing(door, tls):
-    await door.open(tls=tls)
+async def test_garbage_breaks_nothing(listener, tls):
+    await listener.open(tls=tls)
     rng = random.Random(3)
     for _ in range(40):
-        reader, writer = await door.connect(ssl=None)
+        reader, writer = await listener.connect(ssl=None)
         writer.write(rng.randbytes(rng.randrange(1, 4_000)))
         writer.write_eof()
         await rest_of(reader)
-    await eventually(lambda: not tls or door.handshakes == 0)
-    await assert_answered(*await door.connect())
+    await eventually(lambda: not tls or listener.handshakes == 0)
+    await assert_answered(*await listener.connect())
 
 
-async def test_a_replica_that_can_not_be_read_is_servfail():
+async def test_unreadable_replica_is_servfail():
     async with serving(unreadable().view) as port:
         assert (await exchange(port, query_for(), tcp=True)).rcode() == dns.rcode.SERVFAIL
 
 
 @pytest.mark.parametrize(("bound", "host"), [*((host, host) for host in V4_AND_V6), ("::", "127.0.0.1")])
-async def test_rfc7858_3_dnspython_asks_and_verifies(door, bound, host):
-    await door.open(tls=True, host=bound)
+async def test_rfc7858_3_dnspython_queries_and_verifies(listener, bound, host):
+    await listener.open(tls=True, host=bound)
     query = make_query(BIG, "TXT", use_edns=0, pad=128)
-    tls = {"ssl_context": door.context, "server_hostname": "localhost"}
-    reply = await asyncio.to_thread(dns.query.tls, query, host, SECONDS, door.address[1], **tls)
+    tls = {"ssl_context": listener.context, "server_hostname": "localhost"}
+    reply = await asyncio.to_thread(dns.query.tls, query, host, SECONDS, listener.address[1], **tls)
     assert (len(reply.answer[0]), len(reply.wire) % 468) == (9, 0)
-    await eventually(lambda: door.handshakes == 0)
+    await eventually(lambda: listener.handshakes == 0)
 
 
 @pytest.mark.parametrize("alpn", [(), ("h2",)])
-async def test_no_alpn_is_needed_and_a_foreign_one_does_no_harm(door, alpn):
-    await door.open(tls=True)
-    await assert_answered(*await door.connect(ssl=client_context(door.folder, *alpn)))
+async def test_missing_or_unknown_alpn_is_accepted(listener, alpn):
+    await listener.open(tls=True)
+    await assert_answered(*await listener.connect(ssl=client_context(listener.folder, *alpn)))
 
 
 @both_loops
-async def test_a_silent_or_slow_handshake_ends_in_time(door, monkeypatch):
+async def test_stalled_handshake_times_out(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 100)
-    await door.open(tls=True)
-    silent, _ = await door.connect(ssl=None)
-    await trickle(*await door.connect(ssl=None), b"\x16\x03\x01\x02\x00\x01\x00" * 70)
+    await listener.open(tls=True)
+    silent, _ = await listener.connect(ssl=None)
+    await trickle(*await listener.connect(ssl=None), b"\x16\x03\x01\x02\x00\x01\x00" * 70)
     assert await rest_of(silent) == b""
-    await eventually(lambda: door.handshakes == 0)
-    assert (door.connections, door.refused_handshakes) == (0, 0)
+    await eventually(lambda: listener.handshakes == 0)
+    assert (listener.connections, listener.refused_handshakes) == (0, 0)
 
 
 @both_loops
-async def test_too_many_handshakes_cost_the_one_that_takes_longest(door, monkeypatch):
+async def test_oldest_handshake_is_evicted(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
-    await door.open(tls=True)
-    sockets = [socket.create_connection(door.address) for _ in range(12)]  # before it accepts any
-    await turns_until(lambda: door.refused_handshakes == 8 or door.handshakes > 4)
-    assert door.handshakes == 4
-    waiting = [await door.connect(ssl=None, sock=each) for each in sockets]
-    await assert_answered(*await door.connect())
+    await listener.open(tls=True)
+    sockets = [socket.create_connection(listener.address) for _ in range(12)]  # before the server accepts any
+    await turns_until(lambda: listener.refused_handshakes == 8 or listener.handshakes > 4)
+    assert listener.handshakes == 4
+    waiting = [await listener.connect(ssl=None, sock=each) for each in sockets]
+    await assert_answered(*await listener.connect())
     for reader, _ in waiting[:9]:
         await rest_of(reader)
-    assert (door.refused_handshakes, door.handshakes) == (9, 3)
+    assert (listener.refused_handshakes, listener.handshakes) == (9, 3)
 
 
 @both_loops
-async def test_one_client_has_so_many_handshakes_and_no_more(door, monkeypatch):
+async def test_handshakes_per_client_are_limited(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
-    await door.open(tls=True)
+    await listener.open(tls=True)
     monkeypatch.setattr("aspen.tcp.clients.Clients.limited_as", lambda *_: "192.0.2.1")
-    waiting = [await door.connect(ssl=None) for _ in range(5)]
-    await eventually(lambda: door.refused_handshakes == 2)
-    assert door.handshakes == 3
+    waiting = [await listener.connect(ssl=None) for _ in range(5)]
+    await eventually(lambda: listener.refused_handshakes == 2)
+    assert listener.handshakes == 3
     for _, writer in waiting:
         writer.close()
-    await eventually(lambda: door.handshakes == 0)
+    await eventually(lambda: listener.handshakes == 0)
 
 
 @both_loops
-async def test_closing_ends_handshakes_and_connections(door):
-    await door.open(tls=True)
-    connections = [await door.connect(ssl=None), await door.connect()]
-    await eventually(lambda: door.handshakes == door.connections == 1)
-    await door.close()
+async def test_closing_ends_handshakes_and_connections(listener):
+    await listener.open(tls=True)
+    connections = [await listener.connect(ssl=None), await listener.connect()]
+    await eventually(lambda: listener.handshakes == listener.connections == 1)
+    await listener.close()
     for reader, _ in connections:
         await rest_of(reader)
     with pytest.raises(ConnectionRefusedError):
-        await door.connect(ssl=None)
+        await listener.connect(ssl=None)

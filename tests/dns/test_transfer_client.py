@@ -1,4 +1,4 @@
-"""Transfers from other servers to this one: RFC 5936, RFC 1995 and RFC 8945 §5.3.1 from the client's side."""
+"""Inbound zone transfers: the client side of RFC 5936, RFC 1995 and RFC 8945 §5.3.1."""
 
 import asyncio
 import hmac
@@ -35,20 +35,22 @@ async def take_messages(messages: Any, key: str = "", *keys: Any, since: int = 0
 
 
 def message_of(query: bytes, records: str) -> bytes:
-    """`A` stands for an address, `L` for one with the top bit in its TTL, a digit for an SOA's serial."""
+    """Build a message. `A` is an address, `L` one with the top TTL bit set, and a digit an SOA with that
+    serial.
+    """
     lines = {"A": "www 300 A 192.0.2.1", "L": f"www {2**31} A 192.0.2.1"}
     return answer_with(query, [lines.get(each) or SOA.format(each) for each in records])
 
 
-def saying(*messages: str, spoil: Any = bytes) -> Any:
+def responding(*messages: str, corrupt: Any = bytes) -> Any:
     async def make(query: bytes, _reader: Any):
         for records in messages:
-            yield spoil(message_of(query, records))
+            yield corrupt(message_of(query, records))
 
     return make
 
 
-async def test_a_whole_zone_comes_with_and_without_a_key_also_by_way_of_a_file(node, monkeypatch):
+async def test_axfr_with_and_without_tsig_and_spooling(node, monkeypatch):
     await node.load(text := "".join(f"h{number} TXT {'x' * 200}\n" for number in range(500)))
     for key in ("", "#Transfer.Example"):
         form, records = await take(node.at + key, KEY)
@@ -57,11 +59,11 @@ async def test_a_whole_zone_comes_with_and_without_a_key_also_by_way_of_a_file(n
 
 
 async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero():
-    assert [record.ttl for record in (await take_messages(saying("1L", "1")))[1]] == [300, 0]
+    assert [record.ttl for record in (await take_messages(responding("1L", "1")))[1]] == [300, 0]
 
 
 def signed_later(message: bytes, mac: bytes, unsigned: bytes) -> tuple[bytes, bytes]:
-    """A message after the first, signed with the unsigned ones before it; and its MAC."""
+    """Sign a later message together with the unsigned ones before it. Return the message and its MAC."""
     times = int(time.time()).to_bytes(6) + (300).to_bytes(2)
     mac = hmac.digest(KEY.secret, len(mac).to_bytes(2) + mac + unsigned + message + times, "sha256")
     rdata = KEY.algorithm.wire + times + len(mac).to_bytes(2) + mac + message[:2] + bytes(4)
@@ -73,20 +75,23 @@ def signed_later(message: bytes, mac: bytes, unsigned: bytes) -> tuple[bytes, by
     ("every", "last", "is_good"),
     [(7, True, True), (TSIG_UNSIGNED + 1, True, True), (TSIG_UNSIGNED + 2, True, False), (7, False, False)],
 )
-async def test_a_signed_answer_may_have_unsigned_messages_rfc8945_5_3_1(every, last, is_good):
-    """One message of `every` is signed, and perhaps the `last`."""
+async def test_rfc8945_5_3_1_unsigned_intermediate_messages(every, last, is_good):
+    """Every `every`-th message is signed, and the final one if `last` is set."""
 
     async def signed_now_and_then(query: bytes, _reader: Any):
         plain = query[:2] + unsigned_form(query, tsig := read_tsig(query))[2:]
-        first, others = message_of(plain, "1"), [*[message_of(plain, "A")] * 110, message_of(plain, "1")]
+        first = message_of(plain, "1")
+        others = [*[message_of(plain, "A")] * 110, message_of(plain, "1")]
         signer = TsigSigner(KEY, tsig.mac)
         yield signer.sign(first, int(time.time()))
-        mac, unsigned = signer.mac, b""
+        mac = signer.mac
+        unsigned = b""
         for number, message in enumerate(others, 1):
             if number % every and not (last and number == len(others)):
                 unsigned += message
             else:
-                (message, mac), unsigned = signed_later(message, mac, unsigned), b""
+                (message, mac) = signed_later(message, mac, unsigned)
+                unsigned = b""
             yield message
 
     taking = take_messages(signed_now_and_then, "#transfer.example", KEY)
@@ -97,7 +102,7 @@ async def test_a_signed_answer_may_have_unsigned_messages_rfc8945_5_3_1(every, l
             await taking
 
 
-async def test_differences_come_by_ixfr_and_are_what_was_changed(node):
+async def test_ixfr_returns_the_diffs(node):
     one, two = (records_of(f"www 300 A 192.0.2.{n}") for n in (1, 2))
     await node.load("www A 192.0.2.1", 5)
     for change in (RecordChange("delete", "www"), RecordChange("add", "www", "A", ("192.0.2.2",), 300)):
@@ -105,17 +110,19 @@ async def test_differences_come_by_ixfr_and_are_what_was_changed(node):
     steps = [([soa(5), *one], [soa(6)]), ([soa(6)], [soa(7), *two])]
     assert await take(node.at, since=soa(5)) == ("IXFR", steps)
     form, records = await take(node.at, since=soa(2))
-    assert (form, set(records)) == ("AXFR", {*records_of(HEAD.format(7)), *two}), "no differences from 2"
+    assert (form, set(records)) == ("AXFR", {*records_of(HEAD.format(7)), *two}), (
+        "there are no diffs since serial 2"
+    )
     for same_or_newer in (7, 8):
         assert (await take(node.at, since=soa(same_or_newer)))[0] == "SOA"
 
 
-async def test_a_refusal_says_what_to_do_and_other_failures_are_told_apart(node):
+async def test_failures_have_specific_messages(node):
     with failing("is not authoritative for zone"):
         await take(node.at)
     await node.load(transfer_keys=("transfer.example",))
     await node.add_key("other.example")
-    for given, keys, reason in (
+    for key_suffix, keys, reason in (
         ("", (), "refuses to transfer zone.example.: allow this node's address there, or allow a TSIG key"),
         ("#other.example", (OTHER,), "refuses to transfer zone.example.: allow the key other.example there"),
         ("#transfer.example", (), "there is no TSIG key transfer.example here"),
@@ -123,19 +130,19 @@ async def test_a_refusal_says_what_to_do_and_other_failures_are_told_apart(node)
         ("#transfer.example", (KEY._replace(secret=bytes(32)),), "has another secret for the key .*BADSIG"),
     ):
         with failing(reason):
-            await take(node.at + given, *keys)
+            await take(node.at + key_suffix, *keys)
     with failing(r"differ by over 300 s \(BADTIME\)"):
         await take(node.at + "#transfer.example", KEY, late_s=1_000)
-    with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{deaf.getsockname()[1]}"
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed_port.getsockname()[1]}"
         with failing(f"no server answers at {address}: Connection"):
             await take(address)
     with pytest.raises(ZoneError.RuleBroken, match="is not a primary: ADDRESS"):
         await take("ns1.example")
 
 
-async def test_a_silent_primary_is_given_up_and_a_slow_one_however_it_began(turn_clock, monkeypatch):
+async def test_stalled_or_slow_primary_times_out(turn_clock, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_BYTES_PER_S", 100_000)
 
     async def silent(_query: bytes, reader: asyncio.StreamReader):
@@ -157,7 +164,7 @@ async def test_a_silent_primary_is_given_up_and_a_slow_one_however_it_began(turn
         await take_messages(trickle)
 
 
-async def test_a_transfer_is_whole_and_fits_together_or_fails():
+async def test_incomplete_or_inconsistent_transfer_fails():
     for reason, since, *transfers in (
         ("ended the transfer before its first record", 0, []),
         ("ended the transfer after 2 records", 0, ["1A"]),
@@ -165,19 +172,19 @@ async def test_a_transfer_is_whole_and_fits_together_or_fails():
         ("a message without records", 0, [""], ["1A", ""]),
         ("ends with a different SOA", 0, ["1A", "2"]),
         ("records after the end", 0, ["1A", "1A"]),
-        # One record a message: dnspython would sort them into RRsets.
+        # Build some messages from single records, because dnspython would group records into RRsets.
         ("start at the serial where the previous one ended", 1, "32", "31A21"),
         ("doesn't lead to a newer serial", 1, "31221"),
     ):
         for messages in transfers:
             with failing(reason):
-                await take_messages(saying(*messages), since=since)
+                await take_messages(responding(*messages), since=since)
 
 
-async def test_what_comes_after_the_end_or_though_nothing_is_newer_isn_t_read_and_garbage_can_t_be():
-    assert len((await take_messages(saying("1A", "1", "A")))[1]) == 2
-    assert (await take_messages(saying("1A", "1"), since=1))[0] == "SOA"
-    for spoil in (
+async def test_trailing_messages_are_ignored_and_garbage_fails():
+    assert len((await take_messages(responding("1A", "1", "A")))[1]) == 2
+    assert (await take_messages(responding("1A", "1"), since=1))[0] == "SOA"
+    for corrupt in (
         lambda message: bytes([message[0] ^ 1]) + message[1:],
         lambda message: message[:2] + bytes([message[2] | 0x02]) + message[3:],
         lambda message: message[:40],
@@ -185,4 +192,4 @@ async def test_what_comes_after_the_end_or_though_nothing_is_newer_isn_t_read_an
         lambda message: message[:6] + b"\xff\xff" + message[8:],
     ):
         with failing("can't be read"):
-            await take_messages(saying("1A", spoil=spoil))
+            await take_messages(responding("1A", corrupt=corrupt))

@@ -1,4 +1,4 @@
-"""AXFR (RFC 5936) and IXFR (RFC 1995) from a node, also over TLS (RFC 9103), taken in by dnspython."""
+"""Outbound AXFR (RFC 5936) and IXFR (RFC 1995), also over TLS (RFC 9103), with dnspython as the client."""
 
 import asyncio
 import random
@@ -56,7 +56,7 @@ def hosts(count: int, data: str = "A 192.0.2.1") -> str:
 
 
 async def take(node: ZoneNode, held: dns.zone.Zone | None = None, **signing: Any) -> dns.zone.Zone:
-    """Transfer a zone into one that dnspython holds: AXFR into none, else IXFR."""
+    """Transfer the zone with dnspython: by IXFR into `held` if given, otherwise by AXFR."""
     zone = held if held is not None else dns.zone.Zone(ZONE, relativize=False)
     query, _ = dns.xfr.make_query(zone, **signing)
     await dns.asyncquery.inbound_xfr(node.address[0], zone, query, port=node.address[1], lifetime=SECONDS)
@@ -72,7 +72,7 @@ def parsed(wire: bytes, **signing: Any) -> dns.message.Message:
 
 
 async def raw(node: ZoneNode, *queries: dns.message.Message) -> list[bytes]:
-    """The messages that are sent back until the server closes."""
+    """Send the queries and return all messages received until the server closes."""
     reader, writer = await asyncio.open_connection(*node.address)
     writer.write(b"".join(query.to_wire(prepend_length=True) for query in queries))
     writer.write_eof()
@@ -98,28 +98,30 @@ def ixfr(serial: int, name: str = ZONE, **options: Any) -> dns.message.Message:
 # --- AXFR ---------------------------------------------------------------------------------------
 
 
-async def test_odd_types_and_records_larger_than_a_usual_message_arrive_as_they_are(node):
+async def test_unusual_types_and_large_records_arrive_unchanged(node):
     string = f' "{"x" * 250}"'
     await node.load(text := f"{ODD_TYPES}big 60 TXT{string * 200}\nbigger 60 TXT{string * 254}")
     for signing in ({}, {"keyring": KEYRING}):
         assert same(taken := await take(node, **signing), text)
-        assert taken.get_rdataset(ZONE, "MX")[0].exchange.labels[0] == b"Mail", "in spite of compression"
+        assert taken.get_rdataset(ZONE, "MX")[0].exchange.labels[0] == b"Mail", (
+            "compression must preserve case"
+        )
 
 
-async def test_a_large_zone_comes_in_many_messages_each_signed_section_2_2(node):
+async def test_2_2_large_zone_is_sent_in_many_signed_messages(node):
     await node.load(text := hosts(400, "TXT " + "x" * 200))
     assert same(await take(node, keyring=KEYRING), text)
     wires = await raw(node, AXFR, dns.message.make_query("other.example.", "A", id=2))
     assert max(map(len, wires)) <= DNS_TRANSFER_MESSAGE_BYTES
     first, *others = messages = [message for message in map(parsed, wires) if message.id == 1]
     assert len(wires) - 1 == len(messages) > 4
-    assert parsed(wires[-1]).id == 1, "another query doesn't wait for its end (RFC 7766 §6.2.1.1)"
+    assert parsed(wires[-1]).id == 1, "a pipelined query must not wait for the transfer (RFC 7766 §6.2.1.1)"
     assert [bool(message.question) for message in messages] == [True] + [False] * len(others)
     assert first.answer[0].rdtype == others[-1].answer[-1].rdtype == SOA
     assert all(message.flags & 0x8400 == 0x8400 for message in messages)
 
 
-async def test_2_2_5_opt_answers_opt_and_2_2_1_who_may_not_transfer_hears_why_in_it(node):
+async def test_2_2_5_opt_is_echoed_and_2_2_1_refusal_has_a_reason(node):
     await node.load()
     for edns in (0, -1):
         assert (await reply(node, dns.message.make_query(ZONE, "AXFR", use_edns=edns))).edns == edns
@@ -132,25 +134,25 @@ async def test_2_2_5_opt_answers_opt_and_2_2_1_who_may_not_transfer_hears_why_in
     ):
         await node.zones.configure(ZONE, **changed)
         for query in (dns.message.make_query(name, "AXFR", use_edns=0), ixfr(1, name, use_edns=0)):
-            told = await reply(node, query)
-            codes = [error.code for error in told.extended_errors()]
-            assert (told.rcode(), codes, told.answer) == (rcode, [ede], []), (name, changed)
+            response = await reply(node, query)
+            codes = [error.code for error in response.extended_errors()]
+            assert (response.rcode(), codes, response.answer) == (rcode, [ede], []), (name, changed)
 
 
-async def test_a_key_that_the_zone_names_opens_it_and_no_other(node):
+async def test_only_the_zones_tsig_keys_may_transfer(node):
     await node.load(transfer_keys=("Transfer.Example",))
     await node.add_key("other")
     assert same(await take(node, keyring=KEYRING), "")
-    for name, secret, error, says in (
+    for name, secret, error, pattern in (
         ("other.", KEYRING.secret, dns.xfr.TransferError, "REFUSED"),
         ("transfer.example.", b"not the secret", dns.tsig.PeerBadSignature, None),
         ("unknown.", b"x", dns.tsig.PeerBadKey, None),
     ):
-        with pytest.raises(error, match=says):
+        with pytest.raises(error, match=pattern):
             await take(node, keyring=dns.tsig.Key(name, secret))
 
 
-async def test_a_secondary_that_takes_nothing_is_cut_off_with_no_more_than_the_buffers(turn_clock, node):
+async def test_stalled_secondary_is_disconnected_with_bounded_buffering(turn_clock, node):
     await node.load()
     owners = [b"\3%03d" % number + APEX for number in range(300)]
     large = [RecordUpdate(ChangeKind.ADD, owner, 65_280, 60, bytes(50_000)) for owner in owners]
@@ -169,7 +171,7 @@ async def test_a_secondary_that_takes_nothing_is_cut_off_with_no_more_than_the_b
     assert b'form="SOA"} 1' in (await node.send("GET", "/metrics")).body
 
 
-async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_and_too_many_don_t_wait(node, monkeypatch):
+async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(node, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
     await node.load(consistency="consistent", **OPEN)
     node.barrier.reset_mock()
@@ -190,18 +192,20 @@ async def test_a_zone_that_is_to_be_fresh_waits_for_the_barrier_and_too_many_don
     assert {each.rcode() for each in (*await waiting, await reply(node, AXFR))} == {NOERROR}
 
 
-async def test_a_transfer_leaves_others_alone_inside_its_messages(node, monkeypatch):
+async def test_transfer_yields_to_the_event_loop_within_a_message(node, monkeypatch):
     await node.load(hosts(2_000))
-    rest, wires = rests_of_transfers(monkeypatch), await raw(node, AXFR)
+    rest = rests_of_transfers(monkeypatch)
+    wires = await raw(node, AXFR)
     assert sum(int.from_bytes(wire[6:8]) for wire in wires) == 2_005
     assert rest.await_count >= 2_000 // DNS_TRANSFER_RECORDS > 5 * len(wires)
 
 
-async def test_a_zone_of_many_messages_goes_out_over_tls_rfc9103(tmp_path):
-    held = socket.socket()  # bound, so that nobody is given its port
+async def test_rfc9103_multi_message_transfer_over_tls(tmp_path):
+    held = socket.socket()  # reserve the port
     held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     held.bind(("127.0.0.1", 0))
-    port, records = held.getsockname()[1], []
+    port = held.getsockname()[1]
+    records = []
     https = HttpsConfig(port=0, dot_port=port, enable_doq=False)
     async with zone_node(tmp_path, dns={"https_config": https}) as node:
         held.close()
@@ -215,14 +219,14 @@ async def test_a_zone_of_many_messages_goes_out_over_tls_rfc9103(tmp_path):
         assert len(records) == 405
         if shutil.which("kdig"):
             trust = f"+tls-ca={ca_file(tmp_path)}", "+tls-host=localhost"
-            told = await run("kdig", "@127.0.0.1", "-p", str(port), *trust, ZONE, "AXFR")
-            assert told.count("x" * 200) == 400
+            response = await run("kdig", "@127.0.0.1", "-p", str(port), *trust, ZONE, "AXFR")
+            assert response.count("x" * 200) == 400
 
 
 # --- IXFR ---------------------------------------------------------------------------------------
 
 
-async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc1995(node):
+async def test_rfc1995_ixfr_returns_diffs_full_zone_or_soa(node):
     await node.load("a 60 A 192.0.2.1\nb 60 A 192.0.2.2\nb 60 A 192.0.2.3", 10)
     copies = [(await take(node), signing) for signing in ({}, {"keyring": KEYRING})]
     for name, address, *added in (("a", 1, "c", "MX", ("5 a",), 60), ("b", 2, "d", "AAAA", ("::1",), 90)):
@@ -232,7 +236,8 @@ async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc199
         assert same(await take(node, copy, **signing), "b 60 A 192.0.2.3\nc 60 MX 5 a\nd 90 AAAA ::1", 12)
     for held, serials, count in (
         (10, [12, 10, 11, 11, 12, 12], 10),
-        *((unknown, [12, 12], 8) for unknown in (9, 2**32 - 1, 2**31 + 13)),  # §4, on a circle (RFC 1982)
+        # §4, with serial arithmetic (RFC 1982)
+        *((unknown, [12, 12], 8) for unknown in (9, 2**32 - 1, 2**31 + 13)),
         *((newest, [12], 1) for newest in (12, 13, 2**31 + 11)),  # §2
     ):
         answer = (await reply(node, ixfr(held))).answer
@@ -244,19 +249,19 @@ async def test_ixfr_is_the_differences_or_the_whole_zone_or_the_soa_alone_rfc199
 
 async def test_garbage_after_an_ixfr_question_is_formerr_or_a_serial(node):
     @given(st.binary(max_size=120))
-    def holds(garbage):
-        told = node.run(node.datagram(ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
-        assert parsed(told).rcode() in (FORMERR, NOERROR)
+    def check(garbage):
+        response = node.run(node.datagram(ixfr(7).to_wire()[: 12 + len(APEX) + 4] + garbage))
+        assert parsed(response).rcode() in (FORMERR, NOERROR)
 
     await node.load()
-    await asyncio.to_thread(holds)
+    await asyncio.to_thread(check)
 
 
-# --- the rest that a primary answers ------------------------------------------------------------
+# --- other queries to a primary -----------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("name", "rrtype", "fits"), [(ZONE, "SOA", True), (f"many.{ZONE}", "A", False)])
-async def test_a_signed_query_is_answered_signed_or_sent_to_tcp_rfc8945_5_3(node, name, rrtype, fits):
+async def test_rfc8945_5_3_signed_query_gets_signed_or_truncated_answer(node, name, rrtype, fits):
     await node.load("\n".join(f"many 60 A 192.0.2.{i}" for i in range(25)))
     query = dns.message.make_query(name, rrtype, use_edns=0 if fits else -1)
     query.use_tsig(KEYRING)
@@ -269,7 +274,7 @@ async def test_a_signed_query_is_answered_signed_or_sent_to_tcp_rfc8945_5_3(node
     assert (message.had_tsig, message.answer[0].rdtype) == (True, query.question[0].rdtype)
 
 
-async def test_axfr_by_datagram_section_4_2_and_notify_rfc1996_3_10_are_turned_down(node):
+async def test_4_2_axfr_over_udp_and_rfc1996_3_10_notify_are_rejected(node):
     await node.load()
     assert parsed(await node.datagram(AXFR.to_wire())).rcode() == FORMERR
     for name, rcode in ((ZONE, REFUSED), ("a.example.", NOTAUTH)):
@@ -285,14 +290,14 @@ NAMES = st.lists(st.lists(LABELS, min_size=1, max_size=4).map(".".join), max_siz
 
 @settings(max_examples=60)
 @given(names=NAMES, seed=st.integers(0, 2**32), room=st.integers(0, 400))
-def test_any_zone_survives_the_codec(names, seed, room):
+def test_any_zone_round_trips(names, seed, room):
     rng = random.Random(seed)
     data = ["A 192.0.2.1", "MX 1 {}", f'TXT "{"y" * rng.randrange(200)}"', "NS ns1"]
     lines = [f"{name} 60 {rng.choice(data).format(rng.choice(names))}\n" for name in names]
     records = records_of(HEAD.format(1) + "".join(lines))
     query = dns.message.make_query(ZONE, "AXFR", use_edns=rng.choice([-1, 0])).to_wire()
-    found = []
+    decoded = []
     for wire in transfer_of(records, query, room):
         assert len(wire) + room <= 65_535
-        found += [(r.name.to_wire(), r.rdtype, r.ttl, r[0].to_wire()) for r in parsed(wire).answer]
-    assert (found[0], sorted(found[1:])) == (found[-1], sorted(records))
+        decoded += [(r.name.to_wire(), r.rdtype, r.ttl, r[0].to_wire()) for r in parsed(wire).answer]
+    assert (decoded[0], sorted(decoded[1:])) == (decoded[-1], sorted(records))

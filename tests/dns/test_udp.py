@@ -1,4 +1,4 @@
-"""UDP on real sockets: in the node process, and by worker processes over a real store."""
+"""UDP on real sockets, served by the node process or by worker processes with a real store."""
 
 import os
 import random
@@ -26,7 +26,7 @@ HEAVY = {
 
 
 def client_of(port):
-    """One client is answered by one worker."""
+    """Use a single client socket, so that all queries reach the same worker."""
     client = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     client.settimeout(SECONDS)
     client.connect(("127.0.0.1", port))
@@ -45,21 +45,22 @@ async def assert_every_worker_answers(port):
 
 
 def reading(replica, pids):
-    """Which of the processes pin a moment of the store."""
+    """Return the processes that have an open read transaction on the store."""
     readers = [line.split() for line in replica.store.environment.readers().splitlines()[1:]]
     return {int(pid) for pid, _thread, txn in readers if txn != "-"} & set(pids)
 
 
 def status_of(pid):
-    """The fields of /proc/PID/stat behind the name; none once the process is reaped."""
+    """Return the fields of /proc/PID/stat after the name, or nothing once the process is reaped."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return []
 
 
-async def test_the_node_process_answers_amid_garbage_and_sees_a_new_packet_at_once(replica):
-    rng, new = random.Random(1), query_for(f"new.{KEY_NAME}", "TXT")
+async def test_node_process_survives_garbage_and_serves_new_packets_immediately(replica):
+    rng = random.Random(1)
+    new = query_for(f"new.{KEY_NAME}", "TXT")
     async with in_process(replica.view()) as port:
         with client_of(port) as client:
             for size in (*range(0, 600, 3), 5_000):  # the last is longer than any query
@@ -71,16 +72,16 @@ async def test_the_node_process_answers_amid_garbage_and_sees_a_new_packet_at_on
         assert lines((await exchange(port, new)).answer) == [f'new.{KEY_NAME} 30 IN TXT "fresh"']
 
 
-async def test_the_node_process_says_servfail_when_the_replica_can_not_be_read():
+async def test_node_process_returns_servfail_for_unreadable_replica():
     async with in_process(unreadable().view) as port:
         with structlog.testing.capture_logs() as logs:
             assert [outline(await exchange(port, QUERY))[0] for _ in range(3)] == ["SERVFAIL"] * 3
-        assert [entry["event"] for entry in logs] == ["replica_unreadable"]  # once a minute
+        assert [entry["event"] for entry in logs] == ["replica_unreadable"]  # logged at most once a minute
         assert outline(await exchange(port, query_for("x.aspen.local")))[0] == "NXDOMAIN"
 
 
-async def test_workers_count_follow_the_store_and_end_when_told(replica):
-    (replica.data_dir / "dns-nodes").write_bytes(b"\x93nonsense")  # for the list of members
+async def test_workers_count_queries_track_the_store_and_stop(replica):
+    (replica.data_dir / "dns-nodes").write_bytes(b"\x93nonsense")  # corrupt the member list
     replica.page.members += 1
     async with replica.workers(count=2) as (udp, port):
         pids = udp.pids
@@ -90,7 +91,8 @@ async def test_workers_count_follow_the_store_and_end_when_told(replica):
                 client.recv(2_000)
             client.send(b"junk")
             await eventually(lambda: replica.counted("ignored") == 1)
-            hits, misses = replica.counted("hits"), replica.counted("misses")
+            hits = replica.counted("hits")
+            misses = replica.counted("misses")
             assert (hits >= 90, hits + misses, replica.counted("failures")) == (True, 101, 0)
             await assert_every_worker_answers(port)
             replica.page.epoch += 1  # as when the store is replaced
@@ -110,7 +112,7 @@ async def test_workers_count_follow_the_store_and_end_when_told(replica):
 
 
 @pytest.mark.both_loops
-async def test_a_killed_worker_pins_no_pages_and_is_started_again(replica):
+async def test_killed_worker_releases_pages_and_is_restarted(replica):
     async with replica.workers(count=2, on_end=replica.store.forget_dead_readers) as (udp, port):
         pids = udp.pids
         for pid in pids:
@@ -124,8 +126,10 @@ async def test_a_killed_worker_pins_no_pages_and_is_started_again(replica):
         await assert_every_worker_answers(port)
 
 
-async def test_10_000_bad_datagrams_leave_a_worker_as_it_was(replica):
-    rng, good, pages = random.Random(5), query_for(IROH, "TXT", use_edns=0), []
+async def test_bad_datagrams_do_not_harm_a_worker(replica):
+    rng = random.Random(5)
+    good = query_for(IROH, "TXT", use_edns=0)
+    pages = []
     async with replica.workers() as (udp, port):
         (pid,) = udp.pids
         with client_of(port) as client:
@@ -152,7 +156,7 @@ async def test_a_worker_limits_the_rate_and_counts(replica):
 
 
 @pytest.mark.parametrize(("host", "others"), [("0.0.0.0", "127.0.0.1"), ("::", "::1")])
-async def test_a_reply_leaves_from_the_address_that_was_asked(replica, host, others):
+async def test_reply_comes_from_the_queried_address(replica, host, others):
     async with replica.workers(host) as (_, of_worker), in_process(replica.view(), host) as of_node:
         for port in (of_worker, of_node):
             for asked in (others, "127.0.0.7") * 2:
@@ -169,7 +173,7 @@ sys.stdin.read()
 """
 
 
-async def test_a_worker_ends_with_its_parent(replica):
+async def test_worker_exits_with_its_parent(replica):
     sock = socket_at(0)
     command = [sys.executable, "-c", PARENT, replica.worker_options(sock.fileno())]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [sock.fileno()]}
@@ -180,7 +184,7 @@ async def test_a_worker_ends_with_its_parent(replica):
     await eventually(lambda: status_of(pid)[:1] in ([], ["Z"]))
 
 
-def test_a_worker_that_still_imports_ends_with_its_parent(tmp_path):
+def test_worker_exits_with_its_parent_during_import(tmp_path):
     blocking = 'import signal\nsignal.alarm(60)\nprint("importing", flush=True)\nsignal.pause()'
     (tmp_path / "structlog.py").write_text(blocking)
     environment = os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ.get('PYTHONPATH', '')}"}
@@ -192,7 +196,7 @@ def test_a_worker_that_still_imports_ends_with_its_parent(tmp_path):
 
 
 @pytest.mark.parametrize(("modules", "heavy"), HEAVY.items())
-def test_what_answers_first_starts_without_heavy_modules(modules, heavy):
+def test_early_start_avoids_heavy_imports(modules, heavy):
     script = f"import sys, {modules}; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     assert not set(loaded) & set(heavy.split())

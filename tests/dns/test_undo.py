@@ -1,4 +1,4 @@
-"""The history of zones over HTTP, and the undo of each kind of change."""
+"""Zone history over HTTP, and undoing each kind of change."""
 
 import random
 from base64 import b64encode
@@ -11,7 +11,8 @@ from tests.support.dns.validators import resolved, strict_unbound, stub
 from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
 
-NAME, WWW = "example.com.", "www.example.com."
+NAME = "example.com."
+WWW = "www.example.com."
 FIRST = "www A 192.0.2.1\nwww TXT old\nmail CNAME www\nodd MX 10 192.0.2.1.\n"
 MANY = "$GENERATE 1-60 h$ A 192.0.2.$\n"
 KEY = "256 3 13 " + b64encode(bytes(range(64))).decode()
@@ -19,7 +20,7 @@ KEY = "256 3 13 " + b64encode(bytes(range(64))).decode()
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
-    """With a zone. 50 records are a large import."""
+    """A node with a zone, on which 50 records count as a large import."""
     for name in ("ZONE_DIFFERENCE_RECORDS", "ZONE_UPDATE_CHANGES"):
         set_limit(monkeypatch, name, 50)
     async with zone_node(tmp_path / "node") as node:
@@ -28,13 +29,13 @@ async def node(tmp_path, monkeypatch):
 
 
 async def content(node):
-    """(name, type) → TTL and data, without the serial; None without a zone."""
+    """Return a map of (name, type) to TTL and data, without the serial. Return None if there is no zone."""
     await node.follow_aliases()
     if (records := (await node.get(f"{ZONE}/records")).get("records")) is None:
         return None
-    found = {(each["name"], each["type"]): (each["ttl"], *each["data"]) for each in records}
-    ttl, soa = found[NAME, "SOA"]
-    return found | {(NAME, "SOA"): (ttl, soa.split()[:2], soa.split()[3:])}
+    rrsets = {(each["name"], each["type"]): (each["ttl"], *each["data"]) for each in records}
+    ttl, soa = rrsets[NAME, "SOA"]
+    return rrsets | {(NAME, "SOA"): (ttl, soa.split()[:2], soa.split()[3:])}
 
 
 async def log(node, query=""):
@@ -45,12 +46,12 @@ async def undo(node, **which):
     return await node.send("POST", f"{ZONE}/undo", which)
 
 
-async def bring(node, text):
+async def import_zone(node, text):
     return await node.send("POST", f"{ZONE}/import", (HEAD.format(1) + text).encode())
 
 
-async def token(node, name, **rights):
-    return (await node.send("PUT", f"/v1/tokens/{name}", rights)).json["token"]
+async def token(node, name, **permissions):
+    return (await node.send("PUT", f"/v1/tokens/{name}", permissions)).json["token"]
 
 
 async def by_update(node):
@@ -77,21 +78,22 @@ KINDS = [
     ("powerdns", by_powerdns),
     ("dyndns", by_dyndns),
     ("http", lambda node: node.change(op("set", "www", "ALIAS", "ns1"))),
-    ("http", lambda node: bring(node, "www CNAME ns1\n")),
-    ("http", lambda node: bring(node, MANY + "www ALIAS h7\n")),
+    ("http", lambda node: import_zone(node, "www CNAME ns1\n")),
+    ("http", lambda node: import_zone(node, MANY + "www ALIAS h7\n")),
     ("http", lambda node: node.send("DELETE", ZONE)),
-    ("http", lambda node: undo(node, serial=1, since=True)),  # of the creation
+    ("http", lambda node: undo(node, serial=1, since=True)),  # undo everything since the creation
 ]
 
 
 @pytest.mark.parametrize("signed", [False, pytest.param(True, marks=pytest.mark.long)])
-async def test_each_kind_of_change_is_undone_and_so_is_its_undo(node, signed, tmp_path):
+async def test_every_change_can_be_undone_and_redone(node, signed, tmp_path):
     ds = (await node.send("POST", f"{ZONE}/dnssec", {})).json["ds"].split(" DS ")[-1] if signed else None
     await node.change(op("set", "@", "ALIAS", "ns1"))
     first = await content(node)
     for way, change in KINDS:
         await change(node)
-        changed, (entry,) = await content(node), await log(node, "limit=1")
+        changed = await content(node)
+        (entry,) = await log(node, "limit=1")
         assert (changed != first, entry["way"]) == (True, way)
         for which, expected in (({"serial": entry["serial"]}, first), ({}, changed), ({}, first)):
             assert (await undo(node, **which)).status == 200
@@ -107,7 +109,7 @@ async def test_each_kind_of_change_is_undone_and_so_is_its_undo(node, signed, tm
 
 
 @pytest.mark.parametrize(("name", "since"), [("www", True), ("app", False)])
-async def test_a_deletion_that_was_undone_has_not_changed_an_alias(node, name, since):
+async def test_undoing_a_deletion_preserves_aliases(node, name, since):
     await node.change(op("set", "app", "ALIAS", "ns1"))
     before = await content(node)
     serial = (await node.change(op("set", name, "ALIAS", "mail"))).json["serial"]
@@ -119,25 +121,33 @@ async def test_a_deletion_that_was_undone_has_not_changed_an_alias(node, name, s
 
 @pytest.mark.parametrize("signed", [False, True])
 async def test_random_changes_and_undos_agree_with_a_model(node, signed):
-    rng, names = random.Random(7 + signed), ("a", "b", "c", "a.b", "d", "e")
+    rng = random.Random(7 + signed)
+    names = ("a", "b", "c", "a.b", "d", "e")
     if signed:
         await node.send("POST", f"{ZONE}/dnssec", {})
-    states, numbers, outcomes = [await content(node)], [1], set()
+    states = [await content(node)]
+    numbers = [1]
+    outcomes = set()
 
     def differing(at):
-        before, after = states[at - 1], states[at]
+        before = states[at - 1]
+        after = states[at]
         return {key for key in {*before, *after} if before.get(key) != after.get(key)}
 
     for _ in range(70):
-        name, ttl, data, dice = rng.choice(names), rng.choice((60, 300)), str(rng.randrange(3)), rng.random()
+        name = rng.choice(names)
+        ttl = rng.choice((60, 300))
+        data = str(rng.randrange(3))
+        dice = rng.random()
         if dice < 0.4 or len(states) == 1:
             await node.change(op(rng.choice(("set", "add", "delete")), name, "TXT", data, ttl=ttl))
         elif dice < 0.55:
             kept = [(key, each) for key, each in states[-1].items() if key[1] == "TXT" and rng.random() < 0.8]
             text = "".join(f"{key[0]} {ttl} TXT {data}\n" for key, (ttl, *datas) in kept for data in datas)
-            await bring(node, text + rng.choice(("", MANY)))
+            await import_zone(node, text + rng.choice(("", MANY)))
         else:
-            at, since = rng.randrange(max(1, len(states) - 6), len(states)), dice > 0.93
+            at = rng.randrange(max(1, len(states) - 6), len(states))
+            since = dice > 0.93
             later = {key for each in range(at + 1, len(states)) for key in differing(each)}
             keys = differing(at) | (later if since else set())
             is_refused = differing(at) & later and not since
@@ -152,22 +162,22 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
     assert outcomes == {200, 409}
 
 
-async def test_a_change_that_comes_during_an_undo_is_kept_or_refuses_it(node):
+async def test_concurrent_change_is_kept_or_fails_the_undo(node):
     for text, name, status in (("", "late", 200), (MANY, "later", 200), (MANY, "h1", 409)):
-        await bring(node, text)
+        await import_zone(node, text)
         node.before_next(ZoneBy, op("set", name, "A", "192.0.2.99", ttl=5))
         assert (await undo(node)).status == status
         assert (await content(node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
 
 
-async def test_the_key_of_another_provider_is_undone(node):
+async def test_undo_of_another_providers_key(node):
     await node.send("POST", f"{ZONE}/dnssec", {})
     await node.change(op("add", "@", "DNSKEY", KEY))
     assert (await undo(node)).json["changed"] == 1
     assert [each["type"] for each in (await log(node))[0]["removed"]] == ["DNSKEY"]
 
 
-async def test_what_cannot_be_undone_is_refused_with_the_reason(node):
+async def test_impossible_undo_is_rejected_with_a_reason(node):
     async def refusal(**which):
         return "{error}: {reason}".format(**(await undo(node, **which)).json)
 
@@ -187,13 +197,13 @@ async def test_what_cannot_be_undone_is_refused_with_the_reason(node):
     assert "another zone" in await refusal(serial=3)
     assert [(await undo(node, serial=serial)).status for serial in (1, 4, 4)] == [200] * 3
     assert (await content(node))[f"mail.{NAME}", "TXT"][1] == '"x"'
-    await bring(node, MANY)
+    await import_zone(node, MANY)
     await node.expire_history(days=8)
     assert "not_kept" in await refusal()
 
 
-async def test_the_log_has_pages_and_the_records_of_a_large_import(node):
-    await bring(node, FIRST + MANY)
+async def test_history_is_paginated_and_includes_large_imports(node):
+    await import_zone(node, FIRST + MANY)
     await node.change(op("delete", "h1"))
     page = [(each["serial"], each["kind"], each["complete"]) for each in await log(node, "before=3")]
     assert page == [(2, "imported", False), (1, "created", False)]
@@ -202,12 +212,12 @@ async def test_the_log_has_pages_and_the_records_of_a_large_import(node):
     assert (await node.get("/v1/zones/other.example/history"))["error"] == "no_such_zone"
 
 
-async def test_a_limited_token_undoes_what_it_could_do_itself(node):
+async def test_limited_token_can_undo_only_what_it_may_change(node):
     await node.zones.configure(NAME, notify=("127.0.0.1:9",), enabled=False)
     await node.change(op("delete", "mail"))
-    rights = [{"write": ["zone:other.example"]}, {"read": [f"zone:{NAME}"]}, {"write": [f"zone:{NAME}"]}]
+    permissions = [{"write": ["zone:other.example"]}, {"read": [f"zone:{NAME}"]}, {"write": [f"zone:{NAME}"]}]
     for number, statuses in enumerate(([403, 403], [200, 403], [200, 200])):
-        headers = {"Authorization": f"Bearer {await token(node, f't{number}', **rights[number])}"}
+        headers = {"Authorization": f"Bearer {await token(node, f't{number}', **permissions[number])}"}
         asked = ("GET", f"{ZONE}/history"), ("POST", f"{ZONE}/undo")
         assert [(await node.send(*each, **headers)).status for each in asked] == statuses
     assert (await log(node))[0]["by"] == "token t2"

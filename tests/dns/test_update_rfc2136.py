@@ -1,4 +1,4 @@
-"""UPDATE messages (RFC 2136), made by dnspython: how they are read, and what becomes of them."""
+"""Dynamic updates (RFC 2136) built with dnspython: parsing, authorization and outcomes."""
 
 import asyncio
 import itertools
@@ -35,27 +35,29 @@ from tests.support.state.zone_node import KEYRING, ZoneNode, op
 
 WWW = name_from_text("www.zone.example.")
 A = dns.rdata.from_text("IN", "A", "192.0.2.1").to_wire()
-IN, NONE, ANY = 1, 254, 255
+IN = 1
+NONE = 254
+ANY = 255
 PORTS = itertools.count(2)
 message = partial(dns.update.UpdateMessage, ZONE)
 
 
 @pytest.fixture
 async def node(node):
-    """Its updates succeed, and change nothing."""
+    """A node whose updates succeed without being applied."""
     await node.load()
     node.instead = AsyncMock(return_value=c.ZoneResult(c.ZoneStatus.DONE, 2))
     return node
 
 
 async def rcode_of(node: ZoneNode, wire: bytes) -> int | None:
-    """From a new client, so that it is no retransmission."""
+    """Send from a new port, so that the message is not a retransmission, and return the RCODE."""
     reply = await node.datagram(wire, ("127.0.0.1", next(PORTS)))
     return reply and reply[3] & 0x0F
 
 
 def raw(prerequisite: bytes = b"", update: bytes = b"", *, ztype: int = 6, zones: int = 1) -> bytes:
-    """A message with at most one record a section."""
+    """Build an UPDATE with at most one record per section."""
     head = struct.pack("!6H", 1, 0x2800, zones, bool(prerequisite), bool(update), 0)
     return head + name_from_text(ZONE) + struct.pack("!HH", ztype, IN) + prerequisite + update
 
@@ -64,7 +66,7 @@ def record(rrtype: int, rrclass: int, ttl: int, rdata: bytes = b"", owner: str =
     return name_from_text(owner) + struct.pack("!HHIH", rrtype, rrclass, ttl, len(rdata)) + rdata
 
 
-# --- reading ------------------------------------------------------------------------------------
+# --- parsing ------------------------------------------------------------------------------------
 
 REFUSED_BY_THE_PRESCAN = [
     ("3.1.1: one zone, of type SOA", FORMERR, [raw(zones=0), raw(ztype=1), raw()[:-1]]),
@@ -83,7 +85,7 @@ REFUSED_BY_THE_PRESCAN = [
 ]
 
 
-async def test_what_the_prescan_refuses(node):
+async def test_prescan_rejects_malformed_updates(node):
     for why, rcode, wires in REFUSED_BY_THE_PRESCAN:
         assert ({await rcode_of(node, wire) for wire in wires}, node.commands) == ({rcode}, []), why
 
@@ -96,13 +98,17 @@ LABELS = st.text("abcXYZ019", min_size=1, max_size=12) | st.just("@")
 
 @given(st.lists(st.tuples(st.sampled_from(KINDS), LABELS, st.sampled_from(RDATAS)), max_size=30))
 @example([(kind, *each) for kind in KINDS for each in zip(("w", "W", "@"), RDATAS, strict=False)])
-def is_read_as_meant(node, steps):
-    update, changes, wanted, valued = message(), [], [], {}
+def check_parsing(node, steps):
+    update = message()
+    changes = []
+    prerequisites = []
+    valued = {}
     for kind, label, text in steps:
         rdata = dns.rdata.from_text("IN", *text.split(" ", 1))
         owner = dns.name.from_text(label.lower(), dns.name.from_text(ZONE)).to_wire()
-        rrtype, octets = rdata.rdtype, rdata.to_wire()
-        write, arguments, meant = {
+        rrtype = rdata.rdtype
+        octets = rdata.to_wire()
+        write, arguments, fields = {
             "ADD": (update.add, (77, rdata), (rrtype, 77, octets)),
             "DELETE_RECORD": (update.delete, (rdata,), (rrtype, 0, octets)),
             "DELETE_RRSET": (update.delete, (rrtype,), (rrtype,)),
@@ -117,30 +123,30 @@ def is_read_as_meant(node, steps):
         if kind is c.PrerequisiteKind.RRSET_IS:
             valued.setdefault((kind, owner, rrtype), []).append(octets)
         elif isinstance(kind, c.ChangeKind):
-            changes.append(c.RecordUpdate(kind, owner, *meant))
+            changes.append(c.RecordUpdate(kind, owner, *fields))
         else:
-            wanted.append(c.Prerequisite(kind, owner, *meant))
-    wanted += [c.Prerequisite(*of, tuple(rdatas)) for of, rdatas in valued.items()]
+            prerequisites.append(c.Prerequisite(kind, owner, *fields))
+    prerequisites += [c.Prerequisite(*of, tuple(rdatas)) for of, rdatas in valued.items()]
     assert node.run(rcode_of(node, update.to_wire())) == NOERROR
     command = node.commands.pop()
-    assert (command.changes, command.prerequisites) == (tuple(changes), tuple(wanted))
+    assert (command.changes, command.prerequisites) == (tuple(changes), tuple(prerequisites))
 
 
-async def test_the_five_prerequisites_and_four_changes_are_read_as_meant_sections_2_4_and_2_5(node):
-    await asyncio.to_thread(is_read_as_meant, node)
+async def test_2_4_and_2_5_all_prerequisites_and_changes_are_parsed(node):
+    await asyncio.to_thread(check_parsing, node)
 
 
-async def test_garbage_is_refused(node):
+async def test_garbage_is_rejected(node):
     @given(st.binary(max_size=200))
-    def holds(garbage):
+    def check(garbage):
         for head in (raw()[:3], raw()[:-4], raw(b"1", b"1")[:-2]):
-            if head + garbage != raw():  # That is a valid update, which changes nothing.
+            if head + garbage != raw():  # skip the one valid case, an empty update
                 assert node.run(rcode_of(node, head + garbage)) in (None, FORMERR, NOTZONE, NOTAUTH)
 
-    await asyncio.to_thread(holds)
+    await asyncio.to_thread(check)
 
 
-# --- what becomes of them -----------------------------------------------------------------------
+# --- outcomes -----------------------------------------------------------------------------------
 
 
 def adding(**options: Any) -> dns.update.UpdateMessage:
@@ -157,7 +163,7 @@ async def ask(node: ZoneNode, update: dns.message.Message) -> dns.message.Messag
     return parsed
 
 
-async def test_an_update_is_one_command_and_every_outcome_has_its_rcode_section_2_2(node):
+async def test_2_2_each_outcome_maps_to_an_rcode(node):
     for outcome, rcode in (
         (c.ZoneResult(c.ZoneStatus.DONE, 2), NOERROR),
         (c.ZoneResult(c.ZoneStatus.PREREQUISITE, at=0, rcode=6, reason="in use"), YXDOMAIN),
@@ -180,7 +186,7 @@ SIGNED = "NSEC3PARAM is a DNSSEC record, which Aspen generates itself. Import th
 
 
 @pytest.mark.parametrize(
-    ("owner", "rrtype", "rdata", "rcode", "rule", "told"),
+    ("owner", "rrtype", "rdata", "rcode", "rule", "error_text"),
     [
         ("www.", 43, SHORT_DS, FORMERR, "rdata", f"DS \\# 24 {SHORT_DS.hex()}: {NO_DS}"),
         ("", 51, b"\1\0\0\0\0", REFUSED, "signed", f"NSEC3PARAM 1 0 0 -: {SIGNED}"),
@@ -188,15 +194,21 @@ SIGNED = "NSEC3PARAM is a DNSSEC record, which Aspen generates itself. Import th
         ("www.", 61, b"", FORMERR, "rdata", "OPENPGPKEY"),
     ],
 )
-async def test_what_may_not_be_added_is_named_and_can_go(node, owner, rrtype, rdata, rcode, rule, told):
-    commands, owner = node.commands, owner + ZONE
-    update, deletion, data = adding(), message(), dns.rdata.GenericRdata(IN, rrtype, rdata)
+async def test_forbidden_record_is_reported_but_can_be_deleted(
+    node, owner, rrtype, rdata, rcode, rule, error_text
+):
+    commands = node.commands
+    owner = owner + ZONE
+    update = adding()
+    deletion = message()
+    data = dns.rdata.GenericRdata(IN, rrtype, rdata)
     update.add(owner, 300, data)
     with structlog.testing.capture_logs() as logs:
         reply = await ask(node, update)
-    (error,), (line,) = reply.extended_errors(), [each for each in logs if "client" in each]
+    (error,) = reply.extended_errors()
+    (line,) = [each for each in logs if "client" in each]
     assert (reply.rcode(), commands) == (rcode, [])
-    assert error.text.startswith(f"{owner} 300 IN {told}")
+    assert error.text.startswith(f"{owner} 300 IN {error_text}")
     assert (line["event"], line["rule"], line["zone"]) == ("update_record_refused", rule, ZONE)
     assert error.text == f"{line['record']}: {line['reason']}"
     deletion.delete(owner, data)
@@ -206,7 +218,7 @@ async def test_what_may_not_be_added_is_named_and_can_go(node, owner, rrtype, rd
     assert first == c.RecordUpdate(c.ChangeKind.DELETE_RECORD, name_from_text(owner), rrtype, 0, rdata)
 
 
-async def test_who_may_not_update_learns_nothing_sections_3_1_2_and_3_3(node):
+async def test_3_1_2_and_3_3_unauthorized_client_learns_nothing(node):
     node.instead = None
     await node.load(transfer_acl=("0.0.0.0/0",), update_acl=(), update_keys=("transfer.example",))
     refused = adding()
@@ -224,19 +236,22 @@ async def test_who_may_not_update_learns_nothing_sections_3_1_2_and_3_3(node):
 
 
 @pytest.mark.parametrize("asked", [adding(), dns.message.make_query(ZONE, "SOA", use_edns=0)])
-async def test_who_signs_by_another_algorithm_than_the_key_s_is_told_both(node, asked):
+async def test_wrong_tsig_algorithm_reports_both_algorithms(node, asked):
     asked.use_tsig(dns.tsig.Key("transfer.example.", KEY.secret, dns.tsig.HMAC_MD5))
     with structlog.testing.capture_logs() as logs:
         reply = dns.message.from_wire(await node.datagram(asked.to_wire()), keyring=False)
-    (told,), (line,) = reply.extended_errors(), [each for each in logs if "client" in each]
+    (error,) = reply.extended_errors()
+    (line,) = [each for each in logs if "client" in each]
     assert (reply.rcode(), reply.tsig_error) == (NOTAUTH, dns.rcode.BADKEY)
-    assert told.text == "signed with hmac-md5, but the key is for hmac-sha256"
+    assert error.text == "signed with hmac-md5, but the key is for hmac-sha256"
     assert line["event"] == "tsig_badkey"
     assert (line["algorithm"], line["key_algorithm"]) == ("hmac-md5", "hmac-sha256")
 
 
-async def test_a_retransmission_is_not_carried_out_again_though_who_began_it_has_gone(node):
-    gate, wire, commands = asyncio.Event(), adding(id=0).to_wire(), node.commands
+async def test_retransmission_is_applied_once_even_if_the_first_is_cancelled(node):
+    gate = asyncio.Event()
+    wire = adding(id=0).to_wire()
+    commands = node.commands
 
     async def held(command: Any) -> Any:
         await gate.wait()
@@ -251,15 +266,15 @@ async def test_a_retransmission_is_not_carried_out_again_though_who_began_it_has
     (reply,) = {*await asyncio.gather(*others), await node.datagram(wire)}
     assert (dns.message.from_wire(reply).rcode(), len(commands)) == (NOERROR, 1)
     assert await node.datagram(wire, ("127.0.0.1", 5_354)) is not None
-    assert len(commands) == 2, "another client"
+    assert len(commands) == 2, "the same message from another client is applied"
     reader, writer = await asyncio.open_connection(*node.address)
     writer.write(2 * framed(wire))
     assert [(await receive(reader)).rcode() for _ in range(2)] == [NOERROR] * 2
     writer.close()
-    assert len(commands) == 4, "unsigned ones of a connection are all carried out"
+    assert len(commands) == 4, "unsigned updates over TCP are not deduplicated"
 
 
-async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it(turn_clock, node):
+async def test_replayed_signed_update_is_applied_once(turn_clock, node):
     wire = (update := adding(keyring=KEYRING)).to_wire()
     signed = {"keyring": KEYRING, "request_mac": update.mac}
     for host in ("127.0.0.1", "127.0.0.9"):
@@ -271,10 +286,10 @@ async def test_a_recorded_signed_update_is_not_carried_out_for_whoever_sends_it(
     assert len(node.commands) == 1
 
 
-# --- rules of keys ------------------------------------------------------------------------------
+# --- TSIG key rules -----------------------------------------------------------------------------
 
 
-async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never_matches_is_refused(node):
+async def test_key_rules_round_trip_and_unmatchable_rules_are_rejected(node):
     node.instead = None
     await node.load(zone=".", update_keys=("transfer.example",))
     for typed, shown, owner in (
@@ -292,26 +307,26 @@ async def test_a_rule_that_was_shown_is_read_as_the_same_rule_and_one_that_never
         update.add(owner, 60, "TXT", "own")
         assert (await ask(node, update)).rcode() == NOERROR
         update.add("other.", 60, "TXT", "other")
-        (told,) = (await ask(node, update)).extended_errors()
-        assert told.text.endswith("may not make this change at other.")
+        (error,) = (await ask(node, update)).extended_errors()
+        assert error.text.endswith("may not make this change at other.")
     for never_matches in ("@ TXT", "www*.test", "www.*.test A", "*.dyn.* A", "www.test:A"):
         assert "is not a valid rule" in (await node.add_key(only=[never_matches])).json["reason"]
 
 
-@pytest.mark.parametrize("way", ["http", "powerdns", "update"])
+@pytest.mark.parametrize("channel", ["http", "powerdns", "update"])
 @pytest.mark.parametrize("types", ["CNAME", "CNAME,A,AAAA"])
-async def test_a_cname_ends_an_alias_only_with_the_right_to_addresses(node, way, types):
+async def test_cname_replaces_alias_only_with_address_permission(node, channel, types):
     node.instead = None
     await node.load(zone="a.test", update_keys=("transfer.example",))
     await node.change(op("set", "app", "ALIAS", "nowhere"), zone="/v1/zones/a.test")
-    rights = {"write": ["zone:*"], "only": [f"app.a.test {types}"]}
-    token = (await node.send("PUT", "/v1/tokens/app", rights)).json["token"]
-    if way == "update":
-        await node.add_key(only=rights["only"])
+    permissions = {"write": ["zone:*"], "only": [f"app.a.test {types}"]}
+    token = (await node.send("PUT", "/v1/tokens/app", permissions)).json["token"]
+    if channel == "update":
+        await node.add_key(only=permissions["only"])
         update = dns.update.UpdateMessage("a.test", keyring=KEYRING)
         update.add("app", 60, "CNAME", "b.test.")
         await ask(node, update)
-    elif way == "http":
+    elif channel == "http":
         body = {"changes": [op("set", "app", "CNAME", "b.test.")]}
         await node.send("POST", "/v1/zones/a.test/records", body, Authorization=f"Bearer {token}")
     else:
@@ -323,7 +338,7 @@ async def test_a_cname_ends_an_alias_only_with_the_right_to_addresses(node, way,
     assert left["type"] == ("ALIAS" if types == "CNAME" else "CNAME")
 
 
-# --- whatever comes by datagram -----------------------------------------------------------------
+# --- fuzzing ------------------------------------------------------------------------------------
 
 
 def corpus(now_s: int) -> list[bytes]:
@@ -359,11 +374,14 @@ def mutated(rng: random.Random, message: bytes) -> bytes:
     return bytes(octets)
 
 
-async def test_mutated_messages_are_answered_rightly_but_an_answer_or_half_a_header_is_not(turn_clock, node):
+async def test_mutated_messages_get_valid_replies_or_none(turn_clock, node):
     turn_clock(2_000_000_000 - time.time(), timers=False)
-    rng, messages, commands = random.Random(20_260), corpus(2_000_000_000), node.commands
+    rng = random.Random(20_260)
+    messages = corpus(2_000_000_000)
+    commands = node.commands
     for _ in range(6_000):
-        wire, before = mutated(rng, rng.choice(messages)), len(commands)
+        wire = mutated(rng, rng.choice(messages))
+        before = len(commands)
         reply = await node.datagram(wire)
         if len(wire) < 12 or wire[2] & 0x80:
             assert (reply, len(commands)) == (None, before)
@@ -371,4 +389,4 @@ async def test_mutated_messages_are_answered_rightly_but_an_answer_or_half_a_hea
             assert (reply[:2], reply[2] & 0xF8) == (wire[:2], 0x80 | wire[2] & 0x78), wire.hex()
             assert len(reply) <= DNS_UDP_EDNS_BYTES
             validate_message(reply)
-    assert commands, "some updates came through whole"
+    assert commands, "some updates must survive the mutation"

@@ -1,4 +1,4 @@
-"""Zones in memory (RFC 4034 §6, RFC 4592 §2.2.2), and that those in the replica answer the same."""
+"""In-memory zones (RFC 4034 §6, RFC 4592 §2.2.2), and their equivalence with zones in the replica."""
 
 import asyncio
 import socket
@@ -17,7 +17,7 @@ def zone(apex, *owners, rrtype=1, rdatas=(b"\1\2\3\4",)):
     return zone_of(apex, [soa, *((wire(owner), rrtype, 60, rdata) for owner in owners for rdata in rdatas)])
 
 
-def test_names_are_folded_and_empty_non_terminals_exist_also_below_the_root():
+def test_names_are_lower_cased_and_empty_non_terminals_exist():
     served = Served(zones=[zone("Example.", "a.b.C.example."), zone(".", "a.b.")])
     outlines = [outline(served.ask(name, "A")) for name in ("b.c.example.", "c.example.", "b.", ".")]
     assert outlines == [("NOERROR", 0, 1)] * 4
@@ -37,11 +37,11 @@ def test_rdata_is_sorted_and_unique_by_its_canonical_form_rfc4034_6_3():
     upper, lower, other = map(wire, ("NS.example.", "ns.example.", "a.example."))
     _, *records = records_in(zone(".", "a.", rrtype=2, rdatas=[upper, lower, other]))
     assert [record.rdata for record in records] == [other, upper]
-    # Types younger than RFC 4034 keep names that differ in case apart.
+    # In types newer than RFC 4034, names that differ only in case are distinct.
     assert len(records_in(zone(".", "a.", rrtype=65, rdatas=[b"\0\1" + upper, b"\0\1" + lower]))) == 3
 
 
-def test_what_is_no_zone_is_refused():
+def test_invalid_zone_is_rejected():
     soa = wire("example."), 6, 60, bytes(22)
     for records in ([], [soa, (wire("notexample."), 1, 60, bytes(4))], [soa, (soa[0], 1, 60, b"\x01")]):
         with pytest.raises(DnsWireError):
@@ -49,7 +49,8 @@ def test_what_is_no_zone_is_refused():
 
 
 async def test_generated_zones_answer_alike_in_memory_and_in_a_node(tmp_path):
-    generated, seen = generate(60, seed=5), set()
+    generated = generate(60, seed=5)
+    seen = set()
     memory = Served(zones=[zone_from_text(each.apex, each.text()) for each in generated])
     async with real_node(tmp_path) as node:
         for each in generated:
@@ -59,7 +60,7 @@ async def test_generated_zones_answer_alike_in_memory_and_in_a_node(tmp_path):
             client.connect(node.dns_address)
             for question in (question for each in generated for question in each.questions(20)):
                 reply = memory.ask_wire(query := query_bytes(*question, 1232, 1))
-                for _ in range(2):  # the second time with a template at hand
+                for _ in range(2):  # the second pass uses a cached template
                     client.send(query)
                     async with asyncio.timeout(30):
                         assert await asyncio.get_running_loop().sock_recv(client, 2_000) == reply, question

@@ -1,5 +1,7 @@
-"""What a check says of a zone, beside named-checkzone (BIND) and kzonecheck (Knot); and what is refused
-where a record comes in, though the zones' own rules would apply it."""
+"""Zone checks, compared with named-checkzone (BIND) and kzonecheck (Knot).
+
+Also covers records that are rejected on input even though the state machine would apply them.
+"""
 
 import re
 import shutil
@@ -73,7 +75,7 @@ TOLD_HERE = {
 
 
 def record(line: str, apex: bytes = APEX) -> ZoneRecord:
-    """As it may have been stored: its data isn't checked."""
+    """Build a record without validating its data, as it might exist in the store."""
     owner, name, data = line.split(" ", 2)
     rdata = parse_rdata(type_number(name), split_words(data), apex, stored=True)
     return ZoneRecord(parse_name(owner, apex), type_number(name), 300, rdata)
@@ -83,28 +85,28 @@ def check(text: str, apex: bytes = APEX, head: str = HEAD) -> tuple[list, str]:
     return checked(apex, [record(line, apex) for line in (head + text).splitlines()])
 
 
-def found(findings: list) -> str:
-    told = [f"{each.level} {each.name} {each.type or '-'} {each.rule}" for each in findings if each]
-    return ", ".join(told).replace(".x.test. ", " ").replace(" x.test. ", " @ ")
+def format_findings(findings: list) -> str:
+    lines = [f"{each.level} {each.name} {each.type or '-'} {each.rule}" for each in findings if each]
+    return ", ".join(lines).replace(".x.test. ", " ").replace(" x.test. ", " @ ")
 
 
 @pytest.mark.parametrize(("text", "right"), (TOLD_BY_BIND | TOLD_BY_KNOT | TOLD_HERE).items())
-def test_each_fault_is_found_where_it_is_and_where_bind_and_knot_find_one(text, right, tmp_path):
+def test_findings_match_bind_and_knot(text, right, tmp_path):
     findings, written = check(text)
-    assert found(findings) == right
+    assert format_findings(findings) == right
     (file := tmp_path / "zone").write_text(written)
     if text in TOLD_BY_BIND and shutil.which("named-checkzone"):
-        command = ["named-checkzone", "-i", "local", "x.test", file]  # asks no resolver
+        command = ["named-checkzone", "-i", "local", "x.test", file]  # `-i local` avoids resolver queries
         done = subprocess.run(command, capture_output=True, text=True, timeout=30)
-        told = re.search(r"/(NS|MX|SRV) '|check-names|type SPF record", done.stdout)
-        assert ("problem" in right, "warning" in right) == (bool(done.returncode), bool(told)), done.stdout
+        match = re.search(r"/(NS|MX|SRV) '|check-names|type SPF record", done.stdout)
+        assert ("problem" in right, "warning" in right) == (bool(done.returncode), bool(match)), done.stdout
     if text in TOLD_BY_BIND and not right and shutil.which("kzonecheck"):
         subprocess.run(["kzonecheck", "-o", "x.test", file], timeout=30, check=True)
 
 
-def test_reasons_say_what_to_do_and_name_the_missing_dot_and_every_bad_record_with_its_data_cut():
-    (told,) = filter(None, check("@ DNSKEY 256 3 5 AQPSKmynfzW4")[0])
-    assert re.match(r"DNSKEY .* with --presigned .* or with --drop-dnssec", told.reason)
+def test_findings_are_actionable():
+    (finding,) = filter(None, check("@ DNSKEY 256 3 5 AQPSKmynfzW4")[0])
+    assert re.match(r"DNSKEY .* with --presigned .* or with --drop-dnssec", finding.reason)
     text = f"@ NS ns1.x.test\na DS 1 8 2 {DIGEST}\na DS \\# 5 0001080200\na DS \\# 504 00010802{'ab' * 500}"
     dot, _, short, long = (each.reason for each in check(text)[0] if each)
     assert dot == "ns1.x.test.x.test.: it ends in the zone's name twice: is a trailing dot missing?"
@@ -114,14 +116,14 @@ def test_reasons_say_what_to_do_and_name_the_missing_dot_and_every_bad_record_wi
 
 def test_the_root_zone_is_checked():
     findings, _ = check("@ MX 0 .\ncom NS ns.com", b"\0", HEAD.replace("ns1 A 192.0.2.53\n", ""))
-    assert found(findings) == "problem . NS no-address, warning com. NS no-glue"
+    assert format_findings(findings) == "problem . NS no-address, warning com. NS no-glue"
 
 
-def test_others_have_their_turn_after_each_name():
+def test_check_yields_after_each_name():
     assert check("a A 192.0.2.1\nb A 192.0.2.1")[0] == [None] * 4
 
 
-# --- where a record comes in ----------------------------------------------------------------------
+# --- input validation -----------------------------------------------------------------------------
 
 
 def changed(operation: str, line: str) -> list:
@@ -138,11 +140,11 @@ REFUSED += [(f"@ DS 1 8 2 {DIGEST}", "ds-at-apex", ""), ("* NS ns1", "ns-at-wild
 REFUSED += [(r"www EUI48 \# 2 abcd", "rdata", ": invalid EUI48 data: the fields don't match the data length")]
 
 
-@pytest.mark.parametrize(("line", "rule", "says"), REFUSED)
-def test_what_would_be_applied_is_refused_where_it_comes_in(line, rule, says):
+@pytest.mark.parametrize(("line", "rule", "expected_message"), REFUSED)
+def test_input_is_stricter_than_apply(line, rule, expected_message):
     check_record(record(line), APEX)  # as members of every version do
     (stored,) = (each for each in check(line)[0] if each and each.rule == rule)
-    assert stored.reason.endswith(says)
+    assert stored.reason.endswith(expected_message)
     for operation in ("set", "add"):
         with pytest.raises(ZoneError.RuleBroken) as broken:
             changed(operation, line)
@@ -150,13 +152,13 @@ def test_what_would_be_applied_is_refused_where_it_comes_in(line, rule, says):
     assert changed("delete", line)[0].records[0].rdata == record(line).rdata
 
 
-def test_what_stands_in_an_unsigned_zone_is_taken():
+def test_ordinary_records_are_accepted():
     for line in (f"sub DS 1 8 2 {DIGEST}", "* A 192.0.2.1", "@ NS ns1", f"@ CDS 1 8 2 {DIGEST}"):
-        assert "problem" not in found(check(line)[0])
+        assert "problem" not in format_findings(check(line)[0])
         changed("set", line)
 
 
-def test_data_that_can_be_read_but_is_none_of_its_type_breaks_the_rule_rdata():
+def test_parsable_but_invalid_data_breaks_the_rdata_rule():
     wrong = [f"DS 60485 8 2 {DIGEST[:40]}", 'CAA 0 is-sue "x"', "HTTPS 1 . key3=443"]
     wrong += ['NAPTR 10 10 "u" "E2U+sip" "!^.*$!sip:x" .']
     for data in (*wrong, "MX ten mail", "A 192.0.2.256"):

@@ -53,7 +53,8 @@ cut NS ns.elsewhere.test.
 SOA = "example. 300 IN SOA ns1.example. hostmaster.example. 1 7200 900 1209600 300"
 A = ["a.example. 300 IN A 192.0.2.1", "a.example. 300 IN A 192.0.2.2"]
 MAIL = ["mail.example. 300 IN A 192.0.2.25", "mail.example. 300 IN AAAA 2001:db8::25"]
-WWW, OLD = "www.example. 300 IN CNAME a.example.", "old.example. 300 IN DNAME new.example."
+WWW = "www.example. 300 IN CNAME a.example."
+OLD = "old.example. 300 IN DNAME new.example."
 
 
 def example(text, **settings):
@@ -67,7 +68,7 @@ def zones():
     return Served(zones=[zone_from_text("example.", ZONE), other, child])
 
 
-def test_records_and_aliases_are_answered_whole(zones):
+def test_records_and_aliases_are_answered(zones):
     moved = ["A.Old.example. 300 IN CNAME A.new.example.", "A.new.example. 300 IN A 192.0.2.2"]
     away = ["away.example. 300 IN DNAME elsewhere.test.", "x.away.example. 300 IN CNAME x.elsewhere.test."]
     for question, expected in {
@@ -78,7 +79,7 @@ def test_records_and_aliases_are_answered_whole(zones):
         "www.example. CNAME": [WWW],
         "www.example. ANY": [WWW],
         "mail.example. ANY": MAIL[:1],  # RFC 8482 §4.1
-        "old.example. DNAME": [OLD],  # RFC 6672 §2.3: the owner itself isn't moved
+        "old.example. DNAME": [OLD],  # RFC 6672 §2.3: the owner itself is not redirected
         "A.Old.example. A": [OLD.replace("old", "Old"), *moved],  # §3.1
         "x.away.example. A": away,  # §3.2
     }.items():
@@ -90,18 +91,18 @@ def test_records_and_aliases_are_answered_whole(zones):
     assert lines(zones.ask("to-zone.example.", "A").answer) == back
 
 
-def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart_and_have_the_soa(zones):
-    """After aliases, the end of the chain decides (RFC 6604 §3)."""
+def test_rfc2308_2_nxdomain_and_nodata_carry_the_soa(zones):
+    """After aliases, the last name in the chain determines the RCODE (RFC 6604 §3)."""
     for expected, *questions in (
         (("NOERROR", 0, 1), "a. AAAA", "a. RRSIG", " TYPE65280", "ent. A", "b.ent. TXT", "old. A", " DS"),
         (("NXDOMAIN", 0, 1), "x.ent. TXT", "nope. A", "a.b.c.d. ANY"),
-        (("NOERROR", 1, 0), "old. TXT", "far. A"),  # what is not held here, the resolver goes on to
+        (("NOERROR", 1, 0), "old. TXT", "far. A"),  # the resolver follows external targets
         (("NXDOMAIN", 1, 1), "gone. A"),
         (("NXDOMAIN", 2, 1), "to-zone. A", "nope.old. A"),
         (("NOERROR", 2, 0), "loop. A", "a.old. CNAME"),
         (("NOERROR", 3, 0), "x.w.old. A"),
         (("NOERROR", 1, 0), "sub. DS"),  # RFC 4035 §3.1.4.1: the parent answers
-        (("NXDOMAIN", 0, 1), "deep. DS"),  # also where it doesn't delegate
+        (("NXDOMAIN", 0, 1), "deep. DS"),  # even without a delegation
     ):
         for below, rrtype in (question.split(" ") for question in questions):
             reply = zones.ask(f"{below}example.", rrtype)
@@ -113,7 +114,7 @@ def test_rfc2308_2_no_such_name_and_no_such_type_are_told_apart_and_have_the_soa
     assert reply.authority[0].ttl == 100, "RFC 2308 §3: the lower of its own TTL and its minimum"
 
 
-def test_a_zone_ends_at_a_label_and_a_disabled_one_is_not_there(zones):
+def test_zone_matches_whole_labels_and_must_be_enabled(zones):
     disabled = Served(zones=[zone_from_text("example.", ZONE, enabled=False)])
     replies = zones.ask("notexample.", "A"), zones.ask("xexample.", "SOA"), disabled.ask("a.example.", "A")
     assert set(map(outline, replies)) == {("REFUSED", 0, 0)}
@@ -126,21 +127,21 @@ def test_4_3_2_3b_a_cut_is_answered_with_a_referral(zones):
         reply = zones.ask(f"{name}.example.", rrtype)
         assert (reply.rcode(), reply.flags & AA, reply.answer, lines(reply.authority)) == (0, 0, [], referral)
         assert sorted(lines(reply.additional)) == [*MAIL, "ns.sub.example. 300 IN A 192.0.2.54"]
-    reply = zones.ask("to-sub.example.", "A")  # the alias is ours, so AA stays
+    reply = zones.ask("to-sub.example.", "A")  # the alias is authoritative, so AA stays set
     assert (len(reply.answer), lines(reply.authority), reply.flags & AA) == (1, referral, AA)
     for name, rrtype in (("cut", "A"), ("cut", "DNAME"), ("x.cut", "A")):  # it hides a DNAME, as in BIND
         reply = zones.ask(f"{name}.example.", rrtype)
         assert (reply.answer, lines(reply.authority)) == ([], ["cut.example. 300 IN NS ns.elsewhere.test."])
 
 
-def test_rfc9471_3_1_glue_comes_whole_or_under_tc():
+def test_rfc9471_3_1_glue_is_complete_or_truncated():
     served = example("\n".join(f"sub NS {i:n>41}.sub\n{i:n>41}.sub AAAA 2001:db8::{i}" for i in range(12)))
     assert served.ask("x.sub.example.", "A").flags & TC
     whole = served.ask("x.sub.example.", "A", use_edns=0, payload=1232)
     assert (whole.flags & TC, len(whole.additional)) == (0, 12)
 
 
-def test_rfc2181_9_additional_records_are_dropped_without_tc_and_whole_rrsets_of_an_answer_with_it():
+def test_rfc2181_9_tc_is_set_for_answers_but_not_for_additional_records():
     host = "@ MX {0} {0:m>21}\n{0:m>21} A 192.0.2.{0}\n{0:m>21} AAAA 2001:db8::{0}"
     served = example("\n".join(map(host.format, range(8))))
     small = served.ask("example.", "MX")
@@ -153,7 +154,7 @@ def test_rfc2181_9_additional_records_are_dropped_without_tc_and_whole_rrsets_of
     assert len(served.ask("al.example.", tcp=True).answer[1]) == 5
 
 
-def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones):
+def test_4_3_2_6_additional_section_has_target_addresses(zones):
     minimal = example(ZONE, minimal_responses=True)
     for name, rrtype, additional in (
         ("example.", "MX", MAIL),
@@ -164,19 +165,19 @@ def test_4_3_2_6_hosts_that_an_answer_names_come_with_their_addresses(zones):
         assert sorted(lines(zones.ask(name, rrtype).additional)) == additional
         reply = minimal.ask(name, rrtype)
         assert (len(reply.answer), reply.additional) == (1, [])
-    assert len(minimal.ask("x.sub.example.", "A").additional) == 1, "what a referral can't do without"
+    assert len(minimal.ask("x.sub.example.", "A").additional) == 1, "required glue is kept"
 
 
-def test_long_chains_end_and_so_does_a_dname_below_itself_or_rfc6672_2_2_with_too_long_a_name(zones):
+def test_long_chains_and_rfc6672_2_2_dname_loops_terminate(zones):
     chain = example("\n".join(f"c{i} CNAME c{i + 1}" for i in range(30)))
     assert outline(chain.ask("c0.example.", "A")) == ("NOERROR", 8, 0)
     assert outline(zones.ask("x.up.example.", "A", tcp=True))[:2] == ("NOERROR", 9)
-    assert zones.ask_wire(query_for("x.up.example."), tcp=True)[6:8] == b"\x00\x09", "the DNAME is said once"
+    assert zones.ask_wire(query_for("x.up.example."), tcp=True)[6:8] == b"\x00\x09", "the DNAME appears once"
     reply = example(f"d DNAME {'z' * 40}").ask(f"{'x' * 60}." * 3 + f"{'y' * 50}.d.example.", "A")
     assert (outline(reply)[0], [rrset.rdtype for rrset in reply.answer]) == ("YXDOMAIN", [39])
 
 
-def test_rfc4592_2_2_1_its_example_of_wildcards_and_3_3_3_an_alias_at_one():
+def test_rfc4592_2_2_1_wildcard_example_and_3_3_3_wildcard_cname():
     served = example(
         '* TXT "this is a wildcard"\n* MX 10 host1\nsub.* TXT "this is not a wildcard"\nhost1 A 192.0.2.1\n'
         "_ssh._tcp.host1 SRV 0 0 22 host1\n_ssh._tcp.host2 SRV 0 0 22 host2\n"
@@ -213,10 +214,10 @@ def test_a_wildcard_does_not_reach_into_a_nearer_zone(apex):
 def test_rfc1035_4_1_4_names_are_compressed_and_keep_their_case():
     served = example("@ NS Ns2\nNs2 A 192.0.2.2\n@ MX 1 Ns2\nsrv SRV 0 0 1 Ns2")
     query = query_for("example.", "NS")
-    # Two NS and two addresses: every owner a pointer, both hosts a label and a pointer.
+    # Two NS records and two addresses. Each owner is a pointer, and each host is a label and a pointer.
     assert len(served.ask_wire(query)) == len(query) + 2 * (12 + 6) + 2 * (12 + 4)
     assert "Ns2.example." in served.ask("example.", "NS").to_text()
-    # RFC 3597 §4: names in younger types stand whole.
+    # RFC 3597 §4: names in newer types are not compressed.
     assert b"\x03Ns2\x07example\x00" in served.ask_wire(query_for("srv.example.", "SRV"))
 
 
@@ -224,7 +225,8 @@ def test_pkarr_names_zones_and_origins_in_one_search():
     text = f"www A 192.0.2.1\n{Z32} A 192.0.2.66\nmine CNAME _iroh.{Z32}\nwild.{Z32} A 192.0.2.67"
     packet = '_iroh 30 TXT "x"\nout 30 CNAME www.aspen.local.\nback 30 CNAME mine.aspen.local.'
     served = Served(packet, [zone_from_text("aspen.local.", text)])
-    # Static records of an origin come from the zone of its name, but a name under a key is the key's.
+    # An origin's static records come from the zone of the same name, but names under a key come from its
+    # packet.
     assert lines(served.ask("www.aspen.local.", "A").answer) == ["www.aspen.local. 300 IN A 192.0.2.1"]
     assert outline(served.ask(f"wild.{KEY_NAME}", "A"))[0] == "NXDOMAIN"
     for name, ttl in ((f"nope.{KEY_NAME}", 3), ("nope.aspen.local.", 300), (f"out.{KEY_NAME}", 300)):
@@ -250,7 +252,7 @@ def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks():
         assert len(served.ask("a.open.", "A").answer) == 2
 
 
-def test_the_strictest_zone_on_the_way_decides_the_barrier():
+def test_strictest_zone_in_a_chain_selects_the_barrier():
     leader = zone_from_text("b.", "x CNAME x.c.", consistency="leader")
     consistent = zone_from_text("c.", "x A 192.0.2.1", consistency="consistent")
     served = Served(zones=[zone_from_text("a.", "x CNAME x.b."), leader, consistent])

@@ -11,7 +11,8 @@ from aspen.pkarr.core import krpc
 from aspen.pkarr.core.krpc import decode, encode, item_fields, parse, read_item, target
 from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, refused
 
-OWN_ID, NODE_ID = b"a" * 20, b"n" * 20
+OWN_ID = b"a" * 20
+NODE_ID = b"n" * 20
 ITEM = item_fields(PACKET)
 values = st.recursive(
     st.integers(-(2**63), 2**63 - 1) | st.binary(max_size=30),
@@ -21,13 +22,13 @@ values = st.recursive(
 
 
 @given(values, st.binary(max_size=200))
-def test_what_was_encoded_decodes_and_garbage_is_an_input_error(value, garbage):
+def test_bencoding_round_trips_and_rejects_garbage(value, garbage):
     assert decode(encode(value)) == value
     with suppress(InputError):
         decode(garbage)
 
 
-def test_bencoding_sorts_keys_as_raw_strings_and_says_what_is_wrong():
+def test_bencoding_sorts_keys_and_reports_errors():
     assert encode({b"b": 1, b"a": [b"x", -2]}) == b"d1:al1:xi-2ee1:bi1ee"
     for reason, *texts in (
         ("expected a bencoded value at offset 0", b"", b"x"),
@@ -45,7 +46,7 @@ def test_bencoding_sorts_keys_as_raw_strings_and_says_what_is_wrong():
                 decode(text)
 
 
-def test_an_item_that_is_not_the_keys_packet_is_refused():
+def test_invalid_item_is_rejected():
     for code, name, *wrong in (
         ("key", b"k", BOB.endpoint_id),
         ("dns", b"v", [b"not", b"octets"]),
@@ -62,14 +63,15 @@ def test_an_item_that_is_not_the_keys_packet_is_refused():
         read_item(KEY, ITEM | {b"sig": ALICE.sign(b"3:seqi1e1:v5:hello"), b"seq": 1, b"v": b"hello"})
 
 
-def test_queries_say_that_we_only_ask():
-    get, arguments = krpc.get_query(OWN_ID, target(KEY), b"tttt"), {b"id": OWN_ID, b"target": target(KEY)}
+def test_queries_are_marked_read_only():
+    get = krpc.get_query(OWN_ID, target(KEY), b"tttt")
+    arguments = {b"id": OWN_ID, b"target": target(KEY)}
     assert decode(get) == {b"t": b"tttt", b"y": b"q", b"q": b"get", b"ro": 1, b"a": arguments}
     put = krpc.put_query(OWN_ID, b"token", ITEM, b"tttt")
-    assert decode(put)[b"a"] == ITEM | arguments | {b"token": b"token"}  # mainline's nodes want the target
+    assert decode(put)[b"a"] == ITEM | arguments | {b"token": b"token"}  # mainline nodes require the target
 
 
-def test_an_answer_names_nodes_token_and_item_and_an_error_is_a_refusal_even_without_words():
+def test_responses_and_errors_are_parsed():
     compact = NODE_ID + bytes((192, 0, 2, 7)) + (6881).to_bytes(2, "big")
     port_0 = NODE_ID + bytes((192, 0, 2, 8)) + bytes(2)
     fields = {b"id": NODE_ID, b"token": b"tok", b"nodes": compact + port_0 + b"rest", **item_fields(PACKET)}
@@ -78,11 +80,11 @@ def test_an_answer_names_nodes_token_and_item_and_an_error_is_a_refusal_even_wit
     assert (answer.own_host, answer.contacts) == ("192.0.2.1", ((NODE_ID, ("192.0.2.7", 6881)),))
     assert read_item(KEY, answer.fields) == PACKET
     assert read_item(KEY, {b"id": NODE_ID, b"token": b"t", b"seq": 5}) is None
-    for said, code, text in (([302, b"too old"], 302, "too old"), (b"?", 0, "")):
-        assert parse(encode({b"t": b"tttt", b"y": b"e", b"e": said})) == krpc.DhtError(b"tttt", code, text)
+    for payload, code, text in (([302, b"too old"], 302, "too old"), (b"?", 0, "")):
+        assert parse(encode({b"t": b"tttt", b"y": b"e", b"e": payload})) == krpc.DhtError(b"tttt", code, text)
 
 
-def test_what_is_no_message_is_an_input_error():
+def test_invalid_message_is_an_input_error():
     good = {b"t": b"t", b"y": b"r", b"r": {b"id": NODE_ID}}
     changes = [{b"t": 5}, {b"t": b"t" * 33}, {b"y": b"z"}, {b"r": {b"id": NODE_ID[:19]}}]
     query = {b"t": b"t", b"y": b"q", b"q": b"ping", b"a": {b"id": NODE_ID}}

@@ -1,4 +1,4 @@
-"""The DHT's client among nodes of a few lines on loopback."""
+"""The DHT client against minimal fake nodes on loopback."""
 
 import asyncio
 import os
@@ -26,33 +26,33 @@ async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
         assert (await client.put(PACKET)).nodes == DHT_CLOSEST == 20
         nearest = sorted(nodes, key=lambda node: int.from_bytes(node.id) ^ int.from_bytes(target(KEY)))
         assert [len(node.puts) for node in nearest] == [1] * 20 + [0] * 10
-        nodes[0].refuses = True  # it remembers others than the one it began with
+        nodes[0].refuses = True  # the client remembers nodes other than its bootstrap node
         assert (await client.get(KEY)).nodes_answered >= 8
 
 
-async def test_an_id_that_fits_is_taken_once_enough_nodes_agree_on_our_address():
+async def test_node_id_is_derived_once_enough_nodes_agree_on_our_address():
     async with running(*(f"127.0.0.{1 + n}" for n in range(DHT_ADDRESS_TELLERS))) as (client, nodes):
         for node in nodes:
             assert not is_valid(client.own_id, "9.8.7.6")
-            for _ in range(2 * DHT_ADDRESS_TELLERS):  # one that says so again and again is one
+            for _ in range(2 * DHT_ADDRESS_TELLERS):  # repeated reports from one node count once
                 assert await client.ask_for(node.address, TARGET) is not None
         assert is_valid(client.own_id, "9.8.7.6")
 
 
-async def test_who_asks_us_gets_no_answer_and_answers_that_nobody_asked_for_are_not_taken():
-    """BEP 43: a node that only asks doesn't respond."""
+async def test_incoming_queries_and_unsolicited_responses_are_ignored():
+    """A read-only node does not respond (BEP 43)."""
     async with running(HOST) as (client, (node,)):
         await client.ask_for(node.address, TARGET)
         ping = {b"t": b"tt", b"y": b"q", b"q": b"ping", b"a": {b"id": node.id}}
         forged = [{b"t": t, b"y": b"r", b"r": {b"id": TARGET}} for t in (bytes(4), b"", b"garbage")]
         for datagram in (*map(encode, (ping, *forged)), os.urandom(60)):
             node.transport.sendto(datagram, node.asked_by)
-        for _ in range(2):  # an answer would come before the second of these
+        for _ in range(2):  # any response would arrive before the second of these
             assert (await client.ask_for(node.address, TARGET)).node_id == node.id
         assert node.other_messages == []
 
 
-async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_answered(turn_clock):
+async def test_key_is_unknown_if_the_lookup_times_out(turn_clock):
     async with running(*[HOST] * 3) as (client, nodes):
         assert (await client.get(KEY)).result() is None
         is_asked = asyncio.Event()
@@ -62,18 +62,18 @@ async def test_a_key_is_unknown_if_the_time_ends_before_the_closest_nodes_have_a
         for node in nodes[:2] * 2:  # these answers come after those to the lookup
             await client.ask_for(node.address, TARGET)
         turn_clock(20)
-        found = await getting
-        assert found.nodes_answered == 2
+        result = await getting
+        assert result.nodes_answered == 2
         with pytest.raises(NetworkError, match="too few DHT nodes"):
-            found.result()
+            result.result()
         is_asked.clear()
         asking = asyncio.create_task(client.ask_for(nodes[2].address, TARGET))
         await is_asked.wait()
     await asyncio.wait({asking}, timeout=30)
-    assert asking.cancelled(), "closing ends what is under way"
+    assert asking.cancelled(), "closing cancels pending lookups"
 
 
-async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing_known(monkeypatch):
+async def test_unreachable_bootstrap_node_is_fatal_only_if_alone(monkeypatch):
     def resolve(host, *arguments, asked=socket.getaddrinfo, **options):
         if host.endswith(".invalid"):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -81,7 +81,8 @@ async def test_a_bootstrap_node_that_is_away_is_no_obstacle_and_alone_is_nothing
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     async with running(HOST, HOST) as (_, (there, away)):
-        there.others, away.refuses = [], True
+        there.others = []
+        away.refuses = True
         unknown = ("no-such-host.invalid", 6881)
         for bootstrap, answers in (([away.address, unknown, there.address], 1), ([away.address], 0), ([], 0)):
             client = DhtClient(bootstrap, host=HOST)
@@ -97,8 +98,8 @@ async def test_invalid_item_supersedes_older_packet(value):
     async with running(HOST, HOST) as (client, nodes):
         nodes[0].item = item_fields(PACKET)
         nodes[1].item = signed_item(ALICE, value, NOW_US + 1)
-        found = await client.get(KEY)
-        assert (found.result(), found.invalid) == (None, InvalidItem(NOW_US + 1))
+        result = await client.get(KEY)
+        assert (result.result(), result.invalid) == (None, InvalidItem(NOW_US + 1))
 
 
 @pytest.mark.parametrize(
@@ -108,8 +109,8 @@ async def test_older_or_forged_item_is_ignored(item):
     async with running(HOST, HOST) as (client, nodes):
         nodes[0].item = item_fields(PACKET)
         nodes[1].item = item
-        found = await client.get(KEY)
-        assert (found.result(), found.invalid) == (PACKET, None)
+        result = await client.get(KEY)
+        assert (result.result(), result.invalid) == (PACKET, None)
         assert (await client.put(PACKET)).nodes == 2
 
 

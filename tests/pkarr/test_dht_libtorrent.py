@@ -27,9 +27,10 @@ async def dht(nodes):
     await client.close()
 
 
-async def test_libtorrent_reads_what_we_put_and_an_older_packet_is_not_put(nodes, dht, monkeypatch):
+async def test_libtorrent_reads_our_put_and_older_packet_is_rejected(nodes, dht, monkeypatch):
     owner = Identity.generate()
-    old, new = packet(by=owner), packet(later_us=1, by=owner)
+    old = packet(by=owner)
+    new = packet(later_us=1, by=owner)
     assert (await dht.put(new)).nodes >= 8
     for node in nodes[::3]:
         read = await asyncio.to_thread(node.get, owner.endpoint_id)
@@ -37,7 +38,7 @@ async def test_libtorrent_reads_what_we_put_and_an_older_packet_is_not_put(nodes
     stored = await dht.put(old)
     assert (stored.nodes, stored.newer, (await dht.get(owner.endpoint_id)).packet) == (0, new, new)
     monkeypatch.setattr(SignedPacket, "more_recent_than", lambda self, other: False)
-    stored = await dht.put(old)  # behind our own check's back: the nodes refuse it
+    stored = await dht.put(old)  # bypass our own check, so that the nodes reject it
     assert (stored.nodes, stored.newer, set(stored.refusals)) == (
         0,
         None,
@@ -45,28 +46,29 @@ async def test_libtorrent_reads_what_we_put_and_an_older_packet_is_not_put(nodes
     )
 
 
-async def test_we_read_what_libtorrent_put_if_it_is_a_dns_message(nodes, dht):
+async def test_reads_libtorrent_put_if_it_is_a_dns_message(nodes, dht):
     owner = Identity.generate()
-    found = await dht.get(owner.endpoint_id)
-    assert (found.packet, found.nodes_answered >= 8) == (None, True)
+    result = await dht.get(owner.endpoint_id)
+    assert (result.packet, result.nodes_answered >= 8) == (None, True)
     await asyncio.to_thread(nodes[1].put, owner.seed, b"not a DNS message")
     assert (await dht.get(owner.endpoint_id)).packet is None
     message = packet(by=owner).message
     sequence = await asyncio.to_thread(nodes[4].put, owner.seed, message)
-    found = await dht.get(owner.endpoint_id)
-    assert (found.packet.message, found.packet.timestamp_us) == (message, sequence)
+    result = await dht.get(owner.endpoint_id)
+    assert (result.packet.message, result.packet.timestamp_us) == (message, sequence)
 
 
-def test_the_command_line_publishes_there_and_finds_it_again(nodes, tmp_path):
+def test_cli_publishes_and_resolves(nodes, tmp_path):
     def pkarr(*arguments: str) -> str:
         done = CliRunner().invoke(app, ["pkarr", *arguments, "--dht", "--bootstrap", str(nodes[6])])
         assert done.exit_code == 0, done.output
         return done.stdout
 
-    owner, record = Identity.generate(), "@ 60 A 192.0.2.4"
+    owner = Identity.generate()
+    record = "@ 60 A 192.0.2.4"
     owner.save(tmp_path / "key")
     assert pkarr("publish", "--key", str(tmp_path / "key"), record) == f"{owner.z32}\ndht: published\n"
     assert nodes[1].get(owner.endpoint_id)[2] == packet(record, by=owner).message
-    found = pkarr("resolve", owner.z32)
-    assert "from dht, signed" in found
-    assert f"{owner.z32}. 60 IN A 192.0.2.4" in found
+    result = pkarr("resolve", owner.z32)
+    assert "from dht, signed" in result
+    assert f"{owner.z32}. 60 IN A 192.0.2.4" in result

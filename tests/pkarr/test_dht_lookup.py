@@ -1,4 +1,4 @@
-"""The walk to the nodes closest to a target (Kademlia §2.3) over made-up networks, and whom it trusts."""
+"""The iterative lookup of the nodes closest to a target (Kademlia §2.3), on simulated networks."""
 
 import gc
 import random
@@ -12,7 +12,7 @@ from aspen.pkarr.core.dht_lookup import Candidate, Lookup
 from aspen.pkarr.core.krpc import DhtContact, is_valid, make_id
 
 TARGET = bytes(20)
-"""So contacts sort by their distance from it."""
+"""With this target, contacts sort by their distance from it."""
 
 
 def contacts(count: int, seed: int = 1) -> list[DhtContact]:
@@ -21,7 +21,7 @@ def contacts(count: int, seed: int = 1) -> list[DhtContact]:
 
 
 def walk(lookup: Lookup, living: dict[Address, bytes], known_to: Callable) -> list[Address]:
-    """Answer what is asked until the lookup is done. Returns the closest nodes."""
+    """Answer the lookup's queries until it is done, and return the closest nodes."""
     asked = 0
     while not lookup.done:
         for address in lookup.next_to_ask(8):
@@ -39,23 +39,26 @@ def ids(nodes: Iterable[DhtContact]) -> dict[Address, bytes]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_walk_from_one_node_ends_at_the_closest_of_all_and_goes_around_the_dead(seed):
-    nodes, chance = contacts(300, seed), random.Random(seed)
+def test_lookup_finds_the_closest_nodes_despite_dead_ones(seed):
+    nodes = contacts(300, seed)
+    chance = random.Random(seed)
 
     def known_to(node_id: bytes) -> list[DhtContact]:
-        """Of those near to it and some far ones, the closest to the target."""
+        """Return the contacts closest to the target among a node's neighbours and a few distant nodes."""
         near = sorted(nodes, key=lambda other: int.from_bytes(other.node_id) ^ int.from_bytes(node_id))
         return sorted(near[1:30] + chance.sample(nodes, 20))[:DHT_CONTACTS_PER_ANSWER]
 
-    found = walk(Lookup(TARGET, [], [nodes[0].address]), ids(nodes), known_to)
-    assert found == [*ids(sorted(nodes))][:DHT_CLOSEST]
+    result = walk(Lookup(TARGET, [], [nodes[0].address]), ids(nodes), known_to)
+    assert result == [*ids(sorted(nodes))][:DHT_CLOSEST]
     living = [each for each in nodes if chance.random() > 0.3]
-    found, closest = walk(Lookup(TARGET, living[:3], []), ids(living), known_to), [*ids(sorted(living))]
-    assert found[0] == closest[0]
-    assert len(set(found) & set(closest[:DHT_CLOSEST])) >= DHT_CLOSEST - 4  # these never forget the dead
+    result = walk(Lookup(TARGET, living[:3], []), ids(living), known_to)
+    closest = [*ids(sorted(living))]
+    assert result[0] == closest[0]
+    # simulated nodes never evict dead contacts
+    assert len(set(result) & set(closest[:DHT_CLOSEST])) >= DHT_CLOSEST - 4
 
 
-def test_no_more_than_so_many_are_asked_at_once_and_none_twice():
+def test_concurrency_is_limited_and_no_node_is_queried_twice():
     lookup = Lookup(TARGET, contacts(60), [])
     first = lookup.next_to_ask(3)
     assert (len(first), lookup.next_to_ask(3)) == (3, [])
@@ -64,7 +67,7 @@ def test_no_more_than_so_many_are_asked_at_once_and_none_twice():
     assert second not in first
 
 
-def test_an_answer_nobody_asked_for_changes_nothing():
+def test_unsolicited_response_is_ignored():
     nodes = contacts(30)
     lookup = Lookup(TARGET, nodes[:2], [])
     for unasked in (nodes[9], nodes[0]):
@@ -72,40 +75,43 @@ def test_an_answer_nobody_asked_for_changes_nothing():
     assert (lookup.answers, len(lookup.next_to_ask(99))) == (0, 2)
 
 
-def test_nobody_and_a_node_that_is_not_who_it_was_said_to_be_lead_nowhere():
-    told, *others = contacts(30)
-    for known in ([], [told]):
-        assert walk(Lookup(TARGET, known, []), {told.address: TARGET}, lambda _: others) == []
+def test_lookup_without_nodes_or_with_a_wrong_node_id_ends():
+    first_contact, *others = contacts(30)
+    for known in ([], [first_contact]):
+        assert walk(Lookup(TARGET, known, []), {first_contact.address: TARGET}, lambda _: others) == []
 
 
-def test_an_endless_supply_of_ever_closer_nodes_ends():
-    """Somebody who answers for as many nodes as they like can't keep a lookup going."""
+def test_lookup_terminates_despite_ever_closer_nodes():
+    """An attacker who controls any number of nodes cannot keep a lookup running."""
     first = DhtContact(b"\xff" * 20, ("198.51.100.1", 1))
-    lookup, living = Lookup(TARGET, [first], []), ids([first])
+    lookup = Lookup(TARGET, [first], [])
+    living = ids([first])
 
     def closer(_: bytes) -> list[DhtContact]:
         numbers = range(len(living), len(living) + 100)
-        made = [DhtContact((2**152 - n).to_bytes(20), (f"203.0.{n >> 8}.{n & 255}", 1)) for n in numbers]
-        living.update(ids(made))
-        return made
+        fake_contacts = [
+            DhtContact((2**152 - n).to_bytes(20), (f"203.0.{n >> 8}.{n & 255}", 1)) for n in numbers
+        ]
+        living.update(ids(fake_contacts))
+        return fake_contacts
 
     walk(lookup, living, closer)
-    kept = sum(type(each) is Candidate and each.address in living for each in gc.get_objects())
-    assert 0 < kept <= min(DHT_LOOKUP_CANDIDATES, len(living) // 100 * DHT_CONTACTS_PER_ANSWER)
+    candidate_count = sum(type(each) is Candidate and each.address in living for each in gc.get_objects())
+    assert 0 < candidate_count <= min(DHT_LOOKUP_CANDIDATES, len(living) // 100 * DHT_CONTACTS_PER_ANSWER)
 
 
-def led_to(teller: str, named: str) -> bool:
-    lookup = Lookup(TARGET, [DhtContact(b"\xff" * 20, (teller, 6881))], [])
+def led_to(referrer: str, named: str) -> bool:
+    lookup = Lookup(TARGET, [DhtContact(b"\xff" * 20, (referrer, 6881))], [])
     (asked,) = lookup.next_to_ask(1)
     lookup.answered(asked, b"\xff" * 20, [DhtContact(b"\x01" * 20, (named, 80))], None)
     return bool(lookup.next_to_ask(1))
 
 
-def test_a_node_at_a_public_address_can_not_send_us_into_private_networks():
+def test_public_node_cannot_refer_to_private_addresses():
     assert led_to("8.8.8.8", "9.9.9.9")
     for private in ("127.0.0.1", "10.0.0.1", "192.168.1.1", "169.254.169.254", "0.0.0.0"):
         assert not led_to("8.8.8.8", private)
-    assert led_to("127.0.0.1", "127.0.0.1")  # a DHT of one's own
+    assert led_to("127.0.0.1", "127.0.0.1")  # a private DHT
     assert led_to("10.0.0.1", "9.9.9.9")
     assert not led_to("10.0.0.1", "224.0.0.1")
 
@@ -120,7 +126,7 @@ BEP_42 = {
 
 
 @pytest.mark.parametrize(("host", "node_id"), BEP_42.items())
-def test_an_address_decides_the_beginning_of_an_id(host, node_id):
+def test_address_determines_the_id_prefix(host, node_id):
     octets = bytes.fromhex(node_id)
     assert is_valid(octets, host)
     assert make_id(host, octets) == octets
@@ -130,7 +136,7 @@ def test_an_address_decides_the_beginning_of_an_id(host, node_id):
     assert is_valid(octets, "192.168.1.1")
 
 
-def test_who_chose_an_id_next_to_the_target_is_passed_over_for_honest_nodes():
+def test_chosen_ids_near_the_target_lose_to_honest_nodes():
     honest = [DhtContact(make_id(f"9.{i}.9.9", bytes((i,)) * 20), (f"9.{i}.9.9", 1)) for i in range(30)]
     liars = [DhtContact(bytes(19) + bytes((i,)), (f"8.{i}.8.8", 1)) for i in range(30)]
     lookup = Lookup(TARGET, [*liars, *honest], [])
@@ -139,6 +145,6 @@ def test_who_chose_an_id_next_to_the_target_is_passed_over_for_honest_nodes():
 
 
 @pytest.mark.parametrize(("host", "asked"), [("9.9.9.9", 1), ("10.9.9.9", 4)])
-def test_one_node_counts_of_a_public_address_and_all_of_a_private_one(host, asked):
+def test_one_node_per_public_address(host, asked):
     nodes = [DhtContact(make_id(host, bytes([min(port, 3)]) * 20), (host, port)) for port in (1, 2, 3, 99)]
     assert len(Lookup(TARGET, nodes, []).next_to_ask(8)) == asked

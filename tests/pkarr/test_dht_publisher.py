@@ -1,4 +1,4 @@
-"""The order and the rate in which a node publishes to the DHT, and the leader's rounds."""
+"""The order and rate of DHT publishing, and the leader's republish rounds."""
 
 import asyncio
 import copy
@@ -21,14 +21,14 @@ HOUR_MS = 3_600_000
 
 @pytest.fixture
 async def dht(monkeypatch):
-    """The only node of a DHT. `dht.publisher(per_s)` returns a publisher that has started."""
+    """Yield the only node of a DHT. `dht.publisher(per_s)` returns a started publisher."""
     set_limit(monkeypatch, "DHT_QUERY_MS", 60_000)
     async with running(HOST) as (client, (node,)), AsyncExitStack() as stack:
 
         def publisher(per_s: int = 1_000):
-            made = started_publisher(client, per_s)
-            stack.push_async_callback(made.close)
-            return made
+            instance = started_publisher(client, per_s)
+            stack.push_async_callback(instance.close)
+            return instance
 
         node.publisher = publisher
         yield node
@@ -74,7 +74,7 @@ async def test_unreachable_node_does_not_hide_the_count(monkeypatch, turn_clock)
             reporting = asyncio.create_task(publisher.report(PACKET, 6))
             while not hasattr(nodes[1], "asked_by"):
                 await client.ask_for(nodes[0].address, bytes(20))
-            for _ in range(2):  # until the time to store, and until the deadline
+            for _ in range(2):  # advance to the store phase, then to the deadline
                 for node in nodes[:2] * 4:  # these answers follow those to the publication
                     await client.ask_for(node.address, bytes(20))
                 turn_clock(3)
@@ -93,7 +93,7 @@ async def test_only_the_newest_queued_packet_is_published(dht):
 async def test_queue_is_bounded(dht):
     publisher = dht.publisher()
     for number in range(limits.DHT_PUBLISH_WAITING + 1):
-        other = copy.copy(PACKET)  # to sign so many would take long
+        other = copy.copy(PACKET)  # signing this many packets would be slow
         other.public_key = number.to_bytes(32)
         publisher.publish(other, is_renewal=True)
     assert (publisher.waiting, publisher.dropped) == (limits.DHT_PUBLISH_WAITING, 1)
@@ -120,7 +120,7 @@ async def test_rate_holds_while_nodes_are_unreachable(dht, turn_clock):
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
-    """It stores `PACKETS`. At 1,000 publications a second, a turn queues ten."""
+    """A node that stores `PACKETS`. At 1,000 publications per second, each run queues ten."""
     set_limit(monkeypatch, "DHT_REPUBLISH_TICK_MS", 5)
     set_limit(monkeypatch, "DHT_REPUBLISH_SKIP_MS", 0)
     async with real_node(tmp_path) as started:
@@ -168,7 +168,7 @@ async def test_round_waits_for_an_unreachable_dht(dht, node):
     leader = Leader(node, dht.publisher())
     dht.refuses = True
     await leader.finish()
-    assert leader.publisher.failures == 10 + 5, "after the first turn, it tries one packet at a time"
+    assert leader.publisher.failures == 10 + 5, "after the first run, the leader tries one packet at a time"
     dht.refuses = False
     await leader.finish()
     assert dht.keys == KEYS

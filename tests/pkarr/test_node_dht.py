@@ -1,4 +1,4 @@
-"""A node and pkarr: its settings, and which address it publishes. The DHT: http/test_relay_rules.py."""
+"""A node's pkarr settings and the address it publishes. See http/test_relay_rules.py for DHT behaviour."""
 
 import socket
 
@@ -8,17 +8,17 @@ from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.config.sections import PkarrConfig
 from aspen.config.sources import load_config
 from aspen.errors import ConfigError
-from tests.support.pkarr.small_dht import told_and_published
+from tests.support.pkarr.small_dht import advertised_and_published
 from tests.support.state.signed_packets import ALICE
 
 
-def test_a_bound_address_is_said_and_for_a_wildcard_one_that_this_machine_sends_from(monkeypatch):
+def test_advertises_the_bound_address_or_a_source_address_for_wildcards(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect", lambda probe, _: probe.bind(("127.0.0.7", 0)))
-    assert told_and_published("node.example") == (["node.example"], [])  # a name is no address to publish
+    assert advertised_and_published("node.example") == (["node.example"], [])  # host names are not published
     for host in ("192.0.2.1", "2001:db8::1"):
-        assert told_and_published(host) == ([host], [host])
+        assert advertised_and_published(host) == ([host], [host])
     for wildcard in ("0.0.0.0", "::"):
-        assert told_and_published(wildcard) == (["127.0.0.7"], ["127.0.0.7"])
+        assert advertised_and_published(wildcard) == (["127.0.0.7"], ["127.0.0.7"])
 
 
 def test_settings_come_from_toml_and_environment(tmp_path):
@@ -32,7 +32,7 @@ def test_settings_come_from_toml_and_environment(tmp_path):
     assert (config.pkarr.gets_per_address_burst, config.trusted_proxies) == (500, ["10.0.0.0/8"])
 
 
-def test_settings_that_can_not_work_are_named(tmp_path):
+def test_invalid_settings_are_reported(tmp_path):
     config = ClusterBootstrapConfig(node_id=1, cookie="a-cookie-of-this-test", data_dir=tmp_path / "n")
     config.validate()
     for name, value, named in (
@@ -50,7 +50,7 @@ def test_settings_that_can_not_work_are_named(tmp_path):
             config.replace(**{name: value}).validate()
 
 
-def test_accepted_packets_go_to_the_dht_if_asked_for_or_if_the_node_itself_does():
+def test_dht_publishing_defaults_to_the_nodes_own_setting():
     def publishes(asked: bool | None, **iroh: bool) -> bool:
         dns = DnsServerConfig(enable_dht_publish=asked)
         return ClusterBootstrapConfig(dns_server=dns, iroh=IrohConfig(**iroh)).publishes_to_dht

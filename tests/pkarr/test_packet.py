@@ -1,4 +1,4 @@
-"""Signed packets: what verifies, what doesn't and why, and which of two is more recent."""
+"""Signed packets: verification, error codes, and ordering by recency."""
 
 import pytest
 from hypothesis import given
@@ -22,14 +22,14 @@ from tests.support.state.signed_packets import (
 )
 
 
-def test_what_was_signed_verifies():
+def test_signed_packet_verifies():
     parsed = SignedPacket.parse(KEY, PAYLOAD)
     assert ({parsed}, parsed.message, parsed.timestamp_us) == ({PACKET}, MESSAGE, NOW_US)
     assert parsed.payload == parsed.signature + NOW_US.to_bytes(8, "big") + MESSAGE
     assert (parsed.z32, parse_key(parsed.z32)) == (ALICE.z32, KEY)
 
 
-def test_the_vector_of_bep_44_for_mutable_items():
+def test_bep44_mutable_item_vector():
     assert signable(7, b"Hello World!") == b"3:seqi7e1:v12:Hello World!"
     key = bytes.fromhex("77ff84905a91936367c01360803104f92432fcd904a43511876df5cdf3e7e548")
     signature = bytes.fromhex(
@@ -37,7 +37,7 @@ def test_the_vector_of_bep_44_for_mutable_items():
         "1260d3f39e4999684aa92eb73ffd136e6f4f3ecbfda0ce53a1608ecd7ae21f01"
     )
     assert target(key).hex() == "4a533d47ec9c7d95b1ad75f576cffc641853b750"
-    with refused(PacketError, "dns"):  # the signature holds; "Hello World!" is no DNS message
+    with refused(PacketError, "dns"):  # the signature is valid, but "Hello World!" is not a DNS message
         SignedPacket.parse(key, signature + (1).to_bytes(8, "big") + b"Hello World!")
 
 
@@ -47,7 +47,7 @@ def test_each_bad_payload_names_the_check_that_failed(code, payload):
         SignedPacket.parse(KEY, payload)
 
 
-def test_what_is_no_key_is_told_from_a_bad_signature_and_a_key_has_one_spelling():
+def test_invalid_or_non_canonical_key_has_its_own_error():
     for public_key in (b"", bytes(31), bytes(33), bytes(32), b"\xff" * 32, b"\x01" + bytes(31)):
         with refused(PacketError, "key"):
             SignedPacket.parse(public_key, PAYLOAD)
@@ -56,7 +56,7 @@ def test_what_is_no_key_is_told_from_a_bad_signature_and_a_key_has_one_spelling(
             parse_key(text)
 
 
-def test_signing_refuses_what_could_not_be_published_and_1000_bytes_fit():
+def test_signing_rejects_unpublishable_packets_and_fits_1000_bytes():
     for message, at_us, code in ((bytes(1001), 1, "size"), (b"x", 1, "dns"), (MESSAGE, 0, "timestamp")):
         with refused(PacketError, code):
             SignedPacket.sign(ALICE, message, at_us)
@@ -85,6 +85,6 @@ def test_no_mutation_verifies():
 
 
 @given(st.binary(max_size=1_100), st.binary(max_size=40))
-def test_garbage_raises_nothing_else(payload, public_key):
+def test_garbage_raises_only_packet_errors(payload, public_key):
     with pytest.raises(PacketError):
         SignedPacket.parse(public_key, payload)

@@ -1,4 +1,4 @@
-"""Keeping a packet published, and finding packets by several sources, which are fakes here."""
+"""Keeping a packet published, and resolving packets from several fake sources."""
 
 import asyncio
 import socket
@@ -18,15 +18,20 @@ from aspen.pkarr.core.records import EndpointInfo, build_message, parse_address
 from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, packet, refused
 
 HOUR_US = 3_600_000_000
-HERE, THERE = '_iroh TXT "addr=192.0.2.1:7300"', '_iroh TXT "addr=192.0.2.2:7300"'
-OLD, NEW = packet(HERE), packet(HERE, later_us=1)
+HERE = '_iroh TXT "addr=192.0.2.1:7300"'
+THERE = '_iroh TXT "addr=192.0.2.2:7300"'
+OLD = packet(HERE)
+NEW = packet(HERE, later_us=1)
 
 
-class Place:
-    """Has a packet, or none. Fails so many times, and takes so long to find it."""
+class FakeTarget:
+    """A fake target and source. It fails `fail` times, and returns `has` after `delay_s`."""
 
     def __init__(self, name: str, has: SignedPacket | None = None, fail: int = 0, delay_s: float = 0) -> None:
-        self.name, self.has, self.fail, self.delay_s = name, has, fail, delay_s
+        self.name = name
+        self.has = has
+        self.fail = fail
+        self.delay_s = delay_s
         self.queue = asyncio.Queue[SignedPacket]()
 
     async def publish(self, packet: SignedPacket) -> SignedPacket | None:
@@ -44,60 +49,61 @@ class Place:
         if self.fail >= 0:
             raise NetworkError("relay_unreachable", "nobody there")
 
-    async def told(self, count: int) -> list[SignedPacket]:
+    async def wait_published(self, count: int) -> list[SignedPacket]:
         return [await asyncio.wait_for(self.queue.get(), 30) for _ in range(count)]
 
 
 @pytest.fixture
 async def world():
-    """A clock and a record, and `start` for a publisher of that."""
+    """Yield a clock, a record, and a `start` function that starts a publisher for the record."""
 
-    def start(*places: Place, republish_ms: int = 600_000, retry_ms: int = 1) -> Publisher:
-        times = {"wall_us": lambda: made.now_us, "republish_ms": republish_ms, "retry_ms": retry_ms}
-        made.publisher = Publisher(ALICE, places, lambda: [made.record], chance=lambda: 0.5, **times)
-        made.publisher.start()
-        return made.publisher
+    def start(*targets: FakeTarget, republish_ms: int = 600_000, retry_ms: int = 1) -> Publisher:
+        times = {"wall_us": lambda: instance.now_us, "republish_ms": republish_ms, "retry_ms": retry_ms}
+        instance.publisher = Publisher(ALICE, targets, lambda: [instance.record], chance=lambda: 0.5, **times)
+        instance.publisher.start()
+        return instance.publisher
 
-    made = SimpleNamespace(now_us=NOW_US, record=HERE, start=start)
-    yield made
-    await made.publisher.close()
-
-
-async def test_it_publishes_at_once_and_again_after_the_delay_the_same_octets(world):
-    publisher = world.start(place := Place("a"), republish_ms=5)
-    assert (await place.told(3), publisher.progress["a"].published) == ([OLD] * 3, OLD)
+    instance = SimpleNamespace(now_us=NOW_US, record=HERE, start=start)
+    yield instance
+    await instance.publisher.close()
 
 
-async def test_a_change_is_published_now_and_records_that_make_no_packet_end_nothing(world):
+async def test_publishes_immediately_and_republishes_the_same_packet(world):
+    publisher = world.start(place := FakeTarget("a"), republish_ms=5)
+    assert (await place.wait_published(3), publisher.progress["a"].published) == ([OLD] * 3, OLD)
+
+
+async def test_change_is_published_immediately_and_invalid_records_are_survived(world):
     world.record = "nonsense"
-    publisher = world.start(place := Place("a"), retry_ms=600_000)
+    publisher = world.start(place := FakeTarget("a"), retry_ms=600_000)
     await asyncio.sleep(0)
     assert publisher.progress["a"].failures == 1
     for world.record, later_us in ((HERE, 0), (THERE, 7)):
         world.now_us += later_us
         publisher.changed()
-        assert await place.told(1) == [packet(world.record, later_us=later_us)]
+        assert await place.wait_published(1) == [packet(world.record, later_us=later_us)]
 
 
-async def test_a_failing_target_is_tried_again_and_holds_up_no_other(world):
-    publisher = world.start(good := Place("good"), bad := Place("bad", fail=3))
-    await bad.told(4)
+async def test_failing_target_is_retried_without_blocking_others(world):
+    publisher = world.start(good := FakeTarget("good"), bad := FakeTarget("bad", fail=3))
+    await bad.wait_published(4)
     assert (good.queue.qsize(), bad.queue.qsize(), publisher.progress["bad"].failures) == (1, 0, 0)
 
 
-async def test_pauses_after_failures_double_up_to_the_delay(world, monkeypatch):
-    pauses, timeout = asyncio.Queue(), asyncio.timeout
+async def test_backoff_doubles_up_to_the_republish_interval(world, monkeypatch):
+    pauses = asyncio.Queue()
+    timeout = asyncio.timeout
     monkeypatch.setattr(asyncio, "timeout", lambda seconds: pauses.put_nowait(seconds) or timeout(0))
-    world.start(Place("a", fail=6), republish_ms=10_000, retry_ms=1_000)
+    world.start(FakeTarget("a", fail=6), republish_ms=10_000, retry_ms=1_000)
     assert [await pauses.get() for _ in range(7)] == [1, 2, 4, 8, 10, 10, 10]
 
 
-async def test_a_more_recent_packet_under_the_key_is_signed_over(world):
-    world.start(place := Place("a", packet(THERE, later_us=HOUR_US)))
-    assert await place.told(2) == [OLD, packet(HERE, later_us=HOUR_US + 1)]
+async def test_newer_remote_packet_is_superseded(world):
+    world.start(place := FakeTarget("a", packet(THERE, later_us=HOUR_US)))
+    assert await place.wait_published(2) == [OLD, packet(HERE, later_us=HOUR_US + 1)]
 
 
-async def test_a_packet_is_signed_anew_after_a_day_and_timestamps_rise_if_the_clock_goes_back(world):
+async def test_packet_is_signed_again_daily_with_monotonic_timestamps(world):
     publisher = world.start()
     times = (0, HERE, 0), (23, HERE, 0), (25, HERE, 25 * HOUR_US), (9, THERE, 25 * HOUR_US + 1)
     for hours, world.record, later_us in times:
@@ -105,11 +111,11 @@ async def test_a_packet_is_signed_anew_after_a_day_and_timestamps_rise_if_the_cl
         assert publisher.current() == packet(world.record, later_us=later_us)
 
 
-async def test_a_postdated_packet_that_nobody_accepted_is_replaced(world):
+async def test_unaccepted_postdated_packet_is_replaced(world):
     world.now_us = NOW_US + 720 * HOUR_US
-    place = Place("a", fail=2)
+    place = FakeTarget("a", fail=2)
     publisher = world.start(place)
-    await place.told(1)
+    await place.wait_published(1)
     world.now_us = NOW_US
     await publisher.wait_published()
     assert publisher.progress["a"].published == OLD
@@ -120,7 +126,7 @@ async def test_a_postdated_packet_that_nobody_accepted_is_replaced(world):
 
 @pytest.fixture
 async def relay():
-    """A client of a relay that has a `body` under Alice's key, or answers with a `status`."""
+    """Yield a client of a pkarr relay that has `body` under Alice's key, or responds with `status`."""
 
     async def handle(request: web.BaseRequest) -> web.Response:
         assert request.path == f"/pkarr/{ALICE.z32}"
@@ -137,12 +143,12 @@ async def relay():
         yield fake
 
 
-async def test_a_relay_takes_gives_and_keeps_the_most_recent(relay):
+async def test_relay_stores_and_returns_the_newest_packet(relay):
     assert (await relay.find(KEY), await relay.publish(NEW)) == (None, None)
     assert await relay.find(KEY) == await relay.publish(OLD) == NEW
 
 
-async def test_what_a_relay_answers_otherwise_is_an_error_that_says_it(relay):
+async def test_unexpected_relay_response_is_reported(relay):
     codes = {400: "refused", 413: "refused", 429: "busy"} | dict.fromkeys((302, 500, 503), "unreachable")
     for relay.status, code in codes.items():
         for action, argument in ((relay.publish, OLD), (relay.find, KEY)):
@@ -150,13 +156,13 @@ async def test_what_a_relay_answers_otherwise_is_an_error_that_says_it(relay):
                 await action(argument)
 
 
-async def test_what_is_not_the_keys_packet_is_not_believed_nor_read_whole(relay):
+async def test_invalid_or_oversized_relay_response_is_rejected(relay):
     for relay.body in (b"", b"x" * 72, bytes(2_000_000), packet(by=BOB).payload):
         with refused(NetworkError, "relay_lied"):
             await relay.find(KEY)
 
 
-async def test_a_relay_that_is_away_or_silent_is_unreachable():
+async def test_down_or_unresponsive_relay_is_unreachable():
     with socket.socket() as away, socket.create_server(("127.0.0.1", 0)) as silent:
         away.bind(("127.0.0.1", 0))
         for end in (away, silent):
@@ -165,7 +171,7 @@ async def test_a_relay_that_is_away_or_silent_is_unreachable():
                     await client.publish(OLD)
 
 
-def test_urls_of_relays():
+def test_relay_urls():
     assert str(parse_relay_url("https://dns.iroh.link/pkarr/") / "key") == "https://dns.iroh.link/pkarr/key"
     assert str(parse_relay_url("https://relay.pkarr.org") / "key") == "https://relay.pkarr.org/key"
     for text in ("relay.pkarr.org", "ftp://x", "http://", "http://x/?q", "http://x/#f", "http://x:notaport"):
@@ -173,29 +179,29 @@ def test_urls_of_relays():
             parse_relay_url(text)
 
 
-# --- resolving, and what endpoints say --------------------------------------------------------
+# --- resolving, and endpoint records ----------------------------------------------------------
 
 
-async def test_the_most_recent_wins_though_it_comes_last():
-    found = await Resolver([Place("quick", OLD), Place("slow", NEW, delay_s=0.02)]).resolve(KEY)
-    assert (found.packet, found.source, found.verified) == (NEW, "slow", True)
-    assert found.info == EndpointInfo((("192.0.2.1", 7300),))
+async def test_newest_packet_wins_even_if_it_arrives_last():
+    result = await Resolver([FakeTarget("quick", OLD), FakeTarget("slow", NEW, delay_s=0.02)]).resolve(KEY)
+    assert (result.packet, result.source, result.verified) == (NEW, "slow", True)
+    assert result.info == EndpointInfo((("192.0.2.1", 7300),))
 
 
-async def test_a_source_that_fails_or_hangs_is_a_line_and_no_obstacle():
-    places = [Place("failing", fail=1), Place("hanging", NEW, delay_s=60), Place("good", OLD)]
-    found = await Resolver(places, timeout_ms=10).resolve(KEY)  # the others answer before any timer
-    assert found.source == "good"
-    assert found.failures == ("failing: nobody there", "hanging: timed out after 0.01 seconds")
+async def test_failing_or_hanging_source_is_reported_and_skipped():
+    targets = [FakeTarget("failing", fail=1), FakeTarget("hanging", NEW, delay_s=60), FakeTarget("good", OLD)]
+    result = await Resolver(targets, timeout_ms=10).resolve(KEY)  # the others answer before any timer
+    assert result.source == "good"
+    assert result.failures == ("failing: nobody there", "hanging: timed out after 0.01 seconds")
 
 
-async def test_dns_counts_only_where_nobody_has_a_packet():
+async def test_dns_is_used_only_if_no_source_has_a_packet():
     info = EndpointInfo((("192.0.2.53", 1),))
     dns = SimpleNamespace(name="dns:keys.test", find_info=lambda key: asyncio.sleep(0, info))
-    assert (await Resolver([Place("relay", OLD)], [dns]).resolve(KEY)).verified
-    by_dns = await Resolver([Place("relay")], [dns]).resolve(KEY)
+    assert (await Resolver([FakeTarget("relay", OLD)], [dns]).resolve(KEY)).verified
+    by_dns = await Resolver([FakeTarget("relay")], [dns]).resolve(KEY)
     assert (by_dns, by_dns.verified) == ((None, info, "dns:keys.test", ()), False)
-    assert await Resolver([Place("relay")]).resolve(KEY) == (None, None, "", ())
+    assert await Resolver([FakeTarget("relay")]).resolve(KEY) == (None, None, "", ())
 
 
 @given(
@@ -203,13 +209,13 @@ async def test_dns_counts_only_where_nobody_has_a_packet():
     st.lists(st.sampled_from(["https://a.example./", "https://b.example./"]), max_size=2, unique=True),
     st.none() | st.text(st.characters(codec="utf-8", exclude_categories=("Cs",)), max_size=40),
 )
-def test_what_an_endpoint_says_is_read_back(where, relays, user_data):
+def test_endpoint_info_round_trips(where, relays, user_data):
     info = EndpointInfo(tuple(where), tuple(relays), user_data)
     packet = SignedPacket.sign(ALICE, build_message(ALICE.endpoint_id, info.records()), NOW_US)
     assert EndpointInfo.of_packet(packet) == info
 
 
-def test_addresses_are_written_and_read_as_iroh_does_and_what_else_others_write_is_passed_over():
+def test_addresses_match_iroh_and_unknown_attributes_are_ignored():
     texts = ["addr=192.0.2.1:1", "addr=nonsense", "addr=[::1]:2", "new=thing", "", "relay=https://r./"]
     assert EndpointInfo.of_attributes(texts) == EndpointInfo((("192.0.2.1", 1), ("::1", 2)), ("https://r./",))
     assert (format_address(("::1", 7)), format_address(("192.0.2.1", 7))) == ("[::1]:7", "192.0.2.1:7")

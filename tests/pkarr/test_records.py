@@ -1,4 +1,4 @@
-"""Record text as dig prints it: read as an independent decoder understands it, printed alike."""
+"""Parsing and printing records in dig's format, checked against dnspython."""
 
 from contextlib import suppress
 
@@ -44,12 +44,14 @@ RECORDS = [
 
 
 @pytest.mark.parametrize("record", RECORDS)
-def test_dnspython_reads_what_was_meant_and_what_is_printed_reads_back(record):
+def test_records_match_dnspython_and_round_trip(record):
     message = build_message(KEY, [record])
-    (line,), (rrset,) = format_message(message), dns.message.from_wire(message).answer
+    (line,) = format_message(message)
+    (rrset,) = dns.message.from_wire(message).answer
     assert build_message(KEY, [line]) == message
-    ours, theirs = " ".join(line.split()), " ".join(rrset.to_text().split())
-    if rrset.rdtype.name == "LOC":  # equal but for how a default is printed
+    ours = " ".join(line.split())
+    theirs = " ".join(rrset.to_text().split())
+    if rrset.rdtype.name == "LOC":  # equal except for how a default is printed
         assert ours.startswith(" ".join(theirs.split()[:12]))
     elif rrset.rdtype.name in ("SSHFP", "DS", "TLSA"):
         assert ours.lower() == theirs.lower()
@@ -61,7 +63,7 @@ def test_dnspython_reads_what_was_meant_and_what_is_printed_reads_back(record):
 
 def test_a_whole_packet_with_names_compressed():
     message = packet(*RECORDS[:14]).message
-    assert message.count(Z32.encode()) == 3  # once, and where a name must stand whole (SRV, SVCB)
+    assert message.count(Z32.encode()) == 3  # once, plus the uncompressed SRV and SVCB targets
     assert len(format_message(message)) == 14
     dns.message.from_wire(message)
 
@@ -77,7 +79,7 @@ def test_owners_are_normalised_under_the_key():
             assert printed == [f"{meant}\t30\tIN\tA\t192.0.2.1"]
 
 
-def test_ttl_and_class_are_optional_in_any_order_and_a_record_given_twice_is_published_once():
+def test_ttl_and_class_are_optional_and_duplicates_are_dropped():
     for middle in ("30 A", "IN A", "30 IN A", "in 30 a"):
         assert packet(f"@ {middle} 192.0.2.1") == packet(A) == packet(A, "@ 60 IN A 192.0.2.1")
     assert format_message(build_message(KEY, [A], default_ttl=7)) == [f"{Z32}.\t7\tIN\tA\t192.0.2.1"]
@@ -124,7 +126,7 @@ def test_a_bad_record_says_what_is_wrong(record, reason):
     assert repr(record) in str(refused.value)
 
 
-def test_records_that_make_no_packet():
+def test_unpublishable_records_are_rejected():
     for reason, records in (
         ("has a CNAME and other records", ["a CNAME b", "a TXT x"]),
         ("at most 1000 fit", [f'n{n} TXT "{"a" * 250}"' for n in range(4)]),
@@ -142,7 +144,7 @@ def test_any_string_survives_printing_and_reading(strings):
 
 
 @given(st.text(max_size=80))
-def test_no_text_raises_anything_but_input_error(text):
+def test_any_text_raises_only_input_errors(text):
     for form in ("{}", "@ {}", "@ TXT {}", "@ HTTPS 1 . {}", "@ LOC {}", "{} A 192.0.2.1"):
         with suppress(InputError):
             build_message(KEY, [form.format(text)])

@@ -37,7 +37,8 @@ class Answerer:
     primary: Any = None
 
     def __init__(self, now_s: float, zones=None, live=None, texts=None, online=None, **settings: Any) -> None:
-        self._packets, zones = MemoryRecords(), zones or MemoryZones()
+        self._packets = MemoryRecords()
+        zones = zones or MemoryZones()
         self.view = View.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
         self.view.status.now_s = int(now_s)
 
@@ -58,7 +59,7 @@ class Answerer:
     def _templates(self) -> Templates:
         return Templates(self.view)
 
-    def by_template(self, queries: Iterable[bytes]) -> int:
+    def count_template_answers(self, queries: Iterable[bytes]) -> int:
         """Return how many queries the templates answer, and check those answers against the pipeline."""
         count = 0
         for query in queries:
@@ -81,9 +82,11 @@ class OriginAnswerer(Answerer):
     """
 
     def __init__(self, origin: str, now_s: float, zone: str, member: bytes, **limits: int) -> None:
-        live, zones = LiveNodes(), MemoryZones([zone_from_text(origin, zone)] if zone else [])
+        live = LiveNodes()
+        zones = MemoryZones([zone_from_text(origin, zone)] if zone else [])
         live.replace([PublishedNode(1, member, (("192.0.2.7", 7300),))])
-        self._apex, self._online = name_from_text(origin), OnlineSigning(**limits)
+        self._apex = name_from_text(origin)
+        self._online = OnlineSigning(**limits)
         texts = Pairs({b"dns/web/port": b"8080"})
         super().__init__(now_s, zones, live, texts, self._online, origins=(origin,), kv_prefix="dns/")
 

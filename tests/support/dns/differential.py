@@ -77,7 +77,9 @@ def compare(zones: Iterable[GeneratedZone], knot: Knot, questions: int, *, decod
 
     With `decode`, dnspython must also be able to parse each of Aspen's replies.
     """
-    asked, exceptions, differences = 0, Counter[str](), []
+    asked = 0
+    exceptions = Counter[str]()
+    differences = []
     for zone in zones:
         reader = zone_from_text(zone.apex, zone.text())
         served = Served(zones=[reader])
@@ -87,7 +89,8 @@ def compare(zones: Iterable[GeneratedZone], knot: Knot, questions: int, *, decod
             reply = served.ask_wire(query)
             if decode:
                 dns.message.from_wire(reply)
-            ours, theirs = sections_of(reply), sections_of(knot.ask(query))
+            ours = sections_of(reply)
+            theirs = sections_of(knot.ask(query))
             if ours != theirs and (reason := known_difference(ours, theirs, reader)) is not None:
                 exceptions[reason] += 1
             elif ours != theirs:

@@ -35,7 +35,7 @@ async def encrypted_node(folder, records, host=HOST):
         yield node, port
 
 
-async def first_answers(config):
+async def start_early_dns(config):
     """Start the DNS workers that answer from the store before the node is up. Return None without a
     cluster."""
     return await answer_first(config, NO_SOCKETS)

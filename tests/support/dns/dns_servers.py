@@ -85,7 +85,7 @@ def extended_errors(reply: dns.message.Message) -> list[int]:
     return [option.code for option in reply.options if option.otype == 15]
 
 
-def remembered(part: object) -> int:
+def largest_table_size(part: object) -> int:
     """Return the size of the largest dict or set that the object references."""
     return max(len(each) for each in gc.get_referents(part) if isinstance(each, dict | set))
 
@@ -99,7 +99,8 @@ class Pairs(LmdbTexts):
     """An in-memory key-value store without change notifications, and its service registry at time `now_s`."""
 
     def __init__(self, pairs=()) -> None:
-        self.pairs, self.now_s = dict(pairs), 0.0
+        self.pairs = dict(pairs)
+        self.now_s = 0.0
         self.services = RegistryReader(self, lambda: self.now_s)
 
     def value(self, key: bytes) -> bytes | None:
@@ -111,7 +112,7 @@ class Pairs(LmdbTexts):
     def any_under(self, prefix: bytes) -> bool:
         return bool(self.first_under(prefix, 1))
 
-    def seen_by_aliases(self, name: str, times: int) -> list[list[bytes]]:
+    def resolve_as_alias(self, name: str, times: int) -> list[list[bytes]]:
         """Resolve a service name `times` times as an ALIAS would, and return the IPv4 addresses of each
         lookup.
         """
@@ -126,7 +127,9 @@ class Served:
     """
 
     def __init__(self, records="", zones=(), members=(), store: Pairs | None = None, **settings: Any) -> None:
-        self.records, live, self.client = MemoryRecords(), LiveNodes(), b"\x7f\x00\x00\x01"
+        self.records = MemoryRecords()
+        live = LiveNodes()
+        self.client = b"\x7f\x00\x00\x01"
         if records:
             self.put(records)
         nodes = [PublishedNode(*member) for member in members]
@@ -162,7 +165,8 @@ class Served:
 
 
 def unreadable() -> Served:
-    served, records = Served(), MemoryRecords(Mock(get=Mock(side_effect=OSError("disk on fire"))))
+    served = Served()
+    records = MemoryRecords(Mock(get=Mock(side_effect=OSError("disk on fire"))))
     served.view = View.build(records, DnsSettings(), MemoryZones())
     return served
 
@@ -173,12 +177,15 @@ class Worker:
     def __init__(
         self, served, *, caching=True, cookies="on", maker=None, now_s=1e9, processes=1, forwards=False, **rrl
     ):
-        self.served, self.now_s, self.templates = served, now_s, Templates(served.view)
+        self.served = served
+        self.now_s = now_s
+        self.templates = Templates(served.view)
         options = {"policy": CookiePolicy(cookies), "rrl": RrlSettings(**rrl), "processes": processes}
         options |= dict.fromkeys(("wall_s", "monotonic_s"), lambda: self.now_s)
         self.answers = UdpAnswers(served.view, caching=caching, forwards=forwards, **options)
         self.answers.use_cookies(maker)
-        self.limiter, self.tick = self.answers.limiter, self.answers.tick
+        self.limiter = self.answers.limiter
+        self.tick = self.answers.tick
         self.cached = self.answers.cache.replies
 
     def ask_wire(self, query: bytes, client: bytes = UNKNOWN) -> bytes | None:
@@ -191,20 +198,20 @@ class Worker:
         reply = self.ask_wire(query, client)
         return None if reply is None else dns.message.from_wire(reply)
 
-    def assert_alike(self, query: bytes) -> bytes | None:
+    def assert_matches_pipeline(self, query: bytes) -> bytes | None:
         """Assert that the cache and the templates give the same reply as the pipeline, and return it."""
         reply = self.served.ask_wire(query)
         assert self.ask_wire(query, self.served.client) == reply, query
         return reply
 
-    def passes_on(self, query: bytes) -> bool:
+    def is_forwarded(self, query: bytes) -> bool:
         return self.ask_wire(query) is None and self.answers.must_pass_on
 
     def rcode_by_template(self, query: bytes) -> int | None:
         reply = self.templates.answer(query)
         return None if reply is None else reply[1] & 15
 
-    def hear_of(self, *changed_keys: bytes) -> None:
+    def invalidate(self, *changed_keys: bytes) -> None:
         self.answers.cache.forget([key[:8] for key in changed_keys])
 
     def counted(self, metric: str) -> int:
@@ -219,7 +226,8 @@ class Replica:
     """A real on-disk store with a status page, written as a node would write it."""
 
     def __init__(self, data_dir: Path) -> None:
-        self.data_dir, self.page_path = data_dir, data_dir / "status.page"
+        self.data_dir = data_dir
+        self.page_path = data_dir / "status.page"
         self.store = Store.open(data_dir)
         self.page = StatusPage.create(self.page_path, workers=2)
 
@@ -250,7 +258,8 @@ class Replica:
     async def workers(self, host="127.0.0.1", count=1, rrl=None, **options: Any):
         """Yield worker processes and their port. Queries queue on the socket until the workers have
         started."""
-        sockets, settings = bind_udp(host, 0, count), DnsSettings(rrl=RrlSettings(**rrl or {}))
+        sockets = bind_udp(host, 0, count)
+        settings = DnsSettings(rrl=RrlSettings(**rrl or {}))
         udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)
         await udp.start()
         try:

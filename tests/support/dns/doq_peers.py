@@ -24,12 +24,14 @@ class Client(QuicConnectionProtocol):
 
     streams_allowed = property(lambda self: self.quic._remote_max_streams_bidi)
     octets_allowed = property(lambda self: self.quic._remote_max_data)
-    was_sent_back = property(lambda self: self.quic._retry_count > 0)
+    got_retry = property(lambda self: self.quic._retry_count > 0)
 
     def __init__(self, quic, **options):
         super().__init__(quic, **options)
         self.quic = quic
-        self.streams, self.ended, self.resets = defaultdict(bytes), set(), {}
+        self.streams = defaultdict(bytes)
+        self.ended = set()
+        self.resets = {}
         self.closed_with = None
 
     def quic_event_received(self, event):
@@ -71,10 +73,13 @@ class Doq:
     closing_codes = property(lambda self: Counter(each.quic.closing.error_code for each in self.closed))
 
     def __init__(self, served, folder, host="127.0.0.1", defer=None):
-        self.folder, answers = folder, MessageAnswers(served.view, Padding.EDNS, defer=defer)
+        self.folder = folder
+        answers = MessageAnswers(served.view, Padding.EDNS, defer=defer)
         self.server = DoqServer(answers, self_signed(folder), Identity.generate())
-        self.port, self.close = self.server.listen(bind_udp(host, 0, 1)[0])[1], self.server.stop
-        self.clients, self.closed = [], []
+        self.port = self.server.listen(bind_udp(host, 0, 1)[0])[1]
+        self.close = self.server.stop
+        self.clients = []
+        self.closed = []
         self.server._closed = self.closed.append
 
     def _new_client(self, quic, **options):

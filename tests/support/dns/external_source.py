@@ -11,15 +11,19 @@ from aspen.dns.server.external_source import answering, is_foreign
 from tests.support.dns.dns_zones import MemoryZones
 from tests.support.dns.packets import MemoryRecords
 
-CLIENT, WAIT = ("192.0.2.9", 1), "wait"
+CLIENT = ("192.0.2.9", 1)
+WAIT = "wait"
 
 
-class Elsewhere:
+class FakePacketSource:
     """A source that serves `answers`. Lookups block until `open` is set, and fail if `fails` is set."""
 
     def __init__(self, answers, ours=()):
-        self.answers, self.fails = answers, False
-        self.looked_up, self.remembered, self.served_keys = [], set(), []
+        self.answers = answers
+        self.fails = False
+        self.looked_up = []
+        self.cached_keys = set()
+        self.served_keys = []
         self.open = asyncio.Event()
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
@@ -30,13 +34,13 @@ class Elsewhere:
         self.served_keys.append(public_key)
 
     def known(self, public_key):
-        return (True, self.answers.get(public_key)) if public_key in self.remembered else (False, None)
+        return (True, self.answers.get(public_key)) if public_key in self.cached_keys else (False, None)
 
     async def look_up(self, public_key, client):
         self.looked_up.append(public_key)
         await self.open.wait()
         if not self.fails:
-            self.remembered.add(public_key)
+            self.cached_keys.add(public_key)
 
     async def read(self, *keys, wait_ms=30_000):
         """Read the keys as one response would. Return their answers and whether any came from the source."""
@@ -58,7 +62,7 @@ class Elsewhere:
         answers = MessageAnswers(self.view, Padding.ASKED, defer=self.deferred())
         return await answers.answer_in_time(query, b"", CLIENT)
 
-    def read_at_once(self, key, due=None):
+    def read_without_waiting(self, key, due=None):
         """Return the key's answers without blocking, or WAIT.
 
         If `due` is given, read as a UDP worker does. `due` holds the keys that are due for a check.

@@ -32,7 +32,8 @@ from tests.support.dns.dns_zones import zone_from_text
 from tests.support.dns.packets import KEY, Z32
 
 CORPUS = Path(__file__).parent / "corpus.txt"
-CUT_KEY, NODE_KEY = bytes(range(1, 33)), bytes(range(2, 34))
+CUT_KEY = bytes(range(1, 33))
+NODE_KEY = bytes(range(2, 34))
 ZONE = """
 a A 192.0.2.1
 @ MX 10 a
@@ -114,7 +115,7 @@ def mutate(query: bytes, rng: random.Random) -> bytes:
 def check(query: bytes, worker: Worker) -> tuple[int, ...] | None:
     """Send the query and check the invariants. Return a summary of the outcome, or None if there is no
     reply."""
-    reply = worker.assert_alike(query)
+    reply = worker.assert_matches_pipeline(query)
     expects_no_reply = len(query) < 12 or query[2] & 0x80
     assert (reply is None) == bool(expects_no_reply)
     if reply is None:
@@ -139,7 +140,8 @@ def check(query: bytes, worker: Worker) -> tuple[int, ...] | None:
 def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...], bytes]:
     """Send `count` mutated queries and return the first query for each distinct outcome."""
     rng = random.Random(seed)
-    worker, queries = Worker(make_served(signed=signed), caching=False), make_queries()
+    worker = Worker(make_served(signed=signed), caching=False)
+    queries = make_queries()
     kinds: dict[tuple[int, ...], bytes] = {}
     for number in range(count):
         query = mutate(rng.choice(queries), rng)

@@ -13,7 +13,10 @@ class NameServer(socketserver.UDPServer):
 
     def __init__(self, records: dict, zone: str, rcode: int = 0, at: Any = ("127.0.0.1", 0)) -> None:
         super().__init__(at, socketserver.BaseRequestHandler)
-        self.records, self.zone, self.rcode, self.ttl_s = records, zone, rcode, 3_600
+        self.records = records
+        self.zone = zone
+        self.rcode = rcode
+        self.ttl_s = 3_600
         self.address = "{}:{}".format(*self.server_address)
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
@@ -25,7 +28,8 @@ class NameServer(socketserver.UDPServer):
     def finish_request(self, request: Any, client_address: Any) -> None:
         reply = dns.message.make_response(dns.message.from_wire(request[0]))
         reply.set_rcode(self.rcode)
-        name, rrtype = reply.question[0].name.to_text(), reply.question[0].rdtype.name
+        name = reply.question[0].name.to_text()
+        rrtype = reply.question[0].rdtype.name
         if texts := self.records.get((name, rrtype)):
             reply.answer.append(dns.rrset.from_text(name, self.ttl_s, "IN", rrtype, *texts))
         elif self.zone:

@@ -149,5 +149,6 @@ class Fields(random.Random):
 
 def generate(count: int, seed: int) -> list[tuple[str, str]]:
     """Return `count` pairs of type and RDATA text, cycling through all types."""
-    fields, kinds = Fields(seed), [(name, data) for names, data in TYPES.items() for name in names.split()]
+    fields = Fields(seed)
+    kinds = [(name, data) for names, data in TYPES.items() for name in names.split()]
     return [(name, fields.fill(data)) for name, data in (kinds[at % len(kinds)] for at in range(count))]

@@ -15,7 +15,7 @@ from aspen.dns.dnssec.rollover import UNCHANGED, PolicyChange, Stage
 from aspen.errors import OutcomeUnknown
 from aspen.state.commands import Command, Result
 from aspen.state.zones.commands import ZoneStep
-from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, Copy, SignedWorld, hosts
+from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, IxfrSecondary, SignedWorld, hosts
 
 Answer = tuple[str, frozenset[bytes], frozenset[int]]
 """The kind (`ds`, `keys` or `data`), the DS or DNSKEY records, and the tags of the signing keys."""
@@ -46,7 +46,8 @@ class Caches:
     """Every answer about a zone and its DS that resolvers may still have cached, in any combination."""
 
     def __init__(self, apex: bytes = APEX) -> None:
-        self._apex, self._until_s = apex, dict[Answer, float]()
+        self._apex = apex
+        self._until_s = dict[Answer, float]()
 
     def learn(self, now_s: float, *sources: dict[Answer, int]) -> None:
         """Cache these answers for their TTLs, and assert that every combination validates (RFC 4035 §5)."""
@@ -68,27 +69,31 @@ def ds_answers(world: SignedWorld) -> dict[Answer, int]:
     return {("ds", frozenset(ds), NONE): world.parent.ttl_s for ds in world.parent.servers.values()}
 
 
-class Rolling(SignedWorld):
+class RolloverWorld(SignedWorld):
     """A `SignedWorld` whose leader can crash before or after a command is committed."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.caches = Caches()
         self.fate: int | None = None  # if set, the seed for random leader crashes
-        self.dies_at_each_step = False  # crash at each rollover step: first before commit, then after
+        self.crashes_at_each_step = False  # crash at each rollover step: first before commit, then after
         self.deaths = 0
         self._died_at: object = None
         self._answers: tuple[int, dict[Answer, int]] = -1, {}
 
     async def propose(self, command: Command) -> Result:
-        is_committed, is_answered = True, True
-        if self.dies_at_each_step and isinstance(command, ZoneStep) and command.keys:
-            is_committed, is_answered = self.under_way() == self._died_at, False
+        is_committed = True
+        is_answered = True
+        if self.crashes_at_each_step and isinstance(command, ZoneStep) and command.keys:
+            is_committed = self.under_way() == self._died_at
+            is_answered = False
             self._died_at = self.under_way()
         elif self.fate is not None:
             rng = random.Random(self.fate)
-            self.fate, roll = rng.getrandbits(32), rng.randrange(6)
-            is_committed, is_answered = roll > 0, roll > 1
+            self.fate = rng.getrandbits(32)
+            roll = rng.randrange(6)
+            is_committed = roll > 0
+            is_answered = roll > 1
         result = await super().propose(command) if is_committed else None
         if not is_answered:
             self.deaths += 1
@@ -99,7 +104,8 @@ class Rolling(SignedWorld):
         """Return the answers that resolvers can cache now, with their TTLs."""
         if self._answers[0] == self.index:
             return self._answers[1]
-        served, signers = self.served(), defaultdict[tuple[bytes, int], set[int]](set)
+        served = self.served()
+        signers = defaultdict[tuple[bytes, int], set[int]](set)
         for owner, rrtype, _, rdata in served:
             if rrtype == RRSIG:
                 signers[owner, covered(rdata)].add(signing_tag(rdata))
@@ -124,14 +130,19 @@ class Rolling(SignedWorld):
         if (cds := self.published(CDS)) and rng.random() < chance:
             self.parent.servers[rng.choice(list(self.parent.servers))] = cds - {bytes(5)}
 
-    async def live(self, ended: Any = None, seed: int = 0, seen: Any = None, leaders_die: bool = True) -> Any:
+    async def live(
+        self, ended: Any = None, seed: int = 0, seen: Any = None, leaders_crash: bool = True
+    ) -> Any:
         """Advance hour by hour until `ended()` is true or, by default, until all rollovers are complete.
 
         Leaders crash at random unless the seed is 0. `seen` is awaited at each new stage. Return the stages
         that occurred.
         """
-        rng, stages, secondary, followed = random.Random(seed), set[Stage](), Copy(self), self.index
-        self.fate = seed if seed and leaders_die else None
+        rng = random.Random(seed)
+        stages = set[Stage]()
+        secondary = IxfrSecondary(self)
+        followed = self.index
+        self.fate = seed if seed and leaders_crash else None
         for _ in range(14 * 24):
             self.look()
             self.now_s += HOUR_S
@@ -139,10 +150,11 @@ class Rolling(SignedWorld):
             self.registry(rng)
             self.look()
             if rng.random() < 0.3:  # a rollover must not block changes
-                name, op = f"h{rng.randrange(1, 6)}", rng.choice(("set", "delete"))
+                name = f"h{rng.randrange(1, 6)}"
+                op = rng.choice(("set", "delete"))
                 with suppress(OutcomeUnknown):
                     await self.change(f"{op} {name} 600 A 192.0.2.9")
-            self.lead_anew()
+            self.change_leader()
             await self.renew()
             self.registry(rng)
             self.look()
@@ -170,7 +182,7 @@ class Rolling(SignedWorld):
 @pytest.fixture
 async def world(tmp_path):
     # Some tools use the real time. Starting nine days ago keeps the signatures valid for them.
-    world = Rolling(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
+    world = RolloverWorld(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
     await world.create(*HOSTS)
     yield world
     world.store.close()

@@ -53,7 +53,8 @@ from tests.support.state.one_member import OneMember
 
 ZONE = "example.com"
 APEX = name_from_text(ZONE)
-HOUR_S, DAY_S = 3_600, 86_400
+HOUR_S = 3_600
+DAY_S = 86_400
 COOKIE = "a cookie for signing zones, long enough"
 SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCKS_S
 """The time until a change has reached secondaries that missed the NOTIFY."""
@@ -97,7 +98,9 @@ class SignedWorld(OneMember):
 
     def __init__(self, folder: Path, now_s: float | None = None) -> None:
         super().__init__(Store.open(folder, map_bytes=256 * 1_048_576))
-        self.folder, self.parent, self.commands = folder, ParentZone(), list[Command]()
+        self.folder = folder
+        self.parent = ParentZone()
+        self.commands = list[Command]()
         self._settings = LmdbSettings(self.store)
         self.now_s = time.time() if now_s is None else now_s
         self.leader_s = 0.0  # how far the leader's clock is ahead
@@ -107,11 +110,13 @@ class SignedWorld(OneMember):
 
     def restart(self, *origins: str, cookies: Sequence[str] = (COOKIE,)) -> None:
         compiled = compile_origins(DnsSettings(origins=origins)) if origins else {}
-        self._origins, self._seal = origins, Box(ClusterSecrets.of(cookies))
+        self._origins = origins
+        self._seal = Box(ClusterSecrets.of(cookies))
         self._made = {name: each.zone for name, each in compiled.items()}
         self._security = self._node()
         self._nodes = [self._security.changes, self._node().changes]
-        self._keys, self._author = self._nodes[0].keys, ZoneAuthor(self._nodes[0])
+        self._keys = self._nodes[0].keys
+        self._author = ZoneAuthor(self._nodes[0])
         self._lead(self._security)
         self._online = Answerer(0).view.online
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
@@ -120,7 +125,7 @@ class SignedWorld(OneMember):
         changes = ZoneChanges(self, self.zones, self._seal, lambda: self.now_s)
         return ZoneSecurity(changes, self._made, self.parent)
 
-    def lead_anew(self) -> None:
+    def change_leader(self) -> None:
         """Simulate a leader change. The new leader knows only the replicated state."""
         self._lead(self._node())
 
@@ -155,7 +160,8 @@ class SignedWorld(OneMember):
             for duty in self._duties[: 3 if seal or self._origins else 2]:
                 with suppress(ProposalError):  # the housekeeper ignores these too
                     await duty.run(int(self.now_s * 1_000), 0)
-        self.unrenewed, self.waiting = self._duties[0].failed, self._duties[1].waiting
+        self.unrenewed = self._duties[0].failed
+        self.waiting = self._duties[1].waiting
 
     async def create(self, *records: str, zone=ZONE, servers=("ns1",), ns1="192.0.2.53") -> None:
         fields = [_RECORD.findall(line)[0] for line in (f"ns1 A {ns1}", *records)]
@@ -215,14 +221,14 @@ class SignedWorld(OneMember):
     async def import_keys(self, keys: Sequence[Any]) -> Any:
         return await self._security.import_keys(APEX, keys)
 
-    async def take_keys(self, other: "SignedWorld") -> None:
+    async def copy_keys_from(self, other: "SignedWorld") -> None:
         keys = [StoredKey(k.private_key, k.algorithm, Role[k.role.upper()]) for k in other.export_keys()]
         await self.import_keys(keys)
 
     def export_keys(self) -> Any:
         return self._security.list_keys(APEX, private=True)
 
-    def bring_along(self, *roles: str, algorithm: int = 13) -> None:
+    def replace_keys(self, *roles: str, algorithm: int = 13) -> None:
         """Replace the zone's keys with new ones, as if they came from another server."""
         ring = KeyRing(new_keys([(Role[role.upper()], algorithm) for role in roles], 0))
         self.overwrite_keys(self._keys.sealed(self.zone_id(), ring))
@@ -237,7 +243,7 @@ class SignedWorld(OneMember):
         """Return the keys of the zone, or of `origin` if given."""
         return self._security.keys_of(name_from_text(origin)) if origin else self._keys.of(self.zone_id())
 
-    def news_for_workers(self) -> tuple[bytes, ...] | None:
+    def worker_key_messages(self) -> tuple[bytes, ...] | None:
         """Reload the origins' keys. Return the messages for UDP workers, or None if nothing changed."""
         return self._origin_keys.messages if self._origin_keys.look() else None
 
@@ -247,7 +253,7 @@ class SignedWorld(OneMember):
     def stages(self) -> set[Stage]:
         return {each.stage for each in self.under_way()}
 
-    async def told(self, after_s: float = 0, times: int = 1) -> str:
+    async def next_step(self, after_s: float = 0, times: int = 1) -> str:
         """Advance the clock and return the next step that the DNSSEC status shows to the operator."""
         await self.renew(after_s, times)
         return (await self.status()).next
@@ -327,11 +333,12 @@ async def _once(piece: Any) -> AsyncIterator[Any]:
     yield piece
 
 
-class Asker:
+class ServerProbe:
     """Queries other servers about `zone` as a leader does. The servers and the resolver listen on `port`."""
 
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
-        self._servers, self._apex = ServersByDns(PlainDns([("127.0.0.1", port)]), port), name_from_text(zone)
+        self._servers = ServersByDns(PlainDns([("127.0.0.1", port)]), port)
+        self._apex = name_from_text(zone)
         self.has = partial(self._servers.has, self._apex)
         self.keys = partial(self._servers.keys, self._apex)
         self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).lacking
@@ -341,11 +348,13 @@ class Asker:
         return await self._servers.ask(self._apex, servers)
 
 
-class Copy:
+class IxfrSecondary:
     """A secondary that applies IXFR diffs (RFC 1995 §4) and checks that each one applies cleanly."""
 
     def __init__(self, world: SignedWorld) -> None:
-        self._world, self._serial, self._records = world, world.serial(), set(world.served())
+        self._world = world
+        self._serial = world.serial()
+        self._records = set(world.served())
 
     def follow(self) -> None:
         for step in self._world.differences(self._serial) or ():

@@ -18,7 +18,7 @@ LIMITS = {
 }
 
 
-class Door:
+class StreamListener:
     connections = property(lambda self: len(self.server.connections))
     answered = property(lambda self: len(self._answers))
     refused = property(lambda self: self.server.connections.refused)
@@ -26,19 +26,23 @@ class Door:
     refused_handshakes = property(lambda self: self.listener.handshakes.refused)
 
     def __init__(self, folder, stack):
-        self.folder, self._stack, self.context = folder, stack, None
+        self.folder = folder
+        self._stack = stack
+        self.context = None
 
     async def open(self, *, tls=False, host="127.0.0.1", defer=None, **limits):
         view = Served("@ 30 A 192.0.2.1" + long_texts("big", 9)).view
         # Use long timeouts, so that only the limit under test closes a connection.
         self._limit(**{"idle_ms": 600_000, "read_ms": 600_000} | limits)
-        self.server, self._answers = TcpServer(view, defer=defer, encrypted=tls), []
+        self.server = TcpServer(view, defer=defer, encrypted=tls)
+        self._answers = []
         self.server.on_answer = lambda _client, reply: self._answers.append(reply)
         self._stack.push_async_callback(self.close)
         if not tls:
             self.address = await self.server.start_on(bind_tcp(host, 0))
             return
-        context, self.context = self_signed(self.folder).context, client_context(self.folder, "dot")
+        context = self_signed(self.folder).context
+        self.context = client_context(self.folder, "dot")
         self.listener = TlsListener(lambda: context("dot"), lambda _: self.server.new_connection())
         self.address = self.listener.start(bind_tcp(host, 0))
 

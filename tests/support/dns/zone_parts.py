@@ -55,7 +55,8 @@ class Leader(World):
         self.looked = asyncio.Event()
 
     def start(self, part: Any) -> None:
-        self.wake, self.close = part.progressed, part.close
+        self.wake = part.progressed
+        self.close = part.close
         part.start()
 
     def leading_term(self) -> int | None:
@@ -69,7 +70,7 @@ class Leader(World):
         await self.looked.wait()
 
 
-class Announcer(Leader):
+class NotifyingLeader(Leader):
     """A leader that sends NOTIFY messages."""
 
     def begin(self, *keys: Any, delay_ms: int = 5, retry_min_ms: int = 60_000) -> None:
@@ -77,7 +78,8 @@ class Announcer(Leader):
         patch.multiple(limits, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
         known = {key.name: key for key in keys}
         self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, None))
-        self.sent_and_answered, self.tasks = lambda: (notifier.sent, notifier.answered), asyncio.all_tasks()
+        self.sent_and_answered = lambda: (notifier.sent, notifier.answered)
+        self.tasks = asyncio.all_tasks()
 
     async def tell(self) -> None:
         """Make the notifier scan the zones, and wait for all tasks that it starts."""
@@ -87,7 +89,7 @@ class Announcer(Leader):
                 await asyncio.wait(begun)
 
 
-class Follower(Leader):
+class RefreshingLeader(Leader):
     """A leader that refreshes secondary zones."""
 
     def __init__(self) -> None:
@@ -96,7 +98,8 @@ class Follower(Leader):
         transfers = Mock(wraps=TransferClient({}, time.time))
         followed = FollowedZones(self, self.zones, transfers)
         self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
-        self.unfollow, self.asked = followed.unfollow, transfers.transfer
+        self.unfollow = followed.unfollow
+        self.asked = transfers.transfer
         self.notified = Notices(self, self.zones).notified
         refresher = ZoneRefresher(
             self.zones,
@@ -118,7 +121,7 @@ class Follower(Leader):
     def copy(self) -> Any:
         return next(zone for zone in self.zones.followed() if zone.apex == APEX)
 
-    def complaint(self, later_ms: int = 0) -> str | None:
+    def health_reason(self, later_ms: int = 0) -> str | None:
         """Return the reason why the health check is degraded, if it is."""
         check = check_followed(self.zones, self.time_ms + later_ms)
         assert (check.name, check.status.name == "DEGRADED") == ("followed", bool(check.reason))
@@ -131,13 +134,13 @@ class Follower(Leader):
                 await self.look()
             await self.look()
 
-    async def gets(self, serial: int) -> None:
+    async def wait_for_serial(self, serial: int) -> None:
         await self.until(lambda: self.zones.existing(APEX).serial == serial)
 
-    async def fails(self, reason: str) -> None:
+    async def wait_for_error(self, reason: str) -> None:
         await self.until(lambda: reason in self.copy().state.error)
 
-    async def asks_after(self, seconds: int) -> bool:
+    async def polls_after(self, seconds: int) -> bool:
         """Advance the clock and return True if that triggers a request to a primary."""
         refreshes = (task for task in asyncio.all_tasks() if task.get_name() == "refresh of a zone")
         # a refresh still running would schedule the next one from the new time

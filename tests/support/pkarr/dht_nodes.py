@@ -1,4 +1,4 @@
-"""A BitTorrent DHT on loopback: libtorrent sessions, each a node, that know each other."""
+"""A BitTorrent DHT on loopback, with one libtorrent session per node."""
 
 import hashlib
 import time
@@ -23,8 +23,8 @@ _SETTINGS = {
     "enable_dht": True,
     **dict.fromkeys(("enable_lsd", "enable_upnp", "enable_natpmp"), False),
     "dht_bootstrap_nodes": "",
-    # One node of an address, and two have that from which the tests ask. So none remembers who asks: that
-    # doesn't answer, and would be waited for.
+    # Allow one routing table entry per address. Two nodes share the address that the tests query from, so no
+    # node adds the test client, which never responds and would cause timeouts.
     "dht_restrict_routing_ips": True,
     "dht_restrict_search_ips": False,
     "dht_prefer_verified_node_ids": False,
@@ -36,7 +36,7 @@ _SETTINGS = {
 
 
 class Node:
-    """One libtorrent session, with its DHT only. All have addresses of their own, but for the first two."""
+    """A DHT-only libtorrent session. Each node has its own address, except that the first two share one."""
 
     def __init__(self, number: int) -> None:
         self.host = f"127.0.{max(0, number - 1)}.1"
@@ -52,8 +52,8 @@ class Node:
         return self.host, int(self.session.listen_port())
 
     def put(self, seed: bytes, value: bytes) -> int:
-        """Publish a value under a key as libtorrent does: it signs, and counts the sequence number up."""
-        # The key as it was expanded (RFC 8032 §5.1.5).
+        """Publish a value. libtorrent signs it and increments the sequence number, which is returned."""
+        # libtorrent expects the expanded secret key (RFC 8032 §5.1.5).
         expanded = bytearray(hashlib.sha512(seed).digest())
         expanded[0] &= 248
         expanded[31] = expanded[31] & 63 | 64
@@ -64,35 +64,35 @@ class Node:
         return int(alert.seq)
 
     def get(self, public_key: bytes) -> tuple[int, bytes, bytes] | None:
-        """Sequence number, signature and value under a key."""
+        """Return the sequence number, signature and value stored under a key, or None."""
         self.session.dht_get_mutable_item(public_key, b"")
         alert = self._wait(
             lt.dht_mutable_item_alert, lambda each: each.authoritative and bytes(each.key) == public_key
         )
-        # A lookup that found nothing ends with an item that is none, and a signature of whatever there was.
+        # An unsuccessful lookup ends with an empty item and an arbitrary signature.
         return (alert.seq, alert.signature, alert.item) if alert.item and alert.seq > 0 else None
 
     def wait_for_others(self, count: int) -> None:
-        """Until it knows so many nodes."""
+        """Wait until the routing table has `count` nodes."""
         known = 0
         while known < count:
             self.session.post_dht_stats()
             stats = self._wait(lt.dht_stats_alert, lambda _: True)
             known = sum(bucket["num_nodes"] for bucket in stats.routing_table)
 
-    def _wait(self, kind: type, wanted: Any) -> Any:
+    def _wait(self, kind: type, matches: Any) -> Any:
         deadline = time.monotonic() + WAIT_S
         while time.monotonic() < deadline:
             self.session.wait_for_alert(200)
             for alert in self.session.pop_alerts():
-                if isinstance(alert, kind) and wanted(alert):
+                if isinstance(alert, kind) and matches(alert):
                     return alert
         raise AssertionError(f"libtorrent gave no {kind.__name__}")
 
 
 @contextmanager
 def running(size: int = 10) -> Iterator[list[Node]]:
-    """`size` nodes, each of which has heard of all others."""
+    """Yield `size` nodes that have all been introduced to each other."""
     nodes = [Node(number) for number in range(size)]
     try:
         for node, other in permutations(nodes, 2):

@@ -1,4 +1,4 @@
-"""A DHT on loopback whose nodes are a few lines each."""
+"""A DHT of minimal fake nodes on loopback."""
 
 import asyncio
 import socket
@@ -20,17 +20,18 @@ HOST = "127.0.0.1"
 
 
 class Node(asyncio.DatagramProtocol):
-    """Knows all others, takes every item, and tells who asks that they are at 9.8.7.6."""
+    """Returns the other nodes as contacts, accepts every item, and reports the client's address as
+    9.8.7.6."""
 
     def __init__(self, number: int) -> None:
         self.id = bytes((number,)) * 20
         self.others: list[Node] = []
-        self.puts: list[int] = []  # their sequence numbers
-        self.keys: list[bytes] = []  # and their public keys
+        self.puts: list[int] = []  # the sequence numbers of stored items
+        self.keys: list[bytes] = []  # the public keys of stored items
         self.refuses = False
         self.is_unreachable = False
-        self.put_error: int | None = None  # the code with which it refuses every `put`
-        self.item: dict[bytes, Any] = {}  # what it answers every `get` with
+        self.put_error: int | None = None  # if set, the error code returned for every `put`
+        self.item: dict[bytes, Any] = {}  # the item returned for every `get`
         self.other_messages: list[bytes] = []
 
     def connection_made(self, transport: Any) -> None:
@@ -60,20 +61,20 @@ class Node(asyncio.DatagramProtocol):
 
 
 def signed_item(owner: Identity, value: Any, sequence: int) -> dict[bytes, Any]:
-    """An item with a valid signature, whatever its value is."""
+    """Build a validly signed item with an arbitrary value."""
     signature = owner.sign(b"3:seqi%de1:v%b" % (sequence, encode(value)))
     return {b"k": owner.endpoint_id, b"seq": sequence, b"sig": signature, b"v": value}
 
 
 @asynccontextmanager
 async def running(*hosts: str) -> AsyncIterator[tuple[DhtClient, list[Node]]]:
-    """A client and a node at each address, which know each other."""
+    """Yield a client and one node per host. The nodes know each other."""
     loop = asyncio.get_running_loop()
     nodes: list[Node] = []
     for number, host in enumerate(hosts):
         _, node = await loop.create_datagram_endpoint(lambda n=number: Node(n), local_addr=(host, 0))
         nodes.append(node)
-    for at, node in enumerate(nodes):  # an answer has room for twenty
+    for at, node in enumerate(nodes):  # a response has room for twenty contacts
         node.others = (nodes[at + 1 :] + nodes[:at])[:20]
     client = DhtClient([nodes[0].address], host=HOST)
     await client.start()
@@ -90,7 +91,7 @@ def started_publisher(client: DhtClient, per_s: int) -> DhtPublisher:
 
 
 class Leader:
-    """A node's round in one term, whose turns the test gives."""
+    """The leader's republish task for one term, run step by step by the test."""
 
     def __init__(self, node, publisher: DhtPublisher) -> None:
         self.publisher = publisher
@@ -98,7 +99,7 @@ class Leader:
         self.led_for_ms = 0
 
     async def turn(self, now_ms: int = 0) -> None:
-        """One turn, and the publications that it has queued."""
+        """Run the task once and wait for the publications that it queued."""
         self.led_for_ms += limits.DHT_REPUBLISH_SAVE_MS
         publisher = self.publisher
         queued = []
@@ -114,8 +115,8 @@ class Leader:
             await self.turn(now_ms)
 
 
-def told_and_published(host: str) -> tuple[list[str], list[str]]:
-    """The hosts that a node bound to this one tells to members, and those that it publishes."""
-    told = reachable_addresses((host, 7300))
-    assert {port for _, port in told} == {7300}
-    return [host for host, _ in told], [host for host, _ in numeric(told)]
+def advertised_and_published(host: str) -> tuple[list[str], list[str]]:
+    """Return the hosts that a node bound to `host` advertises to members, and those that it publishes."""
+    advertised = reachable_addresses((host, 7300))
+    assert {port for _, port in advertised} == {7300}
+    return [host for host, _ in advertised], [host for host, _ in numeric(advertised)]

@@ -1,4 +1,4 @@
-"""The servers of a parent zone are found by a resolver, and asked for the DS of a zone: all on loopback."""
+"""Finding a parent zone's servers through a resolver and querying them for a DS, all on loopback."""
 
 from contextlib import ExitStack
 
@@ -10,9 +10,10 @@ from aspen.dns.wire.rrset import RRset
 from aspen.errors import NetworkError
 from tests.support.dns.dns_zones import wire
 from tests.support.dns.name_servers import NameServer
-from tests.support.dns.signed_world import Asker
+from tests.support.dns.signed_world import ServerProbe
 
-ZONE, DS = "zone.parent.test.", f"12345 13 2 {'0f' * 32}"
+ZONE = "zone.parent.test."
+DS = f"12345 13 2 {'0f' * 32}"
 RESOLVER = {
     ("parent.test.", "NS"): ["ns1.parent.test.", "NS2.Parent.test.", "lost.parent.test."],
     ("ns1.parent.test.", "A"): ["127.0.0.2"],
@@ -22,14 +23,18 @@ RESOLVER = {
 
 @pytest.fixture
 def serve(world):
-    """Starts servers at 127.0.0.1, .2 and so on. Who asks with the first as its resolver, and the servers."""
+    """Yield a function that starts servers on 127.0.0.1, .2 and so on.
+
+    It returns a client that uses the first server as its resolver, followed by the servers.
+    """
 
     def start(*served: tuple, zone: str = ZONE) -> tuple:
-        servers, port = [], 0
+        servers = []
+        port = 0
         for number, each in enumerate(served, 1):
             servers.append(stack.enter_context(NameServer(*each, at=(f"127.0.0.{number}", port))))
             port = servers[0].server_address[1]
-        return Asker(world, port, zone), *servers
+        return ServerProbe(world, port, zone), *servers
 
     with ExitStack() as stack:
         yield start
@@ -39,7 +44,7 @@ def rrset(rrtype: str, text: str) -> RRset:
     return RRset(3_600, (dns.rdata.from_text("IN", rrtype, text).to_wire(),))
 
 
-async def test_each_server_of_the_parent_is_asked(serve):
+async def test_every_parent_server_is_queried(serve):
     parent = "parent.test."
     asker, _, ns1, _ = serve((RESOLVER, "test."), ({(ZONE, "DS"): [DS]}, parent), ({}, parent))
     lost = "lost.parent.test.", None, "has no address", False
@@ -48,7 +53,7 @@ async def test_each_server_of_the_parent_is_asked(serve):
     assert await asker.ds(ns1.address) == [(ns1.address, rrset("DS", DS), "", False)]
 
 
-async def test_what_isn_t_an_answer_of_the_parent(serve):
+async def test_invalid_parent_answers_are_reported(serve):
     not_served = "doesn't serve the parent zone"
     for *served, failure in ((ZONE, not_served), ("", not_served), ("", dns.rcode.REFUSED, "doesn't answer")):
         asker, server = serve(({}, *served))
@@ -61,16 +66,18 @@ async def test_zones_without_a_parent(serve):
         await serve(({}, "test."))[0].ds()
 
 
-async def test_the_keys_that_a_zone_s_own_servers_have(serve):
-    """Those of the zone's NS records, and those to which resolvers are still sent."""
-    resolver, key = RESOLVER | {(ZONE, "NS"): ["NS2.parent.test."]}, "257 3 13 " + 88 * "A"
+async def test_dnskeys_are_fetched_from_the_zones_servers(serve):
+    """Both the servers in the zone's NS records and those that resolvers are still referred to are
+    queried."""
+    resolver = RESOLVER | {(ZONE, "NS"): ["NS2.parent.test."]}
+    key = "257 3 13 " + 88 * "A"
     asker, *_ = serve((resolver, "test."), ({(ZONE, "DNSKEY"): [key]}, ZONE), ({}, ZONE))
     expected = [("ns1.parent.test.", rrset("DNSKEY", key), "", False), ("ns2.parent.test.", None, "", False)]
     assert await asker.keys([wire("ns1.parent.test.")]) == expected
 
 
-async def test_whether_a_secondary_has_a_version(serve):
-    """One that answers with an error has no old one to answer from; one that is silent may."""
+async def test_secondary_serial_check(serve):
+    """A secondary that returns an error serves no old version, but an unreachable one might."""
     soa = {(ZONE, "SOA"): ["ns1. hostmaster. 7 7200 900 1209600 300"]}
     asker, failing, server = serve(({}, "", dns.rcode.SERVFAIL), (soa, ""))
     assert await asker.has(7, failing.server_address)
@@ -79,10 +86,11 @@ async def test_whether_a_secondary_has_a_version(serve):
     assert not await asker.has(7, server.server_address)
 
 
-async def test_rfc8555_8_4_a_name_server_that_lacks_the_record_of_a_challenge_is_named(serve, world):
+async def test_rfc8555_8_4_server_without_the_challenge_is_reported(serve, world):
     await world.create(zone=ZONE)
     resolver = RESOLVER | {(ZONE, "NS"): RESOLVER["parent.test.", "NS"]}
-    texts, name = {(f"_acme-challenge.www.{ZONE}", "TXT"): ["old", "new"]}, f"www.{ZONE[:-1]}"
+    texts = {(f"_acme-challenge.www.{ZONE}", "TXT"): ["old", "new"]}
+    name = f"www.{ZONE[:-1]}"
     asker, *_ = serve((resolver, "test."), (texts, ZONE), ({}, ZONE))
     assert await asker.lacking_challenge(name, "new") == ["ns2.parent.test."]
     assert await asker.lacking_challenge(name, "newer") == ["ns1.parent.test.", "ns2.parent.test."]

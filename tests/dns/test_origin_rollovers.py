@@ -1,4 +1,4 @@
-"""The keys of signed origins: exchanged without a bogus moment, and by one node at a time."""
+"""Key rollover for signed pkarr origins: never bogus, and safe against concurrent changes."""
 
 import asyncio
 import time
@@ -27,7 +27,7 @@ def with_origins(world):
 
 
 async def live(world, until: Stage | None = None) -> None:
-    """Until the only rollover is at this stage, or until there is none. The parent zone reads CDS."""
+    """Advance until the only rollover reaches the stage `until`, or ends. The parent zone polls CDS."""
     for _ in range(24 * 14):
         keys = world.keys(ORIGIN)
         served = frozenset(keys.apex_records(APEX)[DNSKEY].rdatas)
@@ -42,16 +42,16 @@ async def live(world, until: Stage | None = None) -> None:
     raise AssertionError(f"it doesn't go on: {keys.ring.rollovers}")
 
 
-async def test_a_key_is_exchanged_without_a_bogus_moment(world):
+async def test_rollover_is_never_bogus(world):
     status = await world.secure(zone=ORIGIN)
     assert status.signed
     assert "when unsigned answers have expired from caches" in status.next
     await live(world)
     assert (await world.status(ORIGIN)).next.endswith("no action is needed.")
-    (message,) = world.news_for_workers()
+    (message,) = world.worker_key_messages()
     old = world.keys(ORIGIN).signers(SOA)
     await world.roll_over(zone=ORIGIN)
-    assert message not in world.news_for_workers()  # they get the new key, too
+    assert message not in world.worker_key_messages()  # the workers get the new key too
     await live(world, Stage.SUBMIT)
     assert len(world.keys(ORIGIN).signers(SOA)) == 1  # no secondary needs another signature
     await live(world)
@@ -61,7 +61,7 @@ async def test_a_key_is_exchanged_without_a_bogus_moment(world):
     assert len(world.sealed_keys()) == 1
 
 
-async def test_of_two_changes_at_the_same_time_none_is_lost(world):
+async def test_concurrent_changes_are_not_lost(world):
     await world.secure(zone=ORIGIN)
     world.delay = 0.001
     policy = {"parents": ("192.0.2.1:53",), "ksk_lifetime_s": 99 * DAY_S, "zsk_lifetime_s": 30 * DAY_S}
@@ -74,19 +74,19 @@ async def test_unsigning_waits_for_the_parent_and_keeps_the_key(world):
     ds = (await world.secure(zone=ORIGIN)).ds
     await live(world)
     assert (await world.unsecure(ORIGIN)).signed
-    assert (await world.secure(zone=ORIGIN)).signed  # calls it off
+    assert (await world.secure(zone=ORIGIN)).signed  # this cancels the unsigning
     await live(world)
     await world.unsecure(ORIGIN)
     world.parent.put()
     await world.renew(HOUR_S, 72)
     assert not (await world.status(ORIGIN)).signed
-    assert world.news_for_workers() is None
+    assert world.worker_key_messages() is None
     assert len(world.server().ask(ORIGIN, "SOA").answer) == 1
     assert (await world.secure(zone=ORIGIN)).ds == ds
 
 
-async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world, tmp_path):
-    """Unbound follows the chain from the parent, which is signed in advance, to the origin."""
+async def test_parent_zone_must_delegate_the_origin_and_gets_its_ds(world, tmp_path):
+    """Unbound follows the chain from the parent, which has stored signatures, to the origin."""
     world.now_s -= 2 * DAY_S
     await world.create()
     with refused(r"`aspen record set --zone example.com. keys.example.com. NS"):
@@ -96,7 +96,7 @@ async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world, tmp_
     assert (await world.secure(zone=ORIGIN)).warnings == ()
     await world.renew(HOUR_S, 48)
     assert world.published(DS) == {ds_for(world.keys(ORIGIN).submitted[0].dnskey, ORIGIN)}
-    world.news_for_workers()
+    world.worker_key_messages()
     server = world.server(time.time())
     server.publish('_iroh 30 TXT "relay=https://relay.example./"', KEY)
     async with server.serving() as port:
@@ -105,7 +105,7 @@ async def test_a_zone_above_must_delegate_the_origin_and_gets_its_ds(world, tmp_
                 assert await resolved(at, f"_iroh.{key}.{ORIGIN}", "TXT") == ("NOERROR", True, rrsets)
 
 
-async def test_a_zone_below_must_be_delegated(world):
+async def test_child_zone_must_be_delegated(world):
     await world.create(zone=f"sub.{ORIGIN}")
     with refused(r"`aspen zone create keys.example.com. --ns <server>`, then"):
         await world.secure(zone=ORIGIN)
@@ -120,11 +120,11 @@ async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(world):
     assert not world.is_signed(ORIGIN)
 
 
-async def test_other_kinds_of_keys(world):
-    wanted = PolicyChange(algorithm=15, single_type_signing=False)
-    status = await world.secure(wanted, ORIGIN)
+async def test_other_key_policies(world):
+    policy = PolicyChange(algorithm=15, single_type_signing=False)
+    status = await world.secure(policy, ORIGIN)
     assert {(key.algorithm, key.role) for key in status.keys} == {(15, "ksk"), (15, "zsk")}
-    world.news_for_workers()
+    world.worker_key_messages()
     for rrtype, key in zip(("DNSKEY", "SOA"), status.keys, strict=True):
         _, (rrsig,) = world.server().ask(ORIGIN, rrtype).answer
         assert (rrsig.algorithm, rrsig.key_tag) == (15, key.tag)

@@ -17,7 +17,9 @@ from aspen.raft.core.admission import AddLearner
 from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob
 from aspen.state.store.environment import STATE_TABLES
 
-DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
+DONE = "done"
+REFUSED = "refused"
+UNKNOWN = "unknown"
 INITIAL_MEMBERS = (1, 2, 3)
 
 
@@ -119,7 +121,8 @@ class Scenario:
         return DONE
 
     async def _write(self) -> None:
-        key, value = f"k{self.rng.randrange(4)}", str(self.rng.random())
+        key = f"k{self.rng.randrange(4)}"
+        value = str(self.rng.random())
         try:
             await KvClient(self.random_member()).write(WriteCommand.Set(key, value))
         except KeyValueStoreError.Timeout:
@@ -147,7 +150,7 @@ class Scenario:
 
     def check(self) -> None:
         members = [self.cluster[node_id] for node_id in INITIAL_MEMBERS]
-        for key, outcome in self.outcome.items():
+        for key, outcome in self.reported.items():
             assert outcome == UNKNOWN or (key in self.seen) == (outcome == DONE)
         assert len({member.roster for member in members}) == 1
         assert members[0].roster.conf_state.voters == INITIAL_MEMBERS

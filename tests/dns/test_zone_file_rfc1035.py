@@ -1,5 +1,4 @@
-"""Master files (RFC 1035 §5), as people have them: read as other servers read them, written so that they
-read the same."""
+"""Zone files (RFC 1035 §5): they parse as on other servers, and written files round-trip."""
 
 import itertools
 import re
@@ -92,10 +91,10 @@ def short(records: Iterable[ZoneRecord]) -> list[str]:
     return [record_text(record).replace(".example.com.", "") for record in records]
 
 
-def fed(pieces: Iterable[bytes], mistakes: list[MasterFileError] | None = None) -> list:
-    """The records with their lines; mistakes are raised unless there is a list for them."""
+def fed(chunks: Iterable[bytes], mistakes: list[MasterFileError] | None = None) -> list:
+    """Return the records with their line numbers. Errors are appended to `mistakes` if given, or raised."""
     reader = MasterFileReader(ORIGIN, 3_600, None if mistakes is None else mistakes.append)
-    return [*(each for piece in pieces for each in reader.feed(piece)), *reader.finish()]
+    return [*(each for piece in chunks for each in reader.feed(piece)), *reader.finish()]
 
 
 def cut(data: bytes, size: int) -> list[bytes]:
@@ -116,31 +115,32 @@ def by_dnspython(text: str, origin: str = "example.com.") -> set[tuple[bytes, in
 
 
 def by_bind(file: Path, name: str = "example.com", form: str = "text") -> bytes:
-    """What BIND reads, written with whole names; nothing if it doesn't load the zone."""
+    """Return the zone as BIND reads it, with absolute names. The result is empty if BIND rejects the zone."""
     command = f"named-compilezone -q -k ignore -n ignore -i none -r ignore -F {form} -s full -o - {name}"
     return subprocess.run([*command.split(), file], cwd=file.parent, capture_output=True, timeout=30).stdout
 
 
 def comparable(records: Iterable[ZoneRecord], origin: bytes = ORIGIN) -> set[str]:
-    """Owners are folded; so are names in the data, where servers may keep letters."""
+    """Normalize records by lower-casing owners and names in RDATA, whose case servers may preserve."""
     return {record_text(record).lower() for record in records if record.owner.endswith(origin)}
 
 
 def loaded_by_bind_and_knot(text: str, folder: Path) -> set[bool]:
     (file := folder / "zone").write_text(text)
-    bind, knot = ["named-checkzone", "-i", "local"], ["kzonecheck", "-o"]
+    bind = ["named-checkzone", "-i", "local"]
+    knot = ["kzonecheck", "-o"]
     commands = [[*each, "example.com", file] for each in (bind, knot)]
     return {not subprocess.run(each, timeout=30).returncode for each in commands if shutil.which(each[0])}
 
 
-def test_the_file_of_rfc_1035():
+def test_rfc1035_example_file():
     lines, records = zip(*read_master_file(RFC_FILE.encode(), name_from_text("ISI.EDU.")), strict=True)
     soa = "isi.edu. 100 IN SOA VENERA.ISI.EDU. Action\\.domains.ISI.EDU. 20 7200 600 3600000 60"
     assert (record_text(records[0]), lines) == (soa, (2, 9, 10, 11, 13, 14, 15))
     assert set(read(RFC_FILE, name_from_text("isi.edu."))) == by_dnspython(RFC_FILE, "isi.edu.")
 
 
-def test_what_is_written_reads_the_same_for_us_and_for_others(tmp_path):
+def test_written_file_round_trips_through_other_parsers(tmp_path):
     records = read(FULL_FILE)
     text = written(records)
     again = read(text, name_from_text("other."))
@@ -154,18 +154,19 @@ def test_what_is_written_reads_the_same_for_us_and_for_others(tmp_path):
 
 @pytest.mark.parametrize("ends", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_encodings_line_ends_and_where_the_pieces_end_do_not_matter(ends, encoding):
+def test_encoding_line_endings_and_chunking_do_not_matter(ends, encoding):
     text = FULL_FILE + 'a TXT "é" ; ü\n\n \tTXT\t"x"\n'
     whole = read_master_file(text.encode(), ORIGIN)
     for size in (1, 7, 10_000):
         assert fed(cut(text.replace("\n", ends).encode(encoding), size)) == whole
 
 
-X, Y = "x" * 255, "y" * 255
+X = "x" * 255
+Y = "y" * 255
 MEANT = {
     '\ufeffa\t60\tIN\tA\t192.0.2.1\r\n\r\n \tTXT\t"x"\r\n': ["a 60 IN A 192.0.2.1", 'a 60 IN TXT "x"'],
     '"a" 60 NS .\nb\\\\. 60 NS .\nb\\. 60 NS .': ["a 60 IN NS .", r"b\\. 60 IN NS .", r"b\. 60 IN NS ."],
-    # Windows says when a record was refreshed.
+    # Windows DNS adds the time at which a record was refreshed.
     "a [AGE:3578441]\t1200\tNS\t.\n  [Aging:3578442] 600 MX 0 dc1": ["a 1200 IN NS .", "a 600 IN MX 0 dc1"],
     # `dig -k KEY ZONE AXFR` ends with its signature.
     "a 60 NS .\nkey.example. 0 ANY TSIG hmac-sha256. 1797974033 300 2 AQI= 4664 NOERROR 0": ["a 60 IN NS ."],
@@ -176,18 +177,18 @@ MEANT = {
 }
 
 
-def test_what_people_and_programs_write_is_read_as_meant():
+def test_real_world_syntax():
     assert {text: short(read(text)) for text in MEANT} == MEANT
 
 
-def test_a_record_without_ttl_has_that_of_the_directive_or_of_the_record_before_or_the_default():
+def test_missing_ttl_defaults():
     text = "a NS .\nb 7 NS .\nc NS .\n$TTL 9\nd NS .\ne 8 NS .\nf NS .\n"
     assert [r.ttl for _, r in read_master_file(text.encode(), ORIGIN, 5)] == [5, 7, 7, 9, 8, 9]
     of_windows = read("@ SOA ns1 host 1 3600 900 86400 7200\na 10 NS .\nb NS .")
-    assert [r.ttl for r in of_windows] == [7200, 10, 7200], "the last number of an SOA without TTL"
+    assert [r.ttl for r in of_windows] == [7200, 10, 7200], "an SOA without a TTL supplies its MINIMUM"
 
 
-def test_times_have_units_as_bind_takes_them():
+def test_ttl_units_match_bind():
     times = {"1w2d3h4m5s": 604_800 + 2 * 86_400 + 3 * 3_600 + 245, "90": 90, "1H30M": 5_400}
     assert {text: parse_ttl(text) for text in times} == times
     for bad in ("", "1h30", "h", "1x", "-1", "1.5h", "٣"):
@@ -209,14 +210,14 @@ GENERATED = [
 
 @needs_judge
 @pytest.mark.parametrize("text", TTLS + [f"{HEAD}$GENERATE {line}\n\tTXT of-ns1\n" for line in GENERATED])
-def test_ttls_that_are_left_out_and_generate_mean_what_they_mean_to_bind(text, tmp_path):
+def test_omitted_ttls_and_generate_match_bind(text, tmp_path):
     (file := tmp_path / "zone").write_text(text)
     assert comparable(read(text)) == comparable(read(by_bind(file)))
 
 
 @needs_judge
 @pytest.mark.skipif(not PUBLIC.exists(), reason="needs ../shared")
-def test_public_files_are_read_as_bind_reads_them():
+def test_public_zone_files_match_bind():
     compared = 0
     for name, zone in map(str.split, (PUBLIC / "origins.txt").read_text().splitlines()):
         if right := read(by_bind(PUBLIC / name, zone), b"\0"):
@@ -227,7 +228,7 @@ def test_public_files_are_read_as_bind_reads_them():
     assert compared >= 10
 
 
-# --- mistakes -------------------------------------------------------------------------------------
+# --- errors ---------------------------------------------------------------------------------------
 
 MISTAKES = [
     ("a A 192.0.2.1\n$INCLUDE other.db", 2, "$INCLUDE is supported only by"),
@@ -263,42 +264,43 @@ MISTAKES = [
 ]
 
 
-@pytest.mark.parametrize(("text", "line", "says"), MISTAKES)
-def test_errors_name_the_line_of_their_entry(text, line, says):
-    with pytest.raises(MasterFileError, match=f"^line {line}: .*{re.escape(says)}") as caught:
+@pytest.mark.parametrize(("text", "line", "expected_message"), MISTAKES)
+def test_errors_name_the_line_of_their_entry(text, line, expected_message):
+    with pytest.raises(MasterFileError, match=f"^line {line}: .*{re.escape(expected_message)}") as caught:
         read(text + "\n")
     assert caught.value.line == line
 
 
-def test_all_mistakes_are_told_and_the_other_records_read():
+def test_all_errors_are_reported_and_parsing_continues():
     text = HEAD + 'a A "é b"\nb NS .\nc SOA x ( y\n"\n 1 )\nd MX m\ne NS .\nf DS 1 8 2 2BB183AF\ng A (\n'
     entries = fed([text.encode()], mistakes := [])
     assert short(record for _, record in entries[3:]) == ["b 60 IN NS .", "e 60 IN NS ."]
     rules = {5: "syntax", 8: "syntax", 10: "syntax", 12: "rdata", 13: "syntax"}
     assert [(mistake.line, mistake.rule) for mistake in mistakes] == list(rules.items())
-    assert str(mistakes[0]).endswith("address)"), "a blank in quotes is no other blank"
+    assert str(mistakes[0]).endswith("address)"), "a quoted space is not reported as unusual whitespace"
 
 
-def test_what_is_no_text_is_named(tmp_path):
+def test_non_text_input_is_reported(tmp_path):
     cases = {HEAD.encode("utf-16-le"): "UTF-16 without a byte-order mark", f"{HEAD}\0": "contains a NUL byte"}
     if shutil.which("named-compilezone"):
         (file := tmp_path / "zone").write_text(HEAD)
         cases[by_bind(file, form="raw")] = "BIND's raw format"
-    for data, says in cases.items():
-        with pytest.raises(MasterFileError, match=says):
+    for data, expected_message in cases.items():
+        with pytest.raises(MasterFileError, match=expected_message):
             read(data)
 
 
-def test_what_is_too_long_is_named_by_its_line_before_it_ends_and_what_lies_between_entries_is_free():
-    first, much = b"a A 192.0.2.1\n", MASTER_ENTRY_BYTES
-    for data, line, says in (
+def test_length_limit_applies_per_entry_and_reports_the_line():
+    first = b"a A 192.0.2.1\n"
+    much = MASTER_ENTRY_BYTES
+    for data, line, expected_message in (
         (b"a TXT (\n" + b"\n" * much + b'"x" )\n', 1, "an entry is longer"),
         ((b"a TXT (" + b"a" * 10_000 + b"\n") * 100, 1, "an entry is longer"),
         *((first + b"\n;" + b"x" * much + end, 3, "a line is longer") for end in (b"", b"\n" + first)),
         (first[:-1] + b" " * much + b"\n", 1, "a line is longer"),
     ):
         for size in (10_000, 10_000_000):
-            with pytest.raises(MasterFileError, match=f"^line {line}: {says}"):
+            with pytest.raises(MasterFileError, match=f"^line {line}: {expected_message}"):
                 list(chain.from_iterable(map(MasterFileReader(ORIGIN, 3_600, raising).feed, cut(data, size))))
     between = b"\n" * much + b"; a comment\n" * (much // 8)
     assert [line for line, _ in fed([first + between + first])] == [1, between.count(b"\n") + 2]
@@ -312,7 +314,7 @@ WRONG += ['a CAA 256 issue "x"', "a DS 1 2 3 xyz"]
 
 
 @pytest.mark.parametrize("line", FINE + WRONG)
-def test_we_take_and_refuse_what_bind_and_knot_do(line, tmp_path):
+def test_accepts_and_rejects_like_bind_and_knot(line, tmp_path):
     records = fed([f"{HEAD}{line}\n".encode()], mistakes := [])
     assert (len(records), bool(mistakes)) == ((4, False) if line in FINE else (3, True))
     assert loaded_by_bind_and_knot(f"{HEAD}{line}\n", tmp_path) <= {line in FINE}
@@ -328,7 +330,7 @@ PIECES = st.sampled_from(
 
 @given(st.binary(max_size=300), st.lists(PIECES, max_size=40).map("".join))
 @settings(max_examples=300)
-def test_any_octets_and_any_mixture_of_its_parts_are_a_master_file_or_an_error_of_one_kind(octets, text):
+def test_arbitrary_input_parses_or_raises_one_error_type(octets, text):
     for data in (octets, text.encode()):
         try:
             read(data)
@@ -373,7 +375,7 @@ RDATA = st.one_of(
 
 @given(RDATA)
 @settings(max_examples=500)
-def test_rdata_is_written_so_that_it_reads_the_same_or_is_refused_if_its_type_does_not_allow_it(typed):
+def test_rdata_round_trips_or_is_rejected(typed):
     rrtype, rdata = typed
     try:
         fields = read_rdata(rdata, rrtype, 0, len(rdata))
@@ -392,6 +394,6 @@ def test_rdata_is_written_so_that_it_reads_the_same_or_is_refused_if_its_type_do
 
 
 @given(NAME)
-def test_owners_are_written_so_that_they_read_the_same(name):
+def test_owners_round_trip(name):
     record = ZoneRecord(name.lower()[:-1] + ORIGIN, 1, 60, bytes(4))
     assert record in read(written([record, (ORIGIN, 6, 60, bytes(22))]), b"\0")
