@@ -34,7 +34,7 @@ async def test_document_lists_every_route_of_its_listener(nodes, node):
         {"required": True, "content": schema_ref("NewToken")},
     )
     assert put["responses"]["201"]["content"] == schema_ref("TokenShown")
-    taken = "There is a token of this name, or there are too many."
+    taken = "A token with this name already exists, or the limit on tokens has been reached."
     assert put["responses"]["409"] == {"description": taken, "content": schema_ref("Problem")}
     assert set(response.json["components"]["schemas"]) >= {"Problem", "NewToken", "TokenShown"}
     metrics = paths["/metrics"]["get"]["responses"]

@@ -58,7 +58,7 @@ async def test_invalid_instances_are_rejected_or_omitted(node):
         ("web/a", {"addresses": ["0.0.0.0"]}, "can't connect"),
         ("web/a", {"addresses": ["fe80::1%eth0"]}, "can't connect"),
         ("web/a", {"ports": 5}, "ports"),
-        ("web/a", {"tags": ["id"]}, "no tag"),
+        ("web/a", {"tags": ["id"]}, "is reserved"),
         ("Web/a", {}, "service 'Web'"),
         ("web/a_b", {}, "id 'a_b'"),
     ):
