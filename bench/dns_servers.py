@@ -23,7 +23,7 @@ import msgspec
 
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.lookup import DnsSettings
-from aspen.dns.answer.packet_zone import build_ready_answers
+from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.rollover import KeyRing
 from aspen.dns.server.cookie_secret import SETTING
@@ -97,7 +97,7 @@ def fill(store: Store, data: Data) -> None:
     apply(store, [SettingPut(SETTING, secret)])
     message = make_message(TEMPLATE_Z32)
     # Names are stored relative to the key, so all keys can share the same precomputed answers.
-    answers = build_ready_answers(message, TEMPLATE_Z32.encode())
+    answers = build_answer_block(message, TEMPLATE_Z32.encode())
     record = PacketRecord(bytes(32), 1, time.time_ns() // 1_000_000, False, answers, b"")
     keys = sorted(data.keys)
     for start in range(0, len(keys), 50_000):
@@ -172,7 +172,7 @@ def aspen_over(
     settings = DnsSettings(origins=(ORIGIN,))
     udp = UdpWorkers(folder, sockets, settings, folder / "status.page")
     if signed:
-        udp.give_keys(
+        udp.send_signing_keys(
             [msgspec.msgpack.encode((wire_name(ORIGIN), KeyRing((StoredKey(bytes(31) + b"\x07"),))))]
         )
     with asyncio.Runner() as runner, ExitStack() as stack:

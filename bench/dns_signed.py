@@ -9,7 +9,7 @@ from pathlib import Path
 from aspen.dns.dnssec.rollover import UNCHANGED
 from aspen.dns.wire.name import name_to_text
 from aspen.identity import ClusterSecrets
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.machine import Machine
@@ -50,7 +50,7 @@ def sign(store: Store, apex: bytes, file: Path) -> None:
     async def secure() -> None:
         proposer = _Applier(store)
         await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
-        encryptor = Box(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
+        encryptor = KeyEncryptor(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
         await ZoneChanges(proposer, LmdbZones(store), encryptor, time.time).sign(apex, UNCHANGED)
 
     asyncio.run(secure())

@@ -53,7 +53,7 @@ class Node:
             identity=identity,
             cookies=ClusterSecrets(ClusterSecret("a cookie for the bench")),
             address_book=self.book,
-            tcp_silence_ms=1_000 if tcp else 0,
+            tcp_timeout_ms=1_000 if tcp else 0,
         )
         self.endpoint.serve(
             Service(

@@ -53,7 +53,7 @@ from aspen.config import (
 )
 from aspen.config.sections import PkarrConfig
 from aspen.config.sources import NODE_DEFAULTS, option_settings
-from aspen.config.values import types_of
+from aspen.config.values import struct_setting_types
 from aspen.http.server.openapi import GENERIC_ERRORS
 from aspen.node import Node, bootstrap_node
 from aspen.operations import kv_types
@@ -394,7 +394,7 @@ def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[
     }
     prefix = f"{section}." if section else ""
     docs = field_docs(struct)
-    types = types_of(struct, prefix)
+    types = struct_setting_types(struct, prefix)
     for field in msgspec.structs.fields(struct):
         path = prefix + field.name
         if path in types and path not in RENAMED_SETTINGS:

@@ -110,7 +110,7 @@ class RaftControlClient:
 
         `ControlPlaneError.Timeout` means that the cluster was bootstrapped but has not elected a leader yet.
         """
-        await self._control.found([self._resolve_member(member) for member in request.initial_members])
+        await self._control.bootstrap([self._resolve_member(member) for member in request.initial_members])
         return await self.current_state()
 
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:

@@ -12,7 +12,7 @@ from aspen.operations.kv_types import KvEntry
 from aspen.raft.node.control import MembershipControl
 from aspen.state.kv import commands
 from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp
-from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, under
+from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
 from aspen.state.zones.reader import LmdbZones
 
@@ -145,7 +145,7 @@ def _to_replicated(command: AnyWrite) -> KvPlainCommand:
         case WriteCommand.DeleteMulti(keys):
             return commands.KvDelete(tuple(map(_to_bytes, keys)))
         case WriteCommand.DeletePrefix(prefix):
-            key_range = under(_to_bytes(prefix))
+            key_range = prefix_range(_to_bytes(prefix))
             return commands.KvDeleteRange(key_range.start, key_range.end)
         case WriteCommand.CompareAndSwap(key, expected, new_value, lease):
             expected_value = None if expected is None else _to_bytes(expected)
@@ -254,7 +254,7 @@ class KvClient:
             raise KeyValueStoreError.Failed(f"a scan's limit must be from 1 to {KV_SCAN_MAX}, not {limit}")
         await self._barrier(consistency)
         start = None if after is None else _to_bytes(after)
-        key_range = under(_to_bytes(prefix), after=start, descending=descending)
+        key_range = prefix_range(_to_bytes(prefix), after=start, descending=descending)
         return self._node.kv.scan(key_range, limit, KV_SCAN_BYTES, revision=revision, keys_only=keys_only)
 
     async def txn(
@@ -283,7 +283,7 @@ class KvClient:
         gaps. Raises `KeyValueStoreError.Compacted` if the required history has been compacted.
         """
         if key is None:
-            key_range = under(_to_bytes(prefix))
+            key_range = prefix_range(_to_bytes(prefix))
         else:
             key_range = KvRange(_to_bytes(key), _to_bytes(key) + b"\0")
         position = self._node.kv.revision() if after is None else after

@@ -13,7 +13,7 @@ from aspen.dns.zones.record_input import RecordChange as RecordChange
 from aspen.dns.zones.record_input import RecordSet as RecordSet
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.dns.zones.zone_file import write_master_file
+from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
 from aspen.state.ports import Consistency
@@ -21,7 +21,7 @@ from aspen.state.zones.commands import Author, Way, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.edit.proposing import PlainChanges
+from aspen.zones.edit.proposing import UnsignedChanges
 
 
 class ZoneStore(Protocol):
@@ -62,7 +62,7 @@ class ZoneClient:
         self._node = node
         # A node's `zone_changes` also signs DNSSEC zones. It is optional, because `Handle` doesn't require
         # it.
-        changes = getattr(node, "zone_changes", None) or PlainChanges(node.proposer, node.zones)
+        changes = getattr(node, "zone_changes", None) or UnsignedChanges(node.proposer, node.zones)
         self._author = ZoneAuthor(changes, Author("this process", Way.PYTHON))
 
     async def create(self, zone: NewZone) -> ZoneResult:
@@ -130,7 +130,7 @@ class ZoneClient:
         """Return the zone as a zone file."""
         apex = apex_from_text(name)
         with await self._zone(apex, consistency) as zone:
-            return "".join(write_master_file(apex, zone.walk()))
+            return "".join(write_zone_file(apex, zone.walk()))
 
     async def list_zones(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ZoneSummary]:
         """Return a summary of every zone, sorted by name."""

@@ -13,7 +13,7 @@ import msgspec
 
 # msgspec raises `UnicodeDecodeError` for invalid UTF-8 before version 0.23, and `RecursionError` for input
 # that is nested too deeply.
-UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """The exceptions that msgspec's MessagePack and JSON decoders raise for invalid input."""
 
 
@@ -26,7 +26,7 @@ def read_bounded(file: Path, limit: int) -> bytes:
     return data
 
 
-def reason(error: OSError) -> str:
+def describe_os_error(error: OSError) -> str:
     """Describe why a file cannot be read. For a permission error, include the current user."""
     if not isinstance(error, PermissionError):
         return str(error.strerror)

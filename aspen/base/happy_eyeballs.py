@@ -20,7 +20,7 @@ from aspen.limits import DIAL_NEXT_MS
 DIAL_NEXT_S: Final = DIAL_NEXT_MS / 1_000
 
 
-def alternating(addresses: Sequence[Any]) -> list[Any]:
+def interleave_families(addresses: Sequence[Any]) -> list[Any]:
     """Deduplicate socket addresses and interleave IPv6 with IPv4, otherwise keeping their order (§4)."""
     counters = {False: count(), True: count()}
     rank_in_family = {}
@@ -35,7 +35,7 @@ def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     deadline = time.monotonic() + timeout_s
     results = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     families = {address: family for family, _, _, _, address in results}
-    untried = alternating(list(families))
+    untried = interleave_families(list(families))
     error = 0
     sock: socket.socket
     with selectors.DefaultSelector() as selector:

@@ -1,4 +1,5 @@
-"""Limits on client resource use: concurrency (`Guard`), table size (`keep_latest`) and rate (`RateLimiter`).
+"""Limits on client resource use: concurrency (`ConcurrencyLimiter`), table size (`keep_latest`) and rate
+(`RateLimiter`).
 
 Rates are limited with token buckets. A bucket holds up to `burst` tokens and gains `per_s` tokens per second,
 and each request takes one. Instead of a token count, the limiter stores the time at which the bucket will be
@@ -25,10 +26,10 @@ T = TypeVar("T", bound=Hashable)
 V = TypeVar("V")
 
 
-class Guard(Generic[T]):
+class ConcurrencyLimiter(Generic[T]):
     """A set of open resources, such as connections, with a total limit and a per-client limit.
 
-    Clients are identified by the string from `client_of`. Only the total limit applies to the client None.
+    Clients are identified by the string from `client_key`. Only the total limit applies to the client None.
     """
 
     def __init__(self, total: int, per_client: int, on_evict: Callable[[T], object] | None = None) -> None:
@@ -142,7 +143,7 @@ def retry_after(wait_s: float) -> str:
     return str(max(1, ceil(wait_s)))
 
 
-def peer_of(address: str) -> str:
+def rate_limit_key(address: str) -> str:
     """Return the key under which an IP address is rate-limited.
 
     For IPv4 this is the address itself. For IPv6 it is the /64 prefix, because one host can use all of it.
@@ -158,9 +159,9 @@ def peer_of(address: str) -> str:
     return f"{IPv6Address(prefix)}/64"
 
 
-def client_of(socket_address: Any) -> str:
+def client_key(socket_address: Any) -> str:
     """Return the rate-limiting key for a socket address. All non-IP addresses share one key."""
     try:
-        return peer_of(str(socket_address[0]))
+        return rate_limit_key(str(socket_address[0]))
     except (ValueError, TypeError, IndexError):
         return "unknown"

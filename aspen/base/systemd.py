@@ -31,7 +31,7 @@ _DATAGRAMS: Final = frozenset({"dns", "doq"})
 _US_PER_MS: Final = 1_000
 
 
-def handed_over(environment: Mapping[str, str], pid: int) -> list[tuple[int, str]]:
+def passed_descriptors(environment: Mapping[str, str], pid: int) -> list[tuple[int, str]]:
     """Return the descriptors that systemd passed to process `pid`, with their names.
 
     Raises `ConfigError` if the environment variables are inconsistent.
@@ -48,7 +48,7 @@ def handed_over(environment: Mapping[str, str], pid: int) -> list[tuple[int, str
     return [(FIRST_DESCRIPTOR + index, name) for index, name in enumerate(names)]
 
 
-class GivenSockets:
+class ActivatedSockets:
     """The sockets that systemd opened for this node, by listener. A listener must close those it takes."""
 
     def __init__(self, sockets: Iterable[tuple[str, socket.socket]] = ()) -> None:
@@ -78,9 +78,9 @@ class GivenSockets:
             )
 
     @classmethod
-    def from_environment(cls, environment: MutableMapping[str, str], pid: int) -> GivenSockets:
+    def from_environment(cls, environment: MutableMapping[str, str], pid: int) -> ActivatedSockets:
         """Adopt the sockets from systemd, and hide them from child processes. Raises `ConfigError`."""
-        descriptors = handed_over(environment, pid)
+        descriptors = passed_descriptors(environment, pid)
         for name in ("LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"):
             environment.pop(name, None)
         sockets = []
@@ -125,7 +125,7 @@ class GivenSockets:
             )
 
 
-NO_SOCKETS: Final = GivenSockets()
+NO_SOCKETS: Final = ActivatedSockets()
 
 
 def _kind(is_stream: bool) -> str:
@@ -157,7 +157,7 @@ class Manager:
         return cls(environment.pop("NOTIFY_SOCKET", ""), limit_ms)
 
     @property
-    def listens(self) -> bool:
+    def is_connected(self) -> bool:
         return bool(self._address)
 
     def ready(self) -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Self, TypeVar
 
-from aspen.limits import PACE_REST_MS, PACE_SLICE_MS
+from aspen.limits import PACE_MAX_SLEEP_MS, PACE_SLICE_MS
 
 _T = TypeVar("_T")
 
@@ -39,7 +39,7 @@ class Tasks:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-def running(coroutine: Coroutine[Any, Any, None], name: str) -> Callable[[], Coroutine[Any, Any, None]]:
+def start_task(coroutine: Coroutine[Any, Any, None], name: str) -> Callable[[], Coroutine[Any, Any, None]]:
     """Start a background task, and return an async function that stops it."""
     tasks = Tasks()
     tasks.start(coroutine, name)
@@ -96,15 +96,15 @@ class Pace:
     def __exit__(self, *_: object) -> None:
         self._worked_s += self._clock() - self._started_at
 
-    async def rest(self, times: int = 1) -> None:
-        """Sleep for `times` × the time worked since the last sleep, up to `PACE_REST_MS`.
+    async def throttle(self, times: int = 1) -> None:
+        """Sleep for `times` × the time worked since the last sleep, up to `PACE_MAX_SLEEP_MS`.
 
         Return immediately if the task has worked for less than `PACE_SLICE_MS`.
         """
         if self._worked_s >= PACE_SLICE_MS / 1_000:
             worked_s = self._worked_s
             self._worked_s = 0.0
-            await self._sleep(min(times * worked_s, PACE_REST_MS / 1_000))
+            await self._sleep(min(times * worked_s, PACE_MAX_SLEEP_MS / 1_000))
 
     async def batches(self, items: Iterable[_T], size: int) -> AsyncIterator[list[_T]]:
         """Yield `items` in batches of `size`. Fetching and processing a batch counts as one paced step."""
@@ -114,4 +114,4 @@ class Pace:
                 if not (batch := list(islice(iterator, size))):
                     return
                 yield batch
-            await self.rest()
+            await self.throttle()

@@ -115,10 +115,10 @@ class Nodes(Output):
 
         If a node is unavailable, the action is retried on the next one, unless it has already sent a write.
         """
-        from aspen.client.plain import PlainNode, finish
+        from aspen.client.plain import BlockingNodeClient, finish
 
         return finish(
-            self._with_failover(lambda addr: nullcontext(PlainNode(addr, token=self.token)), action)
+            self._with_failover(lambda addr: nullcontext(BlockingNodeClient(addr, token=self.token)), action)
         )
 
     def call_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
@@ -135,10 +135,10 @@ class Nodes(Output):
 
         A write whose outcome is unknown is retried on another node only if it has an idempotency key.
         """
-        from aspen.client.plain import PlainCluster, PlainNode
+        from aspen.client.plain import BlockingClusterClient, BlockingNodeClient
 
-        nodes = [PlainNode(addr, token=self.token) for addr in self.addrs]
-        return nodes[0] if len(nodes) == 1 else PlainCluster(nodes)
+        nodes = [BlockingNodeClient(addr, token=self.token) for addr in self.addrs]
+        return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
 
     def call_async(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
         """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""

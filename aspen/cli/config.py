@@ -152,10 +152,10 @@ def validate_config(
         raise ConfigError(*(text for _setting, text in problems))
     https = loaded.config.dns_server.https_config
     if https is not None and https.cert_file and https.key_file:
-        from aspen.tls.certificates import Files
+        from aspen.tls.certificates import FileSource
 
         try:
-            Files(Path(https.cert_file), Path(https.key_file)).load(0)
+            FileSource(Path(https.cert_file), Path(https.key_file)).load(0)
         except CertificateError as error:  # Only a warning, because the files may be on another machine.
             warnings = [*warnings, f"a node will not start with this certificate: {error}"]
     return missing, warnings, security_report(loaded.config, loaded.origin)
@@ -164,14 +164,14 @@ def validate_config(
 def _rows(loaded: LoadedConfig, *, everything: bool) -> list[tuple[str, Any, str]]:
     """Return the name, value and source of each explicit setting, or of all settings with `everything`."""
     from aspen.config import RENAMED_SETTINGS, SECRET_SETTINGS, settings
-    from aspen.config.sources import OTHER_SPELLINGS
+    from aspen.config.sources import SETTING_ALIASES
 
     rows = []
     for path, value, _default in sorted(settings(loaded.config), key=lambda setting: setting[0]):
         if path in RENAMED_SETTINGS and path not in loaded.old_names:
             continue
         is_explicit = RENAMED_SETTINGS.get(path, path) in loaded.sources
-        if not is_explicit and (not everything or path in OTHER_SPELLINGS):
+        if not is_explicit and (not everything or path in SETTING_ALIASES):
             continue
         shown = value if value is None or isinstance(value, bool | int | float | list) else str(value)
         if path in SECRET_SETTINGS and value:

@@ -13,7 +13,7 @@ from aspen.errors import ClientUnavailable, DnsWireError
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
-    from aspen.dns.text.inspect import ShownReply
+    from aspen.dns.text.inspect import FormattedResponse
 
 _TIMEOUT_S = 3.0
 _TRIES = 2
@@ -70,7 +70,7 @@ def _resolve_server(server: str) -> tuple[str, int]:
     return str(sockaddr[0]), port
 
 
-def _query(address: tuple[str, int], name: str, rrtype: str, tcp: bool) -> ShownReply:
+def _query(address: tuple[str, int], name: str, rrtype: str, tcp: bool) -> FormattedResponse:
     import secrets
 
     from aspen.dns.text.presentation import type_number
@@ -87,8 +87,8 @@ def _query(address: tuple[str, int], name: str, rrtype: str, tcp: bool) -> Shown
     return _query_tcp(address, query)
 
 
-def _query_udp(address: tuple[str, int], query: bytes, message_id: int) -> ShownReply:
-    from aspen.dns.text.inspect import read_reply
+def _query_udp(address: tuple[str, int], query: bytes, message_id: int) -> FormattedResponse:
+    from aspen.dns.text.inspect import decode_response
 
     family = socket.getaddrinfo(*address, type=socket.SOCK_DGRAM)[0][0]
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
@@ -97,7 +97,7 @@ def _query_udp(address: tuple[str, int], query: bytes, message_id: int) -> Shown
         for _ in range(_TRIES):
             try:
                 sock.send(query)
-                reply = read_reply(sock.recv(65_535))
+                reply = decode_response(sock.recv(65_535))
             except (TimeoutError, ConnectionError, DnsWireError):
                 continue
             if reply.message_id == message_id:
@@ -105,14 +105,14 @@ def _query_udp(address: tuple[str, int], query: bytes, message_id: int) -> Shown
     raise ClientUnavailable(0, "unreachable", f"no DNS server answers at {address[0]} port {address[1]}")
 
 
-def _query_tcp(address: tuple[str, int], query: bytes) -> ShownReply:
-    from aspen.dns.text.inspect import read_reply
+def _query_tcp(address: tuple[str, int], query: bytes) -> FormattedResponse:
+    from aspen.dns.text.inspect import decode_response
 
     try:
         with socket.create_connection(address, _TIMEOUT_S) as sock, sock.makefile("rb") as stream:
             sock.sendall(len(query).to_bytes(2, "big") + query)
             size = int.from_bytes(stream.read(2), "big")
-            return read_reply(stream.read(size))
+            return decode_response(stream.read(size))
     except (TimeoutError, ConnectionError) as error:
         reason = f"no DNS server answers over TCP at {address[0]} port {address[1]}: {error}"
         raise ClientUnavailable(0, "unreachable", reason) from None

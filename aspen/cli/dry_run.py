@@ -26,9 +26,9 @@ class DryRunNodes(Nodes):
         self.diff: dict[str, Any] = {}
 
     def _zones(self, client: NodeCalls) -> NodeZones:
-        from aspen.client.zones import DryZones
+        from aspen.client.zones import DryRunZones
 
-        return DryZones(client, self.diff) if self.dry_run else super()._zones(client)
+        return DryRunZones(client, self.diff) if self.dry_run else super()._zones(client)
 
     def show(self, document: Any, text: object) -> None:
         if self.dry_run:

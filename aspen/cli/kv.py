@@ -341,7 +341,7 @@ async def scan(
             rows.extend(map(_row, page.entries))
         if not ((all_keys or count) and page.more and page.cursor):
             break
-        if len(rows) >= limits.TABLE_SLICE_ROWS:  # Start printing before the scan is complete.
+        if len(rows) >= limits.TABLE_BATCH_ROWS:  # Start printing before the scan is complete.
             print_table(None, _COLUMNS, rows)
             rows.clear()
         page = await nodes.kv.kv_scan(cursor=page.cursor, limit=page_size, consistency=consistency)

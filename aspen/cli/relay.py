@@ -80,14 +80,14 @@ def relay(
     if admin_token_file is not None:
         tokens = read_secrets("--admin-token-file", admin_token_file)
     logs.configure(LogFormat(log_format), LogLevel.INFO)
-    logs.never_show(tokens)
+    logs.register_secrets(tokens)
     bytes_per_s = RELAY_BYTES_PER_S if mib_per_s is None else mib_per_s * 1_048_576
     limits = RelayLimits(clients=clients or RELAY_CLIENTS, bytes_=Rate(bytes_per_s, RELAY_BYTES_BURST))
     certificates = None
     if tls_cert is not None and tls_key is not None:
-        from aspen.tls.certificates import Certificates, Files
+        from aspen.tls.certificates import Certificates, FileSource
 
-        certificates = Certificates(Files(tls_cert, tls_key))
+        certificates = Certificates(FileSource(tls_cert, tls_key))
     elif tls_cert or tls_key:
         raise ConfigError("--tls-cert and --tls-key must be given together")
     address = parse_address("--listen", listen)
@@ -123,8 +123,8 @@ def _build_access(
     """Build the access policy. Raises `ConfigError` if the options are invalid or allow no node."""
     from aspen.config.sources import read_secrets
     from aspen.identity import ClusterSecrets, parse_endpoint_id
-    from aspen.nat_relay.core import COOKIE_CONTEXT, RelayAccess
-    from aspen.telemetry.logs import never_show
+    from aspen.nat_relay.core import MAC_CONTEXT, RelayAccess
+    from aspen.telemetry.logs import register_secrets
 
     secrets = [text for path in secret_files or () for text in read_secrets("--cluster-secret-file", path)]
     from_environment = {os.environ.get(name, "") for name in (_SECRET_VARIABLE, _OLD_SECRET_VARIABLE)} - {""}
@@ -133,8 +133,8 @@ def _build_access(
             f"{_OLD_SECRET_VARIABLE} is the old name of {_SECRET_VARIABLE}, but they have different values"
         )
     secrets += from_environment
-    never_show(secrets)
-    authenticators = ClusterSecrets.of(secrets).authenticators(COOKIE_CONTEXT) if secrets else ()
+    register_secrets(secrets)
+    authenticators = ClusterSecrets.of(secrets).authenticators(MAC_CONTEXT) if secrets else ()
     try:
         endpoint_ids = frozenset(parse_endpoint_id(text) for text in allow or ())
     except IdentityError as error:

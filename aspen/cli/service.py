@@ -62,13 +62,13 @@ def register(
     import asyncio
     import signal
 
-    from aspen.client.services import check_of, process_label
+    from aspen.client.services import parse_check, process_label
     from aspen.operations.registry import ServiceInstance, checked, service_key
 
     name = instance_id or process_label()
     service_key(service, name)
     instance = checked(ServiceInstance(tuple(address), port, tuple(tag or ()), weight, ttl_s=dns_ttl))
-    checks = None if check is None else check_of(check, instance)
+    checks = None if check is None else parse_check(check, instance)
 
     def print_status(text: str, **fields: object) -> None:
         nodes.show({"service": service, "id": name, **fields}, f"{service} {name}: {text}")

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
-from aspen.limits import TABLE_SLICE_ROWS
+from aspen.limits import TABLE_BATCH_ROWS
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
@@ -127,8 +127,8 @@ def _print_wrapped(
     edges = (borders.mid_left, f" {borders.mid_vertical} ", f"{borders.mid_right}\n")
     widths = [placeholder.width for placeholder in placeholders]
     sys.stdout.write("\n".join([*header, ""]))
-    for start in range(0, len(rows), TABLE_SLICE_ROWS):
-        batch = rows[start : start + TABLE_SLICE_ROWS]
+    for start in range(0, len(rows), TABLE_BATCH_ROWS):
+        batch = rows[start : start + TABLE_BATCH_ROWS]
         sys.stdout.write("".join(_format_row(console, row, widths, edges) for row in batch))
     sys.stdout.write(f"{footer}\n")
 

@@ -17,8 +17,8 @@ import msgspec
 
 from aspen import errors
 from aspen.base.aliases import renamed_keyword
-from aspen.base.files import UNDECODABLE
-from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_ASK_MS
+from aspen.base.files import DECODE_ERRORS
+from aspen.limits import CLIENT_REQUEST_MS, CONTROL_MS, KV_SCAN_DEFAULT, PROFILE_FETCH_TIMEOUT_MS
 from aspen.operations import Operation, admin, kv, kv_types, pkarr, zones
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ def parse_url(text: str) -> NodeUrl:
     return url
 
 
-class HttpAnswer(NamedTuple):
+class HttpResponse(NamedTuple):
     """A successful HTTP response."""
 
     body: bytes
@@ -88,7 +88,7 @@ class HttpAnswer(NamedTuple):
         """Decode the JSON body as the given type. Raises `ClientError` if it doesn't match."""
         try:
             return msgspec.json.decode(self.body or b"{}", type=kind)
-        except UNDECODABLE as error:
+        except DECODE_ERRORS as error:
             raise errors.ClientError(
                 200, "bad_answer", f"not a response from an Aspen node: {error}"
             ) from None
@@ -109,7 +109,7 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
     """Return the exception for a response with a status of 300 or above."""
     try:
         problem = msgspec.json.decode(body, type=_Problem)
-    except UNDECODABLE:
+    except DECODE_ERRORS:
         problem = _Problem(f"http_{status}", f"HTTP status {status}, not a response from an Aspen node")
         if status == 404 and path.startswith("/v1/"):
             # The 404 came from some other server, so it says nothing about whether the key or zone exists.
@@ -260,7 +260,7 @@ class KvCalls:
         headers: Mapping[str, str] | None = None,
         repeat: bool = False,
         timeout_ms: int | None = None,
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """Send a request and return the response.
 
         `timeout_ms` overrides the client's timeout. Set `repeat` if it is safe to execute the request twice,
@@ -490,7 +490,7 @@ def read_event(name: str, data: bytes) -> kv_types.Changes:
         if name == "end":
             raise response_error(410, data, is_write=False)
         return msgspec.json.decode(data, type=kv_types.Changes)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise errors.ClientError(200, "bad_answer", f"not an event from an Aspen node: {error}") from None
 
 
@@ -523,7 +523,7 @@ class NodeCalls(KvCalls):
         headers: Mapping[str, str] | None = None,
         timeout_ms: int | None = None,
         accept: Collection[int] = (),
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         """Send a request once and return the response.
 
         An error status raises a subclass of `ClientError`, unless the status is listed in `accept`.
@@ -540,7 +540,7 @@ class NodeCalls(KvCalls):
             self.has_written |= is_write
             raise
         self.has_written |= is_write
-        return HttpAnswer(content, int(revision) if revision.isdigit() else 0)
+        return HttpResponse(content, int(revision) if revision.isdigit() else 0)
 
     ask = request  # the old name
 
@@ -561,7 +561,7 @@ class NodeCalls(KvCalls):
         headers: Mapping[str, str] | None = None,
         repeat: bool = False,  # ignored, because there is no other node to fail over to
         timeout_ms: int | None = None,
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         return await self.request(method, path, query, body=body, headers=headers, timeout_ms=timeout_ms)
 
     async def status(self) -> dict[str, Any]:
@@ -594,7 +594,7 @@ class NodeCalls(KvCalls):
         body: dict[str, Any] = {"seconds": seconds}
         if node_id is not None:
             body["node_id"] = node_id
-        timeout_ms = round(seconds * 1000) + PROFILE_ASK_MS + CLIENT_REQUEST_MS
+        timeout_ms = round(seconds * 1000) + PROFILE_FETCH_TIMEOUT_MS + CLIENT_REQUEST_MS
         return await self.perform(admin.PROFILE, Json, body=body, timeout_ms=timeout_ms)
 
     async def ready(self) -> bool:

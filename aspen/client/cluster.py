@@ -63,7 +63,7 @@ class Client(ClusterCalls):
         from, and `ClientUnavailable` if no node responds for the client's `timeout_ms`.
         """
         loop = asyncio.get_running_loop()
-        silence_ms = limits.CLIENT_WATCH_SILENCE_MS if len(self._nodes) > 1 else None
+        silence_ms = limits.CLIENT_WATCH_IDLE_TIMEOUT_MS if len(self._nodes) > 1 else None
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         failures = 0
         failing_since = 0.0

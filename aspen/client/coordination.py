@@ -23,7 +23,7 @@ from typing import Any, Final, Self, TypeVar
 
 from aspen import errors
 from aspen.base.tasks import Tasks
-from aspen.client.calls import HttpAnswer, KvCalls, accepts_once, compare, op_delete, op_get, op_put
+from aspen.client.calls import HttpResponse, KvCalls, accepts_once, compare, op_delete, op_get, op_put
 from aspen.limits import CLIENT_REQUEST_MS
 from aspen.operations.kv_types import KvEntry
 
@@ -41,7 +41,7 @@ class RetryableCalls(KvCalls):
     def __init__(self, client: KvCalls) -> None:
         self._client = client
 
-    async def call(self, *request: Any, **options: Any) -> HttpAnswer:
+    async def call(self, *request: Any, **options: Any) -> HttpResponse:
         return await self._client.call(*request, **{**options, "repeat": True})
 
 

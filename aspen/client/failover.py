@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from aspen import limits
-from aspen.client.calls import HttpAnswer, KvCalls, NodeCalls, Query
+from aspen.client.calls import HttpResponse, KvCalls, NodeCalls, Query
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.operations import kv
 
@@ -56,7 +56,7 @@ class ClusterCalls(KvCalls):
         headers: Mapping[str, str] | None = None,
         repeat: bool = False,
         timeout_ms: int | None = None,
-    ) -> HttpAnswer:
+    ) -> HttpResponse:
         may_repeat = repeat or method == "GET" or kv.ONCE.name in (headers or {})
         is_monotonic = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)

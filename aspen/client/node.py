@@ -24,7 +24,7 @@ from aspen.client.calls import (
     tls_error,
 )
 from aspen.errors import ClientError
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES, CLIENT_SILENCE_MS
+from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
 from aspen.operations import admin, kv
 from aspen.operations.kv_types import Changes
 
@@ -125,7 +125,7 @@ class NodeClient(NodeCalls):
 
         Raises `ClientUnavailable` if the connection breaks or no data arrives for `silence_ms`.
         """
-        silence_s = (silence_ms or CLIENT_SILENCE_MS) / 1_000
+        silence_s = (silence_ms or CLIENT_IDLE_TIMEOUT_MS) / 1_000
         timeout = aiohttp.ClientTimeout(sock_connect=self._timeout.sock_connect, sock_read=silence_s)
         async with self._send(
             self._streaming, "GET", request_target(path, query), None, headers, timeout

@@ -9,7 +9,7 @@ failover (`failover.py`) instead of having a synchronous copy of each. A corouti
 it suspends. Here the two methods that would suspend, `exchange` and `pause`, block instead, so a call runs
 to completion the first time it is resumed. `finish` does that::
 
-    entry = finish(PlainNode("127.0.0.1:8080").kv_get(b"key"))
+    entry = finish(BlockingNodeClient("127.0.0.1:8080").kv_get(b"key"))
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_B
 T = TypeVar("T")
 
 
-class PlainNode(NodeCalls):
+class BlockingNodeClient(NodeCalls):
     """A blocking client for one node. Run its calls with `finish`. Each request opens a new connection."""
 
     def __init__(self, addr: str, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS) -> None:
@@ -115,8 +115,9 @@ class PlainNode(NodeCalls):
         return connection
 
 
-class PlainCluster(ClusterCalls):
-    """A blocking client that fails over between several `PlainNode` clients. Run its calls with `finish`."""
+class BlockingClusterClient(ClusterCalls):
+    """A blocking client that fails over between several `BlockingNodeClient` clients. Run its calls with
+    `finish`."""
 
     async def pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop to block

@@ -168,7 +168,7 @@ class Services:
             while True:
                 if loop.time() >= next_check_at:
                     next_check_at = loop.time() + interval_s
-                    output = None if check is None else await check_within(check, interval_s / 2)
+                    output = None if check is None else await check_with_timeout(check, interval_s / 2)
                     passes = output is None
                     streak += 1
                     if passes == current.passing or streak >= (successes if passes else failures):
@@ -223,7 +223,7 @@ def process_label() -> str:
 # --- health checks --------------------------------------------------------------------------------
 
 
-async def check_within(check: Check, timeout_s: float) -> str | None:
+async def check_with_timeout(check: Check, timeout_s: float) -> str | None:
     """Run a health check, and report a timeout as a failure."""
     import asyncio
 
@@ -234,7 +234,7 @@ async def check_within(check: Check, timeout_s: float) -> str | None:
         return f"no answer within {timeout_s:g} s"
 
 
-def check_of(text: str, instance: ServiceInstance) -> Check:
+def parse_check(text: str, instance: ServiceInstance) -> Check:
     """Parse the description of a health check. Raises `InputError` if it is invalid.
 
     It is `tcp` (connect to the instance's own port), `tcp://HOST:PORT`, an HTTP or HTTPS URL, or a shell

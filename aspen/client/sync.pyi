@@ -3,7 +3,7 @@ from asyncio import Event
 from collections.abc import Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self, TypeVar
 
-from aspen.client.calls import HttpAnswer, Query
+from aspen.client.calls import HttpResponse, Query
 from aspen.client.cluster import Client
 from aspen.operations.kv_types import (
     Changes,
@@ -51,7 +51,7 @@ class SyncClient:
         headers: Mapping[str, str] | None = None,
         repeat: bool = False,
         timeout_ms: int | None = None,
-    ) -> HttpAnswer: ...
+    ) -> HttpResponse: ...
     def delete(
         self,
         key: bytes,

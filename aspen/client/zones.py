@@ -10,7 +10,7 @@ import msgspec
 
 from aspen.client.calls import Json, NodeCalls, build_path, build_query
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
-from aspen.limits import CLIENT_REQUEST_MS, CLIENT_SILENCE_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
+from aspen.limits import CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, DNSSEC_SIGN_MS, ZONE_CHECK_MS
 from aspen.operations import Operation, zones
 
 
@@ -187,7 +187,7 @@ class NodeZones:
         previous_progress: tuple[int, list[Any]] | None = None
         try:
             while True:
-                done, _ = await asyncio.wait({request}, timeout=CLIENT_SILENCE_MS / 1_000)
+                done, _ = await asyncio.wait({request}, timeout=CLIENT_IDLE_TIMEOUT_MS / 1_000)
                 if done:
                     return request.result().read(dict[str, Any])
                 try:
@@ -314,7 +314,7 @@ def _with_old_field_name(change: Mapping[str, Any]) -> Mapping[str, Any]:
     return {"was" if name == "expected" else name: value for name, value in change.items()}
 
 
-class DryZones(NodeZones):
+class DryRunZones(NodeZones):
     """A `NodeZones` that performs dry runs: it returns what the real calls would, but changes nothing.
 
     The node's full response to the last change, including the diff, is stored in the dict `found`. Raises

@@ -42,10 +42,10 @@ class Backups:
         self._clock = clock
         self._open: set[_ReadTransaction] = set()
         self.completed = 0
-        self.broken_off = 0
+        self.aborted = 0
         self.last_s = 0.0
         """The Unix time of the last completed backup, or 0 if there has been none since startup."""
-        self._store.before_leaving.append(self._abort_all)
+        self._store.before_close.append(self._abort_all)
 
     def _abort_all(self) -> None:
         """Abort all backups, because the store is closing or replacing its LMDB environment."""
@@ -82,13 +82,13 @@ class Backups:
                     break
                 if data:
                     yield data
-                await pace.rest()
+                await pace.throttle()
             yield encoder.end()
             log.info("backup_completed", index=header.index)
             self.completed += 1
             self.last_s = self._clock.wall_ms() / 1000
         except (GeneratorExit, StorageError):
-            self.broken_off += 1
+            self.aborted += 1
             raise
         finally:
             self._open.discard(transaction)

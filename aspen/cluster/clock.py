@@ -40,8 +40,8 @@ class _Reading(NamedTuple):
     """When the reading was taken, on the monotonic clock."""
 
 
-def agree(first_ms: int, second_ms: int) -> bool:
-    return abs(first_ms - second_ms) < limits.CLOCK_DIFFERENCE_MS
+def clocks_agree(first_ms: int, second_ms: int) -> bool:
+    return abs(first_ms - second_ms) < limits.CLOCK_TOLERANCE_MS
 
 
 class ClusterClock:
@@ -80,7 +80,7 @@ class ClusterClock:
     def wall_ms(self) -> int:
         """Return the best estimate of the current time, in Unix milliseconds."""
         system_ms = self.system.wall_ms()
-        if not agree(system_ms - self.system.monotonic_ms(), self._system_offset_ms):
+        if not clocks_agree(system_ms - self.system.monotonic_ms(), self._system_offset_ms):
             self.update()
         return system_ms - self.skew_ms
 
@@ -125,7 +125,7 @@ class ClusterClock:
             with self._lock:
                 self._readings[node_id] = reading
 
-    def keep_readings_of(self, members: Collection[int]) -> None:
+    def prune_readings(self, members: Collection[int]) -> None:
         """Drop expired readings, and readings from nodes that are no longer in `members`."""
         now_ms = self.system.monotonic_ms()
         with self._lock:
@@ -141,9 +141,9 @@ class ClusterClock:
         Agreeing readings last long, so that a partitioned node keeps the majority's time. Disagreeing ones
         expire quickly, so that a dead member's wrong clock is soon forgotten.
         """
-        if agree(reading.offset_ms, self.offset_ms):
-            return limits.CLOCK_READING_MS
-        return limits.CLOCK_DISSENT_MS
+        if clocks_agree(reading.offset_ms, self.offset_ms):
+            return limits.CLOCK_READING_TTL_MS
+        return limits.CLOCK_OUTLIER_TTL_MS
 
     def adopt(self, jumps: Sequence[Jump]) -> None:
         """Merge in the jumps from the cluster's replicated settings."""
@@ -156,7 +156,9 @@ class ClusterClock:
     def agreeing_members(self) -> list[int]:
         """Return the IDs of the other members whose system clocks agree with `wall_ms`."""
         return [
-            node_id for node_id, reading in self._readings.items() if agree(reading.offset_ms, self.offset_ms)
+            node_id
+            for node_id, reading in self._readings.items()
+            if clocks_agree(reading.offset_ms, self.offset_ms)
         ]
 
     # --- choosing the time ------------------------------------------------------------------------
@@ -171,7 +173,7 @@ class ClusterClock:
             chosen_ms = (
                 self._choose_without_majority(own_ms, others_ms) if majority_ms is None else majority_ms
             )
-            if not agree(chosen_ms, self.offset_ms):
+            if not clocks_agree(chosen_ms, self.offset_ms):
                 self._on_step(monotonic_ms + self.offset_ms, monotonic_ms + chosen_ms)
             self.is_confirmed = majority_ms is not None and bool(others_ms)
             if self.is_confirmed and not self._was_confirmed:
@@ -187,9 +189,9 @@ class ClusterClock:
             self._system_offset_ms = own_ms  # Set this last: it lets other threads skip `update`.
 
     def _choose_without_majority(self, own_ms: int, others_ms: Sequence[int]) -> int:
-        is_supported = any(agree(other_ms, self.offset_ms) for other_ms in others_ms)
+        is_supported = any(clocks_agree(other_ms, self.offset_ms) for other_ms in others_ms)
         if is_supported:
-            return own_ms if agree(own_ms, self.offset_ms) else self.offset_ms
+            return own_ms if clocks_agree(own_ms, self.offset_ms) else self.offset_ms
         if not self._was_confirmed and not self._continues_last_run(own_ms):
             return next(filter(self._continues_last_run, others_ms), own_ms)
         return own_ms
@@ -197,7 +199,7 @@ class ClusterClock:
     def _continues_last_run(self, offset_ms: int) -> bool:
         """Return True if, according to this clock, the node started soon after its last saved time."""
         downtime_ms = offset_ms - self._last_run_offset_ms
-        return -limits.CLOCK_DIFFERENCE_MS < downtime_ms <= limits.CLOCK_DOWNTIME_MS
+        return -limits.CLOCK_TOLERANCE_MS < downtime_ms <= limits.CLOCK_DOWNTIME_MS
 
     def _on_step(self, from_ms: int, to_ms: int) -> None:
         self.steps += 1
@@ -234,7 +236,7 @@ def _majority_offset(own_ms: int, others_ms: Sequence[int]) -> int | None:
     """Return the offset on which more than half of the clocks agree, preferring `own_ms`, or None."""
     all_ms = [own_ms, *others_ms]
     for candidate_ms in all_ms:
-        agreeing_ms = [offset_ms for offset_ms in all_ms if agree(offset_ms, candidate_ms)]
+        agreeing_ms = [offset_ms for offset_ms in all_ms if clocks_agree(offset_ms, candidate_ms)]
         if 2 * len(agreeing_ms) > len(all_ms):
             return own_ms if own_ms in agreeing_ms else median_low(agreeing_ms)
     return None

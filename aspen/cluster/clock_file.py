@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen.base.files import UNDECODABLE, read_bounded, replace_file
+from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
 from aspen.cluster.clock import ClusterClock, Jump
 from aspen.limits import STATE_FILE_BYTES
 from aspen.raft.core.ports import Clock
@@ -35,7 +35,7 @@ def load_clock(system: Clock, data_dir: Path, store: Store) -> ClusterClock:
         saved = msgspec.json.decode(read_bounded(data_dir / CLOCK_FILE, STATE_FILE_BYTES), type=SavedClock)
     except FileNotFoundError:
         pass
-    except (OSError, *UNDECODABLE) as error:
+    except (OSError, *DECODE_ERRORS) as error:
         log.warning("clock_file_unreadable", file=str(data_dir / CLOCK_FILE), reason=str(error))
     return ClusterClock(system, saved.last_seen_ms, saved.jumps)
 

@@ -147,7 +147,7 @@ class PeriodicHashCheck:
         if self._is_due():
             await self._proposer.propose(Checkpoint())
         if self._divergence.is_self_diverged:  # A diverged leader's snapshots would spread the corruption.
-            await self._proposer.consensus.control.step_aside()
+            await self._proposer.consensus.control.resign_leadership()
         return False
 
     def _is_due(self) -> bool:

@@ -1,8 +1,8 @@
 """Periodic leader tasks, such as expiry, renewal and garbage collection.
 
 Replicated state never changes merely because time passes. Instead, the leader uses its clock to find what is
-due and proposes commands, which all members apply identically. Each periodic task (a `Duty`) has its own
-asyncio task and interval. A failed run is retried at the next interval, so every run must be idempotent.
+due and proposes commands, which all members apply identically. Each periodic task (a `LeaderTask`) has its
+own asyncio task and interval. A failed run is retried at the next interval, so every run must be idempotent.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from aspen.state.zones.reader import LmdbZones
 log = structlog.get_logger("aspen.services.housekeeping")
 
 
-class Duty(Protocol):
+class LeaderTask(Protocol):
     """A task that runs periodically while this node is the leader."""
 
     @property
@@ -45,10 +45,10 @@ class Duty(Protocol):
         """
 
 
-class ConditionalDuty:
+class ConditionalLeaderTask:
     """Wraps a periodic leader task so that it runs only while a condition is true."""
 
-    def __init__(self, duty: Duty, condition: Callable[[], bool]) -> None:
+    def __init__(self, duty: LeaderTask, condition: Callable[[], bool]) -> None:
         self.name = duty.name
         self._duty = duty
         self._condition = condition
@@ -61,7 +61,7 @@ class ConditionalDuty:
         return self._condition() and await self._duty.run(now_ms, led_for_ms)
 
 
-class Housekeeper:
+class LeaderTaskRunner:
     """Runs the periodic leader tasks while this node is the leader."""
 
     def __init__(self, leading_term: Callable[[], int | None], clock: Clock) -> None:
@@ -72,7 +72,7 @@ class Housekeeper:
         self._wakeups: list[asyncio.Event] = []
         self.stop = self._tasks.stop
 
-    def start(self, duties: Iterable[Duty]) -> None:
+    def start(self, duties: Iterable[LeaderTask]) -> None:
         for duty in duties:
             self._tasks.start(self._run_periodically(duty), duty.name)
 
@@ -81,7 +81,7 @@ class Housekeeper:
         for wakeup in self._wakeups:
             wakeup.set()
 
-    async def _run_periodically(self, duty: Duty) -> None:
+    async def _run_periodically(self, duty: LeaderTask) -> None:
         wakeup = asyncio.Event()
         self._wakeups.append(wakeup)
         term: int | None = None
@@ -141,7 +141,7 @@ class PacketExpiry:
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         cutoffs_ms = self._cutoff_ms(self._packets_ms), self._cutoff_ms(self._tombstones_ms)
-        if not self._packets.due(*cutoffs_ms):
+        if not self._packets.has_expired(*cutoffs_ms):
             return False
         result = await self._proposer.propose(PacketsExpire(*cutoffs_ms))
         invariant(isinstance(result, ExpireResult), "unexpected result type for PacketsExpire")

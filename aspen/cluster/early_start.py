@@ -9,9 +9,9 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack, closing
 
-from aspen.base.systemd import GivenSockets
+from aspen.base.systemd import ActivatedSockets
 from aspen.cluster.initial_sync import InitialSync
-from aspen.cluster.rejoin import finish
+from aspen.cluster.rejoin import finish_archiving
 from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
@@ -45,10 +45,10 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
     )
 
 
-class Groundwork:
+class EarlyStart:
     """The resources acquired during early start, which the node then takes over. `close` releases them."""
 
-    def __init__(self, config: ClusterBootstrapConfig, sockets: GivenSockets) -> None:
+    def __init__(self, config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> None:
         """Lock the data directory and open the store.
 
         Raises `StorageError` if the data directory is in use or can't be trusted, and `ConfigError` if
@@ -60,13 +60,13 @@ class Groundwork:
         self.tcp_socket: socket.socket | None = None
         with ExitStack() as stack:
             stack.callback(DataDirectoryLock(config.data_path).release)
-            finish(config.data_path)
+            finish_archiving(config.data_path)
             self.store = stack.enter_context(closing(Store.open(config.data_path)))
             self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))
-            if self.store.was_set_back:
-                from aspen.cluster.offline import apply_again  # This import is slow and rarely needed.
+            if self.store.was_rolled_back:
+                from aspen.cluster.offline import replay_committed  # This import is slow and rarely needed.
 
-                apply_again(self.store)
+                replay_committed(self.store)
             self.settings = LmdbSettings(self.store)
             check_level(self.settings)
             self.initial_sync = InitialSync(self.store)
@@ -77,9 +77,9 @@ class Groundwork:
                 self.page.dns_staleness = Staleness.NO_DATA.value
             self._stack = stack.pop_all()
 
-    async def answer(self, config: ClusterBootstrapConfig) -> socket.socket:
+    async def start_dns(self, config: ClusterBootstrapConfig) -> socket.socket:
         """Start the UDP workers and return the TCP socket. Raises `ConfigError` if a port can't be bound."""
-        udp, self.tcp_socket = bound_sockets(config, self.sockets, self.page.worker_count)
+        udp, self.tcp_socket = bind_dns_sockets(config, self.sockets, self.page.worker_count)
         self.workers = UdpWorkers(
             config.data_path,
             udp,
@@ -100,28 +100,28 @@ class Groundwork:
         self._stack.close()
 
 
-async def answer_first(config: ClusterBootstrapConfig, sockets: GivenSockets) -> Groundwork | None:
+async def start_dns_early(config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> EarlyStart | None:
     """Start answering DNS early. Return None if the node has no workers or must first join a cluster."""
     may_join = (config.ticket or config.auto_cluster) and read_joined(config.data_path) is None
     in_memory = config.control_backend is ControlBackend.DETERMINISTIC
     if in_memory or may_join or not _worker_count(config.dns_server, sockets):
         return None
-    early_start = Groundwork(config, sockets)
+    early_start = EarlyStart(config, sockets)
     try:
-        await early_start.answer(config)
+        await early_start.start_dns(config)
     except BaseException:
         await early_start.close()
         raise
     return early_start
 
 
-def _worker_count(dns: DnsServerConfig, sockets: GivenSockets) -> int:
+def _worker_count(dns: DnsServerConfig, sockets: ActivatedSockets) -> int:
     """Return the number of UDP workers: at least one per socket passed by the service manager."""
     return max(dns.workers, sockets.count("dns")) if dns.enable and dns.workers else 0
 
 
-def bound_sockets(
-    config: ClusterBootstrapConfig, sockets: GivenSockets, count: int
+def bind_dns_sockets(
+    config: ClusterBootstrapConfig, sockets: ActivatedSockets, count: int
 ) -> tuple[list[socket.socket], socket.socket]:
     """Bind or adopt the UDP sockets for `count` workers, and the TCP socket. Raises `ConfigError`."""
     inherited_tcp = sockets.stream("dns")

@@ -19,10 +19,15 @@ from aspen.base.tasks import Tasks
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ControlPlaneError, NoLeader, OutcomeUnknown, ProposalError
 from aspen.http.admin.cluster import CheckReport, MemberCheck
-from aspen.limits import CHECKPOINT_REPEAT_MS, CHECKPOINT_UNREACHED_MS, CHECKPOINTS_KEPT, CONTROL_PAUSE_MAX_MS
+from aspen.limits import (
+    CONTROL_BACKOFF_MAX_MS,
+    HASH_CHECK_REPEAT_MS,
+    HASH_CHECK_UNREACHABLE_TIMEOUT_MS,
+    HASH_CHECKS_KEPT,
+)
 from aspen.raft.core.roster import Member
 from aspen.state.commands import Checkpoint, CheckpointReport, CheckpointResult
-from aspen.state.state_hash import Checkpoints
+from aspen.state.state_hash import StateHashChecks
 from aspen.state.store.environment import Store
 
 log = structlog.get_logger("aspen.check")
@@ -39,20 +44,20 @@ class Hashes:
         """Pairs of log index and hash, waiting for `ClusterCheck` to report them."""
         self.own: dict[int, bytes] = {}
         """The latest hashes that this process has computed, by index."""
-        self.on_news: Callable[[int], None] = lambda index: None
+        self.on_update: Callable[[int], None] = lambda index: None
         """Called with the log index of a check when this node's hash or any member's report arrives."""
         call_soon = asyncio.get_running_loop().call_soon_threadsafe
-        self.checkpoints = Checkpoints(
+        self.checkpoints = StateHashChecks(
             store,
             on_hash=lambda index, digest: call_soon(self._on_hash, index, digest),
-            on_report=lambda index: call_soon(self.on_news, index),
+            on_report=lambda index: call_soon(self.on_update, index),
         )
         """The state machine uses this to compute and collect hashes."""
 
     def _on_hash(self, index: int, digest: bytes) -> None:
-        keep_latest(self.own, index, digest, CHECKPOINTS_KEPT)
+        keep_latest(self.own, index, digest, HASH_CHECKS_KEPT)
         self.computed.put_nowait((index, digest))
-        self.on_news(index)
+        self.on_update(index)
 
 
 class ClusterCheck:
@@ -72,7 +77,7 @@ class ClusterCheck:
             while True:
                 reports.start(self._report(*await self._hashes.computed.get()))
         finally:
-            self._hashes.checkpoints.give_up()
+            self._hashes.checkpoints.abort()
             await reports.stop()
 
     async def _report(self, index: int, digest: bytes) -> None:
@@ -84,7 +89,7 @@ class ClusterCheck:
                 return
             except ProposalError as error:  # Reporting twice is harmless.
                 log.info("state_hash_report_postponed", index=index, reason=str(error))
-                await asyncio.sleep(CONTROL_PAUSE_MAX_MS / 1000)
+                await asyncio.sleep(CONTROL_BACKOFF_MAX_MS / 1000)
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         """Have all members hash their state at one log index, and wait for their reports.
@@ -105,7 +110,7 @@ class ClusterCheck:
             reports = self._hashes.checkpoints.reports(best)
             missing = [member for member in members if member.node_id not in reports]
             awaits_connected = any(map(self._is_reachable, missing))
-            wait_ms = timeout_ms if awaits_connected else min(timeout_ms, CHECKPOINT_UNREACHED_MS)
+            wait_ms = timeout_ms if awaits_connected else min(timeout_ms, HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
             remaining_s = started_s + wait_ms / 1000 - now_s()
             if not missing or remaining_s <= 0:
                 return self._compare(best, members, reports)
@@ -124,7 +129,7 @@ class ClusterCheck:
         """Return True if other members have had time to finish hashing, judging by this node's speed."""
         checkpoints = self._hashes.checkpoints
         idle_s = time.monotonic() - max(checkpoints.last_active_s, self._repeated_s)
-        wait_s = max(CHECKPOINT_REPEAT_MS / 1000, checkpoints.hash_duration_s)
+        wait_s = max(HASH_CHECK_REPEAT_MS / 1000, checkpoints.hash_duration_s)
         return not checkpoints.is_hashing and idle_s >= wait_s
 
     async def _repeat(self, timeout_s: float) -> None:

@@ -15,11 +15,11 @@ import structlog
 
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ProposalError
-from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_RISE_MS
+from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_FAST_CHECK_MS
 from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, cluster_level, member_level
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.telemetry.logs import members_are
-from aspen.tls.order_selection import WantedCertificate
+from aspen.telemetry.logs import set_member_names
+from aspen.tls.order_selection import CertificateRequest
 
 DASHBOARD_SETTING: Final = "dashboard/{}"
 """The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
@@ -38,11 +38,11 @@ class Process(msgspec.Struct, frozen=True):
     """The incarnation from its `Hello`, in hex. If the member now has another, `version` may be outdated."""
     wants_vote: bool = False
     """Whether the member should be promoted when a voter slot is free. Others are never promoted this way."""
-    certificate: WantedCertificate | None = None
+    certificate: CertificateRequest | None = None
     """The certificate that its ACME settings request."""
 
 
-def process_of(settings: LmdbSettings, node_id: int) -> Process:
+def member_process(settings: LmdbSettings, node_id: int) -> Process:
     """Return the `Process` that a member has published, or one with default values if there is none."""
     return msgspec.json.decode(settings.get(PROCESS_SETTING.format(node_id)) or b"{}", type=Process)
 
@@ -57,7 +57,7 @@ class ClusterLevel:
         self._own_level = own_level
         self._published = published
 
-    async def look(self) -> None:
+    async def update(self) -> None:
         """Propose changes to any settings that are out of date. Raises `ProposalError`."""
         consensus = self._consensus
         settings = self._settings
@@ -70,7 +70,7 @@ class ClusterLevel:
         for setting, value in self._published.items():
             if settings.get(setting.format(own_id)) != value:
                 await self._proposer.propose(SettingPut(setting.format(own_id), value))
-        members_are({node_id: process_of(settings, node_id).name for node_id in members})
+        set_member_names({node_id: member_process(settings, node_id).name for node_id in members})
         if not consensus.is_leader:
             return
         lowest_level = min(member_level(settings, node_id) for node_id in members)
@@ -81,13 +81,13 @@ class ClusterLevel:
             for name in settings.under(setting.format("")).keys() - set(map(setting.format, members)):
                 await self._proposer.propose(SettingDelete(name))
 
-    async def keep_looking(self) -> None:
+    async def run_forever(self) -> None:
         while True:
             interval_ms = CLUSTER_LEVEL_CHECK_MS
             try:
-                await self.look()
+                await self.update()
                 if cluster_level(self._settings) < self._own_level:
-                    interval_ms = CLUSTER_LEVEL_RISE_MS
+                    interval_ms = CLUSTER_LEVEL_FAST_CHECK_MS
             except ProposalError as error:
                 log.info("feature_level_update_postponed", reason=str(error))
             except Exception:

@@ -35,9 +35,9 @@ from aspen.errors import BackupError, ConfigError, StorageError, StorageFull
 from aspen.identity import Identity
 from aspen.raft.core.messages import Entry, EntryKind, HardState, decode_conf_change
 from aspen.raft.core.ports import MARKER, open_envelope
-from aspen.raft.core.roster import CLUSTER_ID_BYTES, Member, Roster, decode_context, roster_of_one
-from aspen.raft.node.storage import Installed, NodeRecord, RaftStorage, copy_own_part, put_own_part
-from aspen.state.kv.revisions import move_on
+from aspen.raft.core.roster import CLUSTER_ID_BYTES, Member, Roster, decode_context, single_member_roster
+from aspen.raft.node.storage import LocalRaftState, NodeRecord, RaftStorage, copy_local_state, put_local_state
+from aspen.state.kv.revisions import skip_lost_revisions
 from aspen.state.machine import Machine
 from aspen.state.store.backup_format import Decoder, Header, ReadChunk
 from aspen.state.store.chunks import Position, read_chunks, write_chunk
@@ -96,7 +96,7 @@ def restore(
         existing_identity = Identity.load(identity_file) if identity_file.exists() else None
         decoder = Decoder()
         cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
-        with aside(data_dir / _FOLDER) as environment:
+        with new_environment(data_dir / _FOLDER) as environment:
             tables = open_tables(environment, create=True)
             _write_chunks(environment, tables, _read_backup(file, decoder, progress), decoder)
             header = decoder.header
@@ -105,10 +105,10 @@ def restore(
             identity = existing_identity or Identity.load_or_create(identity_file)
             member = Member(node_id, identity.endpoint_id, addresses, cluster_id)
             with write_to(environment) as txn:
-                index = move_on(txn, tables, header.index)
+                index = skip_lost_revisions(txn, tables, header.index)
                 hard_state = HardState(header.term, 0, index)
-                installed = Installed(index, header.term, hard_state, roster_of_one(member))
-                put_own_part(txn, tables, NodeRecord(node_id, identity.endpoint_id), installed)
+                installed = LocalRaftState(index, header.term, hard_state, single_member_roster(member))
+                put_local_state(txn, tables, NodeRecord(node_id, identity.endpoint_id), installed)
             environment.sync(True)
         # Record the node ID: a configuration that only describes how to join the old cluster doesn't have
         # one.
@@ -150,7 +150,7 @@ def _lock_data_dir(data_dir: Path, *, is_node: bool = True) -> Iterator[None]:
 
 
 @contextmanager
-def aside(path: Path) -> Iterator[Any]:
+def new_environment(path: Path) -> Iterator[Any]:
     """Open a new LMDB environment, and delete it again if the block fails."""
     try:
         with closing(open_environment(path, read_only=False, map_bytes=limits.LMDB_MAP_BYTES)) as environment:
@@ -258,14 +258,16 @@ class StoppedNode:
                 roster = replace(roster, members=tuple(members_by_id.values()), version=roster.version + 1)
             machine.end(txn)
             roster = roster.recovered(node.node_id, node.endpoint_id, secrets.token_bytes(CLUSTER_ID_BYTES))
-            index = move_on(txn, self._store.tables, last)
-            installed = Installed(index, log.term(last), HardState(log.hard_state.term + 1, 0, index), roster)
-            put_own_part(txn, self._store.tables, node, installed)
+            index = skip_lost_revisions(txn, self._store.tables, last)
+            installed = LocalRaftState(
+                index, log.term(last), HardState(log.hard_state.term + 1, 0, index), roster
+            )
+            put_local_state(txn, self._store.tables, node, installed)
         self._store.sync()
         return roster
 
 
-def apply_again(store: Store) -> None:
+def replay_committed(store: Store) -> None:
     """Replay committed entries into a store that has lost its latest transactions, before anything reads it.
 
     A running node would replay them too. Replay stops at a membership change, which only a running node can
@@ -313,7 +315,7 @@ def compact_store(data_dir: Path) -> Compacted:
             with closing(Store.open(data_dir)) as store:
                 before = _size(store.path)
                 folder = store.next_folder()
-                with aside(data_dir / folder) as environment:
+                with new_environment(data_dir / folder) as environment:
                     _copy(store, environment)
                     environment.sync(True)
             make_current(data_dir, folder)
@@ -337,7 +339,7 @@ def _copy(store: Store, environment: Any) -> None:
                 for chunk in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
                     position = write_chunk(txn, tables, chunk, position)
     with write_to(environment) as txn:
-        copy_own_part(log, txn, tables)
+        copy_local_state(log, txn, tables)
 
 
 def _files(folder: Path) -> list[Path]:

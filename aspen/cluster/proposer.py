@@ -14,7 +14,7 @@ from aspen.state.level import FIRST_LEVEL, cluster_level, required_level
 from aspen.state.ports import Consistency, Freshness, require_data
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
-from aspen.state.zone_cost import check_work
+from aspen.state.zone_cost import check_zone_cost
 from aspen.telemetry.tracing import Trace
 
 log = structlog.get_logger("aspen.http")
@@ -104,7 +104,7 @@ class ProposalCheck:
     def check(self, command: Command) -> None:
         """Raise the error that `Proposer.propose` raises if `command` may not be proposed."""
         validate_command(command)
-        check_work(self._store, command)
+        check_zone_cost(self._store, command)
         needed = required_level(command)
         if needed > self._level:
             self._level = cluster_level(self._settings)

@@ -11,7 +11,7 @@ import asyncio
 import socket
 from pathlib import Path
 
-from aspen.discovery.lookups import Remembered
+from aspen.discovery.lookups import AddressCache
 from aspen.errors import AspenError
 from aspen.identity import Address
 from aspen.limits import NET_DIAL_MS
@@ -23,7 +23,7 @@ from aspen.raft.node.recovery import has_majority
 
 async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) -> None:
     """Raise `AspenError` if the running members form a quorum, alone or with the stopped node `node_id`."""
-    remembered = Remembered(data_dir).read()
+    remembered = AddressCache(data_dir).read()
     others = [member for member in roster.members if member.node_id != node_id]
     probes = [_is_running(roster, member, remembered.get(member.endpoint_id, ())) for member in others]
     results = await asyncio.gather(*probes)

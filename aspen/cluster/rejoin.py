@@ -25,12 +25,12 @@ _UNFINISHED: Final = "removed-unfinished"
 _ARCHIVED_PATTERNS: Final = (CURRENT_FILE, "state-*", "identity.key*")
 
 
-def former_data(data_dir: Path) -> Path | None:
+def find_archived_data(data_dir: Path) -> Path | None:
     """Return the directory with the archived data of this node's previous membership, if any."""
     return next((file.parent for file in data_dir.glob(f"removed-*/{JOINED_FILE}")), None)
 
 
-def set_aside(data_dir: Path) -> Path | None:
+def archive_data(data_dir: Path) -> Path | None:
     """Archive a stopped node's data. Raises `OSError`, or `StorageFull` if a second copy wouldn't fit."""
     for earlier in data_dir.glob("removed-*"):
         shutil.rmtree(earlier)
@@ -41,11 +41,11 @@ def set_aside(data_dir: Path) -> Path | None:
         )
     (data_dir / _UNFINISHED).mkdir(mode=0o700)
     _move(data_dir, JOINED_FILE)
-    finish(data_dir)
-    return former_data(data_dir)
+    finish_archiving(data_dir)
+    return find_archived_data(data_dir)
 
 
-def finish(data_dir: Path) -> None:
+def finish_archiving(data_dir: Path) -> None:
     """Complete an archive operation, if one has been started."""
     if (data_dir / _UNFINISHED / JOINED_FILE).exists():
         for pattern in _ARCHIVED_PATTERNS:

@@ -20,7 +20,7 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.cluster.level import process_of
+from aspen.cluster.level import member_process
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ControlPlaneError
 from aspen.http.admin.cluster import Replacement
@@ -46,7 +46,7 @@ def was_replaced(settings: LmdbSettings, roster: Roster, node_id: int) -> bool:
     return plan is not None and plan.node_id == node_id and plan.by in roster.conf_state.voters
 
 
-def planned(
+def pending_replacement(
     settings: LmdbSettings, roster: Roster, names: Mapping[int, str], disk_faults: Mapping[int, DiskFault]
 ) -> Replacement | None:
     """Return the leader's pending replacement plan, with a human-readable message, or None."""
@@ -115,7 +115,7 @@ class VoterReplacement:
     """A periodic leader task that replaces lost voters and removes lost spares."""
 
     name: Final = "replacement of voters"
-    interval_ms: ClassVar[int] = limits.REPLACE_LOOK_MS
+    interval_ms: ClassVar[int] = limits.REPLACE_POLL_MS
 
     def __init__(self, proposer: ClusterProposer, waiting: Callable[[], list[int]], after_ms: int) -> None:
         """`waiting` returns the IDs of the reachable spares. An `after_ms` of 0 disables the task."""
@@ -143,7 +143,7 @@ class VoterReplacement:
         voters = self._consensus.roster.conf_state.voters
         lost_voter = max(voters, key=lambda voter: lost_ms.get(voter, 0))
         voter_lost_ms = lost_ms.get(lost_voter, 0)
-        if voter_lost_ms < limits.REPLACE_TELL_MS:
+        if voter_lost_ms < limits.REPLACE_ANNOUNCE_MS:
             if self._settings.get(REPLACEMENT_SETTING) is not None:
                 await self._proposer.propose(SettingDelete(REPLACEMENT_SETTING))
             return False
@@ -154,7 +154,9 @@ class VoterReplacement:
         if not spare or voter_lost_ms < self._after_ms:
             return False
         try:
-            await self._consensus.control.take_vote(spare, len(voters), instead_of=lost_voter, timeout_ms=0)
+            await self._consensus.control.promote_into_vacancy(
+                spare, len(voters), instead_of=lost_voter, timeout_ms=0
+            )
         except ControlPlaneError as error:
             log.info("voter_replacement_postponed", node_id=lost_voter, by=spare, reason=str(error))
             return False
@@ -176,7 +178,7 @@ class VoterReplacement:
         """Remove one lost spare and return True on success. Other learners are left to the operator."""
         learners = self._consensus.roster.conf_state.learners
         for node_id, duration_ms in lost_ms.items():
-            is_spare = node_id in learners and process_of(self._settings, node_id).wants_vote
+            is_spare = node_id in learners and member_process(self._settings, node_id).wants_vote
             if not is_spare or duration_ms < self._after_ms:
                 continue
             try:
@@ -191,7 +193,7 @@ class VoterReplacement:
     async def _publish_plan(self, plan: Replacement) -> None:
         """Store the plan if it has changed, ignoring small differences in its time caused by clock drift."""
         stored = _stored_plan(self._settings) or Replacement(0, 0, 0)
-        has_moved = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_TELL_MS
+        has_moved = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_ANNOUNCE_MS
         if has_moved or (stored.node_id, stored.by) != (plan.node_id, plan.by):
             log.warning(
                 "voter_unreachable", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s

@@ -46,7 +46,7 @@ from aspen.config.values import (
     settings,
     shortened,
     shown,
-    types_of,
+    struct_setting_types,
     wrong_type,
 )
 from aspen.errors import ConfigError, IdentityError
@@ -272,7 +272,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         return tuple(peer for peer in peers if peer.node_id != self.node_id)
 
     @property
-    def bootstrap_places(self) -> tuple[tuple[str, int], ...]:
+    def bootstrap_addresses(self) -> tuple[tuple[str, int], ...]:
         """The host and port of each entry in `iroh.bootstrap_nodes`. Raises `ConfigError` if invalid."""
         port = self.quic_port or DEFAULT_QUIC_PORT
         return tuple(parse_place("iroh.bootstrap_nodes", text, port) for text in self.iroh.bootstrap_nodes)
@@ -296,7 +296,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
 @cache
 def setting_types() -> dict[str, Any]:
     """Return the type of every setting, keyed by its dotted name."""
-    return types_of(ClusterBootstrapConfig)
+    return struct_setting_types(ClusterBootstrapConfig)
 
 
 def _both_names(setting: str) -> tuple[str, ...]:
@@ -512,7 +512,7 @@ def _discovery_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield f"iroh.dns_discovery_origin: {shown(origin)} is not a domain name"
     if iroh.dns_discovery_url is not None:
         yield from _parse_error("", sections.DnsUrl.parse, iroh.dns_discovery_url)
-    yield from _parse_error("", lambda: config.bootstrap_places)
+    yield from _parse_error("", lambda: config.bootstrap_addresses)
     for setting in ("dht_bootstrap_nodes", "resolvers"):
         for text in getattr(config.dns_server, setting):
             yield from _parse_error("", parse_address, f"dns_server.{setting}", text)
@@ -645,7 +645,7 @@ def _secret_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         file = getattr(config, setting)
         if file is None:
             continue
-        command = against_readers(Path(file), config.data_path)
+        command = permission_fix_command(Path(file), config.data_path)
         if command:
             yield f"{setting}: other users on this machine can read {file}: {command}"
         secret = getattr(config, setting.removesuffix("_file")) or ""
@@ -693,7 +693,7 @@ def _is_label(label: str) -> bool:
     return 0 < len(label) <= _MAX_LABEL_CHARS and label.isascii() and label.isprintable() and " " not in label
 
 
-def against_readers(file: Path, data_dir: Path) -> str | None:
+def permission_fix_command(file: Path, data_dir: Path) -> str | None:
     """Return a shell command that restricts a secret file to the node's user, or None if that isn't needed.
 
     If the file belongs to another user (usually root), it may be accessible to the node's group.

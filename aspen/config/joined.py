@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.files import reason, replace_file
+from aspen.base.files import describe_os_error, replace_file
 from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.values import TomlError, parse_peer, read_toml, shortened, shown
 from aspen.errors import ConfigError
@@ -56,7 +56,7 @@ def read_joined(data_dir: Path) -> Joined | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
-        raise ConfigError(f"can't read {shortened(str(file))}: {reason(error)}") from None
+        raise ConfigError(f"can't read {shortened(str(file))}: {describe_os_error(error)}") from None
     except (TomlError, msgspec.ValidationError) as error:
         raise ConfigError(f"{file}: the file is damaged or was edited: {error}") from None
 

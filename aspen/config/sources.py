@@ -21,13 +21,13 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen.base.files import read_bounded, reason
+from aspen.base.files import describe_os_error, read_bounded
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
 from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type
 from aspen.errors import ConfigError
-from aspen.limits import CONFIG_LIKE_NAMED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
+from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 
 PREFIX: Final = "ASPEN_"
 CONFIG_VARIABLE: Final = "ASPEN_CONFIG"
@@ -43,7 +43,7 @@ _ALIASES: Final = (
     ("ticket", "iroh.gossip_ticket"),
 )
 _SPELLINGS: Final = tuple(map(frozenset, _ALIASES))
-OTHER_SPELLINGS: Final = frozenset(alias for _preferred, *aliases in _ALIASES for alias in aliases)
+SETTING_ALIASES: Final = frozenset(alias for _preferred, *aliases in _ALIASES for alias in aliases)
 
 # Maps each secret to the settings for its file and for its additionally accepted values. A source may set
 # either the secret or its file. Doing so overrides all three settings from earlier sources.
@@ -56,7 +56,7 @@ _CARGO: Final = (
     "this looks like a Cargo.toml. Aspen's DNS server is always built in; write [dns_server] with "
     "enable = true, origin and dns_port"
 )
-ELSEWHERE: Final = {
+FOREIGN_SETTING_HINTS: Final = {
     **dict.fromkeys(("dependencies", "dev-dependencies", "features", "package", "workspace"), _CARGO),
     "http": 'write http_addr = "host:port"',
     "https": 'write [dns_server.https_config], with host = "::" for all addresses',
@@ -208,7 +208,7 @@ def read_secrets(setting: str, file: Path) -> list[str]:
     try:
         text = read_bounded(file, SECRET_FILE_BYTES).decode()
     except OSError as error:
-        raise ConfigError(f"{setting}: can't read {file}: {reason(error)}") from None
+        raise ConfigError(f"{setting}: can't read {file}: {describe_os_error(error)}") from None
     except UnicodeDecodeError:
         raise ConfigError(f"{setting}: {file} is not UTF-8 text") from None
     secrets = [line.strip() for line in text.splitlines() if line.strip()]
@@ -258,7 +258,7 @@ def _read_toml(file: Path, errors: Problems) -> Layer:
     try:
         document = read_toml(file)
     except OSError as error:
-        raise ConfigError(f"can't read the configuration file {name}: {reason(error)}") from None
+        raise ConfigError(f"can't read the configuration file {name}: {describe_os_error(error)}") from None
     except TomlError as error:
         raise ConfigError(f"{name}: invalid TOML: {error}") from None
     layer: Layer = {}
@@ -298,12 +298,16 @@ class _UnknownNames:
 
     def add(self, problem: str, name: str, known: Mapping[str, Any]) -> None:
         self._count += 1
-        if self._count <= CONFIG_LIKE_NAMED:
-            hint = f"; {ELSEWHERE[name]}" if name in ELSEWHERE else _suggestion(name, known)
+        if self._count <= CONFIG_PROBLEMS_LISTED:
+            hint = (
+                f"; {FOREIGN_SETTING_HINTS[name]}"
+                if name in FOREIGN_SETTING_HINTS
+                else _suggestion(name, known)
+            )
             self._errors.append(("", problem + hint))
 
     def finish(self, source: str) -> None:
-        more = self._count - CONFIG_LIKE_NAMED
+        more = self._count - CONFIG_PROBLEMS_LISTED
         if more > 0:
             self._errors.append(("", f"{source}: {more} more unknown settings"))
 

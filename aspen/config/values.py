@@ -43,9 +43,9 @@ def limit_per_setting(problems: Iterable[str]) -> Iterator[str]:
     """
     for setting, group in groupby(problems, lambda problem: _SETTING_END.split(problem, maxsplit=1)[0]):
         messages = list(group)
-        yield from messages[: limits.CONFIG_LIKE_NAMED]
-        if len(messages) > limits.CONFIG_LIKE_NAMED:
-            yield f"{setting}: {len(messages) - limits.CONFIG_LIKE_NAMED} more problems like these"
+        yield from messages[: limits.CONFIG_PROBLEMS_LISTED]
+        if len(messages) > limits.CONFIG_PROBLEMS_LISTED:
+            yield f"{setting}: {len(messages) - limits.CONFIG_PROBLEMS_LISTED} more problems like these"
 
 
 RENAMED_SETTINGS: Final = {
@@ -102,7 +102,7 @@ class LogLevel(StrEnum):
     ERROR = "error"
 
 
-def types_of(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
+def struct_setting_types(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
     """Return the type of every setting in a struct and its nested sections, keyed by dotted name."""
     types: dict[str, Any] = {}
     for name, hint in get_type_hints(struct, include_extras=True).items():
@@ -110,7 +110,7 @@ def types_of(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
         union_members = get_args(hint) if get_origin(hint) is not Annotated else ()
         sections = [candidate for candidate in (hint, *union_members) if _is_struct(candidate)]
         if sections:
-            types |= types_of(sections[0], f"{path}.")
+            types |= struct_setting_types(sections[0], f"{path}.")
         elif path == "data_dir":
             types[path] = str | None  # a `Path` can only come from Python
         else:

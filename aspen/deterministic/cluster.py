@@ -21,7 +21,7 @@ from aspen.errors import ControlPlaneError, InvariantViolation, NoLeader, NotLea
 from aspen.identity import Identity
 from aspen.kv.lease_expiry import LeaseClock
 from aspen.limits import LEASE_CHECK_MS, RAFT_MEMBERS
-from aspen.raft.core.admission import Founder
+from aspen.raft.core.admission import InitialMember
 from aspen.raft.core.driver import Driver, member_config
 from aspen.raft.core.log import LogUnavailable, limit_bytes
 from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState, Message, Snapshot
@@ -38,7 +38,7 @@ from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.proposing import PlainChanges
+from aspen.zones.edit.proposing import UnsignedChanges
 
 START_MS: Final = 1_700_000_000_000
 """The wall-clock time, in Unix milliseconds, at which a simulation starts."""
@@ -186,7 +186,7 @@ class DeterministicMember(ClusterMember):
         self.zones = LmdbZones(self.replica)
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
-        self.zone_changes = PlainChanges(self.proposer, self.zones)
+        self.zone_changes = UnsignedChanges(self.proposer, self.zones)
         self.now_s = time.time
         self.boot_s = time.time
         self.refuses = self._machine.refuses
@@ -325,7 +325,7 @@ class DeterministicMember(ClusterMember):
 
     # --- requests -----------------------------------------------------------------------------
 
-    def initialise(self, members: Sequence[Founder]) -> None:
+    def initialise(self, members: Sequence[InitialMember]) -> None:
         self.driver.bootstrap(members, self._rng.randbytes(CLUSTER_ID_BYTES))
 
     def _pass_time(self, until: asyncio.Future[Any]) -> None:
@@ -403,7 +403,7 @@ class DeterministicCluster:
         leaders = [member for member in self if member.is_up and member.role is Role.LEADER]
         return max(leaders, key=lambda member: member.term, default=None)
 
-    def founders(self, *node_ids: int) -> list[Founder]:
+    def founders(self, *node_ids: int) -> list[InitialMember]:
         """Return the given members (by default, all) in the form that bootstrapping a cluster requires."""
         members = [self[node_id] for node_id in node_ids or sorted(self._members)]
         return [(member.node_id, member.endpoint_id, ((member.host, member.port),)) for member in members]

@@ -1,6 +1,6 @@
 """Address sources that a node polls: DNS servers and bootstrap hosts. Also, the on-disk address cache.
 
-`keep_looking` polls each source in a separate task, so an unresponsive source does not delay the others.
+`poll_sources` polls each source in a separate task, so an unresponsive source does not delay the others.
 While a node is missing, the polling interval is 1, 2, 4 … seconds, up to `LOOKUP_MAX_MS`. Otherwise it is
 `LOOKUP_REFRESH_MS`. The results are added to the address book.
 """
@@ -20,7 +20,7 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.core.gossip import Addresses, Peer
 from aspen.dns.client import DnsClient
@@ -84,7 +84,7 @@ AddressesByNode = dict[bytes, tuple[Address, ...]]
 _DECODER: Final = msgspec.json.Decoder(dict[str, Addresses])
 
 
-class Remembered:
+class AddressCache:
     """A file that caches the addresses at which members were last reached."""
 
     def __init__(self, data_dir: Path) -> None:
@@ -95,11 +95,11 @@ class Remembered:
         """Return the cached addresses, or an empty mapping if the file is missing or corrupt."""
         try:
             with open(self._file, "rb") as file:
-                stored = _DECODER.decode(file.read(limits.REMEMBERED_BYTES))
+                stored = _DECODER.decode(file.read(limits.ADDRESS_CACHE_BYTES))
             self._written = {decode_key(key): addresses for key, addresses in stored.items()}
         except FileNotFoundError:
             pass
-        except (OSError, IdentityError, *UNDECODABLE) as error:
+        except (OSError, IdentityError, *DECODE_ERRORS) as error:
             log.warning("address_cache_read_failed", reason=str(error))
         return dict(self._written)
 
@@ -125,14 +125,14 @@ class Remembered:
 
 _MISSING_CHECK_S: Final = 0.5
 
-Look = Callable[[], Awaitable[bool]]
+PollSource = Callable[[], Awaitable[bool]]
 """Polls a source once, and returns True if it found a new address. Raises `NetworkError`."""
 AddAddress = Callable[[bytes, Address, str], bool]
 """Adds an endpoint's address and its source to the address book, and returns True if the address is new."""
 
 
-async def keep_looking(
-    sources: Mapping[str, Look], missing: Callable[[], bool], found: Callable[[], None]
+async def poll_sources(
+    sources: Mapping[str, PollSource], missing: Callable[[], bool], found: Callable[[], None]
 ) -> None:
     """Poll all sources forever, more often while `missing()` is true. Call `found` after each discovery."""
     async with asyncio.TaskGroup() as tasks:
@@ -140,7 +140,9 @@ async def keep_looking(
             tasks.create_task(_poll_source(name, poll, missing, found))
 
 
-async def _poll_source(name: str, poll: Look, missing: Callable[[], bool], found: Callable[[], None]) -> None:
+async def _poll_source(
+    name: str, poll: PollSource, missing: Callable[[], bool], found: Callable[[], None]
+) -> None:
     backoff_ms = limits.LOOKUP_MIN_MS
     is_failing = False
     while True:
@@ -170,7 +172,7 @@ async def _poll_source(name: str, poll: Look, missing: Callable[[], bool], found
 
 
 @dataclass(eq=False)
-class Bootstrap:
+class BootstrapHosts:
     """An address source for the bootstrap hosts, which the operator configures without keys.
 
     Host names are resolved on every poll and all their addresses are used, so one name can represent many
@@ -190,7 +192,7 @@ class Bootstrap:
     def __post_init__(self) -> None:
         self._probe_slots = asyncio.Semaphore(limits.LOOKUP_PROBES)
 
-    async def look(self) -> bool:
+    async def poll(self) -> bool:
         return await self.probe(self._hosts, self.name)
 
     async def probe(self, hosts: Sequence[Address], source: str) -> bool:
@@ -247,7 +249,7 @@ class DnsDiscovery:
         self._key_sources = [DnsSource(origin, self._client) for origin in self._origins]
         self._found_nothing = False
 
-    async def look(self) -> bool:
+    async def poll(self) -> bool:
         """Return True if a new address was found. Raises `NetworkError` if every query failed."""
         missing = list(self._missing())[: limits.LOOKUP_MISSING]
         queries = [self._query_service(name) for name in self._services.values()]

@@ -30,9 +30,9 @@ import structlog
 from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-from aspen.base.tasks import Tasks, running
+from aspen.base.tasks import Tasks, start_task
 from aspen.base.z32 import decode_key, encode_key
-from aspen.discovery.lookups import keep_looking
+from aspen.discovery.lookups import poll_sources
 from aspen.errors import IdentityError
 from aspen.identity import Address
 from aspen.limits import (
@@ -116,7 +116,7 @@ class Mdns:
             await zeroconf.zeroconf.async_wait_for_start()
             _bind_to_interface(zeroconf.zeroconf, interface)
             async with AsyncServiceBrowser(zeroconf.zeroconf, SERVICE, handlers=[self._on_service_change]):
-                stop_querying = running(self._keep_querying(zeroconf.zeroconf), "mDNS queries")
+                stop_querying = start_task(self._keep_querying(zeroconf.zeroconf), "mDNS queries")
                 try:
                     await self._keep_announcing(zeroconf, interface, addresses)
                 finally:
@@ -125,7 +125,7 @@ class Mdns:
     async def _keep_querying(self, zeroconf: Zeroconf) -> None:
         """Query periodically. zeroconf's browser queries only four times at startup, and then to refresh."""
         await asyncio.sleep(MDNS_STARTUP_MS / 1000)
-        await keep_looking({SOURCE: partial(self._query, zeroconf)}, self._has_missing_nodes, lambda: None)
+        await poll_sources({SOURCE: partial(self._query, zeroconf)}, self._has_missing_nodes, lambda: None)
 
     async def _query(self, zeroconf: Zeroconf) -> bool:
         """Send one query by starting a temporary browser. Return False, because responses arrive later.

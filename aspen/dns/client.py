@@ -18,7 +18,7 @@ from yarl import URL
 
 from aspen import limits
 from aspen.base.files import read_bounded
-from aspen.base.happy_eyeballs import DIAL_NEXT_S, alternating
+from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.dns.wire.message import (
     FLAG_QR,
     FLAG_RD,
@@ -95,7 +95,7 @@ class DohDns:
     async def ask(self, name: bytes, rrtype: int) -> bytes:
         query = build_query(0, name, rrtype, FLAG_RD)  # RFC 8484 §4.1 recommends the ID 0.
         if self._session is None:
-            timeout = aiohttp.ClientTimeout(total=limits.DNS_ASK_MS / 1_000)
+            timeout = aiohttp.ClientTimeout(total=limits.DNS_QUERY_TIMEOUT_MS / 1_000)
             self._session = aiohttp.ClientSession(timeout=timeout)
         try:
             async with self._session.post(
@@ -149,7 +149,7 @@ def parse_server(text: str) -> Server:
 
 async def _query_server(server: Server, name: bytes, rrtype: int) -> bytes:
     query = build_query(secrets.randbits(16), name, rrtype, FLAG_RD)
-    async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):
+    async with asyncio.timeout(limits.DNS_QUERY_TIMEOUT_MS / 1_000):
         reply = await _query_udp(server, query)
         if reply[FLAGS_OFFSET] & FLAG_TC:
             reply = await _query_tcp(server, query)
@@ -187,7 +187,7 @@ async def _query_udp(server: Server, query: bytes) -> bytes:
     """
     loop = asyncio.get_running_loop()
     address_infos = await loop.getaddrinfo(*server, type=socket.SOCK_DGRAM)
-    untried = alternating([address for _, _, _, _, address in address_infos])
+    untried = interleave_families([address for _, _, _, _, address in address_infos])
     attempts: list[asyncio.Task[bytes]] = []
     running: set[asyncio.Task[bytes]] = set()
     next_start = loop.time()

@@ -9,12 +9,12 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.http.server.request import Query, bad_query
 from aspen.limits import KV_KEY_BYTES
 from aspen.operations import NUMBER_MAX, kv
 from aspen.operations.kv import Cursor
-from aspen.state.kv.reader import KvRange, under
+from aspen.state.kv.reader import KvRange, prefix_range
 
 RANGE: Final = frozenset(parameter.name for parameter in kv.RANGE)
 
@@ -23,7 +23,7 @@ def one_key(key: bytes) -> KvRange:
     return KvRange(key, key + b"\0")
 
 
-def range_of(query: Query) -> KvRange:
+def parse_range(query: Query) -> KvRange:
     """Return the key range that a query selects.
 
     That is a single `key`, the remainder of a scan (`cursor`), all keys under a `prefix`, or the half-open
@@ -33,12 +33,12 @@ def range_of(query: Query) -> KvRange:
         if RANGE & query.keys():
             raise bad_query("specify either a key or a range, not both")
         return one_key(query["key"])
-    if (cursor := cursor_of(query)) is not None:
+    if (cursor := parse_cursor(query)) is not None:
         return KvRange(cursor.start, cursor.end, cursor.descending)
     descending = query.get("order") == "desc"
     after = query.get("after")
     if "start" not in query and "end" not in query:
-        return under(query.get("prefix", b""), after=after, descending=descending)
+        return prefix_range(query.get("prefix", b""), after=after, descending=descending)
     if "prefix" in query:
         raise bad_query("specify either prefix or start and end, not both")
     start = query.get("start", b"")
@@ -50,11 +50,11 @@ def range_of(query: Query) -> KvRange:
     return KvRange(start, end, descending)
 
 
-def cursor_text(cursor: Cursor) -> str:
+def encode_cursor(cursor: Cursor) -> str:
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(cursor)).decode().rstrip("=")
 
 
-def cursor_of(query: Query) -> Cursor | None:
+def parse_cursor(query: Query) -> Cursor | None:
     """Decode the `cursor` parameter, if present.
 
     Raises `HttpError` 400 if the cursor is invalid or is combined with parameters that it already encodes.
@@ -65,7 +65,7 @@ def cursor_of(query: Query) -> Cursor | None:
     conflicting = query.keys() - {"cursor", "limit", "consistency", "min_revision"}
     if conflicting:
         raise bad_query(f"a cursor cannot be combined with {', '.join(sorted(conflicting))}")
-    with suppress(ValueError, *UNDECODABLE):
+    with suppress(ValueError, *DECODE_ERRORS):
         packed = base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4))
         cursor = msgspec.msgpack.decode(packed, type=Cursor)
         longest = max(len(cursor.start), len(cursor.end or b""))

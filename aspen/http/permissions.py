@@ -18,16 +18,16 @@ import msgspec
 from aspen.dns.wire.message import AAAA, ANY, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import apex_from_text, read_type
-from aspen.dns.zones.update_rules import checked_rule, permits
+from aspen.dns.zones.update_rules import normalize_rule, permits
 from aspen.errors import HttpError, InputError, ZoneError
-from aspen.http.key_ranges import one_key, range_of
-from aspen.http.server.request import query_of, unquote
+from aspen.http.key_ranges import one_key, parse_range
+from aspen.http.server.request import parse_query_string, unquote
 from aspen.http.server.routing import Caller, Route
 from aspen.http.server.service import Request
 from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
 from aspen.operations import Right
 from aspen.operations.registry import PREFIX as SERVICES
-from aspen.state.kv.reader import KvRange, under
+from aspen.state.kv.reader import KvRange, prefix_range
 
 ALL_ZONES: Final = "zone:*"
 _READING: Final = frozenset({"GET", "HEAD"})
@@ -47,7 +47,7 @@ class Rights(msgspec.Struct, frozen=True):
     only: tuple[str, ...] = ()
 
 
-def checked_rights(read: Sequence[str], write: Sequence[str], only: Sequence[str]) -> Rights:
+def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequence[str]) -> Rights:
     """Validate permissions and normalize their zone names and rules. Raises `InputError`."""
     if not 1 <= len(read) + len(write) <= TOKEN_RESOURCES:
         raise InputError(f"a token must grant access to between 1 and {TOKEN_RESOURCES} resources")
@@ -59,7 +59,7 @@ def checked_rights(read: Sequence[str], write: Sequence[str], only: Sequence[str
     if only and not edit:
         raise InputError("`only` restricts changes to zones, so it needs write access to zone:NAME or zone:*")
     unrestricted = tuple(resource for resource in write if resource not in edit)
-    return Rights(read, unrestricted, edit, tuple(map(checked_rule, only)))
+    return Rights(read, unrestricted, edit, tuple(map(normalize_rule, only)))
 
 
 def _parse_resource(text: str) -> str:
@@ -98,19 +98,19 @@ class Access(Caller):
         write = request.method not in _READING
         # A query parameter can require a different permission than its operation does.
         rights = {param.name: param.right for param in route.operation.parameters if param.right}
-        present = query_of(request, dict.fromkeys(rights, bytes), ignore_others=True)
+        present = parse_query_string(request, dict.fromkeys(rights, bytes), ignore_others=True)
         match next((rights[name] for name in present), route.operation.right):
             case Right.ANY_TOKEN:
                 pass
             case Right.KEY:
                 self.need_keys(route.path_values(in_path), write=write)
             case Right.KEY_RANGE:
-                self._need_ranges([range_of(route.query(request))], write=write)
+                self._need_ranges([parse_range(route.query(request))], write=write)
             case Right.ANY_KEYS:
                 self._need_any("keys", write=write)
             case Right.SERVICE:
                 service = unquote(in_path[0].partition("/")[0]) + b"/" if any(in_path) else b""
-                self._need_ranges([under(SERVICES + service)], write=write)
+                self._need_ranges([prefix_range(SERVICES + service)], write=write)
             case Right.ZONE:
                 self.need(zone_resource(route.path_values(in_path)[0]), write=write)
             case Right.RECORDS:
@@ -148,7 +148,7 @@ class Access(Caller):
 
     def _need_ranges(self, ranges: Iterable[KvRange], *, write: bool) -> None:
         allowed = [
-            under(resource.removeprefix("keys:").encode())
+            prefix_range(resource.removeprefix("keys:").encode())
             for resource in self._allowed[write]
             if resource.startswith("keys:")
         ]

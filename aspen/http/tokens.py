@@ -17,11 +17,11 @@ from typing import Annotated, Final
 import msgspec
 import structlog
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import HttpError, InputError
-from aspen.http.permissions import Access, Rights, checked_rights
+from aspen.http.permissions import Access, Rights, validate_permissions
 from aspen.http.server.routing import Call, Router
-from aspen.limits import TOKEN_EXPIRES_S, TOKENS
+from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as declared
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
@@ -46,7 +46,7 @@ class NewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
-    expires_in_s: Annotated[int, msgspec.Meta(ge=0, le=TOKEN_EXPIRES_S)] = 0
+    expires_in_s: Annotated[int, msgspec.Meta(ge=0, le=TOKEN_MAX_LIFETIME_S)] = 0
     """Lifetime in seconds, or 0 for no expiry."""
     only: tuple[str, ...] = ()
     """Rules (`NAME TYPE,TYPE`) that restrict which records the token may change. Empty means all records."""
@@ -128,7 +128,7 @@ class Tokens:
     async def create(self, call: Call, name: str, body: NewToken) -> TokenShown:
         if not _NAME.fullmatch(name):
             raise InputError("a token name must be 1 to 63 characters from a-z, 0-9, - and _")
-        rights = checked_rights(body.read, body.write, body.only)
+        rights = validate_permissions(body.read, body.write, body.only)
         if len(self._settings.under(PREFIX)) >= TOKENS:
             raise HttpError(409, "too_many", f"the limit of {TOKENS} tokens is reached; revoke one first")
         secret = secrets.token_urlsafe(_SECRET_BYTES)
@@ -154,7 +154,7 @@ def _decode_token(value: bytes) -> _StoredToken | None:
     """Decode a stored token. Return None if a newer version wrote it in an unknown format."""
     try:
         return _decoder.decode(value)
-    except UNDECODABLE:
+    except DECODE_ERRORS:
         return None
 
 

@@ -13,7 +13,7 @@ from aspen.identity import ClusterSecret, ClusterSecrets
 _CONTEXT: Final = "aspen 2026 private keys in settings v1"
 
 
-class Box:
+class KeyEncryptor:
     """Encrypts and decrypts private keys, using a key derived from the cluster secret."""
 
     def __init__(self, secrets: ClusterSecrets) -> None:
@@ -33,7 +33,7 @@ class Box:
                 return value
         raise CertificateError(f"the setting {name} was encrypted with another cluster secret")
 
-    def is_old(self, name: str, sealed: bytes) -> bool:
+    def needs_reencryption(self, name: str, sealed: bytes) -> bool:
         """Return True if the value was encrypted with an accepted cluster secret other than the current."""
         other_secrets = self._secrets.all[1:]
         if all(_decrypt(secret, name, sealed) is None for secret in other_secrets):

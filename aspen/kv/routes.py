@@ -18,7 +18,7 @@ from aiohttp import web
 
 from aspen import limits
 from aspen.errors import HttpError, KeyValueStoreError
-from aspen.http.key_ranges import cursor_of, cursor_text, range_of
+from aspen.http.key_ranges import encode_cursor, parse_cursor, parse_range
 from aspen.http.server.errors import json_response, problem
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body, read_number
 from aspen.http.server.routing import Call, Router
@@ -58,7 +58,7 @@ class KvRoutes:
 
     async def get(self, call: Call, key: bytes) -> web.StreamResponse:
         headers = await self._wait_until_fresh(call)
-        entry, revision = self.reader.look(key, call.query.get("revision"))
+        entry, revision = self.reader.get_with_revision(key, call.query.get("revision"))
         headers[REVISION] = str(revision)
         headers["Vary"] = "Accept"
         if entry is None:
@@ -122,7 +122,7 @@ class KvRoutes:
     async def delete_range(self, call: Call) -> web.StreamResponse:
         if not call.query:
             raise bad_query("specify a prefix, or start and end (an empty prefix matches all keys)")
-        range_ = range_of(call.query)
+        range_ = parse_range(call.query)
         return await self._write_and_respond(call, commands.KvDeleteRange(range_.start, range_.end))
 
     async def txn(self, call: Call, body: kv_types.TxnBody) -> web.StreamResponse:
@@ -150,8 +150,8 @@ class KvRoutes:
         document is then assembled from the encoded slices.
         """
         query = call.query
-        cursor = cursor_of(query)
-        range_ = range_of(query)
+        cursor = parse_cursor(query)
+        range_ = parse_range(query)
         if cursor is None:
             keys_only = query.get("keys_only", False)
             count_only = query.get("count_only", False)
@@ -182,7 +182,7 @@ class KvRoutes:
         headers["Content-Type"] = "application/json"
         next_cursor = None
         if remaining is not None:
-            next_cursor = cursor_text(
+            next_cursor = encode_cursor(
                 Cursor(
                     chunk.revision,
                     remaining.start,
@@ -204,7 +204,7 @@ class KvRoutes:
     async def watch(self, call: Call) -> web.StreamResponse:
         """Stream the changes in a key range, starting at revision `from` (inclusive) or at the present."""
         query = call.query
-        range_ = range_of(query)
+        range_ = parse_range(query)
         keys_only = query.get("keys_only", False)
         if "key" in query:
             commands.validate_key(query["key"])
@@ -310,7 +310,7 @@ class KvRoutes:
 
         Raises `ProposalError` or `KeyValueStoreError.FutureRevision`.
         """
-        await call.fresh(self.proposer)
+        await call.wait_for_consistency(self.proposer)
         min_revision = max(call.query.get("min_revision", 0), revision)
         if min_revision:
             stale = call.query.get("consistency") == Consistency.STALE

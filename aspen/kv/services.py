@@ -33,7 +33,7 @@ from aspen.operations.registry import ListedInstance, TargetGroup, service_key
 from aspen.state.kv import commands
 from aspen.state.kv.commands import compare_and_delete, compare_and_swap, is_as_expected
 from aspen.state.kv.leases import KvLease, LmdbLeases
-from aspen.state.kv.reader import LmdbKv, under
+from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
 
 
@@ -73,7 +73,7 @@ class ServiceRoutes:
         )
 
     async def list_services(self, call: Call) -> registry.ServiceList:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         revision, services = await self._read_all()
         summaries = []
         async for [(service, instances)] in Pace().batches(services.items(), 1):
@@ -84,7 +84,7 @@ class ServiceRoutes:
         return registry.ServiceList(revision, tuple(summaries))
 
     async def targets(self, call: Call) -> list[TargetGroup]:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         groups = []
         _, services = await self._read_all()
         async for [(service, instances)] in Pace().batches(services.items(), 1):
@@ -96,7 +96,7 @@ class ServiceRoutes:
         services: dict[str, dict[str, ListedInstance]] = {}
         revision = 0
         max_bytes = limits.LEASES * limits.KV_COMMAND_BYTES
-        chunks = self._reader.slices(under(registry.PREFIX), limits.LEASES, max_bytes)
+        chunks = self._reader.slices(prefix_range(registry.PREFIX), limits.LEASES, max_bytes)
         async for [chunk] in Pace().batches(chunks, 1):
             revision = chunk.revision
             registry.add_listed(services, chunk.entries)
@@ -109,7 +109,7 @@ class ServiceRoutes:
         wait_ms = query.get("wait_ms")
         if wait_ms is not None and after is None:
             raise bad_query("wait_ms requires after, the revision of an earlier response")
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         if after is not None:
             wait_ms = limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
             await self._wait_for_change(call.request, prefix, after, wait_ms)
@@ -121,7 +121,9 @@ class ServiceRoutes:
         """Return the current revision and the instances of a service, from the cache if possible."""
         revision, cached = self._cache.pop(prefix, (0, None))
         if cached is None or revision != self._reader.revision():
-            chunks = list(self._reader.slices(under(prefix), limits.SERVICE_KEYS, limits.KV_SCAN_BYTES))
+            chunks = list(
+                self._reader.slices(prefix_range(prefix), limits.SERVICE_KEYS, limits.KV_SCAN_BYTES)
+            )
             revision = chunks[-1].revision
             entries = [entry for chunk in chunks for entry in chunk.entries]
             if cached is None or cached.entries != entries:
@@ -140,7 +142,9 @@ class ServiceRoutes:
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:
             is_new = self._reader.get(key) is None
-            if is_new and self._reader.has_as_many(under(service_key(service)), limits.SERVICE_INSTANCES):
+            if is_new and self._reader.has_at_least(
+                prefix_range(service_key(service)), limits.SERVICE_INSTANCES
+            ):
                 reason = f"{service} already has the maximum of {limits.SERVICE_INSTANCES} instances"
                 raise KeyValueStoreError.TooMany(reason)
             if owner:
@@ -240,7 +244,7 @@ class ServiceRoutes:
 
         The wait also ends after `wait_ms`, or when the client or the server closes the request.
         """
-        with self._hub.watch(under(prefix), after) as watch:
+        with self._hub.watch(prefix_range(prefix), after) as watch:
             changed = asyncio.ensure_future(watch.next())
             signal = StreamSignal()
             try:

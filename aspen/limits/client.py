@@ -9,10 +9,10 @@ CLIENT_CONNECT_MS: Final = 3_000
 CLIENT_REQUEST_MS: Final = 10_000
 
 # A stream is considered broken after this long without data.
-CLIENT_SILENCE_MS: Final = 30_000
+CLIENT_IDLE_TIMEOUT_MS: Final = 30_000
 
 # A watch gives up sooner if it can fail over to another node.
-CLIENT_WATCH_SILENCE_MS: Final = 20_000
+CLIENT_WATCH_IDLE_TIMEOUT_MS: Final = 20_000
 
 # The backoff between retries starts at the minimum and doubles up to the maximum.
 CLIENT_RETRY_MIN_MS: Final = 20
@@ -30,7 +30,7 @@ CLIENT_RESPONSE_BYTES: Final = 64 * 1_048_576
 CLIENT_PROGRESS_MS: Final = 200
 
 # Long tables are printed in batches of this many rows.
-TABLE_SLICE_ROWS: Final = 1_000
+TABLE_BATCH_ROWS: Final = 1_000
 
 # `aspen dev` waits this long for the ports of a previous run to become free.
 DEV_PORTS_MS: Final = 5_000
@@ -42,4 +42,4 @@ DEV_READY_MS: Final = 30_000
 DEV_LINE_BYTES: Final = 1_048_576
 
 # `aspen doctor` waits this long for each external service to respond.
-DOCTOR_ASK_MS: Final = 5_000
+DOCTOR_TIMEOUT_MS: Final = 5_000

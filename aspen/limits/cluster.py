@@ -7,7 +7,7 @@ from aspen.limits.raft import SNAPSHOT_FRAME_BYTES
 # --- Clocks ------------------------------------------------------------------------------------
 
 # Two clocks agree if they differ by less than this. A larger step of one clock is a jump.
-CLOCK_DIFFERENCE_MS: Final = 5_000
+CLOCK_TOLERANCE_MS: Final = 5_000
 # The time shared with the DNS workers is updated at this interval.
 CLOCK_TICK_MS: Final = 100
 # Each member's clock is probed at this interval.
@@ -15,9 +15,9 @@ CLOCK_PROBE_MS: Final = 1_000
 # A reading with a longer round-trip time is too imprecise, and is discarded.
 CLOCK_ROUND_TRIP_MS: Final = 2_000
 # The last reading from an unreachable member stays valid for this long.
-CLOCK_READING_MS: Final = 3_600_000
+CLOCK_READING_TTL_MS: Final = 3_600_000
 # A reading that disagrees with the cluster's time expires sooner.
-CLOCK_DISSENT_MS: Final = 10_000
+CLOCK_OUTLIER_TTL_MS: Final = 10_000
 # A leader whose clock is wrong attempts a leadership transfer at this interval.
 CLOCK_HANDOVER_MS: Final = 5_000
 # The leader runs its clock tasks, such as checking for a stored time in the future, at this interval.
@@ -41,9 +41,9 @@ CLOCK_SETTLE_MS: Final = 86_400_000
 REPLACE_AFTER_MIN_S: Final = 30
 REPLACE_AFTER_MAX_S: Final = 30 * 86_400
 # Once a voter has been lost for this long, the cluster status shows when it will be replaced.
-REPLACE_TELL_MS: Final = 10_000
+REPLACE_ANNOUNCE_MS: Final = 10_000
 # The leader checks for lost voters at this interval.
-REPLACE_LOOK_MS: Final = 5_000
+REPLACE_POLL_MS: Final = 5_000
 # A node without data waits this long before retrying a failed read barrier.
 INITIAL_SYNC_RETRY_MS: Final = 20
 
@@ -65,27 +65,27 @@ BACKUP_COMMIT_CHUNKS: Final = 32
 # Members check at this interval whether the cluster's feature level can be raised.
 CLUSTER_LEVEL_CHECK_MS: Final = 5_000
 # They check more often while the cluster's level is below their own, as it is in a new cluster.
-CLUSTER_LEVEL_RISE_MS: Final = 200
+CLUSTER_LEVEL_FAST_CHECK_MS: Final = 200
 # A zone change that needs a higher feature level waits this long for it before failing.
 CLUSTER_LEVEL_WAIT_MS: Final = 5_000
 
 # --- State hash checks -------------------------------------------------------------------------
 
 # Default time for every member to report its hash.
-CHECKPOINT_MS: Final = 30_000
+HASH_CHECK_TIMEOUT_MS: Final = 30_000
 # A shorter timeout applies if all missing members are disconnected from the node that runs the check.
-CHECKPOINT_UNREACHED_MS: Final = 3_000
+HASH_CHECK_UNREACHABLE_TIMEOUT_MS: Final = 3_000
 # The CLI polls for the progress of a check at this interval.
-CHECKPOINT_LOOK_MS: Final = 1_000
+HASH_CHECK_PROGRESS_MS: Final = 1_000
 # A check is repeated for members that missed it at most this often.
-CHECKPOINT_REPEAT_MS: Final = 1_000
+HASH_CHECK_REPEAT_MS: Final = 1_000
 # The hashes of this many recent checks are kept.
-CHECKPOINTS_KEPT: Final = 64
+HASH_CHECKS_KEPT: Final = 64
 # The state is hashed in batches of at most this many bytes and key-value pairs. After each batch, the hashing
-# thread sleeps for CHECKPOINT_PAUSE_MS to let the event loop run.
-CHECKPOINT_BATCH_BYTES: Final = 1_048_576
-CHECKPOINT_BATCH_PAIRS: Final = 512
-CHECKPOINT_PAUSE_MS: Final = 0.5
+# thread sleeps for HASH_BATCH_SLEEP_MS to let the event loop run.
+HASH_BATCH_BYTES: Final = 1_048_576
+HASH_BATCH_PAIRS: Final = 512
+HASH_BATCH_SLEEP_MS: Final = 0.5
 # The default and maximum interval between periodic checks.
 HASH_CHECK_INTERVAL_S: Final = 300
 HASH_CHECK_INTERVAL_MAX_S: Final = 30 * 86_400

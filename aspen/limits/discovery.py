@@ -15,29 +15,29 @@ GOSSIP_TICK_MS: Final = 250
 # A node exchanges messages with at most this many peers.
 GOSSIP_PEERS: Final = 64
 # A node accepts at most this many announcements per minute from one author, and from all authors together.
-GOSSIP_PEER_A_MINUTE: Final = 12
-GOSSIP_ALL_A_MINUTE: Final = GOSSIP_PEERS * GOSSIP_PEER_A_MINUTE
+GOSSIP_AUTHOR_PER_MINUTE: Final = 12
+GOSSIP_TOTAL_PER_MINUTE: Final = GOSSIP_PEERS * GOSSIP_AUTHOR_PER_MINUTE
 # A peer that sends more invalid announcements per minute than this is disconnected.
-GOSSIP_INVALID_A_MINUTE: Final = 12
+GOSSIP_INVALID_PER_MINUTE: Final = 12
 # An announcement is rejected if it is older than this.
-GOSSIP_PAST_MS: Final = 120_000
+GOSSIP_MAX_AGE_MS: Final = 120_000
 # To allow for clock skew, an announcement's timestamp may be this far in the future.
-GOSSIP_FUTURE_MS: Final = 60_000
+GOSSIP_MAX_SKEW_MS: Final = 60_000
 # A node is forgotten if no announcement from it arrives for this long.
-GOSSIP_KNOWN_MS: Final = 45_000
+GOSSIP_NODE_TTL_MS: Final = 45_000
 # Announcements from at most this many nodes are remembered.
 GOSSIP_KNOWN_PEERS: Final = 4_096
 # At this interval, a node invites up to this many contacts to become its peers.
-GOSSIP_ASK_MS: Final = 1_000
-GOSSIP_ASKED: Final = 4
+GOSSIP_INVITE_INTERVAL_MS: Final = 1_000
+GOSSIP_INVITES_PER_ROUND: Final = 4
 # A node that already has peers waits this long before it invites the same contact again.
-GOSSIP_ASK_AGAIN_MS: Final = 15_000
+GOSSIP_REINVITE_MS: Final = 15_000
 # At this interval, a node sends its peers the IDs of recent announcements.
 GOSSIP_OFFER_MS: Final = 4_000
 # An announcement counts as recent for this long after it arrives.
 GOSSIP_RECENT_MS: Final = 12_000
 # A peer is dropped if it sends nothing for this long.
-GOSSIP_SILENT_MS: Final = 15_000
+GOSSIP_PEER_TIMEOUT_MS: Final = 15_000
 # This many message IDs are remembered in order to detect duplicates.
 GOSSIP_SEEN_MESSAGES: Final = 4_096
 # One message may list at most this many message IDs.
@@ -85,22 +85,22 @@ LOOKUP_PROBES: Final = 16
 BOOTSTRAP_NODES: Final = 64
 DNS_DISCOVERY_ORIGINS: Final = 8
 # The maximum size of the file that caches the members' last known addresses.
-REMEMBERED_BYTES: Final = 1_048_576
+ADDRESS_CACHE_BYTES: Final = 1_048_576
 # The file stores this many of each node's most recent addresses.
-REMEMBERED_ADDRESSES: Final = 4
+ADDRESS_CACHE_PER_NODE: Final = 4
 # A node checks at this interval whether the file needs to be rewritten.
-REMEMBER_MS: Final = 15_000
+ADDRESS_CACHE_INTERVAL_MS: Final = 15_000
 # A node whose membership is out of date tries to fetch a newer one at this interval.
-BEHIND_MS: Final = 2_000
+MEMBERSHIP_CATCH_UP_MS: Final = 2_000
 
 # --- Tickets --------------------------------------------------------------------------------------
 
 # A ticket lists at most this many nodes.
 TICKET_NODES: Final = 16
 # The default, minimum and maximum lifetime of a signed ticket.
-TICKET_LIFE_S: Final = 86_400
-TICKET_LIFE_MIN_S: Final = 1
-TICKET_LIFE_MAX_S: Final = 7 * 86_400
+TICKET_LIFETIME_S: Final = 86_400
+TICKET_LIFETIME_MIN_S: Final = 1
+TICKET_LIFETIME_MAX_S: Final = 7 * 86_400
 # This much clock skew is tolerated when a ticket's validity period is checked.
 TICKET_SKEW_S: Final = 300
 # The maximum length of an encoded ticket.
@@ -113,40 +113,40 @@ JOIN_FRAME_BYTES: Final = 65_536
 # At most this many clients may be connected at once to join with a ticket.
 JOIN_TICKET_CLIENTS: Final = 16
 # A client must send its request within this time after connecting.
-JOIN_ASK_MS: Final = 5_000
+JOIN_REQUEST_TIMEOUT_MS: Final = 5_000
 # After this many invalid tickets per minute, further attempts are throttled.
-JOIN_REFUSED_A_MINUTE: Final = 60
+JOIN_REFUSED_PER_MINUTE: Final = 60
 # At most this many rejected requests are logged per minute. All of them are counted.
-JOIN_LOGGED_A_MINUTE: Final = 12
+JOIN_LOGGED_PER_MINUTE: Final = 12
 # A member has this long to add a new node.
 JOIN_SERVE_MS: Final = 20_000
 # A new node spends at most this long looking for a member that will add it.
-JOIN_TRY_MS: Final = 30_000
+JOIN_TIMEOUT_MS: Final = 30_000
 # After trying every member, a new node waits this long before the next round.
-JOIN_PAUSE_MS: Final = 500
+JOIN_RETRY_MS: Final = 500
 # A joining node reports its progress at this interval.
 JOIN_REPORT_MS: Final = 1_000
 
 # --- Bootstrapping a cluster ----------------------------------------------------------------------
 
 # A waiting node repeats its messages at this interval.
-FOUNDING_TICK_MS: Final = 500
+BOOTSTRAP_TICK_MS: Final = 500
 # A waiting node is forgotten if no message from it arrives for this long.
-FOUNDING_ALIVE_MS: Final = 4_000
+BOOTSTRAP_ALIVE_MS: Final = 4_000
 # After discovering a new node, the proposer waits this long in case more nodes appear.
-FOUNDING_SETTLE_MS: Final = 1_500
+BOOTSTRAP_SETTLE_MS: Final = 1_500
 # A proposal is withdrawn unless all of its nodes promise within this time.
-FOUNDING_PATIENCE_MS: Final = 10_000
+BOOTSTRAP_PROPOSAL_TIMEOUT_MS: Final = 10_000
 # The highest ballot number.
-FOUNDING_BALLOT: Final = 2**63 - 1
+BOOTSTRAP_MAX_BALLOT: Final = 2**63 - 1
 # A node tracks at most this many other nodes, and lists at most this many in one message.
-FOUNDING_SEEN: Final = 64
+BOOTSTRAP_CONTACTS: Final = 64
 # The maximum size of a bootstrap message.
-FOUNDING_FRAME_BYTES: Final = 65_536
+BOOTSTRAP_FRAME_BYTES: Final = 65_536
 
 # These relations must hold however the values above are tuned.
 assert TICKET_CHARS < JOIN_FRAME_BYTES
-assert GOSSIP_ANNOUNCE_MS < GOSSIP_RECENT_MS < GOSSIP_SILENT_MS < GOSSIP_KNOWN_MS < GOSSIP_PAST_MS
-assert 2 * GOSSIP_ALL_A_MINUTE < GOSSIP_KNOWN_PEERS  # A flood of new authors must not evict a member.
-assert 4 * FOUNDING_TICK_MS < FOUNDING_ALIVE_MS < FOUNDING_PATIENCE_MS
-assert TICKET_LIFE_MIN_S <= TICKET_LIFE_S <= TICKET_LIFE_MAX_S
+assert GOSSIP_ANNOUNCE_MS < GOSSIP_RECENT_MS < GOSSIP_PEER_TIMEOUT_MS < GOSSIP_NODE_TTL_MS < GOSSIP_MAX_AGE_MS
+assert 2 * GOSSIP_TOTAL_PER_MINUTE < GOSSIP_KNOWN_PEERS  # A flood of new authors must not evict a member.
+assert 4 * BOOTSTRAP_TICK_MS < BOOTSTRAP_ALIVE_MS < BOOTSTRAP_PROPOSAL_TIMEOUT_MS
+assert TICKET_LIFETIME_MIN_S <= TICKET_LIFETIME_S <= TICKET_LIFETIME_MAX_S

@@ -28,7 +28,7 @@ DNS_PADDING_BLOCK_BYTES: Final = 468
 # --- TTLs and synthesized records ---
 
 # The negative-caching TTL. It is short because clients often look up a key just before it is published.
-DNS_NEGATIVE_S: Final = 3
+DNS_NEGATIVE_TTL_S: Final = 3
 # The TTL of the records synthesized for cluster members. iroh uses the same value.
 DNS_MEMBERS_TTL_S: Final = 30
 # The TTL of TXT records that expose the key-value store.
@@ -36,7 +36,7 @@ DNS_KV_TTL_S: Final = 5
 # Larger values in the key-value store are not exposed in DNS.
 DNS_KV_TEXT_BYTES: Final = 4_096
 # HTTP caches may keep a DNS-over-HTTPS response for at most this long, regardless of its TTL.
-DNS_CACHEABLE_S: Final = 604_800
+DOH_MAX_AGE_S: Final = 604_800
 
 # --- TCP ---
 
@@ -71,13 +71,13 @@ DNS_CACHE_BYPASS_MAX_TICKS: Final = 60
 # The maximum age of a cached reply, even if its data hasn't changed.
 DNS_CACHE_LIFE_MS: Final = 5_000
 # The size of the ring buffer that notifies workers of changed packets. On overflow, they clear their caches.
-DNS_CHANGES: Final = 4_096
+DNS_CHANGE_RING_SIZE: Final = 4_096
 # The maximum number of fast-path templates. There is one for each query shape.
-DNS_PLANS: Final = 1_024
+DNS_TEMPLATES: Final = 1_024
 # The maximum number of cached DNSSEC denial-of-existence proofs.
 DNS_PROOFS: Final = 16_384
 # The maximum number of cached zone lookups. There is one for each parent of a queried name.
-DNS_PLACES: Final = 16_384
+DNS_ZONE_LOOKUPS: Final = 16_384
 
 # --- DNS cookies ---
 
@@ -88,7 +88,7 @@ DNS_COOKIE_FUTURE_S: Final = 300
 # A client whose cookie is older than this gets a new one.
 DNS_COOKIE_RENEW_S: Final = 1_800
 # Each UDP worker caches this many verified cookies, which takes 3 MB.
-DNS_COOKIES_PROVEN: Final = 16_384
+DNS_COOKIE_CACHE_ENTRIES: Final = 16_384
 # The cookie secret is rotated at this interval. RFC 7873 §7.1 allows up to 26 hours.
 DNS_COOKIE_SECRET_MS: Final = 86_400_000
 # The leader checks at this interval whether the secret is due for rotation.
@@ -113,9 +113,9 @@ DNS_TICK_MS: Final = 1_000
 DNS_WORKER_RESTART_MIN_MS: Final = 100
 DNS_WORKER_RESTART_MAX_MS: Final = 5_000
 # A worker that sends no heartbeat for this long is considered stuck.
-DNS_WORKER_SILENT_MS: Final = 10_000
+DNS_WORKER_STUCK_MS: Final = 10_000
 # The node reports its health as `degraded` for this long after a worker restart.
-DNS_WORKER_RESTART_SHOWN_MS: Final = 300_000
+DNS_WORKER_DEGRADED_MS: Final = 300_000
 # A worker that hasn't exited this long after being asked to stop is killed.
 DNS_WORKER_STOP_MS: Final = 2_000
 # How long a starting node waits for the workers of a killed predecessor to release the port. A worker that
@@ -148,7 +148,7 @@ DNS_MAX_STALE_MS: Final = 60_000
 # --- Outgoing queries ---
 
 # The timeout and number of attempts for a query to another DNS server.
-DNS_ASK_MS: Final = 3_000
+DNS_QUERY_TIMEOUT_MS: Final = 3_000
 DNS_QUERY_ATTEMPTS: Final = 2
 # A query for an unknown public key waits this long for the DHT lookup.
 DNS_DHT_WAIT_MS: Final = 2_500
@@ -173,7 +173,7 @@ DOQ_SEND_BYTES: Final = 1_048_576
 # A connection is closed after this long without a datagram.
 DOQ_IDLE_MS: Final = 10_000
 # A connection is closed after this long without a query, even if the client sends other traffic.
-DOQ_QUIET_MS: Final = 30_000
+DOQ_QUERY_IDLE_MS: Final = 30_000
 
 # --- Query log ---
 
@@ -189,13 +189,13 @@ QUERY_SAMPLES_PER_S: Final = 5_000
 # These relations must hold however the values above are tuned.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
-assert DNS_CHANGES % 4 == 0
-assert DNS_PLACES > ZONES  # The cache has room for every zone.
+assert DNS_CHANGE_RING_SIZE % 4 == 0
+assert DNS_ZONE_LOOKUPS > ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES
 assert DOQ_STREAM_BYTES == 2 + DNS_TCP_MESSAGE_BYTES < DOQ_WINDOW_BYTES
 assert DOQ_RETRY_ABOVE < DOQ_HANDSHAKES < DOQ_CONNECTIONS
-assert 2 * DNS_STALENESS_POLL_MS < DNS_TICK_MS * 4 < DNS_WORKER_SILENT_MS
+assert 2 * DNS_STALENESS_POLL_MS < DNS_TICK_MS * 4 < DNS_WORKER_STUCK_MS
 # The largest RRset fits in a reply together with the header, question, SOA and OPT record.
 assert ZONE_RRSET_BYTES < DNS_TCP_MESSAGE_BYTES - DNS_NAME_BYTES - 200
 # A worker receives the signing keys of a pkarr origin in a single message.

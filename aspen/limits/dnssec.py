@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aspen.limits.format import DNSSEC_LEAST_S
+from aspen.limits.format import DNSSEC_MIN_VALIDITY_S
 
 # --- Signature lifetimes --------------------------------------------------------------------------
 
@@ -15,7 +15,7 @@ DNSSEC_SPREAD_S: Final = 10 * 86_400
 DNSSEC_REFRESH_S: Final = 10 * 86_400
 
 # Signatures that will be due within this time are renewed in the same batch.
-DNSSEC_AHEAD_S: Final = 21_600
+DNSSEC_RENEW_AHEAD_S: Final = 21_600
 
 # The longest safe SOA EXPIRE for a signed zone. A secondary's copy then expires before its signatures do.
 DNSSEC_EXPIRE_S: Final = DNSSEC_REFRESH_S - 86_400
@@ -35,13 +35,13 @@ DNSSEC_DNSKEY_TTL_S: Final = 3_600
 DNSSEC_PROPAGATION_S: Final = 3_600
 
 # The clock difference allowed between one leader and the next.
-DNSSEC_CLOCKS_S: Final = 600
+DNSSEC_CLOCK_SKEW_S: Final = 600
 
 # Resolvers are assumed to cache nothing for longer than this, regardless of its TTL.
-DNSSEC_CACHED_S: Final = 7 * 86_400
+DNSSEC_MAX_CACHE_TTL_S: Final = 7 * 86_400
 
 # The longest time that one rollover stage waits for caches to expire.
-DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_CACHED_S
+DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_MAX_CACHE_TTL_S
 
 # The TTL assumed for a DS record whose real TTL is unknown.
 DNSSEC_DS_TTL_S: Final = 86_400
@@ -50,7 +50,7 @@ DNSSEC_DS_TTL_S: Final = 86_400
 DNSSEC_DS_CHECK_MS: Final = 21_600_000
 
 # The allowed range for a key's lifetime. The minimum leaves room for a rollover, which takes up to ten days.
-DNSSEC_LIFETIME_S: Final = 14 * 86_400
+DNSSEC_LIFETIME_MIN_S: Final = 14 * 86_400
 DNSSEC_LIFETIME_MAX_S: Final = 100 * 366 * 86_400
 
 # The interval between queries to a parent zone's servers starts at the minimum and doubles each time.
@@ -74,7 +74,7 @@ DNSSEC_TRIES: Final = 16
 DNSSEC_CONFLICT_MS: Final = 5
 
 # A node queues at most this many changes for one signed zone.
-DNSSEC_WAITING: Final = 8_192
+DNSSEC_QUEUED_CHANGES: Final = 8_192
 
 # Changes from different requests are batched into one command up to this many.
 DNSSEC_BATCH_CHANGES: Final = 200
@@ -101,7 +101,7 @@ DNSSEC_ONLINE_STEP_S: Final = 86_400
 DNSSEC_ONLINE_CACHE: Final = 32_768
 
 # Resolvers cache no answer from a pkarr origin for longer than this.
-DNSSEC_ONLINE_CACHED_S: Final = 86_400
+DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
 
 # Each UDP worker caches this many signed replies with their pkarr packets, which use at most 15 MB.
 DNSSEC_ONLINE_REPLIES: Final = 16_384
@@ -115,16 +115,16 @@ DNSSEC_ONLINE_PER_S: Final = 2_000
 DNSSEC_RENEW_MS: Final = 600_000
 
 # A node runs its first check this long after it first becomes the leader.
-DNSSEC_FIRST_LOOK_MS: Final = 5_000
+DNSSEC_FIRST_SCAN_MS: Final = 5_000
 
 # A scan of a zone's signatures yields to the event loop after this many names.
-DNSSEC_LOOK_NAMES: Final = 50
+DNSSEC_SCAN_NAMES: Final = 50
 
 # One command renews the signatures of about this many names.
 DNSSEC_RENEW_NAMES: Final = 100
 
 # At this interval, the leader checks for keys that are encrypted with the previous cluster secret.
-DNSSEC_SEAL_MS: Final = 5_000
+DNSSEC_REENCRYPT_MS: Final = 5_000
 
 # --- NSEC3 ----------------------------------------------------------------------------------------
 
@@ -135,5 +135,5 @@ DNSSEC_HASHES: Final = 4_096
 DNSSEC_ITERATIONS: Final = 150
 
 # These relations must hold however the values above are tuned.
-assert DNSSEC_ONLINE_STEP_S < DNSSEC_ONLINE_S < DNSSEC_CACHED_S
-assert DNSSEC_LEAST_S < DNSSEC_REFRESH_S < DNSSEC_SIGNATURE_S - DNSSEC_SPREAD_S - DNSSEC_AHEAD_S
+assert DNSSEC_ONLINE_STEP_S < DNSSEC_ONLINE_S < DNSSEC_MAX_CACHE_TTL_S
+assert DNSSEC_MIN_VALIDITY_S < DNSSEC_REFRESH_S < DNSSEC_SIGNATURE_S - DNSSEC_SPREAD_S - DNSSEC_RENEW_AHEAD_S

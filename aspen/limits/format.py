@@ -29,7 +29,7 @@ DNS_CNAME_CHAIN: Final = 8
 DNS_ORIGIN_BYTES: Final = 101
 
 # Maximum size of the precomputed DNS answers that are stored with one pkarr packet.
-DNS_READY_BYTES: Final = 65_535
+DNS_PRECOMPUTED_BYTES: Final = 65_535
 
 # The highest valid TTL (RFC 2181 §8).
 TTL_MAX_S: Final = 2**31 - 1
@@ -184,4 +184,4 @@ ZONE_REFRESH_ERROR_CHARS: Final = 400
 HISTORY_AUTHOR_CHARS: Final = 2_048
 
 # A new signature that expires sooner than this is rejected, because the signer's clock must have been wrong.
-DNSSEC_LEAST_S: Final = 86_400
+DNSSEC_MIN_VALIDITY_S: Final = 86_400

@@ -9,11 +9,11 @@ TOKENS: Final = 1_000
 # Maximum number of resources that one token may read or write.
 TOKEN_RESOURCES: Final = 64
 # Maximum lifetime of a token that expires.
-TOKEN_EXPIRES_S: Final = 10 * 366 * 86_400
+TOKEN_MAX_LIFETIME_S: Final = 10 * 366 * 86_400
 # The tokens of running requests are revalidated at this interval.
 TOKEN_CHECK_S: Final = 1
 # Denied admin requests are logged once per local user or proxy header, for at most this many of them.
-ADMIN_REFUSALS_LOGGED: Final = 100
+ADMIN_DENIALS_LOGGED: Final = 100
 
 # --- Connections -------------------------------------------------------------------------------
 
@@ -44,9 +44,9 @@ HTTP_SEND_MS: Final = 60_000
 # Idle timeout between requests. It exceeds the 600 seconds for which load balancers keep connections open.
 HTTP_KEEPALIVE_MS: Final = 620_000
 # If a client half-closes after incomplete headers, the parser gets this long to report an error.
-HTTP_REFUSAL_MS: Final = 10
+HTTP_PARSER_GRACE_MS: Final = 10
 # A half-closed client must acknowledge a probe byte within this time, or it counts as disconnected.
-HTTP_PRESENCE_MS: Final = 1_000
+HTTP_PROBE_ACK_TIMEOUT_MS: Final = 1_000
 
 # --- Request sizes -----------------------------------------------------------------------------
 
@@ -70,9 +70,9 @@ HTTP_DISCARD_MS: Final = 1_000
 # --- PUT fast path -----------------------------------------------------------------------------
 
 # Maximum size of a request on the fast path, including its headers.
-HTTP_USUAL_PUT_BYTES: Final = 4_096
+HTTP_FAST_PUT_BYTES: Final = 4_096
 # Number of parsed header blocks that the fast path caches.
-HTTP_USUAL_HEADS: Final = 1_024
+HTTP_FAST_PUT_CACHE_SIZE: Final = 1_024
 
 # --- HTTP/2 ------------------------------------------------------------------------------------
 
@@ -101,11 +101,11 @@ HTTP2_IDLE_FRAMES: Final = 1_000
 # Maximum number of concurrent event streams.
 HTTP_STREAMS: Final = 1_024
 # After a change, watchers are woken in batches of this size, yielding to the event loop in between.
-WATCHERS_WOKEN: Final = 8
+WATCHER_WAKE_BATCH: Final = 8
 # A stream sends a heartbeat after this long without an event.
 HTTP_HEARTBEAT_MS: Final = 15_000
 # Heartbeat interval for a half-closed client, to detect quickly whether it has disconnected.
-HTTP_PROBE_MS: Final = 250
+HTTP_HALF_CLOSED_HEARTBEAT_MS: Final = 250
 # Clients are told to wait this long before reconnecting.
 HTTP_STREAM_RETRY_MS: Final = 1_000
 

@@ -14,8 +14,8 @@ RELAY_NAME_BYTES: Final = 261
 # The maximum number of clients of one NAT relay.
 RELAY_CLIENTS: Final = 1_024
 # At most this many clients may be in the handshake at once, in total and from one address.
-RELAY_UNPROVEN: Final = 64
-RELAY_UNPROVEN_PER_ADDRESS: Final = 8
+RELAY_HANDSHAKES: Final = 64
+RELAY_HANDSHAKES_PER_ADDRESS: Final = 8
 # A client must complete the handshake within this time.
 RELAY_HANDSHAKE_MS: Final = 5_000
 # When more than this is queued for one client, the oldest datagrams are dropped.
@@ -35,11 +35,11 @@ RELAY_HEARTBEAT_MS: Final = 4_000
 RELAY_RECONNECT_MIN_MS: Final = 100
 RELAY_RECONNECT_MAX_MS: Final = 3_000
 # After a NAT relay reports that a peer is not connected to it, it is tried last for that peer for this long.
-RELAY_GONE_MS: Final = 10_000
+RELAY_PEER_ABSENT_MS: Final = 10_000
 # A client remembers such reports for at most this many peers.
-RELAY_GONE_PEERS: Final = 1_024
+RELAY_ABSENT_PEERS: Final = 1_024
 # A node checks at this interval which NAT relays the other nodes announce.
-RELAY_LOOK_MS: Final = 2_000
+RELAY_DISCOVERY_INTERVAL_MS: Final = 2_000
 # A node queries its public address at this interval, which also keeps its NAT mapping alive.
 RELAY_PROBE_MS: Final = 20_000
 # A node uses at most this many NAT relays at once.
@@ -52,7 +52,7 @@ NET_HANDSHAKE_MS: Final = 5_000
 # The connection to a dead peer is closed within this time.
 NET_IDLE_MS: Final = 10_000
 # A member counts as unreachable if nothing arrives from it for this long. Healthy members send more often.
-NET_SILENT_MS: Final = 5_000
+NET_MEMBER_TIMEOUT_MS: Final = 5_000
 # A node has at most this many QUIC connections to other nodes.
 NET_CONNECTIONS: Final = 256
 # At most this many connections may be in the handshake at once.
@@ -97,7 +97,7 @@ NET_RETIRE_MS: Final = 30_000
 # At most this much may be queued for a peer during a dial. A larger frame is accepted if the queue is empty.
 NET_DIAL_BACKLOG_BYTES: Final = 1_048_576
 # A peer is reported as unreachable at most once in this interval.
-NET_UNREACHABLE_MS: Final = 100
+NET_UNREACHABLE_REPORT_INTERVAL_MS: Final = 100
 # The address book keeps at most this many addresses for each peer, and this many peers.
 ADDRESSES_PER_PEER: Final = 16
 ADDRESS_BOOK_PEERS: Final = 1_024
@@ -115,7 +115,7 @@ NET_STREAM_WINDOW_BYTES: Final = 4 * 1_048_576
 # A sender waits while more than this is unacknowledged on its stream.
 NET_STREAM_SEND_BYTES: Final = 1_048_576
 # All streams of a connection together pass at most this much to QUIC in one event loop iteration.
-NET_STREAM_TURN_BYTES: Final = 65_536
+NET_STREAM_BATCH_BYTES: Final = 65_536
 
 # --- QUIC -----------------------------------------------------------------------------------------
 
@@ -130,11 +130,11 @@ NET_KEY_PACKETS: Final = 2**22
 # Socket buffers of this size are requested. The kernel may grant less.
 NET_SOCKET_BUFFER_BYTES: Final = 4 * 1_048_576
 # At most this many datagrams are read in one event loop iteration.
-NET_DATAGRAMS_PER_TURN: Final = 64
+NET_DATAGRAM_BATCH: Final = 64
 # After this many received packets, an acknowledgement is sent without delay.
 NET_ACK_EVERY: Final = 8
 # After sending this many ACK-only packets, a node sends a PING so that the peer acknowledges them.
-NET_BARE_ACKS: Final = 128
+NET_ACK_ONLY_PACKETS: Final = 128
 # An acknowledgement is delayed by up to this long in the hope of piggybacking it on outgoing data.
 NET_ACK_DELAY_MS: Final = 5
 
@@ -148,14 +148,14 @@ NET_TCP_READ_BYTES: Final = 65_536
 NET_TCP_RETRY_MIN_MS: Final = 500
 NET_TCP_RETRY_MAX_MS: Final = 60_000
 # The listener waits this long after `accept` fails, for example because too many files are open.
-NET_TCP_ACCEPT_PAUSE_MS: Final = 1_000
+NET_TCP_ACCEPT_BACKOFF_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert NET_STREAMS * NET_STREAM_WINDOW_BYTES <= NET_RECEIVE_WINDOW_BYTES
-assert NET_STREAM_TURN_BYTES <= NET_STREAM_SEND_BYTES
+assert NET_STREAM_BATCH_BYTES <= NET_STREAM_SEND_BYTES
 assert NET_HELLO_BYTES < NET_UNAUTHENTICATED_BYTES < NET_RECEIVE_WINDOW_BYTES
 assert NET_DATAGRAM_BYTES <= NET_LOOPBACK_DATAGRAM_BYTES <= 16_384
 assert DIAL_NEXT_MS < NET_RELAY_AFTER_MS < NET_DIAL_MS < NET_HANDSHAKE_MS < NET_IDLE_MS
 assert NET_DATAGRAM_BYTES <= RELAY_DATAGRAM_BYTES < RELAY_FRAME_BYTES < RELAY_BYTES_BURST
-assert RELAY_UNPROVEN_PER_ADDRESS < RELAY_UNPROVEN  # A single address must not lock out new clients.
+assert RELAY_HANDSHAKES_PER_ADDRESS < RELAY_HANDSHAKES  # A single address must not lock out new clients.
 assert RELAY_RECONNECT_MAX_MS < NET_IDLE_MS // 2

@@ -10,26 +10,26 @@ LOG_SECRET_CHARS: Final = 8
 REQUEST_ID_CHARS: Final = 64
 # Sustained rate and burst size of the requests that one node traces through the cluster.
 TRACES_PER_S: Final = 20
-TRACES: Final = 100
+TRACES_BURST: Final = 100
 # Maximum number of request IDs that are buffered because they arrived before their log entries.
 TRACES_WAITING: Final = 1_024
 # By default, operations that take longer than this are logged as slow.
 SLOW_OPERATION_MS: Final = 1_000
 # Sustained rate and burst size of the slow log.
 SLOW_LINES_PER_S: Final = 5
-SLOW_LINES: Final = 50
+SLOW_LINES_BURST: Final = 50
 
 # --- Profiling ---------------------------------------------------------------------------------
 
 # Maximum and default duration of a profile.
-PROFILE_MS: Final = 60_000
+PROFILE_MAX_MS: Final = 60_000
 PROFILE_DEFAULT_MS: Final = 5_000
 # Stacks are sampled at this interval.
 PROFILE_INTERVAL_MS: Final = 5
 # Maximum number of frames per stack, counted from the innermost.
 PROFILE_FRAMES: Final = 64
 # Timeout for fetching another member's profile, in addition to the duration of the profile.
-PROFILE_ASK_MS: Final = 15_000
+PROFILE_FETCH_TIMEOUT_MS: Final = 15_000
 # Maximum size of a profile sent between members.
 PROFILE_BYTES: Final = 32 * 1_048_576
 # Maximum number of distinct stacks. Further ones are counted without their frames.
@@ -45,7 +45,7 @@ DISK_UNHEALTHY_PERCENT: Final = 95
 # The node is degraded when its certificate expires within 14 days or within a quarter of its lifetime,
 # whichever is shorter. ACME renews earlier, when a third of the lifetime remains.
 CERTIFICATE_WARN_S: Final = 14 * 86_400
-CERTIFICATE_WARN_PART: Final = 1 / 4
+CERTIFICATE_WARN_FRACTION: Final = 1 / 4
 # The node is unhealthy after this long without a leader. An election takes less time.
 LEADERLESS_MS: Final = 15_000
 # Usage of the file descriptor limit at which the node becomes degraded and unhealthy.
@@ -54,7 +54,7 @@ FILES_UNHEALTHY_PERCENT: Final = 95
 # A health check names at most this many zones, and counts the rest.
 HEALTH_ZONES: Final = 10
 # The checks run at this interval, so that status changes get logged.
-HEALTH_LOOK_MS: Final = 5_000
+HEALTH_POLL_MS: Final = 5_000
 
 # --- The service manager (systemd) -------------------------------------------------------------
 
@@ -66,9 +66,9 @@ SERVICE_STATUS_MS: Final = 1_000
 # A slow start or stop requests a timeout extension at this interval, each time for twice the interval.
 SERVICE_EXTEND_MS: Final = 5_000
 # Maximum total extension for a start or a stop.
-SERVICE_PATIENCE_MS: Final = 1_800_000
+SERVICE_MAX_EXTENSION_MS: Final = 1_800_000
 # Maximum total extension while waiting for a listen address to be assigned to the machine.
-ADDRESS_PATIENCE_MS: Final = 120_000
+ADDRESS_MAX_EXTENSION_MS: Final = 120_000
 # While a listen address is missing, the node polls for it and logs a warning at these intervals.
 ADDRESS_POLL_MS: Final = 500
 ADDRESS_LOG_MS: Final = 60_000
@@ -82,7 +82,7 @@ CONFIG_TEXT_CHARS: Final = 8_192
 # Maximum number of components in a dotted TOML key. Parsing time is quadratic in that number.
 CONFIG_KEY_PARTS: Final = 64
 # An error message lists at most this many similar problems, and counts the rest.
-CONFIG_LIKE_NAMED: Final = 10
+CONFIG_PROBLEMS_LISTED: Final = 10
 # Values are truncated to this length in messages.
 CONFIG_SHOWN_CHARS: Final = 400
 # Maximum number of cluster secrets, or admin tokens, that are accepted in addition to the current one.
@@ -96,9 +96,10 @@ STATE_FILE_BYTES: Final = 1_048_576
 
 # On shutdown, running work gets this long to finish.
 SHUTDOWN_MS: Final = 5_000
-# After working for PACE_SLICE_MS, a long task sleeps in proportion to its work, for at most PACE_REST_MS.
+# After working for PACE_SLICE_MS, a long task sleeps in proportion to its work, for at most
+# PACE_MAX_SLEEP_MS.
 PACE_SLICE_MS: Final = 1
-PACE_REST_MS: Final = 250
+PACE_MAX_SLEEP_MS: Final = 250
 
 # --- Identity key rotation ---------------------------------------------------------------------
 

@@ -36,7 +36,7 @@ RAFT_COMMITTED_BYTES_PER_READY: Final = 4 * 1_048_576
 RAFT_COMMIT_NOTICE_MS: Final = 5
 
 # A follower that forwarded a request within this time gets commit notices without that delay.
-RAFT_COMMIT_ASKED_MS: Final = 1_000
+RAFT_COMMIT_NOTICE_BYPASS_MS: Final = 1_000
 
 # At most this many appends may be queued for the disk. Beyond that, heartbeats are delayed too, so the limit
 # must exceed what a busy node produces during one slow fsync. The limits on uncommitted and in-flight bytes
@@ -56,7 +56,7 @@ RAFT_PROPOSAL_BATCH: Final = 512
 RAFT_PROPOSE_MS: Final = 4_000
 
 # A write that has waited this long for a leader is proposed only if its client is still connected.
-RAFT_ASKED_AGAIN_MS: Final = 100
+RAFT_CLIENT_RECHECK_MS: Final = 100
 
 # Maximum length of the leader's reason for rejecting a command.
 PROPOSAL_REASON_CHARS: Final = 200
@@ -81,7 +81,7 @@ DISK_PROBE_MS: Final = 5_000
 DISK_REPORT_MS: Final = 1_000
 
 # While the disk is full, a failed write is retried at this interval.
-RAFT_ROOM_RETRY_MS: Final = 500
+RAFT_DISK_FULL_RETRY_MS: Final = 500
 
 # Time budget for applying commands in one transaction. The remaining commands go into the next one.
 WRITER_APPLY_MS: Final = 500
@@ -119,18 +119,18 @@ RAFT_READY_LAG_ENTRIES: Final = 1_000
 RAFT_CATCH_UP_ENTRIES: Final = 1_000
 
 # A leader that is shutting down spends at most this long on transferring leadership.
-STEP_ASIDE_MS: Final = 1_000
+SHUTDOWN_LEADER_TRANSFER_MS: Final = 1_000
 
 # Default and maximum timeout of a membership change, including the time that a learner needs to catch up.
 CONTROL_MS: Final = 30_000
 CONTROL_MAX_MS: Final = 3_600_000
 
 # If a membership change takes longer than this, `aspen cluster` reports what the change is waiting for.
-CONTROL_LOOK_MS: Final = 1_000
+CONTROL_PROGRESS_MS: Final = 1_000
 
 # A rejected membership change is retried with exponential backoff between these delays.
-CONTROL_PAUSE_MIN_MS: Final = 20
-CONTROL_PAUSE_MAX_MS: Final = 500
+CONTROL_BACKOFF_MIN_MS: Final = 20
+CONTROL_BACKOFF_MAX_MS: Final = 500
 
 # Polling interval while a membership operation waits for a condition.
 CONTROL_POLL_MS: Final = 5
@@ -170,7 +170,7 @@ SNAPSHOT_FRAME_BYTES: Final = 2 * 1_048_576
 SNAPSHOT_OFFERS: Final = 2
 
 # An offer expires if the member hasn't requested the snapshot within this time.
-SNAPSHOT_ASK_MS: Final = 4_000
+SNAPSHOT_REQUEST_TIMEOUT_MS: Final = 4_000
 
 # An offer stays valid this long after its stream has ended, so that the transfer can be resumed.
 SNAPSHOT_OFFER_MS: Final = 20_000
@@ -182,7 +182,7 @@ SNAPSHOT_STREAM_IDLE_MS: Final = 60_000
 SNAPSHOT_SUPERSEDE_MS: Final = 1_000
 
 # A member without disk space for a snapshot reports a full disk for this long.
-SNAPSHOT_NO_ROOM_MS: Final = 6_000
+SNAPSHOT_DISK_FULL_MS: Final = 6_000
 
 # An interrupted transfer is resumed after this delay.
 SNAPSHOT_RETRY_MS: Final = 1_000

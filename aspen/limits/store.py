@@ -28,10 +28,10 @@ LMDB_TABLES: Final = 48
 STORE_SYNC_MS: Final = 500
 
 # On startup, wait this long for the worker processes of a killed node to exit.
-STORE_READERS_END_MS: Final = 10_000
+STORE_READERS_EXIT_MS: Final = 10_000
 
 # A disk with less free space than this counts as full.
-STORE_ROOM_BYTES: Final = 65_536
+STORE_MIN_FREE_BYTES: Final = 65_536
 
 # --- Preloading the store into the page cache ----------------------------------------------------
 

@@ -36,7 +36,7 @@ TLS_HANDSHAKES_PER_CLIENT: Final = 256
 # New handshakes are passed to the TLS thread in batches of this size.
 TLS_NEW_BATCH: Final = 16
 # Handshakes that have already started use larger batches, because their next step is usually cheap.
-TLS_BEGUN_BATCH: Final = 64
+TLS_STARTED_BATCH: Final = 64
 # This many addresses of health checkers are remembered, so that their handshakes can get priority.
 HEALTH_CHECKERS: Final = 256
 # Each of those addresses gets priority for this many handshakes per second, with this burst size.
@@ -61,12 +61,12 @@ TLS_SELF_SIGNED_RENEW_DAYS: Final = 30
 # The leader checks at this interval whether the certificate needs to be renewed.
 ACME_CHECK_MS: Final = 5_000
 # A certificate is renewed when this fraction of its lifetime remains.
-ACME_RENEW_PART: Final = 1 / 3
+ACME_RENEW_FRACTION: Final = 1 / 3
 # A certificate with a lifetime shorter than this is instead renewed when half of it remains.
-ACME_SHORT_LIFE_S: Final = 10 * 86_400
-ACME_RENEW_SHORT_PART: Final = 1 / 2
+ACME_SHORT_LIFETIME_S: Final = 10 * 86_400
+ACME_RENEW_SHORT_FRACTION: Final = 1 / 2
 # Even if the CA suggests a later time, renewal starts when this fraction of the lifetime remains.
-ACME_RENEW_LATEST_PART: Final = 0.3
+ACME_RENEW_LATEST_FRACTION: Final = 0.3
 # The CA's renewal information (ARI, RFC 9773) is polled at this interval, unless the CA requests another
 # interval. A requested interval is clamped to the minimum and maximum.
 ACME_SUGGESTION_S: Final = 21_600

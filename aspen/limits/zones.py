@@ -23,16 +23,16 @@ DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
 DNS_IXFR_BYTES: Final = 32 * 1_048_576
 
 # The size of the receive buffer for data that hasn't been parsed yet.
-DNS_TRANSFER_AHEAD_BYTES: Final = 1_048_576
+DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
 
 # A full transfer is buffered in memory up to this size, and in a temporary file beyond it.
-DNS_TRANSFER_KEPT_BYTES: Final = 1_048_576
+DNS_TRANSFER_SPOOL_BYTES: Final = 1_048_576
 
 # The timeout for connecting to a primary.
 DNS_TRANSFER_CONNECT_MS: Final = 5_000
 
 # A transfer fails if the primary sends nothing for this long, or sends more slowly than this on average.
-DNS_TRANSFER_SILENCE_MS: Final = 15_000
+DNS_TRANSFER_IDLE_MS: Final = 15_000
 DNS_TRANSFER_BYTES_PER_S: Final = 1_000
 
 # The timeout for a whole transfer.
@@ -105,10 +105,10 @@ NOTIFY_RETRY_MAX_MS: Final = 60_000
 NOTIFY_TRIES: Final = 8
 
 # Incoming NOTIFY messages for a zone within this time are recorded as one.
-ZONE_NOTICE_MS: Final = 50
+NOTIFY_RECORD_DELAY_MS: Final = 50
 
 # The minimum interval between recording two NOTIFY messages for a zone. Each costs a write and a refresh.
-ZONE_NOTICES_APART_MS: Final = 500
+NOTIFY_RECORD_INTERVAL_MS: Final = 500
 
 # --- dyndns2 --------------------------------------------------------------------------------------
 
@@ -134,7 +134,7 @@ ZONE_BATCH_RECORDS: Final = 100
 ZONE_EDIT_CHANGES: Final = 15_000
 
 # A signed change or an IXFR diff can contain this many records, which take about half a second to apply.
-ZONE_STEP_RECORDS: Final = 40_000
+ZONE_DIFF_COMMAND_RECORDS: Final = 40_000
 
 # The names that one command changes may have this many bytes of stored records in total.
 ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
@@ -159,10 +159,10 @@ ZONE_ACLS_CACHED: Final = 1_024
 ZONE_IMPORT_BYTES: Final = 512 * 1_048_576
 
 # An upload fails if the client sends no data for this long.
-ZONE_IMPORT_PIECE_MS: Final = 60_000
+ZONE_IMPORT_IDLE_MS: Final = 60_000
 
 # While an import is being signed, empty chunks at this interval keep it from expiring.
-ZONE_STAGE_KEEP_MS: Final = 10_000
+ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
 
 # A chunk is retried if its outcome is unknown or there is no leader.
 ZONE_STAGE_RETRIES: Final = 20
@@ -172,23 +172,23 @@ ZONE_STAGE_RETRY_MS: Final = 250
 ZONE_COLLECT_MS: Final = 1_000
 
 # An import yields to the event loop after parsing this many bytes or records.
-MASTER_PIECE_BYTES: Final = 4_096
-MASTER_PIECE_RECORDS: Final = 64
+ZONE_FILE_BATCH_BYTES: Final = 4_096
+ZONE_FILE_BATCH_RECORDS: Final = 64
 
 # The maximum size of one entry in a zone file, including its comments and line breaks.
-MASTER_ENTRY_BYTES: Final = 262_144
+ZONE_FILE_ENTRY_BYTES: Final = 262_144
 
 # One $GENERATE directive can produce this many records.
-MASTER_GENERATED_RECORDS: Final = 1_000_000
+ZONE_FILE_GENERATED_RECORDS: Final = 1_000_000
 
 # The maximum nesting depth of $INCLUDE directives.
-MASTER_INCLUDE_DEPTH: Final = 16
+ZONE_FILE_INCLUDE_DEPTH: Final = 16
 
 # An import stops after this many errors.
-MASTER_MISTAKES: Final = 50
+ZONE_FILE_ERRORS: Final = 50
 
 # An import lists this many warnings, and only counts the rest.
-MASTER_WARNINGS: Final = 50
+ZONE_FILE_WARNINGS: Final = 50
 
 # --- Listing and search ---------------------------------------------------------------------------
 
@@ -218,7 +218,7 @@ ZONE_SEARCH_CHARS: Final = 255
 SEARCH_HITS: Final = 200
 
 # /v1/search spends at most this long on key-value entries, and as long again on pkarr packets.
-SEARCH_PART_MS: Final = 3_000
+SEARCH_SCAN_MS: Final = 3_000
 
 # The values in its results are truncated to this length.
 SEARCH_VALUE_CHARS: Final = 200
@@ -235,7 +235,7 @@ ZONE_CHECK_NAMES: Final = 5
 ZONE_CHECK_FINDINGS: Final = 200
 
 # An imported zone with up to this many records is checked automatically, which takes about 2 seconds.
-ZONE_CHECK_UNASKED: Final = 100_000
+ZONE_AUTO_CHECK_RECORDS: Final = 100_000
 
 # Record data is truncated to this length in a finding.
 ZONE_CHECK_DATA_CHARS: Final = 120
@@ -251,11 +251,11 @@ ZONE_REFRESHES: Final = 128
 
 # At most this many refreshes of each pool may be in their first second at once. Most finish in that time, and
 # a slower one frees its slot.
-ZONE_REFRESHES_BEGUN: Final = 16
-ZONE_REFRESH_BEGUN_MS: Final = 1_000
+ZONE_REFRESH_START_SLOTS: Final = 16
+ZONE_REFRESH_START_MS: Final = 1_000
 
 # This many full transfers of small zones can be stored concurrently, and the same number of large zones.
-ZONE_REFRESHES_WHOLE: Final = 2
+ZONE_REFRESH_AXFR_SLOTS: Final = 2
 
 # The health check reports a zone whose refresh is overdue by REFRESH + RETRY plus this margin.
 ZONE_REFRESH_LATE_MS: Final = 30_000
@@ -263,8 +263,8 @@ ZONE_REFRESH_LATE_MS: Final = 30_000
 # If a refresh fails after more than `ZONE_REFRESH_LONG_MS`, the zone backs off for a multiple of the time
 # that it took, up to a maximum.
 ZONE_REFRESH_LONG_MS: Final = 5_000
-ZONE_REFRESH_REST: Final = 3
-ZONE_REFRESH_REST_MS: Final = 300_000
+ZONE_REFRESH_BACKOFF_FACTOR: Final = 3
+ZONE_REFRESH_BACKOFF_MAX_MS: Final = 300_000
 
 # The minimum interval between scheduled refreshes, regardless of the SOA timers.
 ZONE_REFRESH_MIN_S: Final = 2
@@ -273,13 +273,13 @@ ZONE_REFRESH_MIN_S: Final = 2
 ZONE_REFRESH_DELAY_MS: Final = 50
 
 # After scanning all zones, sleep for this multiple of the scan's duration.
-LOOKS_REST: Final = 10
+ZONE_SCAN_IDLE_FACTOR: Final = 10
 
 # The delay before retrying a refresh that failed in this cluster rather than at the primary.
 ZONE_REFRESH_RETRY_MS: Final = 1_000
 
 # The metrics report the age of this many secondary zones, choosing the least recently refreshed.
-METRICS_FOLLOWED_ZONES: Final = 100
+METRICS_SECONDARY_ZONES: Final = 100
 
 # --- The catalog zone -----------------------------------------------------------------------------
 
@@ -304,14 +304,14 @@ HISTORY_BYTES: Final = 512 * 1_048_576
 
 # Copies of replaced and deleted zones are retained for this long, up to this many records in total. A zone of
 # the maximum size fits.
-HISTORY_KEPT_MS: Final = 7 * 86_400_000
-HISTORY_KEPT_RECORDS: Final = ZONE_RECORDS
+HISTORY_COPY_RETENTION_MS: Final = 7 * 86_400_000
+HISTORY_COPY_RECORDS: Final = ZONE_RECORDS
 
 # The leader enforces these limits at this interval.
 HISTORY_CHECK_MS: Final = 60_000
 
 # One command removes at most this many entries.
-HISTORY_FORGET_ENTRIES: Final = 2_000
+HISTORY_TRIM_ENTRIES: Final = 2_000
 
 # One response lists this many entries, each with up to this many removed and this many added records.
 HISTORY_PAGE: Final = 100
@@ -327,4 +327,4 @@ UNDO_RETRY_MS: Final = 30_000
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S
 assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
 # Each transfer in the two pools uses up to three stages (records, signatures, NSEC3). Imports need some too.
-assert 3 * 2 * ZONE_REFRESHES_WHOLE < ZONE_STAGES
+assert 3 * 2 * ZONE_REFRESH_AXFR_SLOTS < ZONE_STAGES

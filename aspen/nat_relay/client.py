@@ -20,7 +20,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
-from aspen.base.tasks import Tasks, running
+from aspen.base.tasks import Tasks, start_task
 from aspen.errors import RelayError
 from aspen.identity import Authenticator, EndpointId, Identity
 from aspen.nat_relay import core
@@ -118,7 +118,7 @@ class RelayClient:
     async def _connect(self, session: aiohttp.ClientSession) -> NoReturn:
         """Connect and receive frames until the connection fails. This always ends by raising."""
         socket, welcome = await _authenticate(session, self.url, self._identity, self._authenticators)
-        stop_writing = running(self._write(socket), "relay client writer")
+        stop_writing = start_task(self._write(socket), "relay client writer")
         try:
             peername = socket.get_extra_info("peername")
             if welcome.udp_port and peername is not None:
@@ -275,7 +275,7 @@ class RelayPool(Relays):
         """The relay that this node announces, which is the first connected one."""
         return next((relay for relay, client in self._connections() if client.connected), None)
 
-    def ways_to(self, endpoint_id: EndpointId) -> Sequence[str]:
+    def candidate_relays(self, endpoint_id: EndpointId) -> Sequence[str]:
         announced = self.announced(endpoint_id)
         now = time.monotonic()
 
@@ -306,8 +306,8 @@ class RelayPool(Relays):
         self.receive(relay, peer, datagram)
 
     def _mark_absent(self, relay: str, peer: EndpointId) -> None:
-        until = time.monotonic() + limits.RELAY_GONE_MS / 1000
-        keep_latest(self._absent_until, (relay, peer), until, limits.RELAY_GONE_PEERS)
+        until = time.monotonic() + limits.RELAY_PEER_ABSENT_MS / 1000
+        keep_latest(self._absent_until, (relay, peer), until, limits.RELAY_ABSENT_PEERS)
 
 
 class LocalRelay:

@@ -211,7 +211,7 @@ def decode_frame(data_untrusted: bytes) -> Frame:
     raise RelayError("malformed", f"unknown frame type {kind}")
 
 
-COOKIE_CONTEXT: Final = "aspen 2026 relay access v1"
+MAC_CONTEXT: Final = "aspen 2026 relay access v1"
 PATH: Final = "/relay"
 REMOVED: Final = "this endpoint ID was removed from the cluster"
 _SIGNATURE_CONTEXT: Final = b"aspen 2026 relay proof v1\0"
@@ -245,7 +245,7 @@ class RelayAccess:
         `own_names` are the names to accept if none are configured.
         """
         proof = proof_untrusted
-        if not is_called(proof.name, self.names or own_names):
+        if not matches_relay_name(proof.name, self.names or own_names):
             raise RelayError(
                 "wrong_name",
                 f"the client requested the relay {proof.name!r}, which is not one of this relay's names; "
@@ -307,7 +307,7 @@ def parse_relay_url(setting: str, text: str) -> RelayUrl:
     return RelayUrl(f"{scheme}://{name}{path}", name)
 
 
-def is_called(name_untrusted: str, names: Collection[str]) -> bool:
+def matches_relay_name(name_untrusted: str, names: Collection[str]) -> bool:
     """Return True if `name_untrusted` matches one of the relay's names.
 
     A relay name without a port matches every port, and clients omit the default port of their scheme. A

@@ -20,13 +20,13 @@ from aiohttp import WSMsgType, web
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__, limits
-from aspen.base.ratelimit import Guard, client_of
-from aspen.base.tasks import running
+from aspen.base.ratelimit import ConcurrencyLimiter, client_key
+from aspen.base.tasks import start_task
 from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, HttpError, RelayError
 from aspen.http.admin.health import add_metrics
-from aspen.http.server.admin_access import AdminGuard, names_loopback
-from aspen.http.server.connection import HttpConnection, exchange_of, streaming
+from aspen.http.server.admin_access import AdminGuard, is_loopback_host
+from aspen.http.server.connection import HttpConnection, get_exchange, streaming
 from aspen.http.server.errors import json_response
 from aspen.http.server.listeners import Listener
 from aspen.http.server.routing import Call, Router
@@ -35,7 +35,7 @@ from aspen.identity import Address
 from aspen.nat_relay import core
 from aspen.net.refusals import Refusals
 from aspen.operations import JSON, Operation, Right
-from aspen.telemetry.metrics import Page, counter, counters, gauge, gauges
+from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges
 from aspen.tls.certificates import Certificates, certificate_metrics
 
 log = structlog.get_logger("aspen.relay")
@@ -91,7 +91,9 @@ class RelayServer:
         self._access = access
         self._certificate_names = certified
         self._tokens: dict[bytes, core.RelaySession] = {}
-        self.handshakes = Guard[object](limits.RELAY_UNPROVEN, limits.RELAY_UNPROVEN_PER_ADDRESS)
+        self.handshakes = ConcurrencyLimiter[object](
+            limits.RELAY_HANDSHAKES, limits.RELAY_HANDSHAKES_PER_ADDRESS
+        )
         self._handlers: set[asyncio.Task[Any]] = set()
 
     @property
@@ -144,12 +146,12 @@ class RelayServer:
             max_msg_size=limits.RELAY_FRAME_BYTES,
             compress=False,
         )
-        connection = exchange_of(request)
+        connection = get_exchange(request)
         if not isinstance(connection, HttpConnection) or not socket.can_prepare(request).ok:
             raise HttpError(
                 426, "upgrade_required", "this route requires WebSocket", headers={"Upgrade": "websocket"}
             )
-        if not self.handshakes.admit(socket, client_of((request.remote,))):
+        if not self.handshakes.admit(socket, client_key((request.remote,))):
             raise HttpError(503, "overloaded", "too many handshakes are in progress")
         task = asyncio.current_task()
         assert task is not None
@@ -161,7 +163,7 @@ class RelayServer:
                 try:
                     await self._serve(socket, request)
                 except RelayError as error:
-                    self.refusals.note(error.code, str(error), peer=request.remote, relay=True)
+                    self.refusals.record(error.code, str(error), peer=request.remote, relay=True)
                     await _refuse(socket, error)
                 except ConnectionError:
                     pass  # The client disconnected.
@@ -184,7 +186,7 @@ class RelayServer:
         self._tokens[token] = session
         encoded_id = encode_key(endpoint_id)
         log.info("relay_client_connected", endpoint_id=encoded_id, clients=len(self.hub))
-        stop_writing = running(_write(socket, session, wakeup), "relay writer")
+        stop_writing = start_task(_write(socket, session, wakeup), "relay writer")
         try:
             udp_port = 0 if self._probes is None else self._probes.get_extra_info("sockname")[1]
             await socket.send_bytes(core.encode_frame(core.Welcome(udp_port, token)))
@@ -213,7 +215,7 @@ def _local_names(request: Request) -> tuple[str, ...]:
     if not isinstance(name, tuple):
         return ()
     host = str(name[0])
-    return (host, "localhost") if names_loopback(host) else (host,)
+    return (host, "localhost") if is_loopback_host(host) else (host,)
 
 
 class _ClientStream(StreamSignal):
@@ -292,7 +294,7 @@ _HEALTH: Final = Operation(
 )
 
 
-class StandaloneRelay(Page):
+class StandaloneRelay(MetricsPage):
     """A NAT relay that runs without a node, with routes for health checks and metrics.
 
     As on a node, metrics are served only on a loopback address or with a token. They can have a separate
@@ -310,7 +312,7 @@ class StandaloneRelay(Page):
         super().__init__()
         self.server = RelayServer(access, bounds, lambda: certificates.bundle.names if certificates else ())
         self._guard = AdminGuard(tokens)
-        self._limits = HttpLimits(streams=bounds.clients + limits.RELAY_UNPROVEN)
+        self._limits = HttpLimits(streams=bounds.clients + limits.RELAY_HANDSHAKES)
         self._certificates = certificates
         self._router = Router()
         self.server.add_routes(self._router)
@@ -326,12 +328,12 @@ class StandaloneRelay(Page):
 
     async def start(self, address: Address, admin: Address | None = None) -> None:
         """Start listening, with a separate listener for metrics if `admin` is given. Raises `ConfigError`."""
-        has_token = self._guard.asks_for_token
-        if admin is not None and not has_token and not names_loopback(admin[0]):
+        has_token = self._guard.requires_token
+        if admin is not None and not has_token and not is_loopback_host(admin[0]):
             raise ConfigError(
                 f"--admin-addr {admin[0]} is not a loopback address; set a token or bind to 127.0.0.1"
             )
-        shares_listener = admin is None and (has_token or names_loopback(address[0]))
+        shares_listener = admin is None and (has_token or is_loopback_host(address[0]))
         context = None if self._certificates is None else self._certificates.context
         await self._listen(address, self._router, context, admin=shares_listener)
         if admin is not None:

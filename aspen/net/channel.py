@@ -28,7 +28,7 @@ from aspen.net.handshake import REFUSAL_CODES, Admit, AuthenticatedPeer, Hello
 from aspen.net.link import Dialler, Link, LinkState
 from aspen.net.streams import KIND_FRAMES, KIND_TCP, KIND_TCP_STREAM, FrameReader, FrameStream
 from aspen.net.tcp import TcpConnections
-from aspen.net.udp import plain
+from aspen.net.udp import host_and_port
 
 log = structlog.get_logger("aspen.net")
 
@@ -170,12 +170,12 @@ class Channel:
 
     def recheck(self, admit: Admit) -> None:
         """Close the connections of all peers that `admit` no longer accepts."""
-        for connection in self._driver.held:
+        for connection in self._driver.tracked:
             peer = connection.peer if connection.alpn == self._service.alpn else None
             if peer is not None and (code := admit(peer)) is not None:
                 code = code if code in REFUSAL_CODES else "not_admitted"
                 connection.refuse(code, f"node {peer.node_id} is no longer admitted")
-                self._driver.mark(connection)
+                self._driver.mark_dirty(connection)
 
     def relays_changed(self) -> None:
         for link in self._links.values():
@@ -197,7 +197,7 @@ class Channel:
     # --- events from the endpoint -----------------------------------------------------------------
 
     def opened(self, connection: NodeConnection) -> None:
-        peer = connection.proven_peer
+        peer = connection.authenticated_peer
         if not connection.relay:
             self._learn_address(connection, peer, "connected" if connection.dialled else "inbound")
         self._log_event(
@@ -222,11 +222,11 @@ class Channel:
     def _learn_address(self, connection: NodeConnection, peer: AuthenticatedPeer, source: str) -> None:
         # Ignore inbound clients that lack the cluster secret, or anyone could fill the address book.
         if connection.dialled or self._service.needs_secret:
-            self._dialler.address_book.add(peer.endpoint_id, plain(connection.address), source)
+            self._dialler.address_book.add(peer.endpoint_id, host_and_port(connection.address), source)
 
     def moved(self, connection: NodeConnection) -> None:
         """Handle an address change on an inbound connection. Our direct link still uses the old address."""
-        peer = connection.proven_peer
+        peer = connection.authenticated_peer
         self._learn_address(connection, peer, "inbound")
         self._log_event("peer_moved", node_id=peer.node_id, endpoint_id=encode_key(peer.endpoint_id))
         link = self._links.get(peer.endpoint_id)
@@ -266,19 +266,19 @@ class Channel:
         """
         inbound = self._accepted.setdefault(peer.endpoint_id, [])
         for older in list(inbound):
-            is_stale = older.proven_peer.incarnation != peer.incarnation
+            is_stale = older.authenticated_peer.incarnation != peer.incarnation
             if is_stale or len(inbound) >= _MAX_INBOUND_PER_PEER:
                 inbound.remove(older)
                 self._driver.drop(older)
         inbound.append(connection)
 
     def received(self, connection: NodeConnection, frames: list[bytes]) -> None:
-        peer = connection.proven_peer
+        peer = connection.authenticated_peer
         for frame in frames:
             self._service.on_frame(peer, frame)
 
     def accepted(self, connection: NodeConnection, stream: FrameStream) -> None:
-        peer = connection.proven_peer
+        peer = connection.authenticated_peer
         tcp = self._tcp
         if stream.kind in (KIND_TCP, KIND_TCP_STREAM) and tcp is not None:
             self._tasks.start(self._serve(lambda _, stream: tcp.send_offer(connection, stream), peer, stream))
@@ -307,7 +307,7 @@ class Channel:
         repeatable = [frame for frame in frames if self._service.may_repeat(frame)]
         if repeatable and connection.state is State.OPEN:
             connection.send(repeatable)
-            self._driver.mark(connection)
+            self._driver.mark_dirty(connection)
         link = None if connection.listener_id is None else self._links.get(connection.listener_id)
         if link is not None and link.connection is connection:
             self._dialler.report_unreachable(link)
@@ -353,4 +353,4 @@ class Channel:
 
     def _flush(self, link: Link) -> None:
         if (connection := link.flush()) is not None:
-            self._driver.mark(connection)
+            self._driver.mark_dirty(connection)

@@ -90,7 +90,7 @@ class NodeConnection(Connection):
         timeout_ms = limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS
         self._handshake_deadline = now + timeout_ms / 1000
         self._unauthenticated_bytes = 0
-        self.proven_peer: AuthenticatedPeer
+        self.authenticated_peer: AuthenticatedPeer
         """The same as `peer`, but never None. It is set when the connection opens."""
         self._handshake: Handshake | None = None
         self._reader = FrameReader(limits.RAFT_FRAME_BYTES)
@@ -222,7 +222,7 @@ class NodeConnection(Connection):
                 self.quic.send_stream_data(HANDSHAKE_STREAM, reply)
             if self._handshake.peer is not None:
                 self.state = State.OPEN
-                self.proven_peer = self._handshake.peer
+                self.authenticated_peer = self._handshake.peer
                 if self._needs_secret:
                     self.quic.trust()
         elif stream_id == FRAME_STREAM and is_open and not self.dialled and self._needs_secret:

@@ -36,7 +36,7 @@ from aioquic.quic import events, packet
 from aioquic.quic.retry import QuicRetryTokenHandler
 
 from aspen import limits
-from aspen.base.ratelimit import Guard, client_of
+from aspen.base.ratelimit import ConcurrencyLimiter, client_key
 from aspen.identity import Address, Identity
 from aspen.net.quic_internals import CONNECTION_ID_BYTES, VERSION, QuicPipe, ResetTokens
 from aspen.net.udp import SocketAddress, normalize_sender, relay_url
@@ -209,8 +209,10 @@ class Driver(ABC, Generic[C]):
         `max_connections` and `per_client` limit the number of connections. With `handshakes` handshakes in
         progress, a new one evicts the oldest. With `retry_above` in progress, new clients receive a Retry.
         """
-        self.held: Guard[C] = Guard(max_connections, per_client)
-        self._handshaking: Guard[C] = Guard(handshakes, handshakes, self._evict_handshake)
+        self.tracked: ConcurrencyLimiter[C] = ConcurrencyLimiter(max_connections, per_client)
+        self._handshaking: ConcurrencyLimiter[C] = ConcurrencyLimiter(
+            handshakes, handshakes, self._evict_handshake
+        )
         self._max_connections = max_connections
         self._retry_above = retry_above
         self._retry = QuicRetryTokenHandler()
@@ -241,7 +243,7 @@ class Driver(ABC, Generic[C]):
         """Called after `_removed`, unless the connection was removed by calling `drop` directly."""
 
     def _has_room_for(self, address: SocketAddress) -> bool:
-        return self.held.make_room(client_of(address)) and self._handshaking.make_room(None)
+        return self.tracked.make_room(client_key(address)) and self._handshaking.make_room(None)
 
     def _evict_handshake(self, connection: C) -> None:
         """Abort the oldest handshake to make room for a new one."""
@@ -258,7 +260,7 @@ class Driver(ABC, Generic[C]):
         return host, port
 
     def stop(self) -> None:
-        for connection in self.held:
+        for connection in self.tracked:
             self.drop(connection)
         if self._socket is not None:
             self._loop.remove_reader(self._socket.fileno())
@@ -271,7 +273,7 @@ class Driver(ABC, Generic[C]):
 
     @property
     def has_room(self) -> bool:
-        return len(self.held) < self._max_connections
+        return len(self.tracked) < self._max_connections
 
     def now(self) -> float:
         # Some event loops keep time in whole milliseconds, which is too coarse for QUIC's pacing.
@@ -279,12 +281,12 @@ class Driver(ABC, Generic[C]):
 
     def connect(self, connection: C) -> C:
         """Start connecting to a server. The caller must check `has_room` first."""
-        self.held.admit(connection, None)
+        self.tracked.admit(connection, None)
         connection.quic.connect(connection.address, self.now())
-        self.mark(connection)
+        self.mark_dirty(connection)
         return connection
 
-    def mark(self, connection: C) -> None:
+    def mark_dirty(self, connection: C) -> None:
         """Schedule a flush for a connection that may have something to send."""
         self._dirty[connection] = None
         self.flush_soon()
@@ -297,10 +299,10 @@ class Driver(ABC, Generic[C]):
 
     def drop(self, connection: C) -> None:
         """Close a connection if it is still open, and remove it from the driver."""
-        if connection not in self.held:
+        if connection not in self.tracked:
             return
         connection.close()
-        self.held.release(connection)
+        self.tracked.release(connection)
         self._handshaking.release(connection)
         self._removed(connection)
         self._transmit(connection)
@@ -313,7 +315,7 @@ class Driver(ABC, Generic[C]):
     # --- receiving --------------------------------------------------------------------------------
 
     def _read(self, sock: socket.socket) -> Iterator[Datagram]:
-        for _ in range(limits.NET_DATAGRAMS_PER_TURN):
+        for _ in range(limits.NET_DATAGRAM_BATCH):
             try:
                 size, ancillary, _, sender = sock.recvmsg_into([self._buffer], _ANCILLARY_BYTES)
             except OSError:
@@ -372,7 +374,7 @@ class Driver(ABC, Generic[C]):
             self._send(self._build_retry(header, address, now), address, datagram.ancillary)
             return None
         if (connection := self._accept(address, now, ids)) is not None:
-            self.held.admit(connection, client_of(address))
+            self.tracked.admit(connection, client_key(address))
             self._handshaking.admit(connection, None)
             connection.ids.add(chosen_id)  # The client uses this ID until it learns one of ours.
             self._route_ids(connection, connection.ids)
@@ -445,7 +447,7 @@ class Driver(ABC, Generic[C]):
 
     def _update(self, connection: C, now: float) -> None:
         """Run the callbacks for a connection's new state, then remove it, flush it or set its timer."""
-        if connection not in self.held:
+        if connection not in self.tracked:
             return
         if connection.state is State.OPEN and not connection.was_opened:
             connection.was_opened = True
@@ -456,7 +458,7 @@ class Driver(ABC, Generic[C]):
             self._opened(connection)
         self._dispatch(connection)
         if connection.state is State.CLOSED:
-            if connection in self.held:
+            if connection in self.tracked:
                 self.drop(connection)
                 self._closed(connection)
         elif connection.is_quiet(now):
@@ -473,7 +475,7 @@ class Driver(ABC, Generic[C]):
             dirty = self._dirty
             self._dirty = {}
             for connection in dirty:
-                if connection not in self.held:
+                if connection not in self.tracked:
                     continue
                 self._transmit(connection)
                 if connection.state is State.CLOSED:
@@ -484,7 +486,9 @@ class Driver(ABC, Generic[C]):
                 if connection.has_more:
                     unfinished.append(connection)
         for connection in unfinished:
-            self.mark(connection)  # Continue in the next loop iteration, so that other work can run first.
+            self.mark_dirty(
+                connection
+            )  # Continue in the next loop iteration, so that other work can run first.
 
     def _transmit(self, connection: C) -> None:
         for datagram, address in connection.datagrams(self.now()):

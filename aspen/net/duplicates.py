@@ -57,23 +57,23 @@ class DuplicateGuard:
         if now < first_seen + limits.NET_DUPLICATE_WAIT_MS / 1000:
             for other in incumbents:
                 other.quic.send_ping(0)
-                self._driver.mark(other)
+                self._driver.mark_dirty(other)
             return "probing"
         del self._first_seen[process]
         for other in incumbents:
             other.close()
-            self._driver.mark(other)
+            self._driver.mark_dirty(other)
         return None
 
     def _incumbents(self, peer: AuthenticatedPeer) -> list[NodeConnection]:
         """Return the open connections to other processes that use this peer's key."""
         return [
             other
-            for other in self._driver.held
+            for other in self._driver.tracked
             if other.state is State.OPEN
             and other.alpn in self._protocols
-            and other.proven_peer.endpoint_id == peer.endpoint_id
-            and other.proven_peer.incarnation != peer.incarnation
+            and other.authenticated_peer.endpoint_id == peer.endpoint_id
+            and other.authenticated_peer.incarnation != peer.incarnation
         ]
 
     def _log_once(self, peer: AuthenticatedPeer, *, running: NodeConnection, refused: NodeConnection) -> None:

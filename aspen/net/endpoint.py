@@ -31,7 +31,7 @@ from aspen.net.udp import SocketAddress
 
 ALPN_RAFT: Final = "aspen-raft/1"
 ALPN_GOSSIP: Final = "aspen-gossip/1"
-ALPN_FOUND: Final = "aspen-found/1"
+ALPN_BOOTSTRAP: Final = "aspen-found/1"
 ALPN_JOIN: Final = "aspen-join/1"
 ALPN_PROFILE: Final = "aspen-profile/1"
 ALPN_TICKET: Final = "aspen-ticket/1"
@@ -74,14 +74,14 @@ class Endpoint(Driver[NodeConnection]):
         cookies: ClusterSecrets | None,
         address_book: AddressBook,
         relays: udp.Relays | None = None,
-        tcp_silence_ms: int = 0,
+        tcp_timeout_ms: int = 0,
         is_starting: bool = False,
     ) -> None:
         """Create an endpoint.
 
         `cookies` contains the cluster secrets, which only services with `needs_secret` require.
 
-        A TCP connection counts as broken once data has been unacknowledged for `tcp_silence_ms`. A value of 0
+        A TCP connection counts as broken once data has been unacknowledged for `tcp_timeout_ms`. A value of 0
         disables TCP.
 
         Set `is_starting` if the node does not serve all its protocols yet. Peers that request a missing
@@ -105,7 +105,7 @@ class Endpoint(Driver[NodeConnection]):
         self._refusals = Refusals(logged=not is_starting)
         self.refusals = self._refusals.counts
         """The number of refused connections for each refusal code."""
-        self._tcp = TcpConnections(self.channel, self._refusals, tcp_silence_ms)
+        self._tcp = TcpConnections(self.channel, self._refusals, tcp_timeout_ms)
         self._duplicates = DuplicateGuard(self, (ALPN_RAFT, ALPN_GOSSIP))
         self._channels: dict[str, Channel] = {}
         self._credentials: dict[str, Credentials] = {}
@@ -161,9 +161,9 @@ class Endpoint(Driver[NodeConnection]):
         if self.is_running:
             self._receive_batch(datagrams)
 
-    def send_bare(self, datagram: bytes, address: Address) -> None:
+    def send_raw(self, datagram: bytes, address: Address) -> None:
         """Send a non-QUIC datagram from the endpoint's port to an IP address."""
-        if (resolved := udp.numeric(self.family, address)) is not None:
+        if (resolved := udp.to_socket_address(self.family, address)) is not None:
             self._send(datagram, resolved, ())
 
     def relays_changed(self) -> None:
@@ -184,7 +184,7 @@ class Endpoint(Driver[NodeConnection]):
                 node_id=peer.node_id,
                 incarnation=peer.incarnation,
                 dialled=connection.dialled,
-                address=udp.plain(connection.address),
+                address=udp.host_and_port(connection.address),
                 relay=connection.relay,
                 rtt_ms=connection.quic.rtt_s * 1000,
                 age_s=now - connection.opened_at,
@@ -192,7 +192,7 @@ class Endpoint(Driver[NodeConnection]):
                 uses_tcp=connection.tcp is not None,
                 silent_s=now - connection.last_received_at,
             )
-            for connection in self.held
+            for connection in self.tracked
             if (peer := connection.peer) is not None
         ]
 
@@ -200,14 +200,16 @@ class Endpoint(Driver[NodeConnection]):
 
     def _dial(self, alpn: str, peer_id: EndpointId, address: SocketAddress) -> NodeConnection:
         quic = self._create_pipe([alpn], address, (None, None))
-        connection = NodeConnection(quic, address, self.now(), self._credentials, self.mark, alpn, peer_id)
+        connection = NodeConnection(
+            quic, address, self.now(), self._credentials, self.mark_dirty, alpn, peer_id
+        )
         connection.check_duplicate = self._duplicates.refusal
         return self.connect(connection)
 
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> NodeConnection:
         certificate, key = self._certificate_and_key
         quic = self._create_pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
-        connection = NodeConnection(quic, address, now, self._credentials, self.mark)
+        connection = NodeConnection(quic, address, now, self._credentials, self.mark_dirty)
         connection.check_duplicate = self._duplicates.refusal
         return connection
 
@@ -223,7 +225,9 @@ class Endpoint(Driver[NodeConnection]):
         # Evict a handshake first, so that unauthenticated clients cannot occupy the last free slots.
         self._handshaking.make_room(None)
         if not self.has_room:
-            self._refusals.note("too_many", "too many connections", peer=udp.describe(address), dialled=False)
+            self._refusals.record(
+                "too_many", "too many connections", peer=udp.describe(address), dialled=False
+            )
         return self.has_room
 
     def _evict_handshake(self, connection: NodeConnection) -> None:
@@ -253,7 +257,7 @@ class Endpoint(Driver[NodeConnection]):
         # `probing` only asks the peer to retry, so it does not count as a refusal.
         if connection.refusal is not None and connection.refusal[0] != "probing":
             peer = udp.describe(connection.address)
-            self._refusals.note(*connection.refusal, peer=peer, dialled=connection.dialled)
+            self._refusals.record(*connection.refusal, peer=peer, dialled=connection.dialled)
         if connection.alpn in self._channels:  # It may have closed before negotiating a protocol.
             self.channel(connection.alpn).closed(connection)
 
@@ -271,9 +275,9 @@ class Endpoint(Driver[NodeConnection]):
     def _ping_idle_connections(self) -> None:
         now = self.now()
         ping_s = self._idle_s * _PING_FRACTION
-        for connection in self.held:
+        for connection in self.tracked:
             is_idle = now - connection.last_received_at >= ping_s * 0.9
             if connection.dialled and connection.state is State.OPEN and is_idle:
                 connection.quic.send_ping(0)
-                self.mark(connection)
+                self.mark_dirty(connection)
         self._keepalive = self._loop.call_later(ping_s, self._ping_idle_connections)

@@ -39,7 +39,7 @@ from aspen.errors import HandshakeError
 from aspen.identity import Authenticator, ClusterSecrets, EndpointId, Identity, verify
 from aspen.limits import NET_HELLO_BYTES
 
-COOKIE_CONTEXT: Final = "aspen 2026 quic handshake v1"
+MAC_CONTEXT: Final = "aspen 2026 quic handshake v1"
 _HANDSHAKE_FAILED: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
 _NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
 _SECOND_PROCESS: Final = ("probing", "duplicate")
@@ -112,7 +112,7 @@ class Handshake:
         self._hello = credentials.hello()
         self._buffer = b""
         secrets = credentials.cookies
-        self._macs = [_unkeyed_mac] if secrets is None else secrets.authenticators(COOKIE_CONTEXT)
+        self._macs = [_unkeyed_mac] if secrets is None else secrets.authenticators(MAC_CONTEXT)
         """A dialler uses the first of these. A listener accepts any, and replies with the one that
         matched."""
         self._claimed: AuthenticatedPeer | None = None

@@ -28,7 +28,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
-from aspen.base.happy_eyeballs import DIAL_NEXT_S, alternating
+from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.base.tasks import Tasks
 from aspen.base.z32 import encode_key
 from aspen.errors import invariant
@@ -36,7 +36,7 @@ from aspen.identity import Address, EndpointId
 from aspen.net.address_book import AddressBook
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import Driver, State
-from aspen.net.udp import Relays, SocketAddress, numeric, relay_address, resolve
+from aspen.net.udp import Relays, SocketAddress, relay_address, resolve, to_socket_address
 
 log = structlog.get_logger("aspen.net")
 
@@ -234,8 +234,9 @@ class Link:
             self.state = LinkState.IDLE
 
     def should_report(self, now: float) -> bool:
-        """Return True at most once per `NET_UNREACHABLE_MS`, to throttle reports of an unreachable peer."""
-        if now - self._reported_at < limits.NET_UNREACHABLE_MS / 1000:
+        """Return True at most once per `NET_UNREACHABLE_REPORT_INTERVAL_MS`, to throttle reports of an
+        unreachable peer."""
+        if now - self._reported_at < limits.NET_UNREACHABLE_REPORT_INTERVAL_MS / 1000:
             return False
         self._reported_at = now
         return True
@@ -368,11 +369,11 @@ class Dialler:
     def _dial(self, link: Link, addresses: Sequence[Address]) -> None:
         link.step(Step.DIAL)
         for address in addresses:
-            if (resolved := numeric(self.driver.family, address)) is not None:
+            if (resolved := to_socket_address(self.driver.family, address)) is not None:
                 link.untried.append(resolved)
             else:
                 link.lookups[address] = self.tasks.start(self._resolve(link, address))
-        link.untried = alternating(link.untried)
+        link.untried = interleave_families(link.untried)
         self._dial_next(link)
 
     async def _resolve(self, link: Link, address: Address) -> None:
@@ -384,7 +385,7 @@ class Dialler:
         del link.lookups[address]
         dialled = [connection.address for connection in link.direct]
         new_addresses = [candidate for candidate in resolved if candidate not in dialled]
-        link.untried = alternating([*link.untried, *new_addresses])
+        link.untried = interleave_families([*link.untried, *new_addresses])
         if link.next_dial is not None or self._continue_dialling(link):
             return
         if self._direct_lost(link, try_relay=True):
@@ -405,7 +406,7 @@ class Dialler:
 
     def _dial_relay(self, link: Link) -> bool:
         """Dial through the next NAT relay. Return False if there is no relay or no free connection slot."""
-        relays = self.relays.ways_to(link.endpoint_id)
+        relays = self.relays.candidate_relays(link.endpoint_id)
         if not relays or not self.driver.has_room:
             return False
         relay = relays[link.relay_attempts % len(relays)]

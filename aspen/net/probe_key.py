@@ -14,7 +14,7 @@ from aspen.identity import Address, EndpointId, Identity
 from aspen.limits import NET_DIAL_MS
 from aspen.net.driver import Connection, Driver
 from aspen.net.quic_internals import QuicPipe, configuration
-from aspen.net.udp import SocketAddress, numeric, open_udp
+from aspen.net.udp import SocketAddress, open_udp, to_socket_address
 
 
 async def probe_key(address: Address, alpn: str) -> EndpointId | None:
@@ -45,7 +45,7 @@ class _Probe(Connection):
 
 class _Prober(Driver[_Probe]):
     async def fetch_key(self, address: Address, alpn: str) -> EndpointId | None:
-        if (resolved := numeric(self.family, address)) is None:
+        if (resolved := to_socket_address(self.family, address)) is None:
             return None
         quic = QuicPipe(configuration([alpn], NET_DIAL_MS / 1_000), self._reset_tokens)
         probe = self.connect(_Probe(quic, resolved, self.now()))

@@ -333,6 +333,6 @@ class QuicPipe(QuicConnection):
         """
         space = self._spaces.get(Epoch.ONE_RTT)
         ack_only_packets = 0 if space is None or space.ack_eliciting_in_flight else len(space.sent_packets)
-        if ack_only_packets >= limits.NET_BARE_ACKS and not self._ping_pending:
+        if ack_only_packets >= limits.NET_ACK_ONLY_PACKETS and not self._ping_pending:
             self.send_ping(0)
         return super().datagrams_to_send(now)

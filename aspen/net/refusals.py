@@ -24,7 +24,7 @@ class Refusals:
         self._last_line: dict[str, tuple[float, int]] = {}
         """For each code, the time of the last log line and the count at that time."""
 
-    def note(self, code: str, reason: str, **fields: Any) -> None:
+    def record(self, code: str, reason: str, **fields: Any) -> None:
         """Count a refusal. Log it unless one with the same code was logged within the last minute."""
         self.counts[code] += 1
         now = time.monotonic()

@@ -331,4 +331,4 @@ class Streams:
         """Pass one event loop iteration's budget of data to QUIC, divided equally among the streams."""
         waiting = [stream for stream in self._streams.values() if stream.has_more]
         for stream in waiting:
-            stream.feed(limits.NET_STREAM_TURN_BYTES // len(waiting))
+            stream.feed(limits.NET_STREAM_BATCH_BYTES // len(waiting))

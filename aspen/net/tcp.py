@@ -31,7 +31,7 @@ from typing import Protocol
 import structlog
 
 from aspen import limits
-from aspen.base.ratelimit import Guard
+from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.base.tasks import Tasks, accept
 from aspen.errors import HandshakeError, invariant
 from aspen.net import streams
@@ -39,7 +39,7 @@ from aspen.net.connection import NodeConnection
 from aspen.net.driver import State
 from aspen.net.records import EMPTY_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, Opener, Sealer
 from aspen.net.refusals import Refusals
-from aspen.net.udp import SocketAddress, describe, plain
+from aspen.net.udp import SocketAddress, describe, host_and_port
 
 log = structlog.get_logger("aspen.net")
 
@@ -255,7 +255,9 @@ class TcpConnections:
         self._streams: dict[NodeConnection, list[TcpStream]] = {}
         self._diallers: dict[NodeConnection, asyncio.Task[None]] = {}
         limit = limits.NET_UNAUTHENTICATED
-        self._handshakes: Guard[asyncio.Task[None]] = Guard(limit, limit, asyncio.Task.cancel)
+        self._handshakes: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
+            limit, limit, asyncio.Task.cancel
+        )
         """The tasks that are authenticating newly accepted connections."""
         self._tasks = Tasks()
 
@@ -331,7 +333,7 @@ class TcpConnections:
         try:
             sock, sealer, _ = await self._dial(connection, streams.KIND_TCP)
         except (HandshakeError, OSError) as error:  # OSError includes TimeoutError.
-            log.debug("tcp_dial_failed", address=plain(connection.address), reason=str(error))
+            log.debug("tcp_dial_failed", address=host_and_port(connection.address), reason=str(error))
             return 0.0
         failed = asyncio.Event()
 
@@ -386,7 +388,7 @@ class TcpConnections:
         two nodes. Our own TCP connection to the peer is then abandoned without waiting for its timeout.
         """
         receiver = self._receivers.pop(connection, None)
-        peer = connection.proven_peer
+        peer = connection.authenticated_peer
         if receiver is not None and receiver.is_open:
             receiver.close()
             for dialled in list(self._diallers):
@@ -403,7 +405,7 @@ class TcpConnections:
             try:
                 accepted, address = await accept(listener)
             except OSError:
-                await asyncio.sleep(limits.NET_TCP_ACCEPT_PAUSE_MS / 1000)
+                await asyncio.sleep(limits.NET_TCP_ACCEPT_BACKOFF_MS / 1000)
                 continue
             task = self._tasks.start(self._authenticate(accepted, address))
             self._handshakes.admit(task, None)
@@ -455,7 +457,7 @@ class TcpConnections:
             self._channel(connection.alpn).received(connection, frames)
 
     def _refuse(self, address: SocketAddress, error: HandshakeError) -> None:
-        self._refusals.note(error.code, str(error), peer=describe(address), dialled=False)
+        self._refusals.record(error.code, str(error), peer=describe(address), dialled=False)
 
 
 async def _request_offer(connection: NodeConnection, kind: bytes) -> Offer:

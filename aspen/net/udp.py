@@ -38,7 +38,7 @@ def open_udp(host: str, port: int) -> socket.socket:
     return sock
 
 
-def numeric(family: int, address: Address) -> SocketAddress | None:
+def to_socket_address(family: int, address: Address) -> SocketAddress | None:
     """Convert an IP address and port to a socket address. Return None if the host is a name."""
     results = resolve(family, address, socket.AI_NUMERICHOST)
     return results[0] if results else None
@@ -62,14 +62,14 @@ def normalize_sender(address: SocketAddress) -> SocketAddress:
     return address
 
 
-def plain(address: SocketAddress) -> Address:
+def host_and_port(address: SocketAddress) -> Address:
     """Return the host and port of a socket address, converting IPv4-mapped addresses to IPv4."""
     return str(address[0]).removeprefix("::ffff:"), int(address[1])
 
 
 def is_loopback(address: SocketAddress) -> bool:
     try:
-        return ipaddress.ip_address(plain(address)[0]).is_loopback
+        return ipaddress.ip_address(host_and_port(address)[0]).is_loopback
     except ValueError:
         return False
 
@@ -95,7 +95,7 @@ class RelayAddress(NamedTuple):
 class Relays:
     """The NAT relays that this node is connected to. This base class has none."""
 
-    def ways_to(self, endpoint_id: EndpointId) -> Sequence[str]:
+    def candidate_relays(self, endpoint_id: EndpointId) -> Sequence[str]:
         """Return the URLs of the NAT relays that may reach a peer, most likely first."""
         return ()
 
@@ -117,5 +117,5 @@ def relay_url(address: SocketAddress) -> str:
 
 def describe(address: SocketAddress) -> str:
     """Format an address for the log, as the NAT relay's URL or as `host:port`."""
-    host, port = plain(address)
+    host, port = host_and_port(address)
     return relay_url(address) or f"{host}:{port}"

@@ -19,10 +19,10 @@ from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
-from aspen.base.tasks import running
+from aspen.base.tasks import start_task
 from aspen.cluster.clock_file import load_clock
-from aspen.cluster.duties import Duty, Housekeeper
-from aspen.cluster.early_start import Groundwork, dns_settings
+from aspen.cluster.duties import LeaderTask, LeaderTaskRunner
+from aspen.cluster.early_start import EarlyStart, dns_settings
 from aspen.cluster.hash_check import Hashes
 from aspen.cluster.proposer import ClusterProposer
 from aspen.config import ClusterBootstrapConfig
@@ -32,7 +32,7 @@ from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecrets, Identity
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.net.address_book import AddressBook
 from aspen.node.bootstrap import joined_cluster
 from aspen.raft.core.ports import Clock
@@ -43,10 +43,10 @@ from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets, PacketClock
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.dnssec.admin import ZoneSecurity
-from aspen.zones.dnssec.parent_checks import ServersByDns
+from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.proposing import PlainChanges
+from aspen.zones.edit.proposing import UnsignedChanges
 
 
 class Part:
@@ -66,12 +66,12 @@ class Part:
 
     def run(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Run a background task until this part is closed."""
-        self.opened.push_async_callback(running(work, name))
+        self.opened.push_async_callback(start_task(work, name))
 
     def routes(self, http: HttpServer) -> None:
         """Add routes to `http.router`."""
 
-    def leader_tasks(self) -> Iterable[Duty]:
+    def leader_tasks(self) -> Iterable[LeaderTask]:
         """Return the periodic tasks to run while this node is the leader."""
         return ()
 
@@ -131,7 +131,7 @@ class NodeBase:
     quic_address: Address = ("", 0)
     """The address of the QUIC endpoint. `Network` sets it after binding."""
 
-    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, early_start: Groundwork) -> None:
+    def __init__(self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart) -> None:
         self.config = config
         self.node_id = config.node_id
         self.identity = identity
@@ -183,20 +183,20 @@ class NodeBase:
         )
         self.control = consensus.control
         """Changes the membership and transfers leadership."""
-        self.housekeeper = Housekeeper(consensus.leading_term, self.clock)
+        self.leader_task_runner = LeaderTaskRunner(consensus.leading_term, self.clock)
 
         # The write path.
         self.cluster_proposer = ClusterProposer(consensus, lambda: not early_start.initial_sync.is_pending)
         self.proposer: Proposer = self.cluster_proposer
         """The same object, typed as the interface that an in-memory node also provides."""
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
-        external_servers = ServersByDns(
+        external_servers = ServerChecker(
             PlainDns([parse_server(text) for text in config.dns_server.resolvers])
         )
-        changes = ZoneChanges(self.proposer, self.zones, Box(self.cluster_secrets), self.now_s)
-        self.signing = ZoneSecurity(changes, origins, external_servers)
+        changes = ZoneChanges(self.proposer, self.zones, KeyEncryptor(self.cluster_secrets), self.now_s)
+        self.signing = DnssecAdmin(changes, origins, external_servers)
         """Manages DNSSEC for zones and pkarr origins."""
-        self.zone_changes: PlainChanges = changes
+        self.zone_changes: UnsignedChanges = changes
 
     def now_s(self) -> float:
         return self.clock.wall_ms() / 1_000

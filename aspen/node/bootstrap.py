@@ -1,6 +1,6 @@
 """Joins or bootstraps a cluster when a node starts for the first time.
 
-`enter` runs before the node starts, and records the outcome in `joined.toml`.
+`join_or_bootstrap` runs before the node starts, and records the outcome in `joined.toml`.
 
 `AutoCluster` implements `auto_cluster`, in which nodes that share only the cluster secret bootstrap a cluster
 together. It is the I/O shell around `aspen.discovery.core.bootstrap`, and speaks a dedicated protocol on the
@@ -21,32 +21,47 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE, read_bounded, replace_file
-from aspen.base.tasks import running
+from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
+from aspen.base.tasks import start_task
 from aspen.base.z32 import encode_key
-from aspen.cluster.rejoin import former_data
+from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import was_replaced
 from aspen.config import ClusterBootstrapConfig, parse_peer
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, with_joined, write_joined
-from aspen.discovery.core.bootstrap import Decided, Founding, FoundingRecord, TooLate, decode, encode
+from aspen.discovery.core.bootstrap import (
+    BootstrapCore,
+    BootstrapRecord,
+    ClusterExists,
+    Decided,
+    decode,
+    encode,
+)
 from aspen.discovery.core.gossip import Peer
 from aspen.discovery.core.join import Ticket
-from aspen.discovery.lookups import Bootstrap, Look, keep_looking
+from aspen.discovery.lookups import BootstrapHosts, PollSource, poll_sources
 from aspen.discovery.mdns import Mdns
 from aspen.errors import ConfigError, InputError, JoinError
 from aspen.identity import Identity
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_FOUND
+from aspen.net.endpoint import ALPN_BOOTSTRAP
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.probe_key import probe_key
-from aspen.node.join import JoinClient, Report, as_peer, new_hello, one_service, topics_of, without_repeats
+from aspen.node.join import (
+    JoinClient,
+    Report,
+    format_peer,
+    gossip_topics,
+    new_hello,
+    serve_single_protocol,
+    without_repeats,
+)
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
-from aspen.telemetry.logs import never_show
+from aspen.telemetry.logs import register_secrets
 
 log = structlog.get_logger("aspen.join")
 
@@ -64,18 +79,18 @@ class AutoCluster:
         self._report_if_changed = without_repeats(report)
         self._file = config.data_path / RECORD_FILE
         self._record = _read_record(self._file)
-        former = former_data(config.data_path)
+        former = find_archived_data(config.data_path)
         self._is_rejoining = former is not None
         """Whether this node was removed from a cluster. If so, it must rejoin that cluster and never
         bootstrap a new one, which is ensured by using a cluster size that no proposal has."""
         joined = None if former is None else read_joined(former)
         self._size = limits.RAFT_MEMBERS if self._is_rejoining else config.auto_cluster
-        self._core = Founding(identity.endpoint_id, self._size, config.node_id, self._record)
+        self._core = BootstrapCore(identity.endpoint_id, self._size, config.node_id, self._record)
         self._book = AddressBook()
         for peer in (*config.manual_peers, *map(parse_peer, joined.peers if joined else ())):
             if peer.address is not None:
                 self._book.add(peer.endpoint_id, peer.address, "manual")
-        self._topics = topics_of(config)
+        self._topics = gossip_topics(config)
         self._settled = asyncio.Event()
 
     async def run(self) -> tuple[Joined, int]:
@@ -83,18 +98,20 @@ class AutoCluster:
 
         Raises `JoinError` or `ConfigError`.
         """
-        service = Service(alpn=ALPN_FOUND, hello=new_hello(), admit=lambda _: None, on_frame=self._on_frame)
+        service = Service(
+            alpn=ALPN_BOOTSTRAP, hello=new_hello(), admit=lambda _: None, on_frame=self._on_frame
+        )
         async with AsyncExitStack() as opened:
-            serving = one_service(self._config, self._identity, service, self._book)
+            serving = serve_single_protocol(self._config, self._identity, service, self._book)
             self._channel, bound = await opened.enter_async_context(serving)
             if self._config.iroh.enable_mdns:
                 mdns = Mdns(self._identity.endpoint_id, lambda: self._topics, self._book, lambda: bound)
-                opened.push_async_callback(running(mdns.run(), "multicast DNS"))
-            if self._config.bootstrap_places:
-                opened.push_async_callback(running(self._probe_bootstrap_nodes(), "lookups"))
+                opened.push_async_callback(start_task(mdns.run(), "multicast DNS"))
+            if self._config.bootstrap_addresses:
+                opened.push_async_callback(start_task(self._probe_bootstrap_nodes(), "lookups"))
             await self._wait()
         outcome = self._core.outcome
-        if isinstance(outcome, TooLate):
+        if isinstance(outcome, ClusterExists):
             self._report(f"found the existing cluster {outcome.cluster_id.hex()}: requesting to join")
             client = JoinClient(self._config, self._identity, self._report)
             return await client.join(self._ticket(outcome).encode())
@@ -108,11 +125,13 @@ class AutoCluster:
             self._book.add(endpoint_id, address, source)
             return True
 
-        places = self._config.bootstrap_places
+        places = self._config.bootstrap_addresses
         own_id = self._identity.endpoint_id
-        bootstrap = Bootstrap(places, lambda address: probe_key(address, ALPN_FOUND), set, own_id, learn)
-        sources: dict[str, Look] = {bootstrap.name: bootstrap.look}
-        await keep_looking(sources, lambda: self._core.here < self._size, lambda: None)
+        bootstrap = BootstrapHosts(
+            places, lambda address: probe_key(address, ALPN_BOOTSTRAP), set, own_id, learn
+        )
+        sources: dict[str, PollSource] = {bootstrap.name: bootstrap.poll}
+        await poll_sources(sources, lambda: self._core.waiting_count < self._size, lambda: None)
 
     async def _wait(self) -> None:
         """Drive the protocol and report progress until it has an outcome."""
@@ -123,12 +142,12 @@ class AutoCluster:
                 now_ms, [Peer(peer_id, self._shareable_addresses(peer_id)) for peer_id in self._book.peers()]
             )
             self._pump()
-            waits_for = self._core.waits_for
+            waits_for = self._core.promised_to
             if waits_for is None:
                 bound_since_ms = 0
             elif not bound_since_ms:
                 bound_since_ms = now_ms
-            if waits_for is not None and now_ms - bound_since_ms > 3 * limits.FOUNDING_PATIENCE_MS:
+            if waits_for is not None and now_ms - bound_since_ms > 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS:
                 self._report_if_changed(
                     f"waiting for {encode_key(waits_for)}, whose proposal this node has accepted; if that "
                     "node is permanently lost and no cluster was created, stop all nodes and delete "
@@ -137,10 +156,10 @@ class AutoCluster:
             elif self._is_rejoining:
                 self._report_if_changed("looking for the cluster that this node was removed from")
             elif not self._settled.is_set():
-                obstacle = f" ({self._core.in_the_way})" if self._core.in_the_way else ""
-                self._report_if_changed(f"found {self._core.here} of {self._size} nodes{obstacle}")
+                obstacle = f" ({self._core.conflict})" if self._core.conflict else ""
+                self._report_if_changed(f"found {self._core.waiting_count} of {self._size} nodes{obstacle}")
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._settled.wait(), limits.FOUNDING_TICK_MS / 1000)
+                await asyncio.wait_for(self._settled.wait(), limits.BOOTSTRAP_TICK_MS / 1000)
 
     def _shareable_addresses(self, endpoint_id: bytes) -> tuple[tuple[str, int], ...]:
         """Return a peer's valid addresses. Other nodes would reject a message with an invalid one."""
@@ -162,11 +181,11 @@ class AutoCluster:
         if core.record != self._record:
             replace_file(self._file, msgspec.json.encode(core.record))
             self._record = core.record
-        for contact in core.told.values():
+        for contact in core.learned_contacts.values():
             if contact.endpoint_id != self._identity.endpoint_id:
                 for address in contact.addresses:
                     self._book.add(contact.endpoint_id, address, _LEARNED_SOURCE)
-        core.told.clear()
+        core.learned_contacts.clear()
         for recipient, message in core.drain():
             self._channel.send(recipient, [encode(message)])
         if core.outcome is not None:
@@ -177,20 +196,20 @@ class AutoCluster:
         node_id = node_ids.pop(self._identity.endpoint_id)
         self._report(
             f"bootstrapping a cluster of {len(decided.seats)} as node {node_id}"
-            if decided.founds
+            if decided.is_proposer
             else f"node {node_id} of the new cluster {decided.cluster_id.hex()}"
         )
         return Joined(
             cluster_id=decided.cluster_id.hex(),
             node_id=node_id,
             peers=tuple(
-                as_peer(peer_node_id, key, self._book.addresses(key))
+                format_peer(peer_node_id, key, self._book.addresses(key))
                 for key, peer_node_id in node_ids.items()
             ),
-            init=decided.founds,
+            init=decided.is_proposer,
         )
 
-    def _ticket(self, late: TooLate) -> Ticket:
+    def _ticket(self, late: ClusterExists) -> Ticket:
         """Build a ticket for the existing cluster from the members with known addresses. Raises
         `JoinError`."""
         nodes = [
@@ -203,12 +222,12 @@ class AutoCluster:
         return Ticket(self._topics[0], late.cluster_id, tuple(nodes[: limits.TICKET_NODES]))
 
 
-def _read_record(file: Path) -> FoundingRecord:
+def _read_record(file: Path) -> BootstrapRecord:
     try:
-        return msgspec.json.decode(read_bounded(file, limits.STATE_FILE_BYTES), type=FoundingRecord)
+        return msgspec.json.decode(read_bounded(file, limits.STATE_FILE_BYTES), type=BootstrapRecord)
     except FileNotFoundError:
-        return FoundingRecord()
-    except (OSError, *UNDECODABLE) as error:
+        return BootstrapRecord()
+    except (OSError, *DECODE_ERRORS) as error:
         raise ConfigError(f"{file} is damaged: {error}") from None
 
 
@@ -220,7 +239,7 @@ def log_report(line: str) -> None:
     log.info("joining", says=line)
 
 
-async def enter(
+async def join_or_bootstrap(
     config: ClusterBootstrapConfig, identity: Identity, store: Store, report: Report
 ) -> ClusterBootstrapConfig:
     """Join or bootstrap a cluster if the node is configured to, and return the configuration to start with.
@@ -245,7 +264,7 @@ async def enter(
         joined, port = await JoinClient(config, identity, report).join(config.ticket)
     else:
         joined, port = await AutoCluster(config, identity, report).run()
-    never_show([joined.cookie])
+    register_secrets([joined.cookie])
     write_joined(config.data_path, joined)
     # The record has served its purpose. If the log is lost later, this node must not act on it again.
     (config.data_path / RECORD_FILE).unlink(missing_ok=True)
@@ -261,7 +280,7 @@ def joined_cluster(data_dir: Path) -> bytes:
     return bytes.fromhex(joined.cluster_id) if joined is not None and joined.cluster_id else NO_CLUSTER
 
 
-def joins_anew(config: ClusterBootstrapConfig, consensus: Consensus) -> bool:
+def should_rejoin(config: ClusterBootstrapConfig, consensus: Consensus) -> bool:
     """Return True if this removed node should automatically rejoin as a new member.
 
     That applies only if it was offline when it was removed, or came back while the leader was replacing it.

@@ -30,7 +30,7 @@ from aspen.cluster.clock_duties import (
     stored_time_ahead_ms,
 )
 from aspen.cluster.clock_file import SavedClock, save_clock
-from aspen.cluster.duties import Duty
+from aspen.cluster.duties import LeaderTask
 from aspen.errors import StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.net.endpoint import ALPN_RAFT
@@ -84,7 +84,7 @@ class NodeClock(Part):
             for member in node.consensus.roster.members
             if member.node_id != node.node_id
         }
-        self._clock.keep_readings_of(others)
+        self._clock.prune_readings(others)
         since_ms = now_ms - limits.CLOCK_PROBE_MS
         self._probed_at_ms = {
             node_id: at_ms for node_id, at_ms in self._probed_at_ms.items() if at_ms > since_ms
@@ -131,7 +131,7 @@ class NodeClock(Part):
             self._steps = clock.steps
             log.warning("clock_stepped", now_ms=clock.wall_ms(), skew_ms=clock.skew_ms)
             self._must_save.set()
-            node.housekeeper.wake()
+            node.leader_task_runner.wake()
         if clock.jumps != self._jumps:
             self._jumps = clock.jumps
             self._must_save.set()
@@ -147,7 +147,7 @@ class NodeClock(Part):
 
     # --- Part hooks -------------------------------------------------------------------------------
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         yield ClockHandover(self.node.consensus, self._clock)
         yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._on_rewound)
         yield JumpSharing(self.node.cluster_proposer, self._clock)
@@ -155,7 +155,7 @@ class NodeClock(Part):
     def _on_rewound(self) -> None:
         """Renew signatures now: those created under the wrong clock are not valid yet."""
         self.node.signing.renewal.rescan()
-        self.node.housekeeper.wake()
+        self.node.leader_task_runner.wake()
 
     def checks(self) -> Iterator[Check]:
         clock = self._clock

@@ -23,7 +23,7 @@ from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import KINDS
 from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket
 from aspen.discovery.lookups import SOURCE as REMEMBERED
-from aspen.discovery.lookups import Bootstrap, DnsDiscovery, Look, Remembered, keep_looking
+from aspen.discovery.lookups import AddressCache, BootstrapHosts, DnsDiscovery, PollSource, poll_sources
 from aspen.discovery.mdns import Mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.errors import GossipError, JoinError, TicketError
@@ -206,9 +206,9 @@ class Discovery(Part):
         """Handle gossip events, then send messages, so that they can use newly learned addresses."""
         for event in self.gossip.events():
             match event:
-                case gossip.Heard(announcement):
+                case gossip.AnnouncementReceived(announcement):
                     self._address_book.replace(announcement.endpoint_id, announcement.addresses, "gossip")
-                case gossip.Behind(endpoint_id):
+                case gossip.MembershipOutdated(endpoint_id):
                     self._on_membership_outdated(endpoint_id)
         frames: dict[bytes, list[bytes]] = {}
         for recipient, message in self.gossip.drain():
@@ -227,11 +227,11 @@ class Discovery(Part):
         """
         now = time.monotonic()
         is_member = self._consensus.roster.members and not self._consensus.removed
-        if is_member and now - self._last_catch_up_s >= limits.BEHIND_MS / 1_000:
+        if is_member and now - self._last_catch_up_s >= limits.MEMBERSHIP_CATCH_UP_MS / 1_000:
             self._last_catch_up_s = now
             log.info("membership_outdated", endpoint_id=encode_key(endpoint_id))
             self._network.endpoint.channel(ALPN_RAFT).dial(endpoint_id)
-            self._network.greet_all()
+            self._network.dial_all()
 
     # --- local view -------------------------------------------------------------------------------
 
@@ -356,38 +356,38 @@ class NodeLookups(Part):
         self._book = node.address_book
         self._own_id = node.identity.endpoint_id
         self._missing = partial(_missing_members, node, network)
-        self._remembered = Remembered(node.config.data_path)
+        self._remembered = AddressCache(node.config.data_path)
 
     async def start(self) -> None:
         sources = self._sources()
         for endpoint_id, addresses in self._remembered.read().items():
             for address in addresses:
                 self._book.add(endpoint_id, address, REMEMBERED)
-        self._network.greet_all()
+        self._network.dial_all()
         self.opened.push_async_callback(self._save_addresses)
         self.run(self._save_periodically(), "addresses of members")
         is_member_missing = partial(_is_any_member_missing, self.node, self._network)
-        self.run(keep_looking(sources, is_member_missing, self._network.greet_all), "lookups")
+        self.run(poll_sources(sources, is_member_missing, self._network.dial_all), "lookups")
 
-    def _sources(self) -> dict[str, Look]:
+    def _sources(self) -> dict[str, PollSource]:
         iroh = self.node.config.iroh
         # A node without gossip still serves the Raft protocol. Either TLS handshake reveals its key.
         alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
-        bootstrap = Bootstrap(
-            self.node.config.bootstrap_places,
+        bootstrap = BootstrapHosts(
+            self.node.config.bootstrap_addresses,
             lambda address: probe_key(address, alpn),
             lambda: {connection.address for connection in self._network.endpoint.connections()},
             self._own_id,
             self._learn,
         )
-        sources: dict[str, Look] = {bootstrap.name: bootstrap.look} if iroh.bootstrap_nodes else {}
+        sources: dict[str, PollSource] = {bootstrap.name: bootstrap.poll} if iroh.bootstrap_nodes else {}
         server = iroh.dns_discovery
         if server is not None:
             dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
             self.opened.push_async_callback(dns.close)
             origins = discovery_origins(self.node.config, server.host)
             by_dns = DnsDiscovery(dns, origins, self._missing, self._learn, bootstrap.probe)
-            sources[by_dns.name] = by_dns.look
+            sources[by_dns.name] = by_dns.poll
         if iroh.enable_pkarr:
             sources["pkarr"] = self._resolve_missing
         return sources
@@ -415,7 +415,7 @@ class NodeLookups(Part):
 
     async def _save_periodically(self) -> None:
         while True:
-            await asyncio.sleep(limits.REMEMBER_MS / 1_000)
+            await asyncio.sleep(limits.ADDRESS_CACHE_INTERVAL_MS / 1_000)
             await self._save_addresses()
 
     async def _save_addresses(self) -> None:
@@ -431,7 +431,7 @@ class NodeLookups(Part):
     def _proven_addresses(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
         known = self._book.known(endpoint_id)
         return tuple(entry.address for entry in known if entry.source in PROVEN)[
-            : limits.REMEMBERED_ADDRESSES
+            : limits.ADDRESS_CACHE_PER_NODE
         ]
 
 

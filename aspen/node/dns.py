@@ -2,7 +2,7 @@
 
 UDP queries are answered by worker processes or, if there are none, in this process. TCP and DoH are always
 handled in this process, and `aspen.node.tls` adds DoT and DoQ. Messages that need more than a lookup go to
-`Primary`: zone transfers, dynamic updates, TSIG-signed messages, and queries that need a read barrier.
+`PrimaryHandler`: zone transfers, dynamic updates, TSIG-signed messages, and queries that need a read barrier.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
 from aspen import limits
-from aspen.cluster.duties import Duty
-from aspen.cluster.early_start import bound_sockets, dns_settings
-from aspen.dns.answer.cluster_records import LiveNodes, PacketSource, PublishedNode, WithNodes
-from aspen.dns.answer.lookup import KeySource, View, locate
+from aspen.cluster.duties import LeaderTask
+from aspen.cluster.early_start import bind_dns_sockets, dns_settings
+from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PacketsWithMembers, PublishedNode
+from aspen.dns.answer.lookup import PacketLocation, View, locate
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
 from aspen.dns.server.answers import Defer, MessageAnswers, Padding
-from aspen.dns.server.cookie_secret import CookieSecretDuty, cluster_cookies
-from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
-from aspen.dns.server.external_source import FallbackRecords
+from aspen.dns.server.cookie_secret import CookieSecretRotation, cluster_cookies
+from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
+from aspen.dns.server.external_source import FallbackPacketSource
 from aspen.dns.server.members_file import write_nodes
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.server.query_log import QueryLog
@@ -48,10 +48,10 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
 from aspen.state.kv.reader import LmdbTexts
 from aspen.state.packets.table import LmdbRecords
-from aspen.state.store.status_page import PULSE
+from aspen.state.store.status_page import HEARTBEAT_COUNTER
 from aspen.telemetry.metrics import counter, counters, cumulative, gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
-from aspen.zones.primary.handler import Primary
+from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.primary.notify import Notifier
 
 log = structlog.get_logger("aspen.dns")
@@ -73,13 +73,13 @@ class NodeDns(Part):
         self._addresses_of = addresses_of
         self._page = node.page
         self.settings = dns_settings(node.config)
-        self._live = LiveNodes()
+        self._live = MemberRecords()
         records: PacketSource = LmdbRecords(
             node.store, node.packet_clock, strict_ttl=node.config.pkarr.strict_ttl
         )
         if dht is not None and dht.asks:
             # Wrapping the members' records first keeps their keys from being looked up in the DHT.
-            records = FallbackRecords(WithNodes(records, self._live), dht)
+            records = FallbackPacketSource(PacketsWithMembers(records, self._live), dht)
         texts = LmdbTexts(node.store)
         view = View.build(
             records, self.settings, node.zones, self._live, texts, registry=RegistryReader(texts)
@@ -88,20 +88,22 @@ class NodeDns(Part):
         view.status.staleness = Staleness(self._page.dns_staleness)
         self.view = view
         self._origin_keys = OriginKeys(view.online, node.settings, view.origins, node.signing.keys_of)
-        self._origin_keys.look()
-        self.primary = primary = Primary(node.tsig_keys, node.signing.changes, lambda: view, node.now_s)
+        self._origin_keys.reload()
+        self.primary = primary = PrimaryHandler(
+            node.tsig_keys, node.signing.changes, lambda: view, node.now_s
+        )
         self._cookies = cluster_cookies(node.settings, lambda: node.page.generation)
-        self._waiting: WaitingAnswers | None = None
+        self._waiting: DhtAnswers | None = None
         self.defer: Defer = primary.stream
         """Handles the messages on stream transports that can't be answered immediately."""
         if self.settings.ask_elsewhere:
-            self._waiting = WaitingAnswers(view, self.settings, self._cookies, primary.datagram)
-            self.defer = waiting_stream(primary.stream)
+            self._waiting = DhtAnswers(view, self.settings, self._cookies, primary.datagram)
+            self.defer = with_dht_lookups(primary.stream)
         self._doh = MessageAnswers(view, Padding.ASKED, defer=self.defer)
         self.tcp = TcpServer(view, defer=self.defer)
         if self.settings.cookies is not CookiePolicy.OFF:
             self.tcp.cookies = self._cookies
-        self.pulses = WorkerHeartbeats()
+        self.heartbeats = WorkerHeartbeats()
         self._tallies: dict[str, ResponseTally] = {}
         """Statistics of the responses sent by this process, by transport."""
         self._query_log: QueryLog | None = None
@@ -114,9 +116,9 @@ class NodeDns(Part):
         config = node.config
         udp_sockets: list[socket.socket] = []
         if self._page.worker_count:
-            tcp_socket = early_start.tcp_socket or await early_start.answer(config)
+            tcp_socket = early_start.tcp_socket or await early_start.start_dns(config)
         else:
-            udp_sockets, tcp_socket = bound_sockets(config, node.sockets, 1)
+            udp_sockets, tcp_socket = bind_dns_sockets(config, node.sockets, 1)
         self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
         leading_term = node.consensus.leading_term
         self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_host)
@@ -160,18 +162,18 @@ class NodeDns(Part):
         clients = ClientAddress(self.node.config.proxy_networks)
         DohRoutes(self._doh, self.node.proposer, clients).add_routes(http.router)
 
-    def leader_tasks(self) -> Iterator[Duty]:
-        yield CookieSecretDuty(self.node.proposer, self.node.settings)
+    def leader_tasks(self) -> Iterator[LeaderTask]:
+        yield CookieSecretRotation(self.node.proposer, self.node.settings)
 
     def vital(self) -> Iterator[Check]:
-        yield check_workers(self.pulses, self.started, self.node.clock.monotonic_ms())
+        yield check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())
 
     def _zone_name(self, name: bytes) -> bytes | None:
         """Return the zone or pkarr origin that contains a lower-cased name."""
         source = locate(self.view, name, 0)
         if source is None:
             return None
-        return source.origin.name if isinstance(source, KeySource) else source.apex
+        return source.origin.name if isinstance(source, PacketLocation) else source.apex
 
     def progressed(self) -> None:
         """Pick up changes to the replica, and notify secondaries."""
@@ -180,8 +182,8 @@ class NodeDns(Part):
             self._generation = generation
             self._changes, packets = self._page.changes_since(self._changes)
             if not packets:  # Something other than packets changed, so cached zone data may be stale.
-                self.view.renew()
-                self._origin_keys.look()
+                self.view.reload_origins()
+                self._origin_keys.reload()
                 self._reload_in_process_view()
         if (
             self.view.status.staleness is Staleness.NO_DATA
@@ -235,7 +237,7 @@ class NodeDns(Part):
         return self.node.clock.monotonic_ms() - self._contact_ms
 
     @property
-    def refuses(self) -> bool:
+    def is_rejecting_queries(self) -> bool:
         """Whether queries are being rejected because this node's data is missing or may be stale."""
         return self.view.status.staleness in (Staleness.SILENT, Staleness.NO_DATA)
 
@@ -251,14 +253,16 @@ class NodeDns(Part):
         return tally[WorkerMetric.HITS] + tally[WorkerMetric.MISSES]
 
     def _read_heartbeats(self) -> list[int]:
-        return [self._page.worker(index).get(PULSE) for index in range(self._page.worker_count)]
+        return [self._page.worker(index).get(HEARTBEAT_COUNTER) for index in range(self._page.worker_count)]
 
     def _refresh_workers(self) -> None:
-        if self._origin_keys.look():
+        if self._origin_keys.reload():
             self._reload_in_process_view()
         if isinstance(self.udp, UdpWorkers):
-            self.udp.give_keys(self._origin_keys.messages)
-            self.pulses.look(self._read_heartbeats(), self.udp.restarts, self.node.clock.monotonic_ms())
+            self.udp.send_signing_keys(self._origin_keys.messages)
+            self.heartbeats.observe(
+                self._read_heartbeats(), self.udp.restarts, self.node.clock.monotonic_ms()
+            )
 
     def _refresh_members(self) -> None:
         members = self.node.consensus.roster.members
@@ -389,7 +393,7 @@ def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:
 def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
     """Check that the UDP worker processes are responsive."""
     name = "workers"
-    unresponsive = pulses.silent(now_ms)
+    unresponsive = pulses.stuck_workers(now_ms)
     if unresponsive:
         numbers = ", ".join(map(str, unresponsive))
         status = HealthState.UNHEALTHY if len(unresponsive) == pulses.workers else HealthState.DEGRADED
@@ -397,7 +401,7 @@ def check_workers(pulses: WorkerHeartbeats, started: bool, now_ms: int) -> Check
     if not started:
         return Check(name, HealthState.DEGRADED, "the UDP workers are starting")
     restarted_ms = pulses.last_restart_ms
-    if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_RESTART_SHOWN_MS:
+    if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_DEGRADED_MS:
         ago_s = (now_ms - restarted_ms) // 1000
         return Check(name, HealthState.DEGRADED, f"a UDP worker was restarted {ago_s} s ago")
     return Check(name)

@@ -167,7 +167,7 @@ class NodeHealth(Part):
         """Run the checks periodically, so that status changes get logged."""
         while True:
             self.health()
-            await asyncio.sleep(limits.HEALTH_LOOK_MS / 1000)
+            await asyncio.sleep(limits.HEALTH_POLL_MS / 1000)
 
     def _log_changes(self, checks: Iterable[Check]) -> None:
         for check in checks:
@@ -213,7 +213,13 @@ class NodeHealth(Part):
         checks.sort(key=_sort_position)
         self._log_changes(checks)
         # A removed node no longer receives updates, so it should not be sent DNS queries.
-        answers = alive and dns is not None and dns.started and not dns.refuses and not consensus.removed
+        answers = (
+            alive
+            and dns is not None
+            and dns.started
+            and not dns.is_rejecting_queries
+            and not consensus.removed
+        )
         has_diverged = any(check.name == "state" and check.status is _UNHEALTHY for check in checks)
         is_in_sync = all(
             check.status is HealthState.HEALTHY for check in checks if check.name in _READINESS_CHECKS

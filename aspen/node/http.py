@@ -58,9 +58,9 @@ class Http(Part):
             slow=SlowLog(config.slow_operation_ms),
         )
         self.certificates = tls.certificates
-        self.server.guard.accept(config.admin_tokens)
+        self.server.guard.set_tokens(config.admin_tokens)
         self._tokens = Tokens(node.proposer, node.settings, node.now_s)
-        self.server.guard.find_limited = self._tokens.find
+        self.server.guard.find_scoped_token = self._tokens.find
 
     async def start(self) -> None:
         for part in self.node.parts.listed:

@@ -30,7 +30,7 @@ IDENTITY_FILE: Final = "identity.key"
 NEXT_FILE: Final = "identity.key.next"
 
 
-def take_identity(config: ClusterBootstrapConfig, store: Store) -> Identity:
+def load_node_identity(config: ClusterBootstrapConfig, store: Store) -> Identity:
     """Load the node's key, switching to the next key if the membership lists it. Raises `IdentityError`."""
     if config.iroh.secret_key is not None:
         return Identity.from_hex(config.iroh.secret_key)
@@ -84,7 +84,7 @@ class IdentityRotation(Part):
         next_file = self.node.config.data_path / NEXT_FILE
         successor = await asyncio.to_thread(Identity.load_or_create, next_file)
         await consensus.control.announce_key(consensus.node_id, successor.endpoint_id, timeout_ms)
-        await consensus.control.step_aside(timeout_ms)
+        await consensus.control.resign_leadership(timeout_ms)
         log.info("next_identity_announced", endpoint_id=self.node.identity.z32, next=successor.z32)
         self.wants_restart = True
         asyncio.get_running_loop().call_later(RESTART_PAUSE_MS / 1000, self.node.parts.close_soon)

@@ -27,9 +27,9 @@ from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
 from aspen.errors import ConfigError, InputError, JoinError, TicketError
 from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
-from aspen.limits import JOIN_PAUSE_MS, JOIN_SERVE_MS, JOIN_TRY_MS, NET_DIAL_MS
+from aspen.limits import JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
 from aspen.nat_relay.client import RelayPool
-from aspen.nat_relay.core import COOKIE_CONTEXT, RelayUrl, parse_relay_url
+from aspen.nat_relay.core import MAC_CONTEXT, RelayUrl, parse_relay_url
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Channel, Service
 from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET, Endpoint
@@ -47,7 +47,7 @@ Report = Callable[[str], None]
 
 
 @asynccontextmanager
-async def one_service(
+async def serve_single_protocol(
     config: ClusterBootstrapConfig, identity: Identity, service: Service, book: AddressBook
 ) -> AsyncIterator[tuple[Channel, tuple[str, int]]]:
     """Serve a single protocol on the node's QUIC port, and yield its channel and the bound address.
@@ -55,7 +55,7 @@ async def one_service(
     Raises `ConfigError` if the port can't be bound.
     """
     cookies = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
-    relays = RelayPool(identity, () if cookies is None else cookies.authenticators(COOKIE_CONTEXT))
+    relays = RelayPool(identity, () if cookies is None else cookies.authenticators(MAC_CONTEXT))
     async with AsyncExitStack() as opened:
         opened.push_async_callback(relays.stop)
         if config.iroh.relay_mode is not RelayMode.DISABLED:
@@ -89,7 +89,7 @@ def without_repeats(report: Report) -> Report:
     return lru_cache(maxsize=1)(report)
 
 
-def topics_of(config: ClusterBootstrapConfig) -> list[bytes]:
+def gossip_topics(config: ClusterBootstrapConfig) -> list[bytes]:
     return [ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cluster_secrets]
 
 
@@ -124,7 +124,7 @@ class JoinClient:
             f"contacting {len(nodes)} node(s) of cluster {ticket.cluster_id.hex()}, using {credential}"
         )
         service = self._service(ticket.cluster_id, by_ticket=bool(ticket_text))
-        async with one_service(self._config, self._identity, service, book) as (channel, bound):
+        async with serve_single_protocol(self._config, self._identity, service, book) as (channel, bound):
             wants_vote = not self._config.learner
             request = JoinRequest(ticket_text, self._config.node_id, reachable_addresses(bound), wants_vote)
             admitted = await self._admission_under_free_id(channel, nodes, request)
@@ -134,7 +134,9 @@ class JoinClient:
             cluster_id=admitted.cluster_id.hex(),
             node_id=admitted.node_id,
             cookie=admitted.cookie,
-            peers=tuple(as_peer(member.node_id, member.endpoint_id, member.addresses) for member in others),
+            peers=tuple(
+                format_peer(member.node_id, member.endpoint_id, member.addresses) for member in others
+            ),
             learner=self._config.learner,
         )
         return joined, bound[1]
@@ -146,7 +148,7 @@ class JoinClient:
             parsed = protocol.parse_ticket(text_untrusted)
             ticket = parsed.ticket if isinstance(parsed, SignedTicket) else parsed
             if config.cluster_secret:
-                if ticket.topic not in topics_of(config):
+                if ticket.topic not in gossip_topics(config):
                     raise TicketError("foreign", "it is for a cluster with a different cluster secret")
                 return ticket, ""
             if not isinstance(parsed, SignedTicket):
@@ -195,7 +197,7 @@ class JoinClient:
 
     async def _admission(self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest) -> Admitted:
         """Try all nodes until one admits this node, one returns a final error, or the deadline passes."""
-        deadline = time.monotonic() + JOIN_TRY_MS / 1000
+        deadline = time.monotonic() + JOIN_TIMEOUT_MS / 1000
         while nodes:
             attempts = [
                 asyncio.create_task(self._request_admission(channel, node, request)) for node in nodes
@@ -210,7 +212,7 @@ class JoinClient:
                 await asyncio.gather(*attempts, return_exceptions=True)
             if time.monotonic() >= deadline:
                 break
-            await asyncio.sleep(JOIN_PAUSE_MS / 1000)
+            await asyncio.sleep(JOIN_RETRY_MS / 1000)
         reasons = "; ".join(f"{encode_key(node)[:8]}…: {text}" for node, text in self._failures.items())
         raise JoinError(
             "unanswered" if self._outcome_unknown else "unreachable",
@@ -253,6 +255,6 @@ class JoinClient:
         return None
 
 
-def as_peer(node_id: int, endpoint_id: bytes, addresses: Sequence[tuple[str, int]]) -> str:
+def format_peer(node_id: int, endpoint_id: bytes, addresses: Sequence[tuple[str, int]]) -> str:
     """Format a peer as an entry of the `peers` setting."""
     return "@".join([str(node_id), encode_key(endpoint_id), *map(format_address, addresses[:1])])

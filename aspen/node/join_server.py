@@ -26,11 +26,11 @@ from aspen.base.ratelimit import RateLimiter
 from aspen.base.z32 import encode_key
 from aspen.cluster.level import PROCESS_SETTING, Process
 from aspen.discovery.core import bootstrap, join
-from aspen.discovery.core.gossip import a_minute
+from aspen.discovery.core.gossip import per_minute
 from aspen.errors import ControlPlaneError, InputError, Overloaded, ProposalError, TicketError
 from aspen.identity import verify
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_FOUND, ALPN_JOIN, ALPN_TICKET
+from aspen.net.endpoint import ALPN_BOOTSTRAP, ALPN_JOIN, ALPN_TICKET
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
@@ -66,15 +66,17 @@ class JoinServer(Part):
         self._ticket_clients: dict[bytes, _TicketClient] = {}
         """Ticket clients that are connected, or were until recently."""
         self._joining = asyncio.Lock()
-        self._invalid_ticket_limiter = RateLimiter(a_minute(limits.JOIN_REFUSED_A_MINUTE))
-        self._log_limiter = RateLimiter(a_minute(limits.JOIN_LOGGED_A_MINUTE))
+        self._invalid_ticket_limiter = RateLimiter(per_minute(limits.JOIN_REFUSED_PER_MINUTE))
+        self._log_limiter = RateLimiter(per_minute(limits.JOIN_LOGGED_PER_MINUTE))
         self._paused_until_s = 0.0
         serve = network.endpoint.serve
         hello = network.hello
         by_secret = partial(self._serve, by_ticket=False)
         serve(Service(alpn=ALPN_JOIN, hello=hello, admit=self._admit, on_stream=by_secret))
         serve(
-            Service(alpn=ALPN_FOUND, hello=hello, admit=lambda peer: None, on_frame=self._on_bootstrap_frame)
+            Service(
+                alpn=ALPN_BOOTSTRAP, hello=hello, admit=lambda peer: None, on_frame=self._on_bootstrap_frame
+            )
         )
         for_tickets = Service(
             alpn=ALPN_TICKET,
@@ -105,16 +107,18 @@ class JoinServer(Part):
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
-        deadline = loop.call_later(limits.JOIN_ASK_MS / 1000, self._disconnect, endpoint_id)
-        self._ticket_clients[endpoint_id] = _TicketClient(loop.time() + limits.JOIN_TRY_MS / 1000, deadline)
+        deadline = loop.call_later(limits.JOIN_REQUEST_TIMEOUT_MS / 1000, self._disconnect, endpoint_id)
+        self._ticket_clients[endpoint_id] = _TicketClient(
+            loop.time() + limits.JOIN_TIMEOUT_MS / 1000, deadline
+        )
 
     def _extend_deadline(self, endpoint_id: bytes) -> None:
         """Give a client time to read the response and to retry, up to `requests_until`."""
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
-            remaining_s = min(limits.JOIN_ASK_MS / 1000, client.requests_until - loop.time())
-            wait_s = max(limits.JOIN_PAUSE_MS / 1000, remaining_s)
+            remaining_s = min(limits.JOIN_REQUEST_TIMEOUT_MS / 1000, client.requests_until - loop.time())
+            wait_s = max(limits.JOIN_RETRY_MS / 1000, remaining_s)
             client.deadline = loop.call_later(wait_s, self._disconnect, endpoint_id)
 
     def _disconnect(self, endpoint_id: bytes) -> None:
@@ -131,14 +135,14 @@ class JoinServer(Part):
         endpoint = self._network.endpoint
         if not roster.members:
             return
-        seats = tuple(bootstrap.Seat(member.node_id, member.endpoint_id) for member in roster.members)
+        seats = tuple(bootstrap.MemberEntry(member.node_id, member.endpoint_id) for member in roster.members)
         try:
             message = bootstrap.decode(frame_untrusted)
         except InputError:
             return
-        if isinstance(message, bootstrap.Here | bootstrap.Promise):
-            belongs = bootstrap.encode(bootstrap.Belongs(roster.cluster_id, seats))
-            endpoint.channel(ALPN_FOUND).send(peer.endpoint_id, [belongs])
+        if isinstance(message, bootstrap.Presence | bootstrap.Promise):
+            belongs = bootstrap.encode(bootstrap.InCluster(roster.cluster_id, seats))
+            endpoint.channel(ALPN_BOOTSTRAP).send(peer.endpoint_id, [belongs])
 
     # --- request handling -------------------------------------------------------------------------
 
@@ -150,7 +154,7 @@ class JoinServer(Part):
             raise ConnectionError("the client's deadline has passed")
         self._serving.add(peer.endpoint_id)
         try:
-            frame = await asyncio.wait_for(stream.receive(), limits.JOIN_ASK_MS / 1000)
+            frame = await asyncio.wait_for(stream.receive(), limits.JOIN_REQUEST_TIMEOUT_MS / 1000)
             if frame is None:
                 raise ConnectionError("the client sent no request")
             request = join.decode_request(frame)
@@ -195,10 +199,12 @@ class JoinServer(Part):
             raise Overloaded("this member has recently received too many invalid tickets")
         consensus = self._consensus
         try:
-            ticket = join.check_term(request.ticket, consensus.cluster_id, verify, int(self.node.now_s()))
+            ticket = join.check_signed_ticket(
+                request.ticket, consensus.cluster_id, verify, int(self.node.now_s())
+            )
             await consensus.read_barrier()  # The issuer may have become a member only a moment ago.
             members = {member.endpoint_id for member in consensus.roster.members}
-            join.check_nodes(ticket, members, consensus.roster.has_removed)
+            join.check_ticket_members(ticket, members, consensus.roster.has_removed)
         except TicketError:
             self._paused_until_s = now_s + self._invalid_ticket_limiter.take("", now_s)
             raise

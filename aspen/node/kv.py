@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import Metric
 
-from aspen.cluster.duties import Duty
+from aspen.cluster.duties import LeaderTask
 from aspen.http.server.listeners import HttpServer
 from aspen.kv.lease_expiry import LeaseExpiry
 from aspen.kv.routes import KvRoutes
@@ -17,7 +17,7 @@ from aspen.state.kv.leases import LmdbLeases
 from aspen.telemetry.metrics import gauge
 
 
-class Keys(Part):
+class NodeKv(Part):
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
         self.hub = WatchHub(node.kv)
@@ -35,7 +35,7 @@ class Keys(Part):
         KvRoutes(*shared, clock.wall_ms).add_routes(http.router)
         ServiceRoutes(*shared, clock.monotonic_ms, clock.wall_ms).add_routes(http.router)
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         yield LeaseExpiry(self._leases, self.node.proposer)
 
     def metrics(self) -> Iterator[Metric]:

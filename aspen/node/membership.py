@@ -8,7 +8,7 @@ import socket
 import structlog
 
 from aspen import __version__
-from aspen.base.tasks import running
+from aspen.base.tasks import start_task
 from aspen.cluster.level import Process
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError
@@ -19,8 +19,8 @@ from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import Report, without_repeats
 from aspen.node.network import Network
-from aspen.raft.core.admission import Founder
-from aspen.tls.order_selection import wanted_by
+from aspen.raft.core.admission import InitialMember
+from aspen.tls.order_selection import requested_certificate
 
 log = structlog.get_logger("aspen.join")
 
@@ -41,7 +41,7 @@ class Membership(Part):
             # A node that arrives after `auto_cluster` is complete is promoted only when a voter is missing.
             self._target_voters = config.auto_cluster or RAFT_MEMBERS
         name = config.node_name or "-".join(socket.gethostname().split())
-        certificate = wanted_by(config.dns_server.https_config)
+        certificate = requested_certificate(config.dns_server.https_config)
         self.process = Process(
             name, __version__, network.incarnation.hex(), self._target_voters > 0, certificate
         )
@@ -55,16 +55,16 @@ class Membership(Part):
                 (peer.node_id, peer.endpoint_id, (peer.address,) if peer.address else ()) for peer in peers
             ]
             consensus.initialise([self.founder(), *others])
-        self._network.transport.greet(list(consensus.known_peers))
+        self._network.transport.connect_to(list(consensus.known_peers))
         if self._joined is not None:
             self.run(self._seek_promotion(), "promotion")
 
-    def founder(self) -> Founder:
+    def founder(self) -> InitialMember:
         return self.node.node_id, self.node.identity.endpoint_id, reachable_addresses(self.node.quic_address)
 
     def members_changed(self) -> None:
         network = self._network
-        network.transport.greet([member.node_id for member in self.node.consensus.roster.members])
+        network.transport.connect_to([member.node_id for member in self.node.consensus.roster.members])
         raft = network.endpoint.channel(ALPN_RAFT)
         raft.recheck(self._admit_with_grace)
         asyncio.get_running_loop().call_later(RAFT_REMOVED_GRACE_MS / 1000, raft.recheck, network.admit)
@@ -77,7 +77,7 @@ class Membership(Part):
 
     async def _seek_promotion(self) -> None:
         """Report a new learner's progress, and request promotion once it has caught up and a slot is free."""
-        stop_reporting = running(self._report_progress(), "progress of the learner")
+        stop_reporting = start_task(self._report_progress(), "progress of the learner")
         try:
             while not await self._try_promotion():  # noqa: ASYNC110  there is no event for this condition
                 await asyncio.sleep(JOIN_REPORT_MS / 1000)
@@ -95,7 +95,7 @@ class Membership(Part):
         if not self._is_voter and len(consensus.roster.conf_state.voters) < self._target_voters:
             self._requested_promotion = True
             try:
-                await consensus.control.take_vote(consensus.node_id, self._target_voters)
+                await consensus.control.promote_into_vacancy(consensus.node_id, self._target_voters)
             except ControlPlaneError as error:
                 log.info("promotion_postponed", reason=str(error))
         return self._is_voter or (self._caught_up and not self._target_voters)

@@ -23,15 +23,15 @@ from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.node.cluster import Consensus
 from aspen.state.store.environment import STATE_TABLES
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
-from aspen.telemetry.metrics import Page, counter, counters, gauge, gauges, histogram
+from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges, histogram
 
 _META_PAGES: Final = 2
 
 
-class NodeMetrics(Part, Page):
+class NodeMetrics(Part, MetricsPage):
     def __init__(self, node: NodeBase) -> None:
         Part.__init__(self, node)
-        Page.__init__(self)
+        MetricsPage.__init__(self)
 
     def routes(self, http: HttpServer) -> None:
         add_metrics(http.router, self.render)

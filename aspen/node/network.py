@@ -11,7 +11,7 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.nat_relay.client import RelayPool
-from aspen.nat_relay.core import COOKIE_CONTEXT
+from aspen.nat_relay.core import MAC_CONTEXT
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_RAFT, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
@@ -34,7 +34,7 @@ class Network(Part):
         self.on_clock_frame: Callable[[AuthenticatedPeer, bytes], None]
         """The handler for clock probes. `NodeClock` sets it in its constructor."""
         self.incarnation = os.urandom(INCARNATION_BYTES)
-        self.relays = RelayPool(node.identity, node.cluster_secrets.authenticators(COOKIE_CONTEXT))
+        self.relays = RelayPool(node.identity, node.cluster_secrets.authenticators(MAC_CONTEXT))
         config = node.config
         consensus = node.consensus
         self.endpoint = Endpoint(
@@ -43,7 +43,7 @@ class Network(Part):
             address_book=node.address_book,
             relays=self.relays,
             # A leader must detect a broken connection before its followers' election timeout expires.
-            tcp_silence_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
+            tcp_timeout_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
         )
         raft = Service(
             alpn=ALPN_RAFT,
@@ -60,7 +60,7 @@ class Network(Part):
         self.transport: RaftTransport = RaftTransport(
             self.endpoint.serve(raft),
             consensus.node_id,
-            consensus.endpoint_of,
+            consensus.endpoint_id_for,
             on_message=lambda message: consensus.shell.receive(message),
             on_unreachable=lambda node_id: consensus.shell.unreachable(node_id),
             on_restarted=lambda node_id: consensus.shell.offers.restarted(node_id),
@@ -76,10 +76,10 @@ class Network(Part):
     def admit(self, peer: AuthenticatedPeer) -> str | None:
         return self.node.consensus.admit(peer.node_id, peer.endpoint_id, peer.cluster_id)
 
-    def greet_all(self) -> None:
+    def dial_all(self) -> None:
         """Dial the configured peers and all members."""
         consensus = self.node.consensus
-        self.transport.greet(
+        self.transport.connect_to(
             [*consensus.known_peers, *(member.node_id for member in consensus.roster.members)]
         )
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NamedTuple, Self
 
-from aspen.base.systemd import NO_SOCKETS, GivenSockets
-from aspen.cluster.early_start import Groundwork
+from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
+from aspen.cluster.early_start import EarlyStart
 from aspen.config import RENAMED_SETTINGS, ClusterBootstrapConfig, ControlBackend, settings
 from aspen.config.joined import with_joined
 from aspen.config.security import apply_security_defaults
@@ -23,39 +23,39 @@ from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
 from aspen.node.base import NodeBase, Parts
-from aspen.node.bootstrap import enter, log_report
+from aspen.node.bootstrap import join_or_bootstrap, log_report
 from aspen.node.clock import NodeClock
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
 from aspen.node.health import NodeHealth
 from aspen.node.http import Http
-from aspen.node.identity import IdentityRotation, take_identity
+from aspen.node.identity import IdentityRotation, load_node_identity
 from aspen.node.join import Report
 from aspen.node.join_server import JoinServer
-from aspen.node.kv import Keys
+from aspen.node.kv import NodeKv
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
 from aspen.node.pkarr import OwnPacket, Pkarr
 from aspen.node.profiles import NodeProfiles
-from aspen.node.replication import Duties, Replication
+from aspen.node.replication import LeaderTasks, Replication
 from aspen.node.status import NodeView
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
-from aspen.raft.core.admission import Founder
+from aspen.raft.core.admission import InitialMember
 
 
 async def bootstrap_node(
     config: ClusterBootstrapConfig,
-    sockets: GivenSockets = NO_SOCKETS,
+    sockets: ActivatedSockets = NO_SOCKETS,
     on_join: Report = log_report,
-    ground: Groundwork | None = None,
+    ground: EarlyStart | None = None,
 ) -> Node:
     """Start a node. Use the result as an async context manager to stop it again.
 
     If the configuration has a ticket, the node first joins that cluster and reports progress to `on_join`.
     `sockets` from a service manager override the configured addresses. `ground` is the result of
-    `answer_first`, if that was called; the node takes ownership of it.
+    `start_dns_early`, if that was called; the node takes ownership of it.
 
     With `ControlBackend.DETERMINISTIC`, the result is an in-memory single-node cluster for tests. It works
     with `RaftControlClient` and `KvClient`, opens no ports, and ignores every setting except `node_id`.
@@ -71,11 +71,11 @@ async def bootstrap_node(
     config = with_joined(with_secret_files(config))
     config.validate()
     apply_security_defaults(config)
-    ground = ground or Groundwork(config, sockets)
+    ground = ground or EarlyStart(config, sockets)
     node = None
     try:
-        identity = take_identity(config, ground.store)
-        config = await enter(config, identity, ground.store, on_join)
+        identity = load_node_identity(config, ground.store)
+        config = await join_or_bootstrap(config, identity, ground.store, on_join)
         node = Node(config, identity, ground, on_join)
         await node.parts.start()
     except BaseException:
@@ -88,13 +88,13 @@ class Node(NodeBase):
     """A running node, as returned by `bootstrap_node`."""
 
     def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, early_start: Groundwork, on_join: Report
+        self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart, on_join: Report
     ) -> None:
         super().__init__(config, identity, early_start)
         # First construct the parts that are referred to elsewhere, in dependency order.
         network = Network(self)
         tls = Tls(self)
-        keys = Keys(self)
+        keys = NodeKv(self)
         pkarr = Pkarr(self)
         http = Http(self, tls)
         self.http = http.server
@@ -135,7 +135,7 @@ class Node(NodeBase):
             own_packet,
             NodeLookups(self, network, own_packet.resolver),
             self.health,
-            Duties(self),
+            LeaderTasks(self),
         )
         self.parts.listed += filter(None, parts)  # Disabled parts are None.
 
@@ -157,7 +157,7 @@ class Node(NodeBase):
     def dns_address(self) -> Address | None:
         return None if self.dns is None else self.dns.address
 
-    def founder(self) -> Founder:
+    def founder(self) -> InitialMember:
         return self._membership.founder()
 
     async def compact(self) -> int:
@@ -207,9 +207,9 @@ _RELOADABLE_SETTINGS: Final = frozenset(
 
 
 class Reloaded(NamedTuple):
-    taken_over: list[str]
+    applied: list[str]
     """Changed settings that have been applied."""
-    waiting: list[str]
+    needs_restart: list[str]
     """Changed settings that need a restart."""
     warnings: list[str]
     """Probable mistakes in the new configuration."""
@@ -225,7 +225,7 @@ def reload(node: Node, config: ClusterBootstrapConfig) -> Reloaded:
     after = {path: value for path, value, _default in settings(config)}
     changed = [path for path in after if after[path] != before.get(path) and path not in RENAMED_SETTINGS]
     secrets = [ClusterSecret(text) for text in config.all_cluster_secrets]
-    node.http.guard.accept(config.admin_tokens)
+    node.http.guard.set_tokens(config.admin_tokens)
     if "cluster_secret" in changed or "cluster_secret_accepted" in changed:
         node.cluster_secrets.change(*secrets)
         node.discovery.gossip.announce_soon()

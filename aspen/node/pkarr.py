@@ -18,7 +18,7 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.base.ratelimit import Rate
 from aspen.base.z32 import decode_key
-from aspen.cluster.duties import Duty, PacketExpiry
+from aspen.cluster.duties import LeaderTask, PacketExpiry
 from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
 from aspen.errors import AspenError
 from aspen.http.admin.health import Check, HealthState
@@ -44,7 +44,7 @@ from aspen.pkarr.relay.watch import PacketWatch
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
-from aspen.state.packets.table import PacketLife
+from aspen.state.packets.table import PacketRetention
 from aspen.telemetry.metrics import counter, counters, gauge, histograms
 
 log = structlog.get_logger("aspen.node.pkarr")
@@ -61,7 +61,7 @@ class Pkarr(Part):
         self.dht = (
             Dht(node, self) if uses_dht_for_clients or (iroh.enable_pkarr and iroh.enable_pkarr_dht) else None
         )
-        self._life = PacketLife(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
+        self._life = PacketRetention(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
         self._capacity = Capacity(config.pkarr.max_packets, config.pkarr.max_mib * 1_048_576)
         admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
@@ -97,7 +97,7 @@ class Pkarr(Part):
             http.router, node.proposer, node.packets, node.settings, self._life, node.packet_clock
         )
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
         tombstones_ms = node.config.pkarr.tombstone_secs * 1_000
         cutoff_ms = node.cluster_clock.expiry_cutoff_ms
@@ -158,7 +158,7 @@ class Dht(Part):
         self._publisher.start()
         self.opened.push_async_callback(self._publisher.close)
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         if self.publishes:
             yield self._republish
 
@@ -268,9 +268,9 @@ class OwnPacket(Part):
     def _records(self) -> Sequence[str]:
         iroh = self.node.config.iroh
         direct = reachable_addresses(self.node.quic_address) if iroh.include_pkarr_direct_addresses else ()
-        return EndpointInfo(tuple(numeric(direct)), tuple(dict.fromkeys(iroh.relays))).records()
+        return EndpointInfo(tuple(ip_addresses_only(direct)), tuple(dict.fromkeys(iroh.relays))).records()
 
 
-def numeric(addresses: Sequence[Address]) -> list[Address]:
+def ip_addresses_only(addresses: Sequence[Address]) -> list[Address]:
     """Return only the IP addresses, because pkarr endpoint records can't contain host names."""
     return [address for address in addresses if parse_address(format_address(address)) is not None]

@@ -17,11 +17,17 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import msgpack
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import ControlPlaneError, HttpError
 from aspen.http.admin.cluster import add_profile
 from aspen.http.server.listeners import HttpServer
-from aspen.limits import NET_DIAL_MS, PROFILE_ASK_MS, PROFILE_BYTES, PROFILE_MS, SNAPSHOT_CHUNK_BYTES
+from aspen.limits import (
+    NET_DIAL_MS,
+    PROFILE_BYTES,
+    PROFILE_FETCH_TIMEOUT_MS,
+    PROFILE_MAX_MS,
+    SNAPSHOT_CHUNK_BYTES,
+)
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_PROFILE
 from aspen.net.handshake import AuthenticatedPeer
@@ -32,7 +38,7 @@ from aspen.telemetry.profiler import Profile, profile
 
 
 class _Request(msgspec.Struct, frozen=True, array_like=True):
-    seconds: Annotated[float, msgspec.Meta(gt=0, le=PROFILE_MS / 1000)]
+    seconds: Annotated[float, msgspec.Meta(gt=0, le=PROFILE_MAX_MS / 1000)]
 
 
 class _ResponseHeader(msgspec.Struct, frozen=True, array_like=True):
@@ -66,13 +72,13 @@ class NodeProfiles(Part):
         """Profile a member, by default this node. Raises `HttpError` or `ControlPlaneError`."""
         if node_id is None or node_id == self._consensus.node_id:
             return await self._profile_self(seconds)
-        endpoint_id = self._consensus.endpoint_of(node_id)
+        endpoint_id = self._consensus.endpoint_id_for(node_id)
         if endpoint_id is None or self._consensus.roster.member(node_id) is None:
             raise ControlPlaneError.UnknownNode(f"node {node_id} is not a member")
         channel = self._network.endpoint.channel(ALPN_PROFILE)
         self._outstanding[endpoint_id] += 1
         try:
-            async with asyncio.timeout(seconds + PROFILE_ASK_MS / 1000):
+            async with asyncio.timeout(seconds + PROFILE_FETCH_TIMEOUT_MS / 1000):
                 with closing(await channel.open_stream(endpoint_id)) as stream:
                     return await _request_profile(stream, node_id, seconds)
         except TimeoutError:
@@ -114,7 +120,7 @@ class NodeProfiles(Part):
         frame = await asyncio.wait_for(stream.receive(), NET_DIAL_MS / 1000)
         try:
             request = msgpack.decode(frame or b"", type=_Request)
-        except UNDECODABLE:
+        except DECODE_ERRORS:
             raise ConnectionError("invalid profile request") from None
         try:
             data = msgpack.encode(await self._profile_self(request.seconds))
@@ -140,7 +146,7 @@ async def _request_profile(stream: FrameStream, node_id: int, seconds: float) ->
         while len(data) < header.size:
             data += await _receive_frame(stream)
         return msgpack.decode(data, type=Profile)
-    except UNDECODABLE:
+    except DECODE_ERRORS:
         raise ConnectionError("its response is not a valid profile") from None
 
 

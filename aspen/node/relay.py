@@ -21,8 +21,8 @@ from aspen.discovery.core.gossip import GossipCore
 from aspen.errors import ConfigError
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, EndpointId
-from aspen.limits import RELAY_LOOK_MS, RELAY_PROBE_MS
-from aspen.nat_relay.core import COOKIE_CONTEXT, RelayAccess, RelayUrl, parse_relay_url
+from aspen.limits import RELAY_DISCOVERY_INTERVAL_MS, RELAY_PROBE_MS
+from aspen.nat_relay.core import MAC_CONTEXT, RelayAccess, RelayUrl, parse_relay_url
 from aspen.nat_relay.server import RelayServer, relay_metrics
 from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
@@ -54,7 +54,7 @@ class NodeRelays(Part):
             url = iroh.relay_server_url
             self.server = RelayServer(
                 RelayAccess(
-                    authenticators=node.cluster_secrets.authenticators(COOKIE_CONTEXT),
+                    authenticators=node.cluster_secrets.authenticators(MAC_CONTEXT),
                     names=[] if url is None else [parse_relay_url("iroh.relay_server_url", url).name],
                     refuses=lambda endpoint_id: node.consensus.roster.has_removed(endpoint_id),
                 ),
@@ -92,7 +92,7 @@ class NodeRelays(Part):
 
     async def _update_periodically(self) -> None:
         while True:
-            await asyncio.sleep(RELAY_LOOK_MS / 1000)
+            await asyncio.sleep(RELAY_DISCOVERY_INTERVAL_MS / 1000)
             try:
                 self._update_relays()
                 await self._observe()
@@ -122,7 +122,7 @@ class NodeRelays(Part):
         if self.pool.probes and (now >= self._probe_at or not self.observed):
             self._probe_at = now + RELAY_PROBE_MS / 1000
             for address, datagram in self.pool.probes:
-                self._network.endpoint.send_bare(datagram, address)
+                self._network.endpoint.send_raw(datagram, address)
 
     def _select_relays(self) -> list[RelayUrl]:
         """Return the relays to use: configured ones first, then announced ones in a cluster-wide order."""

@@ -9,9 +9,9 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.cluster.divergence import Divergence, PeriodicHashCheck
-from aspen.cluster.duties import Duty
+from aspen.cluster.duties import LeaderTask
 from aspen.cluster.hash_check import ClusterCheck
-from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, process_of
+from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, Process, member_process
 from aspen.http.admin.health import Check, HealthState
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
@@ -37,7 +37,7 @@ class Replication(Part):
         published = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
         self._level = ClusterLevel(node.cluster_proposer, LEVEL, published)
         self.divergence = Divergence(node.hashes, node.cluster_proposer)
-        node.hashes.on_news = self.divergence.compare
+        node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
         self._roster: Roster | None = None
         self._notified_state: tuple[object, ...] = ()
@@ -55,7 +55,7 @@ class Replication(Part):
         consensus.start(transport, listeners, open_stream=transport.open_stream)
         self._roster = consensus.roster
         self.opened.push_async_callback(consensus.stop)
-        self.run(self._level.keep_looking(), "cluster level")
+        self.run(self._level.run_forever(), "cluster level")
         self.run(self.comparison.keep_reporting(), "reports of hashes")
         if (initial_sync := node.early_start.initial_sync).is_pending:
             self.run(initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync")
@@ -63,7 +63,7 @@ class Replication(Part):
     def members_changed(self) -> None:
         self.divergence.members_changed()
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
         period_ms = node.config.hash_check_interval_secs * 1_000
         yield PeriodicHashCheck(node.cluster_proposer, node.hashes, self.divergence, period_ms)
@@ -75,7 +75,7 @@ class Replication(Part):
             yield Check("state", HealthState.UNHEALTHY, reason)
         elif divergence.diverged:
             names = {
-                node_id: process_of(self.node.settings, node_id).name
+                node_id: member_process(self.node.settings, node_id).name
                 for node_id in sorted(divergence.diverged)
             }
             nodes = ", ".join(f"node {node_id}" for node_id in names)
@@ -135,11 +135,13 @@ class Replication(Part):
         self.node.parts.close_soon()
 
 
-class Duties(Part):
+class LeaderTasks(Part):
     """Runs the periodic leader tasks of all parts."""
 
     async def start(self) -> None:
-        self.node.housekeeper.start(duty for part in self.node.parts.listed for duty in part.leader_tasks())
+        self.node.leader_task_runner.start(
+            duty for part in self.node.parts.listed for duty in part.leader_tasks()
+        )
 
     async def close(self) -> None:
-        await self.node.housekeeper.stop()
+        await self.node.leader_task_runner.stop()

@@ -24,7 +24,7 @@ from aspen.http.permissions import Access
 from aspen.http.server.routing import Call, Caller
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.pkarr.core.explain import explain
-from aspen.state.kv.reader import LmdbKv, under
+from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Proposer, require_data
 from aspen.state.zones.reader import LmdbZones
@@ -87,7 +87,7 @@ class Search:
         for section, items in scans.items():
             hit_limit = len(hits) + max_hits
             with suppress(TimeoutError):
-                async with asyncio.timeout(limits.SEARCH_PART_MS / 1_000), self._in_zones.one_at_a_time:
+                async with asyncio.timeout(limits.SEARCH_SCAN_MS / 1_000), self._in_zones.one_at_a_time:
                     async for [(kind, candidates)] in Pace().batches(items, 1):
                         searched[kind] = searched.get(kind, 0) + 1
                         hits += filter(None, (_match(pattern, candidate) for candidate in candidates))
@@ -100,7 +100,7 @@ class Search:
     def _scan_keys(self, caller: Caller) -> Iterator[tuple[str, list[Hit]]]:
         """Yield the kind and the candidate hit of each key that the caller may read."""
         for prefix in _readable_prefixes(caller):
-            for batch in self._kv.slices(under(prefix), sys.maxsize, sys.maxsize):
+            for batch in self._kv.slices(prefix_range(prefix), sys.maxsize, sys.maxsize):
                 for entry in batch.entries:
                     hit = self._describe_key(entry.key, entry.value)
                     yield hit.kind, [hit]

@@ -12,10 +12,10 @@ from aspen import __version__
 from aspen.base.z32 import encode_key
 from aspen.cluster.backup import Backups
 from aspen.cluster.divergence import Divergence
-from aspen.cluster.duties import Duty
-from aspen.cluster.level import DASHBOARD_SETTING, Process, process_of
-from aspen.cluster.rejoin import former_data
-from aspen.cluster.replacement import VoterReplacement, planned
+from aspen.cluster.duties import LeaderTask
+from aspen.cluster.level import DASHBOARD_SETTING, Process, member_process
+from aspen.cluster.rejoin import find_archived_data
+from aspen.cluster.replacement import VoterReplacement, pending_replacement
 from aspen.config import format_address, is_loopback, parse_address
 from aspen.http.admin.cluster import (
     ClusterStatus,
@@ -29,7 +29,7 @@ from aspen.http.admin.cluster import (
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
-from aspen.limits import NET_SILENT_MS
+from aspen.limits import NET_MEMBER_TIMEOUT_MS
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
@@ -59,7 +59,7 @@ class NodeView(Part):
         self._network = network
         self._process = process
         self._dns = dns
-        node.control.silent = lambda: self.reach().silent
+        node.control.unreachable_members = lambda: self.reachability().unreachable
 
     def routes(self, http: HttpServer) -> None:
         add_status(http.router, self.status)
@@ -69,48 +69,48 @@ class NodeView(Part):
     def metrics(self) -> Iterator[Metric]:
         backups = self._backups
         yield counter("aspen_backups", "Backups completed by this node.", backups.completed)
-        yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.broken_off)
+        yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.aborted)
         help_text = "Unix time of this node's last completed backup; 0 if there has been none since startup."
         yield gauge("aspen_backup_last_timestamp_seconds", help_text, backups.last_s)
         yield from self._member_metrics()
 
     def _member_metrics(self) -> Iterator[Metric]:
-        reach = self.reach()
+        reach = self.reachability()
         help_text = "Voters that may still fail before writes stop; negative if that many are missing."
-        yield gauge("aspen_raft_failure_tolerance", help_text, reach.spare)
+        yield gauge("aspen_raft_failure_tolerance", help_text, reach.failure_tolerance)
         members = self._consensus.roster.members
         faults = {str(member.node_id): float(member.node_id in reach.disk_faults) for member in members}
         help_text = "1 while a member reports that its disk is full or stalled."
         yield gauges("aspen_raft_member_disk_fault", help_text, "peer", faults)
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         after_ms = self.node.config.replace_after_secs * 1_000
-        yield VoterReplacement(self.node.cluster_proposer, self.waiting, after_ms)
+        yield VoterReplacement(self.node.cluster_proposer, self.reachable_spares, after_ms)
 
     def checks(self) -> Iterator[Check]:
-        yield check_members(Reach() if self._consensus.removed else self.reach())
+        yield check_members(Reachability() if self._consensus.removed else self.reachability())
 
-    def reach(self) -> Reach:
+    def reachability(self) -> Reachability:
         """Return which members are reachable from this node, and what that means for the quorum."""
         roster = self._consensus.roster
         reachable = {key for key, _incarnation in self._reachable_nodes()}
         names = {member.node_id: self._get_process(member).name for member in roster.members}
         reachable_ids = {member.node_id for member in roster.members if member.endpoint_id in reachable}
-        return reach_of(roster, reachable_ids, names, self._consensus.shell.disk_faults.by_member)
+        return compute_reachability(roster, reachable_ids, names, self._consensus.shell.disk_faults.by_member)
 
     def _get_process(self, member: Member) -> Process:
         is_self = member.node_id == self.node.node_id
-        return self._process if is_self else process_of(self._settings, member.node_id)
+        return self._process if is_self else member_process(self._settings, member.node_id)
 
     def _reachable_nodes(self) -> set[tuple[EndpointId, str]]:
         """Return the endpoint ID and incarnation of every reachable node, including this one."""
         return {(self.node.identity.endpoint_id, self._process.incarnation)} | {
             (connection.endpoint_id, connection.incarnation.hex())
             for connection in self._network.endpoint.connections()
-            if connection.silent_s * 1000 < NET_SILENT_MS
+            if connection.silent_s * 1000 < NET_MEMBER_TIMEOUT_MS
         }
 
-    def waiting(self) -> list[int]:
+    def reachable_spares(self) -> list[int]:
         """Return the IDs of the reachable learners that are waiting for promotion."""
         reachable = self._reachable_nodes()
         roster = self._consensus.roster
@@ -127,7 +127,7 @@ class NodeView(Part):
         dns = self._dns
         driver = consensus.driver
         roster = consensus.roster
-        reach = self.reach()
+        reach = self.reachability()
         reachable = self._reachable_nodes()
         return ClusterStatus(
             node_id=self.node.node_id,
@@ -143,18 +143,18 @@ class NodeView(Part):
             members=tuple(self._member_status(member, reach, reachable) for member in roster.members),
             dns=None if dns is None else DnsStatus(dns.settings.origins, dns.address[1], dns.address[0]),
             refusals=dict(sorted(self._network.endpoint.refusals.items())),
-            voters_reachable=reach.voters_heard,
-            failure_tolerance=reach.spare,
-            quorum_summary=reach.outlook,
-            replacement=planned(self._settings, roster, reach.names, reach.disk_faults),
-            old_data_dir=str(former_data(consensus.store.data_dir) or ""),
+            voters_reachable=reach.voters_reachable,
+            failure_tolerance=reach.failure_tolerance,
+            quorum_summary=reach.quorum_summary,
+            replacement=pending_replacement(self._settings, roster, reach.names, reach.disk_faults),
+            old_data_dir=str(find_archived_data(consensus.store.data_dir) or ""),
         )
 
     def _member_status(
-        self, member: Member, reach: Reach, reachable: set[tuple[EndpointId, str]]
+        self, member: Member, reach: Reachability, reachable: set[tuple[EndpointId, str]]
     ) -> MemberStatus:
         process = self._get_process(member)
-        is_unreachable = member.node_id in reach.silent
+        is_unreachable = member.node_id in reach.unreachable
         # A member that has restarted may not have published its new version yet.
         is_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable
         conf_state = self._consensus.roster.conf_state
@@ -174,15 +174,15 @@ class NodeView(Part):
         )
 
 
-def check_members(reach: Reach) -> Check:
+def check_members(reach: Reachability) -> Check:
     """Check that all members are reachable and can write to disk.
 
     If a majority is unreachable there is no leader either, which `check_leader` reports. Voters with disk
     faults still answer heartbeats, however, so there can be a leader even though nothing can be written.
     """
-    if reach.disk_faults and reach.spare < 0:
+    if reach.disk_faults and reach.failure_tolerance < 0:
         return Check("members", HealthState.UNHEALTHY, str(reach))
-    if reach.disk_faults or reach.silent:
+    if reach.disk_faults or reach.unreachable:
         return Check("members", HealthState.DEGRADED, str(reach))
     return Check("members")
 
@@ -202,15 +202,15 @@ def dashboard_url(listener: bytes | None, hosts: Sequence[str]) -> str:
     return f"http://{format_address((host, port))}/ui/"
 
 
-class Reach(NamedTuple):
+class Reachability(NamedTuple):
     """The reachability of the members, as seen from this node."""
 
-    silent: tuple[int, ...] = ()
+    unreachable: tuple[int, ...] = ()
     """The IDs of the unreachable members."""
     voters: int = 0
-    voters_heard: int = 0
+    voters_reachable: int = 0
     """The number of reachable voters, including this node."""
-    spare: int = 0
+    failure_tolerance: int = 0
     """Failure tolerance: how many more voters can fail before writes stop. If it is negative, that many
     voters must recover before writes resume."""
     names: Mapping[int, str] = MappingProxyType({})
@@ -223,37 +223,37 @@ class Reach(NamedTuple):
     def __str__(self) -> str:
         """Describe the failures and their consequences. The result is empty if all members are healthy."""
         failures = [f"node {node_id} has a {fault} disk" for node_id, fault in self.disk_faults.items()]
-        if self.silent:
-            node_ids = ", ".join(map(str, self.silent))
-            subject = f"node {node_ids} is" if len(self.silent) == 1 else f"nodes {node_ids} are"
+        if self.unreachable:
+            node_ids = ", ".join(map(str, self.unreachable))
+            subject = f"node {node_ids} is" if len(self.unreachable) == 1 else f"nodes {node_ids} are"
             failures.append(f"{subject} unreachable")
         if not failures:
             return ""
         if self.disk_faults:
             summary = f"{self.voters_working} of {self.voters} voters can write"
         else:
-            verb = "is" if self.voters_heard == 1 else "are"
-            summary = f"{self.voters_heard} of {self.voters} voters {verb} reachable"
-        return with_names(f"{', '.join(failures)}: {summary}, {self.outlook}", self.names)
+            verb = "is" if self.voters_reachable == 1 else "are"
+            summary = f"{self.voters_reachable} of {self.voters} voters {verb} reachable"
+        return with_names(f"{', '.join(failures)}: {summary}, {self.quorum_summary}", self.names)
 
     @property
-    def outlook(self) -> str:
+    def quorum_summary(self) -> str:
         """The failure tolerance as a sentence."""
-        if self.spare < 0:
-            voters_recover = "voter recovers" if self.spare == -1 else "voters recover"
-            return f"no quorum until {-self.spare} more {voters_recover}"
-        if not self.spare:
+        if self.failure_tolerance < 0:
+            voters_recover = "voter recovers" if self.failure_tolerance == -1 else "voters recover"
+            return f"no quorum until {-self.failure_tolerance} more {voters_recover}"
+        if not self.failure_tolerance:
             return "one more failure stops all writes"
-        failures = "failure" if self.spare == 1 else "failures"
-        return f"{self.spare} more {failures} can be tolerated"
+        failures = "failure" if self.failure_tolerance == 1 else "failures"
+        return f"{self.failure_tolerance} more {failures} can be tolerated"
 
 
-def reach_of(
+def compute_reachability(
     roster: Roster,
     reachable: Collection[int],
     names: Mapping[int, str] = MappingProxyType({}),
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({}),
-) -> Reach:
+) -> Reachability:
     """Compute the cluster's reachability. `reachable` contains the IDs of reachable nodes, including this
     one."""
     conf = roster.conf_state
@@ -261,11 +261,11 @@ def reach_of(
     working = set(reachable).difference(disk_faults)
     # During joint consensus, the old and the new voters each need a majority (Raft §6).
     groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
-    return Reach(
-        silent=tuple(member.node_id for member in roster.members if member.node_id not in reachable),
+    return Reachability(
+        unreachable=tuple(member.node_id for member in roster.members if member.node_id not in reachable),
         voters=len(voters),
-        voters_heard=len(voters.intersection(reachable)),
-        spare=min((len(group & working) - (len(group) // 2 + 1) for group in groups), default=0),
+        voters_reachable=len(voters.intersection(reachable)),
+        failure_tolerance=min((len(group & working) - (len(group) // 2 + 1) for group in groups), default=0),
         names=names,
         disk_faults={
             node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in reachable

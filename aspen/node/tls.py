@@ -10,8 +10,8 @@ import blake3
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.cluster.duties import Duty
-from aspen.cluster.level import process_of
+from aspen.cluster.duties import LeaderTask
+from aspen.cluster.level import member_process
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
 from aspen.dns.server.answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
@@ -23,19 +23,19 @@ from aspen.http.acme_challenge import add_acme_challenge
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
 from aspen.identity import Identity
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.tcp.clients import Clients
 from aspen.telemetry.metrics import counter, gauge
-from aspen.tls.acme import AcmeDuty, AlpnAnswers
-from aspen.tls.certificates import Certificates, Files, SelfSigned, Shared, certificate_metrics
+from aspen.tls.acme import AcmeRenewalTask, AlpnResponder
+from aspen.tls.certificates import Certificates, ClusterSource, FileSource, SelfSigned, certificate_metrics
 from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
-from aspen.tls.order_selection import WantedCertificate, wanted_by
-from aspen.zones.dnssec.parent_checks import ServersByDns
+from aspen.tls.order_selection import CertificateRequest, requested_certificate
+from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.proposing import PlainChanges
+from aspen.zones.edit.proposing import UnsignedChanges
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
 _DOT: Final = "dot"  # RFC 7858's registered ALPN
@@ -46,20 +46,20 @@ class Tls(Part):
         """Raises `ConfigError` if the certificate can't be loaded."""
         super().__init__(node)
         self.config = https = node.config.dns_server.https_config
-        self._own_request = wanted_by(https)
-        self._shared: Shared | None = None
-        self._acme: AcmeDuty | None = None
+        self._own_request = requested_certificate(https)
+        self._shared: ClusterSource | None = None
+        self._acme: AcmeRenewalTask | None = None
         self.certificates = None if https is None else self._load(https)
 
     def _load(self, https: HttpsConfig) -> Certificates:
         if https.mode is CertMode.MANUAL:
             assert https.cert_file is not None  # Guaranteed by `validate`.
             assert https.key_file is not None
-            return Certificates(Files(Path(https.cert_file), Path(https.key_file)))
+            return Certificates(FileSource(Path(https.cert_file), Path(https.key_file)))
         node = self.node
         self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _default_names(node.config))
         if https.mode is CertMode.LETS_ENCRYPT:
-            self._shared = Shared(node.settings, Box(node.cluster_secrets), self_signed)
+            self._shared = ClusterSource(node.settings, KeyEncryptor(node.cluster_secrets), self_signed)
             return Certificates(self._shared)
         return Certificates(self_signed)
 
@@ -70,18 +70,18 @@ class Tls(Part):
         if https is None or self.certificates is None:
             return None
         uses_tls_alpn = https.mode is CertMode.LETS_ENCRYPT and https.acme_challenge == "tls-alpn-01"
-        challenge_context = AlpnAnswers(node.settings, node.proposer).context if uses_tls_alpn else None
+        challenge_context = AlpnResponder(node.settings, node.proposer).context if uses_tls_alpn else None
         return Https((node.config.https_host, https.port), self.certificates.context, challenge_context)
 
     async def start(self) -> None:
         node = self.node
         if self.config is not None and self._own_request is not None:
             records = AcmeRecords(node.zone_changes, node.signing.others)
-            self._acme = AcmeDuty(
+            self._acme = AcmeRenewalTask(
                 self.config,
                 node.proposer,
                 node.settings,
-                Box(node.cluster_secrets),
+                KeyEncryptor(node.cluster_secrets),
                 records,
                 lambda: list(self._requests().values()),
             )
@@ -92,7 +92,7 @@ class Tls(Part):
     def routes(self, http: HttpServer) -> None:
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         if self._acme is not None:
             yield self._acme
 
@@ -141,11 +141,11 @@ class Tls(Part):
         certified = () if self._shared.is_fallback else self.certificates.bundle.names
         return [name for name in self._own_request.names if name not in certified]
 
-    def _requests(self) -> dict[int, WantedCertificate]:
+    def _requests(self) -> dict[int, CertificateRequest]:
         """Return the members' certificate requests, sorted by node ID. Older versions don't publish one."""
         node = self.node
         node_ids = [member.node_id for member in node.consensus.roster.members]
-        requests = {node_id: process_of(node.settings, node_id).certificate for node_id in node_ids}
+        requests = {node_id: member_process(node.settings, node_id).certificate for node_id in node_ids}
         requests[node.node_id] = self._own_request  # The published request may predate a restart.
         return {node_id: request for node_id, request in sorted(requests.items()) if request is not None}
 
@@ -169,7 +169,7 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
             name, HealthState.UNHEALTHY, f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
         )
     lifetime_s = bundle.not_after_s - bundle.not_before_s
-    if remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_PART):
+    if remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_FRACTION):
         return Check(
             name, HealthState.DEGRADED, f"the certificate expires in {remaining_s / 86_400:.1f} days"
         )
@@ -179,7 +179,7 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
 class AcmeRecords:
     """Publishes DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones. See `acme.ChallengeRecords`."""
 
-    def __init__(self, changes: PlainChanges, servers: ServersByDns) -> None:
+    def __init__(self, changes: UnsignedChanges, servers: ServerChecker) -> None:
         self._author = ZoneAuthor(changes)
         self._zones = changes.zones
         self._servers = servers

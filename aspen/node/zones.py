@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.cluster.duties import ConditionalDuty, Duty, ZoneCollection
+from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneCollection
 from aspen.cluster.proposer import ProposalCheck
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
@@ -21,23 +21,23 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.search import Search
 from aspen.operations.admin import SEARCH
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.reader import FollowedZone, LmdbZones
+from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
-from aspen.zones.dnssec.admin import ZoneSecurity
-from aspen.zones.edit.aliases import AliasDuty, Aliases
+from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.edit.aliases import Aliases, AliasTask
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.history_expiry import HistoryExpiry
 from aspen.zones.powerdns.routes import PowerDnsRoutes
-from aspen.zones.primary.catalog import CatalogDuty
+from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.routes.defaults import ZoneDefaults
-from aspen.zones.routes.dry_run import Trial, add_dry_runs
+from aspen.zones.routes.dry_run import DryRunProposer, add_dry_runs
 from aspen.zones.routes.dyndns import UPDATE, DynDns
 from aspen.zones.routes.routes import ZoneRoutes
 from aspen.zones.routes.tsig_keys import add_tsig_keys
@@ -85,19 +85,19 @@ class Zones(Part):
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
         add_dry_runs(http.router, self._start_dry_run)
         clients = ClientAddress(node.config.proxy_networks)
-        dyndns = DynDns(node.signing.changes, self._aliases, http.guard.find_limited, clients)
+        dyndns = DynDns(node.signing.changes, self._aliases, http.guard.find_scoped_token, clients)
         http.router.add({UPDATE: dyndns.update})
 
-    def _start_dry_run(self) -> tuple[Trial, Router]:
+    def _start_dry_run(self) -> tuple[DryRunProposer, Router]:
         """Create a dry run, and a router whose zone routes operate on it instead of on the real store."""
         node = self.node
         router = Router()
         check = ProposalCheck(node.store).check
-        trial = Trial(node.store, node.proposer, check, node.clock.wall_ms)
+        trial = DryRunProposer(node.store, node.proposer, check, node.clock.wall_ms)
         store = trial.store
         zones = LmdbZones(store)
-        changes = ZoneChanges(trial, zones, Box(node.cluster_secrets), node.now_s)
-        signing = ZoneSecurity(changes, {}, node.signing.others)
+        changes = ZoneChanges(trial, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
+        signing = DnssecAdmin(changes, {}, node.signing.others)
         aliases = Aliases(LmdbSettings(store), trial, self._aliases.view)
         ZoneRoutes(trial, zones, node.tsig_keys, self._transfers, signing, aliases).add_routes(router)
         return trial, router
@@ -107,23 +107,23 @@ class Zones(Part):
             raise InputError("this node doesn't serve DNS: send the request to one that does")
         self._dns.notifier.notify_now(apex)
 
-    def leader_tasks(self) -> Iterator[Duty]:
+    def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
         dns = self._dns
         clock = node.cluster_clock
         # Signatures created while the time is disputed might not validate, and a clock jump must not shorten
         # a key rollover.
-        yield ConditionalDuty(
+        yield ConditionalLeaderTask(
             node.signing.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
         )
-        yield ConditionalDuty(
-            node.signing.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCKS_S)
+        yield ConditionalLeaderTask(
+            node.signing.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCK_SKEW_S)
         )
         yield node.signing.sealing
         yield ZoneCollection(node.proposer, node.zones)
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
-        yield CatalogDuty(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
-        yield AliasDuty(self._aliases, ZoneAuthor(node.zone_changes))
+        yield CatalogTask(node.signing.changes, lambda: () if dns is None else dns.view.online.zones)
+        yield AliasTask(self._aliases, ZoneAuthor(node.zone_changes))
 
     def _renewal_failures(self) -> int:
         return self.node.signing.renewal.failed if self.node.consensus.is_leader else 0
@@ -131,7 +131,7 @@ class Zones(Part):
     def checks(self) -> Iterator[Check]:
         without_keys = () if self._dns is None else self._dns.view.online.without_keys()
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
-        yield check_followed(self.node.zones, self.node.clock.wall_ms())
+        yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
 
     def metrics(self) -> Iterator[Metric]:
         node = self.node
@@ -190,7 +190,7 @@ def check_signatures(
     return Check(name)
 
 
-def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
+def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
     """Check for secondary zones whose last refresh failed or is overdue.
 
     Even an expired zone only makes the node degraded: it isn't this node's fault, and other zones are served.
@@ -213,12 +213,12 @@ def check_followed(zones: LmdbZones, wall_ms: int) -> Check:
     return Check(name, HealthState.DEGRADED, reason)
 
 
-def _overdue_at_ms(zone: FollowedZone) -> int:
+def _overdue_at_ms(zone: SecondaryZone) -> int:
     state = zone.state
     return state.refreshed_at_ms + 1_000 * (state.refresh_s + state.retry_s) + limits.ZONE_REFRESH_LATE_MS
 
 
-def _secondary_zone_metrics(zones: Sequence[FollowedZone], now_s: float) -> Iterator[Metric]:
+def _secondary_zone_metrics(zones: Sequence[SecondaryZone], now_s: float) -> Iterator[Metric]:
     failing = sum(bool(zone.state.error) for zone in zones)
     expired = sum(zone.expired for zone in zones)
     yield gauge("aspen_zones_followed", "Secondary zones.", len(zones))
@@ -228,7 +228,7 @@ def _secondary_zone_metrics(zones: Sequence[FollowedZone], now_s: float) -> Iter
     )
     help_text = "Time since the last successful refresh of a secondary zone."
     ages = GaugeMetricFamily("aspen_zones_followed_age_seconds", help_text, labels=["zone", "primaries"])
-    oldest = nsmallest(limits.METRICS_FOLLOWED_ZONES, zones, key=lambda zone: zone.state.refreshed_at_ms)
+    oldest = nsmallest(limits.METRICS_SECONDARY_ZONES, zones, key=lambda zone: zone.state.refreshed_at_ms)
     for zone in oldest:
         age_s = max(0.0, now_s - zone.state.refreshed_at_ms / 1_000)
         ages.add_metric([name_to_text(zone.apex), ",".join(zone.primaries)], age_s)

@@ -91,8 +91,8 @@ TICKET: Final = _cluster(
             "ttl",
             "The lifetime of a signed ticket, in seconds. The default is one day.",
             int,
-            limits.TICKET_LIFE_MIN_S,
-            limits.TICKET_LIFE_MAX_S,
+            limits.TICKET_LIFETIME_MIN_S,
+            limits.TICKET_LIFETIME_MAX_S,
         ),
     ),
 )

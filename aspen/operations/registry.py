@@ -21,7 +21,7 @@ from typing import Annotated, Final, TypeVar
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import InputError
 from aspen.limits import DNS_LABEL_BYTES, SERVICE_ADDRESSES, SERVICE_OUTPUT_CHARS, SERVICE_TAGS
 from aspen.operations.kv_types import KvEntry
@@ -115,7 +115,7 @@ def read_instances(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, Owne
             check_label("service", service)
             check_label("id", instance_id)
             instances.append((instance_id, checked(_decoder.decode(value))))
-        except (InputError, *UNDECODABLE):
+        except (InputError, *DECODE_ERRORS):
             continue
     return instances
 

@@ -21,7 +21,7 @@ import structlog
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks
-from aspen.dns.answer.packet_zone import build_ready_answers
+from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.errors import AspenError, NetworkError
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import SignedPacket
@@ -145,7 +145,7 @@ class DhtNetwork:
         answers = None
         cache_ms = limits.DHT_NEGATIVE_MS
         if isinstance(item, SignedPacket):
-            answers = build_ready_answers(item.message, item.z32.encode())
+            answers = build_answer_block(item.message, item.z32.encode())
             ttl_ms = 1_000 * min(answer_ttls(item.message), default=0)
             cache_ms = min(max(ttl_ms, limits.DHT_CACHE_MIN_MS), limits.DHT_CACHE_MAX_MS)
         entry = _CacheEntry(item, answers, self._now() + cache_ms)

@@ -47,7 +47,7 @@ class Round(msgspec.Struct, frozen=True):
 
 
 class DhtRepublish:
-    """The periodic leader task that runs the rounds (see `aspen.cluster.duties.Duty`)."""
+    """The periodic leader task that runs the rounds (see `aspen.cluster.duties.LeaderTask`)."""
 
     name: Final = "dht-republish"
 
@@ -134,7 +134,7 @@ class DhtRepublish:
         for public_key, payload in page:
             with pace:
                 self._queue(public_key, payload)
-            await pace.rest()
+            await pace.throttle()
 
     def _queue(self, public_key: bytes, payload: bytes) -> None:
         try:

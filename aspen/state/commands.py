@@ -22,7 +22,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import CommandError, StorageError
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
@@ -96,7 +96,7 @@ def decode_command(data_untrusted: bytes) -> Command:
     """
     try:
         return _DECODER.decode(data_untrusted)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         # For a string that isn't valid UTF-8, msgspec raises `UnicodeDecodeError`, or a plain `DecodeError`
         # since version 0.23. It got as far as a string field, so the tag is known and every member will find
         # the command invalid.
@@ -113,7 +113,7 @@ def _read_tag(data_untrusted: bytes) -> int | None:
     try:
         elements = _ARRAY_DECODER.decode(data_untrusted)
         return msgspec.msgpack.decode(elements[0], type=int) if elements else None
-    except UNDECODABLE:
+    except DECODE_ERRORS:
         return None
 
 

@@ -28,17 +28,17 @@ LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
     zones.ZoneChunk: 2,
     PacketReplace: 2,
-    zones.ZoneStep: 3,
+    zones.ZoneSignedDiff: 3,
     zones.ZoneSign: 3,
     zones.ZonePresigned: 3,
     zones.ZoneUnsign: 3,
-    zones.ZoneFollow: 3,
+    zones.ZoneSetPrimaries: 3,
     zones.ZoneRefresh: 3,
-    zones.ZoneNotice: 3,
+    zones.ZoneSecondaryStatus: 3,
     PacketsPut: 4,
-    zones.ZoneBy: 5,
+    zones.ZoneAttributed: 5,
     zones.ZoneRestore: 5,
-    zones.ZoneForget: 5,
+    zones.ZoneTrimHistory: 5,
     ClockRewind: 6,
     PacketsFrom: 6,
     PacketsEvict: 6,
@@ -59,7 +59,7 @@ def required_level(command: Command) -> int:
     """Return the feature level that the cluster must have before `command` may be proposed."""
     level = LEVELS.get(type(command), FIRST_LEVEL)
     match command:
-        case zones.ZoneBy(command=inner) | zones.ZoneStep(child=inner) if inner is not None:
+        case zones.ZoneAttributed(command=inner) | zones.ZoneSignedDiff(child=inner) if inner is not None:
             return max(level, required_level(inner))
     settings = getattr(command, "settings", None)
     if settings is not None and any("#" in entry for entry in (*settings.transfer_acl, *settings.update_acl)):
@@ -72,7 +72,7 @@ def cluster_level(settings: LmdbSettings) -> int:
     return _level(settings.get(CLUSTER_SETTING))
 
 
-def level_in(store: TableStore, txn: Txn) -> int:
+def read_cluster_level(store: TableStore, txn: Txn) -> int:
     """Return the cluster's feature level as seen by `txn`."""
     return _level(txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"]))
 

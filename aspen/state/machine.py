@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from aspen.errors import CommandError, KeyValueStoreError, StorageError
-from aspen.limits import DNS_CHANGES, PROPOSAL_REASON_CHARS
+from aspen.limits import DNS_CHANGE_RING_SIZE, PROPOSAL_REASON_CHARS
 from aspen.state import settings
 from aspen.state.apply import ApplyContext
 from aspen.state.commands import (
@@ -31,11 +31,11 @@ from aspen.state.commands import (
     validate_command,
 )
 from aspen.state.kv import apply as kv
-from aspen.state.level import RENEWAL_JOURNAL_LEVEL, level_in
+from aspen.state.level import RENEWAL_JOURNAL_LEVEL, read_cluster_level
 from aspen.state.packets import eviction
 from aspen.state.packets import table as packets
 from aspen.state.rewind import TIME_KEY, apply_clock_rewind
-from aspen.state.state_hash import Checkpoints
+from aspen.state.state_hash import StateHashChecks
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import recording
 
@@ -56,7 +56,7 @@ class Machine:
 
     checkpoint_command: Final = encode_command(Checkpoint())
 
-    def __init__(self, store: TableStore, checkpoints: Checkpoints | None = None) -> None:
+    def __init__(self, store: TableStore, checkpoints: StateHashChecks | None = None) -> None:
         self._store = store
         self._checkpoints = checkpoints
         self.time_ms = 0
@@ -72,7 +72,7 @@ class Machine:
         value = txn.get(TIME_KEY, db=self._store.tables["machine"])
         self.time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
         self._txn_changed_dns = False
-        self._may_defer_renewals = level_in(self._store, txn) >= RENEWAL_JOURNAL_LEVEL
+        self._may_defer_renewals = read_cluster_level(self._store, txn) >= RENEWAL_JOURNAL_LEVEL
 
     @staticmethod
     def refuses(data: bytes) -> str | None:
@@ -115,7 +115,7 @@ class Machine:
         self._txn_changed_dns |= context.dns_changed or bool(context.changed_packets)
         self._dns_changed |= context.dns_changed
         self._changed_packets.update(context.changed_packets)
-        if len(self._changed_packets) > DNS_CHANGES:
+        if len(self._changed_packets) > DNS_CHANGE_RING_SIZE:
             # Too many packets to track individually, so report that anything may have changed.
             self._dns_changed = True
             self._changed_packets = set()

@@ -50,9 +50,9 @@ def _clamp_zone_times(context: ApplyContext) -> None:
     for stage_id, stage in tables.stages():
         if stage.at_ms > now_ms:
             tables.put_stage(stage_id, msgspec.structs.replace(stage, at_ms=now_ms))
-    for zone_id, state in tables.follow_states():
+    for zone_id, state in tables.secondary_states():
         if state.refreshed_at_ms > now_ms:
-            tables.put_follow_state(zone_id, msgspec.structs.replace(state, refreshed_at_ms=now_ms))
+            tables.put_secondary_state(zone_id, msgspec.structs.replace(state, refreshed_at_ms=now_ms))
 
 
 def stored_time_ms(store: TableStore) -> int:

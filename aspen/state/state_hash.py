@@ -18,10 +18,10 @@ import lmdb
 import structlog
 
 from aspen.limits import (
-    CHECKPOINT_BATCH_BYTES,
-    CHECKPOINT_BATCH_PAIRS,
-    CHECKPOINT_PAUSE_MS,
-    CHECKPOINTS_KEPT,
+    HASH_BATCH_BYTES,
+    HASH_BATCH_PAIRS,
+    HASH_BATCH_SLEEP_MS,
+    HASH_CHECKS_KEPT,
     RAFT_MEMBERS,
 )
 from aspen.state.commands import CheckpointReport
@@ -31,7 +31,7 @@ from aspen.state.store.logical import LogicalState, Pair
 log = structlog.get_logger("aspen.state")
 
 
-class Checkpoints:
+class StateHashChecks:
     """Hashes this node's state, and collects the hashes that all members report."""
 
     def __init__(
@@ -53,7 +53,7 @@ class Checkpoints:
         self._thread: threading.Thread | None = None
         self._aborted = threading.Event()
         self._reports: dict[int, dict[int, bytes]] = {}
-        store.before_leaving.append(self.give_up)
+        store.before_close.append(self.abort)
 
     @property
     def is_hashing(self) -> bool:
@@ -70,11 +70,9 @@ class Checkpoints:
         arguments = (index, txn, self._store.tables, self._aborted)
         thread = threading.Thread(target=self._hash, args=arguments, name="aspen-hash", daemon=True)
         thread.start()
-        self._thread = (
-            thread  # Publish it only once started, because another thread may join it in `give_up`.
-        )
+        self._thread = thread  # Publish it only once started, because another thread may join it in `abort`.
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Abort hashing, and wait until its read transaction is closed."""
         self._aborted.set()
         if self._thread is not None:
@@ -97,7 +95,7 @@ class Checkpoints:
         reports = self._reports.setdefault(report.index, {})
         if report.node_id in reports or len(reports) < 2 * RAFT_MEMBERS:
             reports[report.node_id] = report.digest
-        while len(self._reports) > CHECKPOINTS_KEPT:
+        while len(self._reports) > HASH_CHECKS_KEPT:
             del self._reports[min(self._reports)]
         self._on_report(report.index)
 
@@ -121,7 +119,7 @@ def hash_state(txn: Txn, tables: dict[str, Any], aborted: threading.Event | None
             if aborted is not None and aborted.is_set():
                 return None
             hasher.update(b"".join(batch))
-            time.sleep(CHECKPOINT_PAUSE_MS / 1000)  # Release the GIL so that the event loop can run.
+            time.sleep(HASH_BATCH_SLEEP_MS / 1000)  # Release the GIL so that the event loop can run.
     return hasher.digest()
 
 
@@ -137,7 +135,7 @@ def _batches(pairs: Iterable[Pair | None]) -> Iterator[list[bytes]]:
         # Without length prefixes, a byte could move from a key to its value without changing the hash.
         batch.append(_length_prefixed(key) + _length_prefixed(value))
         size += len(value)
-        if len(batch) >= CHECKPOINT_BATCH_PAIRS or size >= CHECKPOINT_BATCH_BYTES:
+        if len(batch) >= HASH_BATCH_PAIRS or size >= HASH_BATCH_BYTES:
             yield batch
             batch = []
             size = 0

@@ -10,7 +10,7 @@ commands in the log identically.
 from __future__ import annotations
 
 from aspen.errors import CommandTooLarge
-from aspen.limits import ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES, ZONE_STEP_RECORDS
+from aspen.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
@@ -18,21 +18,21 @@ from aspen.state.zones.content import content_prefix, name_key
 from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
 
-def check_work(store: TableStore, command: Command) -> None:
+def check_zone_cost(store: TableStore, command: Command) -> None:
     """Raise `CommandTooLarge` if a command has too many records, or touches names that store too much data.
 
     The stored sizes are taken from the local replica.
     """
-    if isinstance(command, zones.ZoneBy):
+    if isinstance(command, zones.ZoneAttributed):
         command = command.command
     if isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):
         if len(command.changes) > ZONE_EDIT_CHANGES:
             raise CommandTooLarge(f"at most {ZONE_EDIT_CHANGES} changes in one command")
         owners = {change.owner for change in command.changes}
-    elif isinstance(command, zones.ZoneStep | zones.ZoneRefresh):
-        if len(command.removed) + len(command.added) > ZONE_STEP_RECORDS:
+    elif isinstance(command, zones.ZoneSignedDiff | zones.ZoneRefresh):
+        if len(command.removed) + len(command.added) > ZONE_DIFF_COMMAND_RECORDS:
             raise CommandTooLarge(
-                f"with its signatures, this change has more than {ZONE_STEP_RECORDS} records: "
+                f"with its signatures, this change has more than {ZONE_DIFF_COMMAND_RECORDS} records: "
                 "change fewer at a time"
             )
         owners = {record.owner for records in (command.removed, command.added) for record in records}

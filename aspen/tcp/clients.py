@@ -8,7 +8,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final
 
 from aspen import limits
-from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, peer_of
+from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, rate_limit_key
 
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
 _MAPPED: Final = "::ffff:"
@@ -26,7 +26,7 @@ class Clients:
         self._health_checkers: dict[str, None] = {}
         self._priority_rate = RateLimiter(Rate(*limits.HEALTH_CHECKER_RATE))
 
-    def limited_as(self, host: str) -> str | None:
+    def limit_key(self, host: str) -> str | None:
         """Return the key under which a connection counts towards the per-client limits.
 
         Return None for loopback addresses and trusted proxies, which represent many clients.
@@ -34,12 +34,12 @@ class Clients:
         host = host.removeprefix(_MAPPED)
         if host.startswith("127.") or self._is_trusted(host):
             return None
-        return peer_of(host) if ":" in host else host
+        return rate_limit_key(host) if ":" in host else host
 
-    def note_health_check(self, host: str) -> None:
+    def record_health_check(self, host: str) -> None:
         keep_latest(self._health_checkers, host, None, limits.HEALTH_CHECKERS)
 
-    def takes_priority(self, host: str) -> bool:
+    def has_priority(self, host: str) -> bool:
         """Return True if a new connection should be served first, because it may be a health check.
 
         This applies to localhost, trusted proxies, and addresses that have made a health check before. Any

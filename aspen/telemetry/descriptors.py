@@ -44,7 +44,7 @@ class Descriptors:
                 self._reserve = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
     @contextmanager
-    def lent(self) -> Iterator[None]:
+    def borrow_reserve(self) -> Iterator[None]:
         """Release the reserve descriptor during the `with` block, so that one file can always be opened."""
         if self._reserve is not None:
             os.close(self._reserve)
@@ -59,7 +59,7 @@ class Descriptors:
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         if limit == resource.RLIM_INFINITY:
             limit = 0
-        with self.lent():
+        with self.borrow_reserve():
             for directory in _FD_DIRECTORIES:
                 try:
                     return len(os.listdir(directory)) - 1, limit  # Exclude the listing's own descriptor.

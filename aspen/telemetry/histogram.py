@@ -24,6 +24,6 @@ class Histogram:
         """The count for each bucket. The counts are not cumulative."""
         self.sum = 0.0
 
-    def note(self, value: float, times: int = 1) -> None:
+    def observe(self, value: float, times: int = 1) -> None:
         self.buckets[bisect_left(self.bounds, value)] += times
         self.sum += value * times

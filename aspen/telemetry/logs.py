@@ -4,7 +4,7 @@ To log, call `structlog.get_logger("aspen.component").info("event", key=value)`.
 as aiohttp, aioquic and asyncio go through the same pipeline.
 
 Secrets are redacted. This applies to values whose names suggest a secret, at any nesting depth, and to every
-string that was passed to `never_show`.
+string that was passed to `register_secrets`.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def is_secret_name(name: str) -> bool:
     return any(word.lower() in _SECRET_WORDS for word in _WORD.findall(name))
 
 
-def never_show(secrets: Iterable[str]) -> None:
+def register_secrets(secrets: Iterable[str]) -> None:
     """Redact these strings from all future log entries, unless they are short enough to be ordinary words."""
     for text in secrets:
         if len(text) >= LOG_SECRET_CHARS:
@@ -117,7 +117,7 @@ def redact_event(_logger: Any, _method: str, event: MutableMapping[str, Any]) ->
     return event
 
 
-def members_are(names: Mapping[int, str]) -> None:
+def set_member_names(names: Mapping[int, str]) -> None:
     """Set the members' names by node ID. Log entries that refer to a member then include its name."""
     _member_names.clear()
     _member_names.update(names)

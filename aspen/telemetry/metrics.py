@@ -19,7 +19,7 @@ from aspen.telemetry.descriptors import DESCRIPTORS
 from aspen.telemetry.histogram import Histogram
 
 
-class Page(Collector):
+class MetricsPage(Collector):
     """The base class for a metrics page. Subclasses implement `collect`, which is called on every scrape.
 
     There is no global registry, so one process can serve several pages.
@@ -31,7 +31,7 @@ class Page(Collector):
 
     def render(self) -> bytes:
         """Return all metrics in the Prometheus text format."""
-        with DESCRIPTORS.lent():  # The process metrics are read from files.
+        with DESCRIPTORS.borrow_reserve():  # The process metrics are read from files.
             return generate_latest(self)
 
 

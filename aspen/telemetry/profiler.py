@@ -78,7 +78,7 @@ def is_waiting(frame: FrameType) -> bool:
     return name == "_dequeue_jobs" and file.endswith("/aspen/raft/node/writer.py")
 
 
-def part_of(frame: FrameType | None) -> str:
+def classify_stack(frame: FrameType | None) -> str:
     """Return the component that a stack belongs to, which is a name from `PARTS` or `OTHER`."""
     while frame is not None:
         file = frame.f_code.co_filename
@@ -115,7 +115,7 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
         used_s = time.clock_gettime(clock)
         is_main_busy = used_s - before_s > interval_s / 10
         for frame in _busy_frames(idle_thread=None if is_main_busy else main):
-            parts[part_of(frame)] += 1
+            parts[classify_stack(frame)] += 1
             stack = _stack(frame)
             if stack not in stacks and len(stacks) >= PROFILE_STACKS:
                 stack = stack[-1:]

@@ -12,21 +12,21 @@ from typing import Any
 import structlog
 
 from aspen.base.ratelimit import Rate, RateLimiter
-from aspen.limits import SLOW_LINES, SLOW_LINES_PER_S
+from aspen.limits import SLOW_LINES_BURST, SLOW_LINES_PER_S
 
 log = structlog.get_logger("aspen.slow")
 
 
 class SlowLog:
-    """One node's slow operation log. `note` may be called from any thread."""
+    """One node's slow operation log. `record` may be called from any thread."""
 
     def __init__(self, threshold_ms: int = 0) -> None:
         """Create the log. A threshold of 0 disables it."""
         self.threshold_s = threshold_ms / 1000 if threshold_ms else float("inf")
-        self._limiter = RateLimiter(Rate(SLOW_LINES_PER_S, SLOW_LINES), peers=1)
+        self._limiter = RateLimiter(Rate(SLOW_LINES_PER_S, SLOW_LINES_BURST), peers=1)
         self._unlogged = 0
 
-    def note(self, operation: str, elapsed_s: float, **details: Any) -> None:
+    def record(self, operation: str, elapsed_s: float, **details: Any) -> None:
         if elapsed_s < self.threshold_s:
             return
         if self._limiter.take(None, time.monotonic()) > 0:

@@ -23,7 +23,7 @@ HEADER: Final = "X-Request-Id"
 _ID: Final = re.compile(rf"[A-Za-z0-9._:/+=@-]{{1,{REQUEST_ID_CHARS}}}")
 
 
-class Written(Protocol):
+class WriteTimestamps(Protocol):
     """The timestamps of the transaction that applied a log entry."""
 
     handed_s: float
@@ -58,7 +58,7 @@ class Trace(msgspec.Struct, eq=False):
     """When the pkarr packet in the body was verified."""
     queued_s: float = 0.0
     """When the request's last command was passed to the leader."""
-    written: Written | None = None
+    written: WriteTimestamps | None = None
     """The timestamps of the stages that follow `queued_s`."""
     streamed_s: float = 0.0
     """The time that the request spent waiting at the client's request, as in a long poll."""
@@ -105,7 +105,7 @@ class RequestIds:
         self._prefix = prefix + "-"
         self._count = count(1)
 
-    def of(self, header_untrusted: str | None) -> tuple[str, bool]:
+    def assign(self, header_untrusted: str | None) -> tuple[str, bool]:
         """Return a request's ID and whether the client supplied it. An invalid client ID is ignored."""
         if header_untrusted is not None and _ID.fullmatch(header_untrusted):
             return header_untrusted, True

@@ -8,7 +8,7 @@ failed. This lets every node report a failure. It also lets the next attempt, ev
 respect the backoff and resume the same order. Only one order is in progress at a time.
 
 Challenge responses are replicated too, because the CA may connect to any node. `http/acme_challenge.py`
-answers HTTP-01 (RFC 8555 §8.3). `AlpnAnswers` answers TLS-ALPN-01 (RFC 8737) by presenting a special
+answers HTTP-01 (RFC 8555 §8.3). `AlpnResponder` answers TLS-ALPN-01 (RFC 8737) by presenting a special
 certificate to clients that offer the `acme-tls/1` protocol.
 """
 
@@ -33,19 +33,19 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.config import HttpsConfig, is_address
 from aspen.errors import CertificateError, ProposalError, RateLimited
 from aspen.identity import fingerprint
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.tls import certificates
 from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, key_pem
-from aspen.tls.order_selection import Issuer, WantedCertificate, reconcile
+from aspen.tls.order_selection import CertificateRequest, Issuer, reconcile
 
 if TYPE_CHECKING:
-    from aspen.tls.acme_client import Authority, Order
+    from aspen.tls.acme_client import AcmeClient, Order
 
 log = structlog.get_logger("aspen.tls.acme")
 
@@ -77,7 +77,7 @@ class ChallengeRecords(Protocol):
         """Return the name servers whose responses do not contain the record."""
 
 
-class AlpnAnswers:
+class AlpnResponder:
     """Provides the TLS contexts with which any node can answer a TLS-ALPN-01 challenge."""
 
     def __init__(self, settings: LmdbSettings, proposer: Proposer) -> None:
@@ -124,7 +124,7 @@ def _challenge_certificate(name: str, key_authorization: str) -> Bundle:
 class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
     """An ACME order, as stored in the replicated settings."""
 
-    wanted: WantedCertificate
+    wanted: CertificateRequest
     at_ms: int
     """When a leader last worked on the order."""
     url: str = ""
@@ -138,7 +138,7 @@ class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
 
 
 async def fulfil(
-    authority: Authority, stored: StoredOrder, kind: Kind, proposer: Proposer, records: ChallengeRecords
+    authority: AcmeClient, stored: StoredOrder, kind: Kind, proposer: Proposer, records: ChallengeRecords
 ) -> bytes:
     """Complete an order, using challenges of type `kind`, and return the certificate chain in PEM format.
 
@@ -164,7 +164,7 @@ async def fulfil(
 
 
 async def _respond_to_challenges(
-    authority: Authority, order: Order, kind: Kind, proposer: Proposer, records: ChallengeRecords
+    authority: AcmeClient, order: Order, kind: Kind, proposer: Proposer, records: ChallengeRecords
 ) -> None:
     """Publish the challenge responses to every node, and then ask the CA to validate them."""
     answered = []
@@ -201,7 +201,7 @@ async def _respond_to_challenges(
         await to_thread(authority.request_validation, challenge)
 
 
-async def _wait_for_validation(authority: Authority, url: str) -> None:
+async def _wait_for_validation(authority: AcmeClient, url: str) -> None:
     """Wait until an authorization is no longer pending."""
     poll_ms = limits.ACME_POLL_MS
     while (await to_thread(authority.authorization, url)).status == "pending":
@@ -226,7 +226,7 @@ async def _wait_for_propagation(records: ChallengeRecords, txt_records: Sequence
             logged_servers = servers
 
 
-async def _failure_reason(authority: Authority, order: Order) -> str:
+async def _failure_reason(authority: AcmeClient, order: Order) -> str:
     """Explain why an order failed, using the errors for individual names or else the order's own error."""
     problems = []
     for url in order.authorizations:
@@ -245,9 +245,11 @@ def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
     """Return the Unix time at which to renew. Follow the CA's suggestion unless it is dangerously late."""
     lifetime_s = bundle.not_after_s - bundle.not_before_s
     if suggested_s is not None:
-        return min(suggested_s, bundle.not_after_s - limits.ACME_RENEW_LATEST_PART * lifetime_s)
+        return min(suggested_s, bundle.not_after_s - limits.ACME_RENEW_LATEST_FRACTION * lifetime_s)
     fraction = (
-        limits.ACME_RENEW_SHORT_PART if lifetime_s < limits.ACME_SHORT_LIFE_S else limits.ACME_RENEW_PART
+        limits.ACME_RENEW_SHORT_FRACTION
+        if lifetime_s < limits.ACME_SHORT_LIFETIME_S
+        else limits.ACME_RENEW_FRACTION
     )
     return bundle.not_after_s - fraction * lifetime_s
 
@@ -292,7 +294,7 @@ ORDER: Final = "tls/acme-order"
 
 
 @dataclass(eq=False, repr=False)
-class AcmeDuty:
+class AcmeRenewalTask:
     """The periodic leader task that orders the certificate and renews it before it expires."""
 
     name = "acme"
@@ -301,9 +303,9 @@ class AcmeDuty:
     _https: HttpsConfig
     _proposer: Proposer
     _settings: LmdbSettings
-    _encryptor: Box
+    _encryptor: KeyEncryptor
     _records: ChallengeRecords
-    _requests: Callable[[], Sequence[WantedCertificate]]
+    _requests: Callable[[], Sequence[CertificateRequest]]
     """Returns the certificate requests of all members, including this one, sorted by node ID."""
 
     def __post_init__(self) -> None:
@@ -336,7 +338,7 @@ class AcmeDuty:
                 await self._order(now_ms)
         return False
 
-    def _merge_requests(self) -> WantedCertificate:
+    def _merge_requests(self) -> CertificateRequest:
         stored = self._stored_certificate
         current = None if stored is None else Issuer(stored.authority, stored.profile)
         return reconcile(self._requests(), current)
@@ -345,7 +347,7 @@ class AcmeDuty:
         """Re-encrypt the stored values with the new cluster secret during a rotation."""
         for name in (CERTIFICATE, self._account_name, ORDER):
             sealed = self._settings.get(name)
-            if sealed is not None and self._encryptor.is_old(name, sealed):
+            if sealed is not None and self._encryptor.needs_reencryption(name, sealed):
                 await self._put_sealed(name, self._encryptor.open(name, sealed))
                 log.info("acme_setting_reencrypted", setting=name)
 
@@ -433,7 +435,7 @@ class AcmeDuty:
         try:
             content = self._encryptor.open(ORDER, self._settings.get(ORDER) or b"")
             return msgspec.msgpack.decode(content, type=StoredOrder)
-        except (CertificateError, *UNDECODABLE):
+        except (CertificateError, *DECODE_ERRORS):
             return None
 
     @property
@@ -501,7 +503,7 @@ class AcmeDuty:
         await self._put_sealed(CERTIFICATE, msgspec.msgpack.encode(shared))
         await self._save_order(stored, url="", key_pem=b"", failed=False)
 
-    async def _connect(self) -> Authority:
+    async def _connect(self) -> AcmeClient:
         account_key = await self._account_key()
         ca_file = self._https.acme_ca_file if self._uses_configured_ca else None
         return await to_thread(_create_client, self._wanted.authority, account_key, ca_file)
@@ -538,14 +540,14 @@ class AcmeDuty:
         await self._proposer.propose(SettingPut(name, self._encryptor.seal(name, value), only_if_absent))
 
 
-def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) -> Authority:
+def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) -> AcmeClient:
     """Create a client for the CA. This blocks, and the first call also imports the slow `acme` library."""
-    from aspen.tls.acme_client import Authority
+    from aspen.tls.acme_client import AcmeClient
 
-    return Authority(directory_url, account_key, ca_file)
+    return AcmeClient(directory_url, account_key, ca_file)
 
 
-async def _can_resume(authority: Authority, stored: StoredOrder) -> bool:
+async def _can_resume(authority: AcmeClient, stored: StoredOrder) -> bool:
     """Return True if the CA still has this order and it is not invalid.
 
     The CA has just answered other requests, so an error is taken to mean that the order no longer exists.

@@ -28,7 +28,7 @@ from josepy.jwa import ES256
 from josepy.jwk import JWK
 
 from aspen import __version__
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.config import is_address
 from aspen.errors import CertificateError, RateLimited
 from aspen.limits import ACME_REASON_CHARS, ACME_REQUEST_MS, ACME_RETRY_AFTER_S
@@ -116,7 +116,7 @@ class _Payload(JSONDeSerializable):
         return cls(jobj)
 
 
-class Authority:
+class AcmeClient:
     """A client for one CA. Its methods block, and raise `CertificateError` on failure."""
 
     def __init__(self, directory_url: str, account_key: bytes, ca_file: str | None = None) -> None:
@@ -246,7 +246,7 @@ def _decode(response: requests.Response, kind: type[_T]) -> _T:
     """Decode a JSON response. Raises `CertificateError` if it is invalid."""
     try:
         return msgspec.json.decode(response.content, type=kind)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise CertificateError(f"ACME: {response.url} sent an invalid response: {error}") from None
 
 
@@ -259,7 +259,7 @@ def _check_rate_limit(response: requests.Response, *_: Any, **_options: Any) -> 
         return
     try:
         problem = msgspec.json.decode(response.content, type=AcmeProblem)
-    except UNDECODABLE:
+    except DECODE_ERRORS:
         problem = AcmeProblem()
     if response.status_code in (429, 503) or problem.type == _RATE_LIMITED:
         reason = problem.detail or f"{response.url} answered {response.status_code}"

@@ -1,7 +1,7 @@
 """Manages the certificate that the node presents for HTTPS, DNS over TLS and DNS over QUIC.
 
-The certificate comes from one of three sources: the node itself (`SelfSigned`), files on disk (`Files`), or
-the cluster (`Shared`), whose leader orders it through ACME (`acme.py`).
+The certificate comes from one of three sources: the node itself (`SelfSigned`), files on disk (`FileSource`),
+or the cluster (`ClusterSource`), whose leader orders it through ACME (`acme.py`).
 
 `Certificates` polls the source every few seconds and creates new TLS contexts when the certificate changes.
 Existing connections are not affected. If a new certificate is unusable, for example because its files are
@@ -32,10 +32,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE, replace_file
+from aspen.base.files import DECODE_ERRORS, replace_file
 from aspen.base.tasks import Tasks
 from aspen.errors import CertificateError
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.telemetry.metrics import counter, gauge
 
 if TYPE_CHECKING:
@@ -346,7 +346,7 @@ def general_name(name: str) -> x509.GeneralName:
         return x509.DNSName(name)
 
 
-class Files:
+class FileSource:
     """A `CertificateSource` for PEM files that another program, such as certbot, maintains."""
 
     def __init__(self, certificate_file: Path, key_file: Path) -> None:
@@ -401,10 +401,10 @@ class SharedCertificate(msgspec.Struct, frozen=True, array_like=True):
         return Bundle.parse(self.chain_pem, self.key_pem)
 
 
-class Shared:
+class ClusterSource:
     """A `CertificateSource` for the cluster's certificate. It uses `fallback` until there is one."""
 
-    def __init__(self, settings: LmdbSettings, encryptor: Box, fallback: CertificateSource) -> None:
+    def __init__(self, settings: LmdbSettings, encryptor: KeyEncryptor, fallback: CertificateSource) -> None:
         self._settings = settings
         self._encryptor = encryptor
         self._fallback = fallback
@@ -432,9 +432,9 @@ class Shared:
         return bundle
 
 
-def decrypt_certificate(encryptor: Box, sealed: bytes) -> SharedCertificate:
+def decrypt_certificate(encryptor: KeyEncryptor, sealed: bytes) -> SharedCertificate:
     """Decrypt and decode the `CERTIFICATE` setting. Raises `CertificateError`."""
     try:
         return msgspec.msgpack.decode(encryptor.open(CERTIFICATE, sealed), type=SharedCertificate)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise CertificateError(f"the setting {CERTIFICATE} can't be read: {error}") from None

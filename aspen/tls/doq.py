@@ -23,9 +23,9 @@ import structlog
 from aioquic.quic import events
 
 from aspen import limits
-from aspen.base.ratelimit import client_of
+from aspen.base.ratelimit import client_key
 from aspen.dns.server.answers import MessageAnswers
-from aspen.dns.server.forward import needs_time
+from aspen.dns.server.forward import needs_deferring
 from aspen.dns.server.sockets import reply_source
 from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
@@ -60,7 +60,7 @@ class DoqConnection(Connection):
         self.activity = asyncio.Event()
         """Set when datagrams arrive, because their acknowledgements may have freed send buffer space."""
         self._answers = server.answers
-        self._mark = server.mark
+        self._mark = server.mark_dirty
         self._client = packed_address(address)
         self._last_query_at = now
         self._queries: dict[int, tuple[float, bytearray]] = {}
@@ -83,7 +83,7 @@ class DoqConnection(Connection):
     def _expires_at(self) -> float:
         if self.state is State.HANDSHAKE:
             return self.opened_at + limits.TLS_HANDSHAKE_MS / 1_000
-        idle_deadline = self._last_query_at + limits.DOQ_QUIET_MS / 1_000
+        idle_deadline = self._last_query_at + limits.DOQ_QUERY_IDLE_MS / 1_000
         oldest = next(iter(self._queries.values()), None)
         if oldest is None:
             return idle_deadline
@@ -141,7 +141,7 @@ class DoqConnection(Connection):
             return
         answers = self._answers
         self._sending.add(stream_id)
-        is_slow = answers.defer is not None and needs_time(query_untrusted)
+        is_slow = answers.defer is not None and needs_deferring(query_untrusted)
         reply = None if is_slow else answers.answer(query_untrusted, self._client)
         if is_slow or answers.must_wait:
             task = asyncio.get_running_loop().create_task(self._answer_later(stream_id, query_untrusted))
@@ -172,11 +172,11 @@ class DoqConnection(Connection):
             self._mark(self)
 
         try:
-            await self._answers.defer(query, self.address, self._answers.noting(send))
+            await self._answers.defer(query, self.address, self._answers.track_first_reply(send))
         except Exception as error:
             # A ConnectionError only means that the client disconnected or cancelled the query.
             if not isinstance(error, ConnectionError):
-                log.warning("answer_cut_off", client=client_of(self.address), error=repr(error))
+                log.warning("answer_cut_off", client=client_key(self.address), error=repr(error))
             with suppress(*_STREAM_CLOSED_ERRORS):
                 self.quic.reset_stream(stream_id, DoqError.INTERNAL_ERROR)
         else:

@@ -32,7 +32,7 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
-from aspen.base.ratelimit import Guard
+from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
 from aspen.telemetry.descriptors import file_limit
@@ -43,7 +43,7 @@ log = structlog.get_logger("aspen.tls")
 MakeProtocol = Callable[[str | None], asyncio.Protocol]
 """Creates a connection's protocol from the negotiated ALPN name, which is None if there was no match."""
 
-Choose = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
+SelectChallenge = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
 """Inspects a ClientHello. For a CA that is validating a TLS-ALPN-01 challenge, it returns a coroutine that
 produces the TLS context. For all other clients it returns None."""
 
@@ -60,7 +60,7 @@ class TlsListener:
         self,
         context: Callable[[], ssl.SSLContext],
         make_protocol: MakeProtocol,
-        choose: Choose | None = None,
+        choose: SelectChallenge | None = None,
         clients: Clients | None = None,
     ) -> None:
         """Create a listener. `context` is called for each connection to get the current TLS context."""
@@ -69,7 +69,9 @@ class TlsListener:
         self.choose = choose
         self._clients = clients or Clients()
         self._capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
-        self.handshakes = Guard(self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort)
+        self.handshakes = ConcurrencyLimiter(
+            self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort
+        )
         self._started: _Queue = OrderedDict()
         self._priority: _Queue = OrderedDict()
         self._others: _Queue = OrderedDict()
@@ -94,7 +96,7 @@ class TlsListener:
         self._thread.shutdown()
 
     def admit(self, handshake: _Handshake) -> bool:
-        client = self._clients.limited_as(handshake.host)
+        client = self._clients.limit_key(handshake.host)
         # When full, drop the oldest handshake that has not started. If few are queued, the listener must be
         # full of stalled handshakes instead, and the guard evicts the oldest of those.
         if len(self.handshakes) >= self._capacity and len(self._others) > self._capacity // 2:
@@ -113,7 +115,7 @@ class TlsListener:
             return
         if handshake.has_started:
             self._started[handshake] = None
-        elif self._clients.takes_priority(handshake.host):
+        elif self._clients.has_priority(handshake.host):
             self._priority[handshake] = None
         else:
             self._others[handshake] = None
@@ -132,10 +134,10 @@ class TlsListener:
     def _next_batch(self) -> list[_Handshake]:
         if self._started_are_next and self._started:
             self._started_are_next = False
-            return self._dequeue(limits.TLS_BEGUN_BATCH, self._started)
+            return self._dequeue(limits.TLS_STARTED_BATCH, self._started)
         self._started_are_next = True
         new = self._dequeue(limits.TLS_NEW_BATCH, self._priority, self._others)
-        return new or self._dequeue(limits.TLS_BEGUN_BATCH, self._started)
+        return new or self._dequeue(limits.TLS_STARTED_BATCH, self._started)
 
     def _dequeue(self, limit: int, *queues: _Queue) -> list[_Handshake]:
         handshakes: list[_Handshake] = []

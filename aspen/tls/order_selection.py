@@ -22,7 +22,7 @@ class Issuer(NamedTuple):
     profile: str | None
 
 
-class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
+class CertificateRequest(msgspec.Struct, frozen=True, array_like=True):
     """The CA, names and profile of a certificate to order."""
 
     authority: str
@@ -35,16 +35,16 @@ class WantedCertificate(msgspec.Struct, frozen=True, array_like=True):
         return Issuer(self.authority, self.profile)
 
 
-def wanted_by(https: HttpsConfig | None) -> WantedCertificate | None:
+def requested_certificate(https: HttpsConfig | None) -> CertificateRequest | None:
     """Return the certificate that a node's settings call for, or None if they do not use ACME."""
     if https is None or https.mode is not CertMode.LETS_ENCRYPT:
         return None
     names = [name.lower().rstrip(".") for name in https.domains]
     names = [str(ip_address(name)) if is_address(name) else name for name in names]
-    return WantedCertificate(https.directory_url, tuple(dict.fromkeys(names)), https.acme_profile)
+    return CertificateRequest(https.directory_url, tuple(dict.fromkeys(names)), https.acme_profile)
 
 
-def reconcile(requests: Sequence[WantedCertificate], current: Issuer | None) -> WantedCertificate:
+def reconcile(requests: Sequence[CertificateRequest], current: Issuer | None) -> CertificateRequest:
     """Merge the members' requests, sorted by node ID, into one certificate that covers all their names.
 
     If they disagree on the CA or profile, any CA is preferred over Let's Encrypt's staging CA, which clients
@@ -52,4 +52,4 @@ def reconcile(requests: Sequence[WantedCertificate], current: Issuer | None) -> 
     """
     chosen = max(requests, key=lambda request: (request.authority != _STAGING, request.issuer == current))
     names = dict.fromkeys(name for request in requests for name in request.names)
-    return WantedCertificate(chosen.authority, tuple(names), chosen.profile)
+    return CertificateRequest(chosen.authority, tuple(names), chosen.profile)

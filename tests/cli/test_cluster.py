@@ -10,14 +10,14 @@ import pytest
 from aspen.cli.main import app
 from aspen.errors import JoinError
 from aspen.identity import Identity
-from aspen.limits import CONTROL_LOOK_MS, CONTROL_MS
+from aspen.limits import CONTROL_MS, CONTROL_PROGRESS_MS
 from tests.support.cli.runner import aspen
 
 IDENTITY = Identity.from_seed(b"\2" * 32)
 KEY = IDENTITY.endpoint_id.hex()
 FOUR = f"4@{IDENTITY.z32}@192.0.2.4:7300"
 MEMBER = {"node_id": 4, "endpoint_id": KEY, "addresses": ["192.0.2.4:7300"]}
-V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_LOOK_MS}
+V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_PROGRESS_MS}
 
 
 @pytest.fixture
@@ -164,8 +164,8 @@ def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, at_termin
     [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
 )
 def test_check_tells_who_differs(states, exit_code, node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.CHECKPOINT_LOOK_MS", 50)
-    monkeypatch.setattr("aspen.limits.CHECKPOINT_UNREACHED_MS", 90)
+    monkeypatch.setattr("aspen.limits.HASH_CHECK_PROGRESS_MS", 50)
+    monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
     members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
     for member in members:
         member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None

@@ -16,7 +16,7 @@ import pytest
 from aspen import config as settings
 from aspen import limits
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, parse_address, parse_peer
-from aspen.config.cluster import against_readers
+from aspen.config.cluster import permission_fix_command
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.config.security import apply_security_defaults, security_report
 from aspen.config.sources import LoadedConfig, load_config
@@ -345,7 +345,7 @@ def test_real_certificates_are_not_warned_of_and_a_full_disk_is(fill_disk):
 
 
 def test_of_many_like_mistakes_the_first_are_named(monkeypatch):
-    named = limits.CONFIG_LIKE_NAMED
+    named = limits.CONFIG_PROBLEMS_LISTED
     monkeypatch.setattr(difflib, "get_close_matches", searches := Mock(wraps=difflib.get_close_matches))
     unknown = refused("".join(f"nod_id{n} = 1\n" for n in range(5_000))).problems
     assert "no such setting: nod_id0 (did you mean node_id?)" in unknown[0]
@@ -459,7 +459,7 @@ def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_no
         file.stat.return_value = os.stat_result((stat.S_IFREG | mode, 0, 0, 1, 7, 7, 0, 0, 0, 0))
         monkeypatch.setattr(os, "geteuid", Mock(return_value=user))
         monkeypatch.setattr(os, "getegid", Mock(return_value=group))
-        assert against_readers(file, Path("absent")) == command
+        assert permission_fix_command(file, Path("absent")) == command
 
 
 # --- the commands -----------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from aspen.identity import Identity
-from aspen.limits import GOSSIP_FUTURE_MS
+from aspen.limits import GOSSIP_MAX_SKEW_MS
 from tests.support.cli.runner import aspen, running_relay
 from tests.support.e2e.ports import free_port
 
@@ -163,7 +163,7 @@ def test_services_that_answer(outside, node, host_name):
 
 
 def test_services_that_do_not(outside, closed, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_ASK_MS", 200)
+    monkeypatch.setattr("aspen.limits.DNS_QUERY_TIMEOUT_MS", 200)
     assert_only(outside(enable_pkarr=True, pkarr_relay_url=f"http://{closed}"), "problem pkarr relay:")
     assert_only(outside(relay_url=f"http://{closed}"), "problem relay:")
     for url in (f"dns://127.0.0.1:{free_port()}", f"https://{closed}"):
@@ -175,7 +175,7 @@ def test_services_that_do_not(outside, closed, monkeypatch):
 def test_services_that_answer_wrongly(outside, node, monkeypatch):
     assert_only(outside(relay_url=node.url), "problem relay: .*is not a relay")
     monkeypatch.setattr("time.time", lambda: 86_400.0)
-    date_of, most_s = partial(formatdate, usegmt=True), GOSSIP_FUTURE_MS // 1_000
+    date_of, most_s = partial(formatdate, usegmt=True), GOSSIP_MAX_SKEW_MS // 1_000
     for status, date, says in (
         (503, "", "problem pkarr relay: .* answers with status 503"),
         (405, "", "problem pkarr relay: .* PUT with status 405"),

@@ -109,7 +109,7 @@ def test_scans_of_all_shapes(kv, monkeypatch):
     assert [entry["key"] for entry in every["entries"]] == ["d", "c", "b", "a"]
     kv("delete", "a")
     assert kv("get", "a", "--revision", str(every["revision"])).stdout == "A\n"
-    monkeypatch.setattr("aspen.limits.TABLE_SLICE_ROWS", 2)  # a long table is shown as it comes
+    monkeypatch.setattr("aspen.limits.TABLE_BATCH_ROWS", 2)  # a long table is shown as it comes
     rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
     assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "key", "d"]
     assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout

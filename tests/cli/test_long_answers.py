@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from aspen.client import NodeClient
-from aspen.client.plain import PlainNode
+from aspen.client.plain import BlockingNodeClient
 from aspen.limits import KV_JSON_BYTES, TICKET_CHARS
 from tests.support.cli.runner import Exit, aspen
 
@@ -27,7 +27,7 @@ def full(node):
 
 
 def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    for client in (NodeClient, PlainNode):
+    for client in (NodeClient, BlockingNodeClient):
 
         async def asked(self: Any, *arguments: Any, ask: Any = client.ask, **options: Any) -> Any:
             action()

@@ -16,7 +16,7 @@ import dns.message
 import dns.query
 import pytest
 
-from aspen.base.systemd import GivenSockets, Manager, handed_over, watchdog_ms
+from aspen.base.systemd import ActivatedSockets, Manager, passed_descriptors, watchdog_ms
 from aspen.errors import ConfigError
 from tests.support.e2e.clients import http_request
 from tests.support.e2e.ports import free_port
@@ -52,11 +52,11 @@ def bound(request):
 def test_descriptors_have_names_and_are_meant_for_one_process():
     """sd_listen_fds(3)"""
     listening = {"LISTEN_PID": "42", "LISTEN_FDS": "2", "LISTEN_FDNAMES": "dns:http"}
-    assert handed_over(listening, 42) == [(3, "dns"), (4, "http")]
-    assert handed_over(listening, 43) == handed_over({}, 43) == []
+    assert passed_descriptors(listening, 42) == [(3, "dns"), (4, "http")]
+    assert passed_descriptors(listening, 43) == passed_descriptors({}, 43) == []
     for name, nonsense in (("FDS", "two"), ("FDS", "3"), ("FDNAMES", ""), ("FDNAMES", "dns")):
         with pytest.raises(ConfigError):
-            handed_over(listening | {f"LISTEN_{name}": nonsense}, 42)
+            passed_descriptors(listening | {f"LISTEN_{name}": nonsense}, 42)
 
 
 def test_the_watchdog_s_patience_is_not_left_for_children():
@@ -66,13 +66,13 @@ def test_the_watchdog_s_patience_is_not_left_for_children():
     assert watchdog_ms(watched, 43) is watchdog_ms({"WATCHDOG_USEC": "0"}, 42) is watchdog_ms({}, 42) is None
     environment = {"WATCHDOG_USEC": "3000000", "NOTIFY_SOCKET": "/nowhere", "HOME": "/"}
     manager = Manager.from_environment(environment, 42)
-    assert (environment, manager.listens, manager.watchdog_ms) == ({"HOME": "/"}, True, 3_000)
+    assert (environment, manager.is_connected, manager.watchdog_ms) == ({"HOME": "/"}, True, 3_000)
     manager.ready()  # nobody is there: no harm
 
 
 def test_sockets_by_name_and_kind(bound):
     udp, tcp, doq = bound(SOCK_DGRAM), bound(SOCK_STREAM), bound(SOCK_DGRAM)
-    given = GivenSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
+    given = ActivatedSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
     assert (given.count("dns"), given.address("dns")) == (1, tcp.getsockname())
     assert (given.stream("dns"), given.datagram("dns")) == (tcp, [udp])
     with pytest.raises(ConfigError, match="doq, which this node's settings don't enable"):
@@ -91,7 +91,7 @@ def test_sockets_that_nobody_could_serve(bound):
         ("http", [SOCK_STREAM, SOCK_STREAM], "two stream"),
     ):
         with pytest.raises(ConfigError, match=says):
-            GivenSockets((name, bound(kind)) for kind in kinds)
+            ActivatedSockets((name, bound(kind)) for kind in kinds)
 
 
 @pytest.fixture

@@ -70,7 +70,7 @@ def test_a_column_without_room_is_left_empty(node):
 
 
 def test_rich_is_not_asked_for_each_row(node, monkeypatch):
-    set_limit(monkeypatch, "TABLE_SLICE_ROWS", 7)
+    set_limit(monkeypatch, "TABLE_BATCH_ROWS", 7)
     rows = [(f"z{n}.example.", str(n), "v" * 250) for n in range(1_000)]
     with patch.object(Text, "__init__", autospec=True, side_effect=Text.__init__) as made:
         lines = aspen(*list_zones(node, rows)).stdout.splitlines()

@@ -16,7 +16,13 @@ from structlog.testing import capture_logs
 from typer.testing import Result
 
 from aspen.dns.wire.name import name_to_text
-from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneFollow, ZoneNotice
+from aspen.state.zones.commands import (
+    StagedContent,
+    StagedZone,
+    ZoneChunk,
+    ZoneSecondaryStatus,
+    ZoneSetPrimaries,
+)
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
 from tests.support.dns.dns_zones import read_master_file
@@ -104,9 +110,9 @@ def test_a_followed_zone_says_how_it_stands(one, sh, closed):
     sh(f"zone follow example.com --primary {closed}", 1, "use --replace to overwrite its records")
     sh("zone unfollow example.com", 1, "follows no other server")
     one.run(one.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
-    follow = ZoneFollow(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
+    follow = ZoneSetPrimaries(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
     assert one.run(one.propose(follow)).serial == 1
-    one.run(one.propose(ZoneNotice(apex, one.node.zones.get(apex).zone_id, error="no answer")))
+    one.run(one.propose(ZoneSecondaryStatus(apex, one.node.zones.get(apex).zone_id, error="no answer")))
     (row,) = (line for line in sh("zone list").stdout.splitlines() if "example.com." in line)
     assert all(each in row for each in (f"follows {closed}, refreshed", "last error no answer")), row
     shown = sh("zone show example.com").stdout

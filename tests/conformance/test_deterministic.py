@@ -22,7 +22,7 @@ from aspen.deterministic import DeterministicCluster
 
 async def story(seed):
     cluster = DeterministicCluster([1, 2, 3], seed=seed)
-    await cluster[1].control.found(cluster.founders())
+    await cluster[1].control.bootstrap(cluster.founders())
     cluster.crash(cluster.leader.node_id)
     cluster.run_for(2_000)
     four = cluster.add(4)
@@ -40,7 +40,7 @@ print(asyncio.run(story(1)), asyncio.run(story(2)), sep="|", end="")
 
 async def new_cluster(seed: int = 0, size: int = 3) -> DeterministicCluster:
     cluster = DeterministicCluster(range(1, size + 1), seed=seed)
-    await cluster[1].control.found(cluster.founders())
+    await cluster[1].control.bootstrap(cluster.founders())
     await KvClient(cluster[1]).write(WriteCommand.Set("first", "before"))
     return cluster
 

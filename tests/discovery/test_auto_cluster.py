@@ -21,7 +21,7 @@ RECORD_FILE = "founding.json"
 @pytest.fixture
 def start(nodes, monkeypatch):
     """Return a function that starts a node with the secret, the cluster size and the first two addresses."""
-    monkeypatch.setattr(limits, "FOUNDING_SETTLE_MS", 300)
+    monkeypatch.setattr(limits, "BOOTSTRAP_SETTLE_MS", 300)
 
     def start(i: int, size: int, **settings):
         iroh = IrohConfig(enable_mdns=False, bootstrap_nodes=[f"{HOST}:{port}" for port in start.ports[:2]])
@@ -64,7 +64,9 @@ async def test_late_nodes_wait_as_learners_and_fill_vacancies(nodes, start, tmp_
     await until(lambda: len({*voters(late[0])} - {2}) == 3, "a learner replaces the removed voter")
     (waiting,) = (node for node in late if node.node_id not in voters(late[0]))
     with pytest.raises(ControlPlaneError.InvalidRequest, match="already has 3 voters"):
-        await waiting.control.take_vote(waiting.node_id, 3)  # Both learners competed for the vacancy.
+        await waiting.control.promote_into_vacancy(
+            waiting.node_id, 3
+        )  # Both learners competed for the vacancy.
 
 
 @pytest.mark.long

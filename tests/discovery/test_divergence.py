@@ -125,7 +125,7 @@ async def test_no_member_is_flagged_without_a_majority(nodes):
 
 
 async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
-    monkeypatch.setattr("aspen.cluster.hash_check.CHECKPOINT_REPEAT_MS", 50)
+    monkeypatch.setattr("aspen.cluster.hash_check.HASH_CHECK_REPEAT_MS", 50)
     monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
     one, two = await start_cluster(nodes, 2)
     with monkeypatch.context() as patched:
@@ -138,7 +138,7 @@ async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
 
 
 async def test_concurrent_checks_reach_every_member(nodes, monkeypatch):
-    monkeypatch.setattr("aspen.cluster.hash_check.CHECKPOINT_REPEAT_MS", 50)
+    monkeypatch.setattr("aspen.cluster.hash_check.HASH_CHECK_REPEAT_MS", 50)
     members = await start_cluster(nodes, 3)
     reports = await asyncio.gather(*(node.check(30_000) for node in 2 * members))
     assert all(report.alike for report in reports)

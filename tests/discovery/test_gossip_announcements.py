@@ -10,7 +10,16 @@ import pytest
 
 from aspen import limits
 from aspen.discovery.core import gossip
-from aspen.discovery.core.gossip import Behind, Disconnect, Gossip, Graft, IHave, Join, Neighbour, Peer
+from aspen.discovery.core.gossip import (
+    Disconnect,
+    Gossip,
+    Graft,
+    IHave,
+    Join,
+    MembershipOutdated,
+    Neighbour,
+    Peer,
+)
 from aspen.errors import GossipError
 from tests.support.discovery.gossip_world import START_MS, TOPIC, endpoint_id_of, sign_as, verify
 
@@ -89,7 +98,7 @@ def test_messages_are_counted_by_kind(node):
 def test_accepted_announcement_is_stored_and_forwarded_while_recent(node):
     node.receive_announcement()
     assert node.core.known[AUTHOR].announcement == announcement()
-    assert gossip.Heard(announcement()) in node.core.events()
+    assert gossip.AnnouncementReceived(announcement()) in node.core.events()
     assert node.offers(START_MS + limits.GOSSIP_RECENT_MS) == {announcement()}
     assert node.offers(START_MS + limits.GOSSIP_RECENT_MS + 1) == set()
     assert AUTHOR in node.core.known
@@ -108,8 +117,8 @@ def test_only_unseen_messages_are_requested(node):
     [
         ({"topic": b"x" * 32}, "topic"),
         ({"endpoint_id": OWN}, "own"),
-        ({"timestamp_us": NOW_US - (limits.GOSSIP_PAST_MS + 1) * 1_000}, "stale"),
-        ({"timestamp_us": NOW_US + (limits.GOSSIP_FUTURE_MS + 1) * 1_000}, "future"),
+        ({"timestamp_us": NOW_US - (limits.GOSSIP_MAX_AGE_MS + 1) * 1_000}, "stale"),
+        ({"timestamp_us": NOW_US + (limits.GOSSIP_MAX_SKEW_MS + 1) * 1_000}, "future"),
         ({"node_id": 4}, "node_id"),
         ({"signer": SENDER}, "signature"),
     ],
@@ -146,16 +155,16 @@ def test_unassigned_ids_are_accepted_and_replays_are_ignored(node):
 
 
 def test_a_flooding_author_drains_its_own_budget_first(node):
-    for count in range(3 * limits.GOSSIP_PEER_A_MINUTE):
+    for count in range(3 * limits.GOSSIP_AUTHOR_PER_MINUTE):
         node.receive_announcement(timestamp_us=NOW_US + count)
-    assert node.core.refused == {"peer_rate": 2 * limits.GOSSIP_PEER_A_MINUTE}
+    assert node.core.refused == {"peer_rate": 2 * limits.GOSSIP_AUTHOR_PER_MINUTE}
     node.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=8)
     assert endpoint_id_of(8) in node.core.known
 
 
 def test_global_rate_limit_applies_across_authors(node):
     node.receive_announcement()
-    for count in range(limits.GOSSIP_ALL_A_MINUTE + 9):
+    for count in range(limits.GOSSIP_TOTAL_PER_MINUTE + 9):
         node.receive_announcement(endpoint_id=endpoint_id_of(100 + count), node_id=0)
     assert node.core.refused == {"rate": 10}
     assert AUTHOR in node.core.known
@@ -164,7 +173,7 @@ def test_global_rate_limit_applies_across_authors(node):
 
 
 def test_peer_sending_invalid_messages_is_disconnected(node):
-    for count in range(limits.GOSSIP_INVALID_A_MINUTE + 1):
+    for count in range(limits.GOSSIP_INVALID_PER_MINUTE + 1):
         assert SENDER in node.core.peers
         replies = node.receive_payload(b"not an announcement %d" % count)
     assert SENDER not in node.core.peers
@@ -174,11 +183,11 @@ def test_peer_sending_invalid_messages_is_disconnected(node):
 def test_newer_or_different_topology_is_detected(node):
     node.receive_announcement(topology_version=4)
     node.receive_announcement(endpoint_id=endpoint_id_of(5), node_id=5)
-    assert not [event for event in node.core.events() if isinstance(event, Behind)]
+    assert not [event for event in node.core.events() if isinstance(event, MembershipOutdated)]
     node.receive_announcement(timestamp_us=NOW_US + 1, topology_version=6)
     node.receive_announcement(endpoint_id=endpoint_id_of(6), node_id=6, topology_hash=b"x" * 32)
-    behind = [event for event in node.core.events() if isinstance(event, Behind)]
-    assert behind == [Behind(AUTHOR, 6), Behind(endpoint_id_of(6), 5)]
+    behind = [event for event in node.core.events() if isinstance(event, MembershipOutdated)]
+    assert behind == [MembershipOutdated(AUTHOR, 6), MembershipOutdated(endpoint_id_of(6), 5)]
 
 
 def test_forged_join_is_ignored_and_non_peers_are_disconnected(node):

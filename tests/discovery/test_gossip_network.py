@@ -4,7 +4,7 @@ from statistics import mean
 
 import pytest
 
-from aspen.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_KNOWN_MS, GOSSIP_OFFER_MS, GOSSIP_PEERS, RAFT_MEMBERS
+from aspen.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_NODE_TTL_MS, GOSSIP_OFFER_MS, GOSSIP_PEERS, RAFT_MEMBERS
 from tests.support.discovery.gossip_world import CURRENT, World, released
 
 SECOND = 1_000
@@ -124,7 +124,7 @@ def test_gossip_stays_converged_during_a_rolling_upgrade(old, size):
     assert world.knowledge() == 1
     for _ in range(size):
         world.upgrade(next(node for node in world.alive if node.version is old))
-        world.run(GOSSIP_KNOWN_MS + 15 * SECOND)  # Let announcements from before the restart expire.
+        world.run(GOSSIP_NODE_TTL_MS + 15 * SECOND)  # Let announcements from before the restart expire.
         for _ in range(4):
             world.run(3 * SECOND)
             assert world.knowledge() == 1

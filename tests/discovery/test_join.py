@@ -294,7 +294,7 @@ async def request_join(stranger, ticket: str = "aspensigned"):
 
 @pytest.fixture
 def strict(monkeypatch):
-    monkeypatch.setattr(limits, "JOIN_REFUSED_A_MINUTE", 1)
+    monkeypatch.setattr(limits, "JOIN_REFUSED_PER_MINUTE", 1)
 
 
 async def test_invalid_tickets_are_rate_limited(strict, nodes, member, stranger, assert_join_fails):
@@ -323,10 +323,10 @@ async def test_member_validates_tickets_itself(member, stranger):
 
 async def test_ticket_clients_are_limited_and_time_out_independently(member, stranger, monkeypatch):
     """One client's timeout doesn't disconnect clients that connected at another time."""
-    monkeypatch.setattr(limits, "JOIN_ASK_MS", 120_000)
+    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)
     waiting = [await stranger() for _ in range(limits.JOIN_TICKET_CLIENTS - 1)]
     await until(lambda: all(client.paths() for client in waiting))
-    monkeypatch.setattr(limits, "JOIN_ASK_MS", 500)
+    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 500)
     silent = await stranger()
     await silent.wait_for_refusal("timeout")  # A client that sends no request is disconnected.
     assert all(client.endpoint.reaches(client.member_key) for client in waiting)
@@ -336,7 +336,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     await until(lambda: not waiting[0].paths())  # The client got its response but stayed connected too long.
     assert tracked_peers(member)[1] == len(waiting) - 1
 
-    monkeypatch.setattr(limits, "JOIN_ASK_MS", 120_000)
+    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)
     for _ in range(2):
         await until((await stranger()).paths)
     await (await stranger()).wait_for_refusal("too_many")
@@ -345,7 +345,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
 
 
 async def test_repeated_requests_do_not_extend_the_deadline(stranger, monkeypatch):
-    monkeypatch.setattr(limits, "JOIN_TRY_MS", 1_000)
+    monkeypatch.setattr(limits, "JOIN_TIMEOUT_MS", 1_000)
     client = await stranger()
     answers = []
 

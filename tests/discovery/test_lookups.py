@@ -136,7 +136,7 @@ def test_bootstrap_hosts_with_and_without_a_port():
     config = ClusterBootstrapConfig(quic_port=7301, iroh=IrohConfig(bootstrap_nodes=hosts))
     named = [("one.example", 7301), ("two.example", 7400)]
     numeric = [("192.0.2.1", 7301), ("2001:db8::1", 7301), ("2001:db8::2", 7500)]
-    assert config.bootstrap_places == (*named, *numeric)
+    assert config.bootstrap_addresses == (*named, *numeric)
 
 
 # --- Lookups ----------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from aspen.discovery.core.gossip import Peer
 from aspen.discovery.core.join import JoinRequest, SignedTicket, Ticket, parse_ticket
 from aspen.errors import InputError, TicketError
 from aspen.identity import Identity, verify
-from aspen.limits import RAFT_NODE_ID, TICKET_LIFE_MAX_S, TICKET_SKEW_S
+from aspen.limits import RAFT_NODE_ID, TICKET_LIFETIME_MAX_S, TICKET_SKEW_S
 
 ISSUER = Identity.from_seed(b"i" * 32)
 NOW_S = 1_700_000_000
@@ -48,7 +48,7 @@ def test_ticket_round_trips_despite_whitespace_and_case(key, nodes):
     read.check(verify, NOW_S)
 
 
-@pytest.mark.parametrize(("lifetime", "life_s"), [({}, limits.TICKET_LIFE_S), ({"life_s": 60}, 60)])
+@pytest.mark.parametrize(("lifetime", "life_s"), [({}, limits.TICKET_LIFETIME_S), ({"life_s": 60}, 60)])
 def test_signed_ticket_is_valid_only_within_its_lifetime(lifetime, life_s):
     for at_s, step, code in ((life_s + TICKET_SKEW_S, 1, "expired"), (-TICKET_SKEW_S, -1, "not_yet")):
         signed(**lifetime).check(verify, NOW_S + at_s)
@@ -59,11 +59,11 @@ def test_signed_ticket_is_valid_only_within_its_lifetime(lifetime, life_s):
 
 def test_ticket_lifetime_is_limited():
     signed(life_s=1).check(verify, NOW_S)
-    for life_s in (0, TICKET_LIFE_MAX_S + 1):
+    for life_s in (0, TICKET_LIFETIME_MAX_S + 1):
         with pytest.raises(TicketError, match="lifetime must be"):
             signed(life_s=life_s)
     with pytest.raises(TicketError, match="lifetime exceeds"):
-        replace(signed(), expires_at_s=NOW_S + TICKET_LIFE_MAX_S + 1).check(lambda *_: True, NOW_S)
+        replace(signed(), expires_at_s=NOW_S + TICKET_LIFETIME_MAX_S + 1).check(lambda *_: True, NOW_S)
 
 
 @given(st.integers(0, 10_000), st.integers(0, 7))

@@ -10,7 +10,14 @@ from dns.edns import GenericOption
 
 from aspen.base.z32 import encode_key
 from aspen.dns.wire.message import FLAG_TC, Rcode
-from aspen.limits import DNS_CACHE_ENTRIES, DNS_CACHE_LIFE_MS, DNS_CHANGES, DNS_PLACES, DNS_PLANS, DNS_TICK_MS
+from aspen.limits import (
+    DNS_CACHE_ENTRIES,
+    DNS_CACHE_LIFE_MS,
+    DNS_CHANGE_RING_SIZE,
+    DNS_TEMPLATES,
+    DNS_TICK_MS,
+    DNS_ZONE_LOOKUPS,
+)
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
 from tests.support.dns.counting_member import Member
@@ -47,7 +54,7 @@ def test_status_page_reports_each_change_once(page):
     page.note_changes({key(2), key(3)})
     seen, marks = page.changes_since(0)
     assert (sorted(marks), page.generation) == ([key(number)[:8] for number in (1, 2, 3)], 2)
-    too_many = {key(number + 1) for number in range(DNS_CHANGES // 4 + 1)}
+    too_many = {key(number + 1) for number in range(DNS_CHANGE_RING_SIZE // 4 + 1)}
     for commits in ([{key(1)}, None, {key(2)}], [too_many]):
         assert page.changes_since(seen) == (seen, [])
         for packets in commits:
@@ -60,13 +67,13 @@ def test_reader_half_a_ring_behind_must_flush_everything(page):
     rng = random.Random(1)
     seen = 0
     number = 0
-    while number < 3 * DNS_CHANGES:
-        noted = {key(number + each + 1) for each in range(rng.randrange(1, DNS_CHANGES // 4))}
+    while number < 3 * DNS_CHANGE_RING_SIZE:
+        noted = {key(number + each + 1) for each in range(rng.randrange(1, DNS_CHANGE_RING_SIZE // 4))}
         number += len(noted)
         page.note_changes(noted)
         seen, marks = page.changes_since(seen)
         assert set(marks) == {packet[:8] for packet in noted}
-    for number in range(DNS_CHANGES // 2):
+    for number in range(DNS_CHANGE_RING_SIZE // 2):
         page.note_changes({key(number + 1)})
     assert page.changes_since(seen)[1] is not None
     page.note_changes({key(1)})
@@ -112,8 +119,8 @@ def test_thrashing_cache_is_bypassed_immediately(served):
 
 
 def test_templates_are_bounded():
-    plans = (f"b00000.{KEY_NAME}", DNS_PLANS, Rcode.NXDOMAIN)
-    places = ("a.b00000", DNS_PLACES, None)
+    plans = (f"b00000.{KEY_NAME}", DNS_TEMPLATES, Rcode.NXDOMAIN)
+    places = ("a.b00000", DNS_ZONE_LOOKUPS, None)
     for name, bound, rcode in (plans, places):
         worker = Worker(Served("@ 30 A 192.0.2.1"))
         sample = query_for(name)

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from nacl.bindings import crypto_shorthash_siphash24
 
 from aspen.dns.wire.cookie_secrets import CookieSecrets
-from aspen.dns.wire.cookies import CookieMaker, Standing, add_cookie, take_cookie
+from aspen.dns.wire.cookies import CookieMaker, CookieStatus, add_cookie, extract_cookie
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_COOKIES_PROVEN
+from aspen.limits import DNS_COOKIE_CACHE_ENTRIES
 from tests.support.dns.dns_servers import IROH, KEY_NAME, Served, Worker, largest_table_size, query_for
 
 SECRET = bytes.fromhex("e5e973e5a6b2a43f48e7dc849e37bfcf")
@@ -25,8 +25,8 @@ ADDRESS = ip_address("198.51.100.100").packed
 NOW = 1_559_731_985
 SERVER = bytes.fromhex("010000005cf79f111f8130c3eee29480")
 """The server cookie that RFC 9018 A.1 derives from these values."""
-GOOD = Standing.GOOD
-BAD = Standing.BAD
+GOOD = CookieStatus.GOOD
+BAD = CookieStatus.BAD
 
 
 def maker(current=SECRET, previous=b""):
@@ -90,11 +90,11 @@ def test_changing_any_input_invalidates_the_cookie():
 
 def test_cookie_cache_is_bounded():
     caching_maker = maker()
-    for number in range(DNS_COOKIES_PROVEN + 10):
+    for number in range(DNS_COOKIE_CACHE_ENTRIES + 10):
         client = number.to_bytes(8, "big")
         server = caching_maker.make(client, ADDRESS, NOW)
         assert caching_maker.validate(client, server, ADDRESS, NOW) == (GOOD, server)
-    assert 0 < largest_table_size(caching_maker) <= DNS_COOKIES_PROVEN
+    assert 0 < largest_table_size(caching_maker) <= DNS_COOKIE_CACHE_ENTRIES
 
 
 def test_members_one_secret_rotation_apart_agree():
@@ -128,13 +128,13 @@ def ask(worker, query):
 
 
 def standings_of(worker):
-    return {each: count for each in Standing if (count := worker.counted(f"cookies_{each.name}"))}
+    return {each: count for each in CookieStatus if (count := worker.counted(f"cookies_{each.name}"))}
 
 
 @pytest.mark.parametrize("policy", ["on", "required"])
 def test_5_2_server_cookie_is_issued_and_policy_enforced(served, policy):
     recent = maker().make(CLIENT, ADDRESS, NOW - 60)
-    for sent, standing in ((b"", Standing.NEW), (bytes(16), BAD), (bytes(24), BAD), (recent, GOOD)):
+    for sent, standing in ((b"", CookieStatus.NEW), (bytes(16), BAD), (bytes(24), BAD), (recent, GOOD)):
         worker = worker_of(served, policy)
         reply = ask(worker, query_with(CLIENT + sent, want_dnssec=True))
         refused = policy == "required" and standing is not GOOD
@@ -176,17 +176,17 @@ def test_5_2_answer_is_truncated_to_fit_the_cookie():
 def test_cookie_is_stripped_unless_the_message_is_signed():
     other = GenericOption(65_001, b"abc")
     query = query_with(CLIENT, other)
-    asked = take_cookie(query, ADDRESS, NOW, maker())
+    asked = extract_cookie(query, ADDRESS, NOW, maker())
     assert (asked.value, asked.stripped_query) == (CLIENT + SERVER, query_with(None, other))
     signed = query[:10] + b"\x00\x02" + query[12:] + b"\x01k\x00\x00\xfa\x00\xff" + bytes(6)
-    assert take_cookie(signed, ADDRESS, NOW, maker()) is None, "RFC 8945 §5.3.1: the MAC covers it"
+    assert extract_cookie(signed, ADDRESS, NOW, maker()) is None, "RFC 8945 §5.3.1: the MAC covers it"
 
 
 @given(st.binary(max_size=120), st.integers(0, 80))
 def test_take_cookie_handles_arbitrary_input(garbage, keep):
     for query in (garbage, query_with(CLIENT, name="x.aspen.local")[:keep] + garbage):
         try:
-            asked = take_cookie(query, ADDRESS, NOW, maker())
+            asked = extract_cookie(query, ADDRESS, NOW, maker())
         except DnsWireError:
             continue
         if asked is not None and asked.reply is None:
@@ -207,7 +207,7 @@ def test_queries_with_new_cookies_hit_the_reply_cache(served):
                 query = query_with(cookie, name=name)
                 assert worker.ask_wire(query, ADDRESS) == worker_of(served).ask_wire(query, ADDRESS)
     assert (worker.counted("misses"), worker.counted("hits")) == (4, 44)
-    assert standings_of(worker) == {Standing.NEW: 12, GOOD: 12, BAD: 24}
+    assert standings_of(worker) == {CookieStatus.NEW: 12, GOOD: 12, BAD: 24}
     before = ask(worker, query_with(CLIENT))
     served.put('_iroh 30 TXT "new"')
     assert ask(worker, query_with(CLIENT)).answer == before.answer
@@ -230,7 +230,7 @@ def test_extended_rcodes_are_counted(served):
     for _ in range(2):
         reply = ask(worker, query_with(CLIENT, version=1))
         assert (reply.rcode(), cookie_of(reply)) == (BADVERS, CLIENT + SERVER)
-    assert (worker.rcodes(), standings_of(worker)) == ({BADVERS: 2}, {Standing.NEW: 2})
+    assert (worker.rcodes(), standings_of(worker)) == ({BADVERS: 2}, {CookieStatus.NEW: 2})
 
 
 def test_cookies_work_over_tcp(served):

@@ -22,7 +22,7 @@ from aspen.dns.dnssec.key_files import private_file, read_key
 from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_SIGNATURE_S
-from aspen.state.zones.commands import ZoneStatus, ZoneStep
+from aspen.state.zones.commands import ZoneSignedDiff, ZoneStatus
 from tests.support.dns.answerer import TRANSPORTS, query_of, unsigned
 from tests.support.dns.knot_peer import KNOTD, knot_serving, sections_of
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, found, master_file, refused, run
@@ -298,7 +298,7 @@ async def test_presigned_zone_transfers_to_a_secondary(chain, world, bind, tmp_p
     (step,) = primary.differences(7)
     assert (set(step.removed), set(step.added)) == (had - has, has - had)
     primary.store.close()
-    result = world.apply(ZoneStep(APEX, world.zone_id(), 7, tuple(had - has), tuple(has - had)))
+    result = world.apply(ZoneSignedDiff(APEX, world.zone_id(), 7, tuple(had - has), tuple(has - had)))
     assert (result.status, result.serial) == (ZoneStatus.DONE, 8)
     assert set(world.served()) == has
     check_templates(world)
@@ -390,7 +390,7 @@ async def test_broken_chain_still_answers(chain, world, bind):
     (soa,) = (each for each in world.served() if each.rrtype == dns.rdatatype.SOA)
     newer = soa._replace(rdata=soa.rdata[:-20] + (8).to_bytes(4) + soa.rdata[-16:])
     lost = [each for each in links if each.owner != APEX][1::2]
-    assert world.apply(ZoneStep(APEX, world.zone_id(), 7, (soa, *lost), (newer,))).status == "done"
+    assert world.apply(ZoneSignedDiff(APEX, world.zone_id(), 7, (soa, *lost), (newer,))).status == "done"
     for name, rrtype, rcode, *_ in QUESTIONS.values():
         assert dns.rcode.to_text(world.server().ask(name_of(name), rrtype).rcode()) == rcode
 

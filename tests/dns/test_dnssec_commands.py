@@ -51,7 +51,7 @@ async def until_next(sentence: str) -> None:
 
 async def test_check_can_skip_signatures(node, turn_clock):
     await aspen("secure", ZONE)
-    await node.housekeeper.stop()  # otherwise it would renew the signatures immediately
+    await node.leader_task_runner.stop()  # otherwise it would renew the signatures immediately
     turn_clock(90 * DAY_S, timers=False)
     async with NodeClient(url_of(node)) as client:
         assert not (await NodeZones(client).check(ZONE, signatures=False))["problems"]

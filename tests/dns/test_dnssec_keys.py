@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.key_files import check_key, read_key, with_roles
-from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of
-from aspen.dns.dnssec.records import DNSKEY, covered, nsec_rdata, rrsig_fields, seconds_left
+from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, build_ds
+from aspen.dns.dnssec.records import DNSKEY, nsec_rdata, rrsig_fields, seconds_left, type_covered
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
@@ -80,7 +80,7 @@ def test_rfc6605_example():
     assert key.dnskey == bytes((1, 1, 3, 13)) + base64.b64decode(PUBLIC)
     assert key.tag == 55648
     digest = "b4c8c1fe2e7477127b27115656ad6256f424625bf5c1e2770ce6d6e37df61d17"
-    assert ds_of(zone, key.dnskey).hex() == f"{55648:04x}0d02{digest}"
+    assert build_ds(zone, key.dnskey).hex() == f"{55648:04x}0d02{digest}"
     owner = name_from_text("www.example.net")
     address = RRset(3600, (bytes((192, 0, 2, 1)),))
     fields = rrsig_fields(owner, A, 3600, 13, 55648, zone, (1_281_607_479, 1_284_026_679))
@@ -105,7 +105,7 @@ def test_rfc8080_example():
 def test_rrsig_fields():
     rrsig = rrsig_fields(b"\x01*\x01a" + APEX, A, 60, 13, 7, APEX, (NOW_S - 5, NOW_S + 9)) + bytes(64)
     assert rrsig[3] == 3  # RFC 4034 §3.1.3: without the asterisk
-    assert (covered(rrsig), records.original_ttl(rrsig), records.signer_name(rrsig)) == (A, 60, APEX)
+    assert (type_covered(rrsig), records.original_ttl(rrsig), records.signer_name(rrsig)) == (A, 60, APEX)
     assert (seconds_left(rrsig, NOW_S), records.seconds_valid(rrsig, NOW_S)) == (9, 5)
     assert (seconds_left(rrsig, NOW_S + 10), records.seconds_valid(rrsig, NOW_S - 6)) == (-1, -1)
 
@@ -123,7 +123,7 @@ def test_reads_knot_keys(algorithm, tmp_path):
         keymgr("generate", f"algorithm={algorithm}", "ksk=yes")
     shown = keymgr("ds").replace(" ", "").lower()
     for pem in tmp_path.glob("keys/*.pem"):
-        assert ds_of(APEX, ZoneKey(read_key(pem.read_text())).dnskey)[4:].hex() in shown
+        assert build_ds(APEX, ZoneKey(read_key(pem.read_text())).dnskey)[4:].hex() in shown
 
 
 @pytest.mark.skipif(not POWERDNS_SCHEMA.exists(), reason="PowerDNS with SQLite is not installed")

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from aspen.dns.dnssec.records import CDS, DNSKEY, RRSIG
-from aspen.dns.dnssec.rollover import PolicyChange, Stage, when_text
+from aspen.dns.dnssec.rollover import PolicyChange, Stage, format_utc_time
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import name_from_text
@@ -296,7 +296,7 @@ async def test_lagging_secondary_is_reported_with_its_expiry(world):
     world.now_s += 5 * DAY_S  # let copies of the unsigned zone, which had a longer EXPIRE, expire
     world.parent.serials["192.0.2.9"] = world.serial()
     await world.begin("zsk")
-    until = when_text(int(world.now_s) + 9 * DAY_S)
+    until = format_utc_time(int(world.now_s) + 9 * DAY_S)
     message = await world.next_step(HOUR_S, 9 * 24 - 1)
     assert "the secondary 192.0.2.9:53 lacks the last change of example.com." in message
     assert f"may serve the old version until {until}" in message

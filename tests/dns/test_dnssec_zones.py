@@ -10,7 +10,7 @@ import pytest
 
 from aspen import limits
 from aspen.dns.dnssec import records as fields
-from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC, RRSIG, covered
+from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC, RRSIG, type_covered
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
@@ -21,7 +21,7 @@ from aspen.state.commands import encode_command
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from aspen.state.zones import commands
-from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneStep
+from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneSignedDiff
 from tests.support.dns import signed_world
 from tests.support.dns.signed_world import (
     APEX,
@@ -66,7 +66,7 @@ async def newly_signed(world, *changes: str) -> set[tuple[bytes, int]]:
     before = set(world.served())
     await world.change(*changes)
     new = (each for each in set(world.served()) - before if each.rrtype == RRSIG)
-    return {(each.owner[1 : 1 + each.owner[0]], covered(each.rdata)) for each in new}
+    return {(each.owner[1 : 1 + each.owner[0]], type_covered(each.rdata)) for each in new}
 
 
 async def trusted(world) -> None:
@@ -91,7 +91,10 @@ async def test_sign_unsign_and_sign_again_with_the_same_key(world):
     assert list(world.made()) == names
     for name, following, types in zip(names, [*names[1:], APEX], chain.values(), strict=True):
         node = world.made()[name]
-        assert set(map(covered, node[RRSIG].rdatas)) == {NSEC, *(types if name == APEX else types - {NS})}
+        assert set(map(type_covered, node[RRSIG].rdatas)) == {
+            NSEC,
+            *(types if name == APEX else types - {NS}),
+        }
         assert node[NSEC].rdatas == (fields.nsec_rdata(following, types | {RRSIG, NSEC}),)
     (dnskey,) = world.published(DNSKEY)
     assert signed.ds.lower() == f"{signed.key_tag} 13 2 {signed_world.ds_for(dnskey)[4:].hex()}"
@@ -117,7 +120,7 @@ async def test_every_change_is_signed_in_the_same_command(world):
     with refused("is an alias") as refusal:
         await world.change("add alias 60 A 192.0.2.2")
     assert (refusal.value.rule, world.serial()) == ("cname-alone", done.serial + 1)
-    assert [type(command) for command in world.commands] == [ZoneStep, ZoneStep]
+    assert [type(command) for command in world.commands] == [ZoneSignedDiff, ZoneSignedDiff]
     world.check()
     imported = await world.bring_in(FILE_HEAD + "new 300 A 192.0.2.9\nc 300 A 192.0.2.1\n")
     assert (imported.changed, type(world.commands[-1])) == (5, commands.ZoneSign)
@@ -135,7 +138,7 @@ async def test_change_signs_only_affected_and_due_records(world):
     names = [f"h{number}" for number in range(20)]
     first_s, *_, last_s = sorted(fields.seconds_left(each, start_s) for each in world.published(RRSIG))
     assert limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S < first_s < last_s <= limits.DNSSEC_SIGNATURE_S
-    for later_s, renewed in ((first_s - limits.DNSSEC_AHEAD_S, 0), (last_s + 1, 20)):
+    for later_s, renewed in ((first_s - limits.DNSSEC_RENEW_AHEAD_S, 0), (last_s + 1, 20)):
         world.now_s = start_s + later_s - limits.DNSSEC_REFRESH_S
         fresh = await newly_signed(world, *(f"set {name} TXT {later_s}" for name in names))
         assert [rrtype for _, rrtype in fresh].count(A) == renewed
@@ -240,11 +243,11 @@ async def test_malformed_signed_diffs_change_nothing(world):
         (step.removed + step.removed[:1], step.added, "not-exact"),
         (step.removed, step.added + step.added[:1], "not-exact"),
     ):
-        result = world.apply(ZoneStep(APEX, step.zone_id, step.serial, removed, added))
+        result = world.apply(ZoneSignedDiff(APEX, step.zone_id, step.serial, removed, added))
         assert (result.status, result.rule) == ("rule_broken", rule)
     stale = [(step.zone_id + 1, step.serial), (step.zone_id, step.serial + 1)]
     # The plain edit comes from a node that does not yet know that the zone is signed.
-    for command in (edit, *(ZoneStep(APEX, *each, step.removed, step.added) for each in stale)):
+    for command in (edit, *(ZoneSignedDiff(APEX, *each, step.removed, step.added) for each in stale)):
         assert world.apply(command).status is commands.ZoneStatus.CONFLICT
     assert world.served() == before
     assert world.apply(step).status == "done"
@@ -292,7 +295,7 @@ async def test_signing_preconditions(world, monkeypatch):
     await world.change("set keys 300 NS ns1")
     world.apply(SettingPut(CLUSTER_SETTING, b"2"))
     with monkeypatch.context() as patch:
-        patch.setattr("aspen.limits.CLUSTER_LEVEL_RISE_MS", 10)
+        patch.setattr("aspen.limits.CLUSTER_LEVEL_FAST_CHECK_MS", 10)
         patch.setattr("aspen.limits.CLUSTER_LEVEL_WAIT_MS", 20)
         with pytest.raises(LevelTooLow, match="upgrade all first"):
             await world.secure()
@@ -381,7 +384,7 @@ async def test_keys_are_reencrypted_after_secret_rotation(world):
     world.restart(cookies=["the cookie that follows the first one", COOKIE])
     await world.renew(seal=True)
     # tied to one serial, so it cannot undo a concurrent rollover
-    assert isinstance(world.commands[-1], ZoneStep)
+    assert isinstance(world.commands[-1], ZoneSignedDiff)
     assert world.sealed_keys() not in ([], [sealed])
     await world.change("set a A 192.0.2.1")
     world.restart()
@@ -407,7 +410,7 @@ async def test_rfc6781_4_1_3_rollover_timing(world):
         """Return the tags of the published keys, of the keys that sign them, and of those that sign data."""
         await world.renew(after_s)
         rrsigs = world.published(RRSIG)
-        signers = {(fields.signing_tag(each), covered(each) in fields.KEY_TYPES) for each in rrsigs}
+        signers = {(fields.rrsig_key_tag(each), type_covered(each) in fields.KEY_TYPES) for each in rrsigs}
         of_keys, of_data = ({tag for tag, is_key in signers if is_key is kind} for kind in (True, False))
         published = {int.from_bytes(signed_world.ds_for(key)[:2]) for key in world.published(DNSKEY)}
         return published, of_keys, of_data
@@ -430,7 +433,7 @@ async def test_rfc6781_4_1_3_rollover_timing(world):
     assert at_first == await tags() == (*all_three, {old, zsk})
     world.check()
     await world.ds_seen()
-    assert await tags(limits.DNSSEC_DS_TTL_S + limits.DNSSEC_CLOCKS_S - 60) == at_first
+    assert await tags(limits.DNSSEC_DS_TTL_S + limits.DNSSEC_CLOCK_SKEW_S - 60) == at_first
     await world.renew(60)
     world.check()
     assert await tags() == (*all_three, {new, zsk})
@@ -471,7 +474,7 @@ async def test_cds_and_cdnskey_timing(world):
 
 
 async def test_import_during_rollover(world, monkeypatch):
-    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEP_MS", 1)  # simulate a slow import
+    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEPALIVE_MS", 1)  # simulate a slow import
     world.now_s -= DAY_S  # see `check`
     await world.signed()
     await trusted(world)
@@ -505,9 +508,9 @@ async def test_keys_of_another_provider_are_published(world):
     assert (await world.change(*adding)).changed == 3
     assert world.published(DNSKEY) == {ours, ksk, zsk}
     assert signed_world.ds_for(ksk) in world.published(CDS)
-    signatures = {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
+    signatures = {each for each in world.published(RRSIG) if type_covered(each) == DNSKEY}
     await world.change("set a 60 A 192.0.2.2")
-    assert signatures == {each for each in world.published(RRSIG) if covered(each) == DNSKEY}
+    assert signatures == {each for each in world.published(RRSIG) if type_covered(each) == DNSKEY}
     # The other provider's keys survive a rollover and an import.
     await trusted(world)
     await world.roll_over()
@@ -540,7 +543,7 @@ async def test_signed_local_parent_delegates_automatically(world):
     assert [format_rdata(DS, ds) for ds in world.published(DS)] == [status.ds]
     world.check()
     await world.delete(SUB)
-    assert isinstance(world.commands[-1], ZoneStep)
+    assert isinstance(world.commands[-1], ZoneSignedDiff)
     assert without(world.served(), SOA, *GENERATED_TYPES) == before
     world.check()
     await world.bring_in(FILE_HEAD, SUB)

@@ -138,7 +138,7 @@ async def is_open_after(seconds, turn_clock, doq, client):
 
 async def test_5_5_1_idle_connection_is_closed(turn_clock, start, monkeypatch):
     monkeypatch.setattr("aspen.limits.DOQ_IDLE_MS", 600_000)
-    monkeypatch.setattr("aspen.limits.DOQ_QUIET_MS", 60_000_000)
+    monkeypatch.setattr("aspen.limits.DOQ_QUERY_IDLE_MS", 60_000_000)
     doq = start()
     async with doq.client() as client:
         assert (await client.ask(0)).answer
@@ -146,12 +146,13 @@ async def test_5_5_1_idle_connection_is_closed(turn_clock, start, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("limit", "octets", "code"), [("DNS_TCP_READ_MS", QUERY, EXCESSIVE_LOAD), ("DOQ_QUIET_MS", b"", NO_ERROR)]
+    ("limit", "octets", "code"),
+    [("DNS_TCP_READ_MS", QUERY, EXCESSIVE_LOAD), ("DOQ_QUERY_IDLE_MS", b"", NO_ERROR)],
 )
 async def test_single_octets_and_pings_do_not_extend_timeouts(
     turn_clock, start, monkeypatch, limit, octets, code
 ):
-    for name in ("DOQ_IDLE_MS", "DOQ_QUIET_MS", limit):
+    for name in ("DOQ_IDLE_MS", "DOQ_QUERY_IDLE_MS", limit):
         monkeypatch.setattr(f"aspen.limits.{name}", 3_000_000 if name == limit else 30_000_000)
     doq = start()
     async with doq.client() as client:

@@ -5,9 +5,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from aspen.dns.answer import packet_answers
-from aspen.dns.answer.packet_answers import NO_SUCH_NAME, CutRRset, Outcome, find_answer, find_any
-from aspen.dns.answer.packet_zone import ZONE_VERSION, build_ready_answers
-from aspen.limits import DNS_READY_BYTES
+from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, SplitRRset, find_answer, find_any
+from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, build_answer_block
+from aspen.limits import DNS_PRECOMPUTED_BYTES
 from tests.support.dns.packets import Z32, make_packet
 
 TXT = 16
@@ -15,7 +15,7 @@ APEX = b"\x34" + Z32.encode() + b"\x00"
 
 
 def of_message(message):
-    return build_ready_answers(message, Z32.encode())
+    return build_answer_block(message, Z32.encode())
 
 
 def ready(records):
@@ -74,7 +74,7 @@ def test_rfc3597_4_names_under_the_key_point_into_the_question():
     assert find_answer(answers, b"\x02ab", 2).records.endswith(b"\x00\x02\xc0\x0f")
     assert find_answer(answers, b"", 33).records.endswith(b"\x04mail\x07example\x00")
     # SRV targets must not be compressed, so a target under the key cannot be precomputed.
-    assert ready("@ 30 SRV 1 2 3 mail.KEY.")[0] == ZONE_VERSION
+    assert ready("@ 30 SRV 1 2 3 mail.KEY.")[0] == ZONE_BLOCK_VERSION
     long = ".".join(["a" * 60] * 2)
     answers = ready(f"@ 30 NS {long}.KEY.")
     assert find_answer(answers, b"", 2).records.endswith(APEX)
@@ -90,11 +90,11 @@ def test_rfc8482_any_is_one_rrset():
 
 
 def test_marker_appears_only_at_entry_starts():
-    mark = packet_answers.DEFAULT_MARK
-    place = slice(packet_answers.MARK_OFFSET, packet_answers.INDEX_OFFSET)
-    plain = packet_answers.pack_answers({b"\x01a": {TXT: CutRRset(1, [(b"\x01x",)])}})
+    mark = packet_answers.DEFAULT_MARKER
+    place = slice(packet_answers.MARKER_OFFSET, packet_answers.INDEX_OFFSET)
+    plain = packet_answers.pack_answers({b"\x01a": {TXT: SplitRRset(1, [(b"\x01x",)])}})
     assert plain[place] == mark
-    tricky = {b"\x02" + mark: {TXT: CutRRset(1, [(b"\x04\xff\xfd\xff\xfc",)])}}
+    tricky = {b"\x02" + mark: {TXT: SplitRRset(1, [(b"\x04\xff\xfd\xff\xfc",)])}}
     answers = packet_answers.pack_answers(tricky)
     assert answers[place] not in (b"\xff\xfe", b"\xff\xfd", b"\xff\xfc")
     assert find_answer(answers, b"\x02" + mark, TXT).record_count == 1
@@ -104,9 +104,9 @@ def test_marker_appears_only_at_entry_starts():
 
 
 def test_block_size_is_bounded():
-    big = {bytes((1, octet)): {TXT: CutRRset(1, [(bytes(1000),)])} for octet in range(100)}
+    big = {bytes((1, octet)): {TXT: SplitRRset(1, [(bytes(1000),)])} for octet in range(100)}
     answers = packet_answers.pack_answers(big)
-    assert DNS_READY_BYTES - 2_000 < len(answers) <= DNS_READY_BYTES
+    assert DNS_PRECOMPUTED_BYTES - 2_000 < len(answers) <= DNS_PRECOMPUTED_BYTES
     assert find_answer(answers, b"\x01\x00", TXT).record_count == 1
 
 
@@ -123,7 +123,7 @@ def ancestors(name):
 @settings(max_examples=300)
 @given(st.dictionaries(owners, st.dictionaries(types, rdatas, max_size=3), max_size=6), owners, types)
 def test_lookup_is_correct_for_arbitrary_octets(data, other, rrtype):
-    names = {owner: {kind: CutRRset(60, list(of[kind])) for kind in of} for owner, of in data.items()}
+    names = {owner: {kind: SplitRRset(60, list(of[kind])) for kind in of} for owner, of in data.items()}
     answers = packet_answers.pack_answers(names)
     for owner in (*names, other):
         result = find_answer(answers, owner, rrtype)

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from aspen.dns.text.presentation import check_rdata, format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import split_words
-from aspen.dns.text.user_input import typed_words
+from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.name import ROOT
 from aspen.errors import InputError
 from aspen.identity import Identity
@@ -80,7 +80,7 @@ def is_refused(function: Callable[..., object], *arguments: object) -> bool:
 
 
 def typed(rrtype: int, data: str) -> bytes:
-    return parse_rdata(rrtype, typed_words(rrtype, data), ROOT)
+    return parse_rdata(rrtype, split_user_data(rrtype, data), ROOT)
 
 
 @needs_judge
@@ -224,7 +224,7 @@ def test_input_that_would_lose_data_is_rejected():
         (type_number("URI"), "10 1 https://x.example/;a"),
     ):
         with pytest.raises(InputError, match="put the field in quotes"):
-            typed_words(rrtype, data)
+            split_user_data(rrtype, data)
     for data in (r"C:\dir", r'"^\\\d+$"'):
         with pytest.raises(InputError, match="for a backslash"):
             typed(TXT, data)

@@ -13,9 +13,9 @@ from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
 
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
-from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESHES_BEGUN
+from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
 from aspen.state.commands import ClockRewind
-from aspen.state.zones.commands import ZoneChunk, ZoneNotice, ZoneRefresh
+from aspen.state.zones.commands import ZoneChunk, ZoneRefresh, ZoneSecondaryStatus
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
@@ -170,7 +170,7 @@ async def test_notify_selects_the_primary_with_the_newest_serial(servers, member
 
 
 async def test_notify_clears_an_error_and_is_rate_limited(server, member, monkeypatch):
-    monkeypatch.setattr("aspen.limits.ZONE_NOTICES_APART_MS", 400)
+    monkeypatch.setattr("aspen.limits.NOTIFY_RECORD_INTERVAL_MS", 400)
     began_s = time.monotonic()
     server.serial = 4
     await member.notified(APEX)
@@ -224,15 +224,15 @@ async def test_rejected_zone_leaves_nothing_staged(server, member):
 
 
 async def test_unresponsive_primaries_do_not_block_other_zones(server, member, monkeypatch):
-    monkeypatch.setattr("aspen.limits.ZONE_REFRESH_BEGUN_MS", 200)
-    silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESHES_BEGUN + 1)]
+    monkeypatch.setattr("aspen.limits.ZONE_REFRESH_START_MS", 200)
+    silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESH_START_SLOTS + 1)]
     for apex in silent:
         await member.follow(apex, [server.address])
     server.serial = 6
     server.silent = silent
     asked = member.asked.call_count
     await asyncio.gather(*map(member.notified, silent))
-    await member.until(lambda: member.asked.call_count >= asked + ZONE_REFRESHES_BEGUN)
+    await member.until(lambda: member.asked.call_count >= asked + ZONE_REFRESH_START_SLOTS)
     await member.notified(APEX)
     await member.wait_for_serial(6)
     assert member.asked.call_count == asked + len(silent) + 1, "no refresh was abandoned"
@@ -254,9 +254,9 @@ async def test_failed_secondary_setup_changes_nothing(server):
 
 async def test_notify_is_accepted_only_from_primaries(node, monkeypatch):
     def stored() -> int:
-        return sum(isinstance(command, ZoneNotice) and command.notified for command in node.commands)
+        return sum(isinstance(command, ZoneSecondaryStatus) and command.notified for command in node.commands)
 
-    monkeypatch.setattr("aspen.limits.ZONE_NOTICES_APART_MS", 0)
+    monkeypatch.setattr("aspen.limits.NOTIFY_RECORD_INTERVAL_MS", 0)
     for serial, count in ((5, 0), (4, 0), (6, 1), (None, 2)):
         reply = await notify(node, serial)
         assert (reply.rcode(), reply.opcode(), stored()) == (NOERROR, dns.opcode.NOTIFY, count)

@@ -17,7 +17,7 @@ from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, ZoneError
-from aspen.limits import DNSSEC_CACHED_S
+from aspen.limits import DNSSEC_MAX_CACHE_TTL_S
 from tests.support.dns.rollover_model import HOSTS, NONE, Answer, RolloverWorld, ds_answers
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
 
@@ -93,7 +93,9 @@ class Walk:
         seen = [answers_of(world, zone) for zone in self.zones]
         seen += [each.answers for each in self.secondaries if world.now_s < each.expires_s]
         seen += [] if ABOVE in self.zones else [ds_answers(world)]
-        capped = ({answer: min(ttl_s, DNSSEC_CACHED_S) for answer, ttl_s in each.items()} for each in seen)
+        capped = (
+            {answer: min(ttl_s, DNSSEC_MAX_CACHE_TTL_S) for answer, ttl_s in each.items()} for each in seen
+        )
         world.caches.learn(world.now_s, *capped)
 
     async def pass_time(self) -> None:

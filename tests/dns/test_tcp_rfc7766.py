@@ -223,7 +223,7 @@ async def test_oldest_handshake_is_evicted(listener, monkeypatch):
 async def test_handshakes_per_client_are_limited(listener, monkeypatch):
     monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
     await listener.open(tls=True)
-    monkeypatch.setattr("aspen.tcp.clients.Clients.limited_as", lambda *_: "192.0.2.1")
+    monkeypatch.setattr("aspen.tcp.clients.Clients.limit_key", lambda *_: "192.0.2.1")
     waiting = [await listener.connect(ssl=None) for _ in range(5)]
     await eventually(lambda: listener.refused_handshakes == 2)
     assert listener.handshakes == 3

@@ -10,10 +10,10 @@ import pytest
 
 from aspen.api import RecordChange
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.tsig import TsigSigner, read_tsig, unsigned_form
+from aspen.dns.wire.tsig import TsigSigner, read_tsig, strip_tsig
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ZoneError
-from aspen.limits import DNS_TRANSFER_SILENCE_MS, TSIG_UNSIGNED
+from aspen.limits import DNS_TRANSFER_IDLE_MS, TSIG_UNSIGNED
 from tests.support.dns.scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
 from tests.support.dns.zone_parts import take
 from tests.support.state.zone_node import HEAD
@@ -55,7 +55,7 @@ async def test_axfr_with_and_without_tsig_and_spooling(node, monkeypatch):
     for key in ("", "#Transfer.Example"):
         form, records = await take(node.at + key, KEY)
         assert (form, sorted(records)) == ("AXFR", sorted(records_of(HEAD.format(1) + text)))
-        monkeypatch.setattr("aspen.limits.DNS_TRANSFER_KEPT_BYTES", 50_000)
+        monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SPOOL_BYTES", 50_000)
 
 
 async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero():
@@ -79,7 +79,7 @@ async def test_rfc8945_5_3_1_unsigned_intermediate_messages(every, last, is_good
     """Every `every`-th message is signed, and the final one if `last` is set."""
 
     async def signed_now_and_then(query: bytes, _reader: Any):
-        plain = query[:2] + unsigned_form(query, tsig := read_tsig(query))[2:]
+        plain = query[:2] + strip_tsig(query, tsig := read_tsig(query))[2:]
         first = message_of(plain, "1")
         others = [*[message_of(plain, "A")] * 110, message_of(plain, "1")]
         signer = TsigSigner(KEY, tsig.mac)
@@ -146,7 +146,7 @@ async def test_stalled_or_slow_primary_times_out(turn_clock, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_TRANSFER_BYTES_PER_S", 100_000)
 
     async def silent(_query: bytes, reader: asyncio.StreamReader):
-        turn_clock(DNS_TRANSFER_SILENCE_MS / 1_000)
+        turn_clock(DNS_TRANSFER_IDLE_MS / 1_000)
         yield await reader.read()
 
     async def trickle(query: bytes, reader: asyncio.StreamReader):
@@ -159,7 +159,7 @@ async def test_stalled_or_slow_primary_times_out(turn_clock, monkeypatch):
 
     with failing("s, before its first record"):
         await take_messages(silent)
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SILENCE_MS", 500)
+    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_IDLE_MS", 500)
     with failing(r"nothing or too little for .* after 2"):
         await take_messages(trickle)
 

@@ -49,7 +49,7 @@ def verdict(query: bytes, now_s: int = NOW_S, key: TsigKey = KEY) -> Any:
 
 def reply_to(query: bytes, rcode: int = 0) -> bytes:
     """Build an unsigned reply with the question, as the pipeline would."""
-    message = dns.message.make_response(dns.message.from_wire(ours.unsigned_form(query, read_tsig(query))))
+    message = dns.message.make_response(dns.message.from_wire(ours.strip_tsig(query, read_tsig(query))))
     message.set_rcode(rcode)
     return message.to_wire()
 

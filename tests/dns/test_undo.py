@@ -6,7 +6,7 @@ from base64 import b64encode
 import dns.update
 import pytest
 
-from aspen.state.zones.commands import ZoneBy
+from aspen.state.zones.commands import ZoneAttributed
 from tests.support.dns.validators import resolved, strict_unbound, stub
 from tests.support.state.real_node import set_limit
 from tests.support.state.zone_node import HEAD, OPEN, ZONE, op, zone_node
@@ -165,7 +165,7 @@ async def test_random_changes_and_undos_agree_with_a_model(node, signed):
 async def test_concurrent_change_is_kept_or_fails_the_undo(node):
     for text, name, status in (("", "late", 200), (MANY, "later", 200), (MANY, "h1", 409)):
         await import_zone(node, text)
-        node.before_next(ZoneBy, op("set", name, "A", "192.0.2.99", ttl=5))
+        node.before_next(ZoneAttributed, op("set", name, "A", "192.0.2.99", ttl=5))
         assert (await undo(node)).status == status
         assert (await content(node))[f"{name}.{NAME}", "A"] == (5, "192.0.2.99")
 

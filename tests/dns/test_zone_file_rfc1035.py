@@ -19,9 +19,9 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone_file import MasterFileReader, record_text, write_master_file
+from aspen.dns.zones.zone_file import ZoneFileReader, record_text, write_zone_file
 from aspen.errors import DnsWireError, InputError, MasterFileError
-from aspen.limits import MASTER_ENTRY_BYTES
+from aspen.limits import ZONE_FILE_ENTRY_BYTES
 from tests.support.dns.dns_zones import raising, read_master_file
 from tests.support.dns.encrypted import needs
 
@@ -93,7 +93,7 @@ def short(records: Iterable[ZoneRecord]) -> list[str]:
 
 def fed(chunks: Iterable[bytes], mistakes: list[MasterFileError] | None = None) -> list:
     """Return the records with their line numbers. Errors are appended to `mistakes` if given, or raised."""
-    reader = MasterFileReader(ORIGIN, 3_600, None if mistakes is None else mistakes.append)
+    reader = ZoneFileReader(ORIGIN, 3_600, None if mistakes is None else mistakes.append)
     return [*(each for piece in chunks for each in reader.feed(piece)), *reader.finish()]
 
 
@@ -106,7 +106,7 @@ def written(records: Iterable[ZoneRecord]) -> str:
     for owner, rrtype, ttl, rdata in records:
         node = nodes.setdefault(owner, {})
         node[rrtype] = RRset(ttl, (*node.get(rrtype, RRset(0, ())).rdatas, rdata))
-    return "".join(write_master_file(ORIGIN, nodes.items()))
+    return "".join(write_zone_file(ORIGIN, nodes.items()))
 
 
 def by_dnspython(text: str, origin: str = "example.com.") -> set[tuple[bytes, int, int, bytes]]:
@@ -292,7 +292,7 @@ def test_non_text_input_is_reported(tmp_path):
 
 def test_length_limit_applies_per_entry_and_reports_the_line():
     first = b"a A 192.0.2.1\n"
-    much = MASTER_ENTRY_BYTES
+    much = ZONE_FILE_ENTRY_BYTES
     for data, line, expected_message in (
         (b"a TXT (\n" + b"\n" * much + b'"x" )\n', 1, "an entry is longer"),
         ((b"a TXT (" + b"a" * 10_000 + b"\n") * 100, 1, "an entry is longer"),
@@ -301,7 +301,7 @@ def test_length_limit_applies_per_entry_and_reports_the_line():
     ):
         for size in (10_000, 10_000_000):
             with pytest.raises(MasterFileError, match=f"^line {line}: {expected_message}"):
-                list(chain.from_iterable(map(MasterFileReader(ORIGIN, 3_600, raising).feed, cut(data, size))))
+                list(chain.from_iterable(map(ZoneFileReader(ORIGIN, 3_600, raising).feed, cut(data, size))))
     between = b"\n" * much + b"; a comment\n" * (much // 8)
     assert [line for line, _ in fed([first + between + first])] == [1, between.count(b"\n") + 2]
 

@@ -6,12 +6,12 @@ import threading
 import pytest
 
 from aspen.errors import CommandError, ControlPlaneError
-from aspen.limits import CHECKPOINT_UNREACHED_MS, CHECKPOINTS_KEPT, RAFT_MEMBERS
+from aspen.limits import HASH_CHECK_UNREACHABLE_TIMEOUT_MS, HASH_CHECKS_KEPT, RAFT_MEMBERS
 from aspen.raft.core.ports import open_envelope
 from aspen.raft.node.storage import RaftStorage
 from aspen.state import commands, state_hash
 from aspen.state.commands import Checkpoint, CheckpointReport
-from aspen.state.state_hash import Checkpoints, hash_state
+from aspen.state.state_hash import StateHashChecks, hash_state
 from tests.support.driver.in_process import Member, Network, cluster, put, state_of
 from tests.support.state.one_member import OneMember
 from tests.support.state.stores import opened
@@ -69,7 +69,7 @@ async def test_majority_decides_and_leader_breaks_ties(turn_clock, members):
     assert states(await one.compare_states(0, index)) == ["differs", "alike", "silent"]
     asked = asyncio.ensure_future(two.compare_states(3_600_000, index))
     await asyncio.sleep(0)
-    turn_clock(CHECKPOINT_UNREACHED_MS / 1000)
+    turn_clock(HASH_CHECK_UNREACHABLE_TIMEOUT_MS / 1000)
     report = await asyncio.wait_for(asked, 30)
     assert (report.index, [member.reached for member in report.members]) == (index, [True, True, False])
 
@@ -115,12 +115,12 @@ def test_hash_depends_on_every_byte_and_position(tmp_path):
 
 
 def test_hashing_is_aborted_when_the_store_is_released(tmp_path, monkeypatch):
-    monkeypatch.setattr(state_hash, "CHECKPOINT_BATCH_PAIRS", 1)
-    monkeypatch.setattr(state_hash, "CHECKPOINT_PAUSE_MS", 20)
+    monkeypatch.setattr(state_hash, "HASH_BATCH_PAIRS", 1)
+    monkeypatch.setattr(state_hash, "HASH_BATCH_SLEEP_MS", 20)
     hashes = {}
     with opened(tmp_path) as store:
         fill(store, {b"%04d" % i: b"v" for i in range(1_000)})
-        checkpoints = Checkpoints(store, hashes.__setitem__)
+        checkpoints = StateHashChecks(store, hashes.__setitem__)
         checkpoints.take(1)
         checkpoints.take(2)  # one at a time
         assert sum(thread.name == "aspen-hash" for thread in threading.enumerate()) == 1
@@ -129,11 +129,11 @@ def test_hashing_is_aborted_when_the_store_is_released(tmp_path, monkeypatch):
 
 
 def test_node_can_stop_while_hashing_starts(store, monkeypatch):
-    checkpoints = Checkpoints(store, lambda index, digest: None)
+    checkpoints = StateHashChecks(store, lambda index, digest: None)
     start = threading.Thread.start
 
     def start_late(thread: threading.Thread) -> None:
-        checkpoints.give_up()
+        checkpoints.abort()
         start(thread)
 
     with monkeypatch.context() as patched:
@@ -142,12 +142,12 @@ def test_node_can_stop_while_hashing_starts(store, monkeypatch):
 
 
 def test_stored_reports_are_bounded(store):
-    checkpoints = Checkpoints(store, lambda index, digest: None)
-    for index in range(3 * CHECKPOINTS_KEPT):
+    checkpoints = StateHashChecks(store, lambda index, digest: None)
+    for index in range(3 * HASH_CHECKS_KEPT):
         for node_id in range(1, 4 * RAFT_MEMBERS):
             checkpoints.reported(CheckpointReport(index, node_id, b"d" * 32))
     assert checkpoints.reports(0) == {}
-    assert len(checkpoints.reports(3 * CHECKPOINTS_KEPT - 1)) == 2 * RAFT_MEMBERS
+    assert len(checkpoints.reports(3 * HASH_CHECKS_KEPT - 1)) == 2 * RAFT_MEMBERS
 
 
 def test_report_must_contain_a_hash():

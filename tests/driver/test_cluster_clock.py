@@ -89,8 +89,8 @@ def test_slow_reply_is_discarded():
 def test_an_unreachable_wrong_clock_is_forgotten():
     node = Machine()
     node.hears(MONTH_MS)
-    node.elapsed_ms += limits.CLOCK_DISSENT_MS + 1
-    node.clock.keep_readings_of([2])
+    node.elapsed_ms += limits.CLOCK_OUTLIER_TTL_MS + 1
+    node.clock.prune_readings([2])
     node.clock.update()
     assert node.clock.uncertainty_ms == 0
 
@@ -98,8 +98,8 @@ def test_an_unreachable_wrong_clock_is_forgotten():
 def test_a_partitioned_node_keeps_the_majoritys_time():
     node = Machine(MONTH_MS)
     node.hears(0, 0)
-    node.elapsed_ms += limits.CLOCK_READING_MS
-    node.clock.keep_readings_of([2, 3])
+    node.elapsed_ms += limits.CLOCK_READING_TTL_MS
+    node.clock.prune_readings([2, 3])
     node.clock.update()
     assert node.clock.wall_ms() == node.true_ms
 

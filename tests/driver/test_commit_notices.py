@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.limits import RAFT_COMMIT_ASKED_MS, RAFT_COMMIT_NOTICE_MS
+from aspen.limits import RAFT_COMMIT_NOTICE_BYPASS_MS, RAFT_COMMIT_NOTICE_MS
 from aspen.raft.core.messages import Entry, Message, MessageType
 from aspen.raft.node.commit_notices import CommitNotices
 
@@ -94,7 +94,7 @@ def test_waiting_follower_is_notified_immediately(leader, question):
     assert leader.took() == [notice(2, 5)]
     leader.notices.pass_on([notice(2, 6), notice(3, 6)])
     assert leader.took() == [notice(2, 6)]
-    leader.passes(RAFT_COMMIT_ASKED_MS + 1)
+    leader.passes(RAFT_COMMIT_NOTICE_BYPASS_MS + 1)
     assert leader.took() == [notice(3, 6)]
     leader.notices.pass_on([notice(2, 7)])
     assert leader.took() == []

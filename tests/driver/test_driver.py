@@ -118,7 +118,7 @@ def fill_disk(member: Member, monkeypatch) -> None:
 
 
 async def test_leader_with_full_disk_hands_over_and_recovers(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.raft.node.writer.RAFT_ROOM_RETRY_MS", 20)
+    monkeypatch.setattr("aspen.raft.node.writer.RAFT_DISK_FULL_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
         full, other = members[1], members[2]
@@ -217,13 +217,13 @@ async def test_an_ignored_offer_is_repeated(tmp_path, monkeypatch, short_log, me
     with monkeypatch.context() as lost:
         lost.setattr(back.consensus.shell.intake, "begin", begin := Mock())
         await members[1].until(lambda: begin.called)
-    monkeypatch.setattr("aspen.limits.SNAPSHOT_ASK_MS", 50)
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_REQUEST_TIMEOUT_MS", 50)
     await back.until(lambda: back.replaced)
 
 
 async def test_no_room_for_a_snapshot_is_a_disk_fault(tmp_path, monkeypatch, short_log, members):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_OFFER_MS", 3_600_000)
-    monkeypatch.setattr("aspen.limits.SNAPSHOT_NO_ROOM_MS", 300)
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_DISK_FULL_MS", 300)
     monkeypatch.setattr("aspen.limits.DISK_REPORT_MS", 20)
     leader = members[1]
     with monkeypatch.context() as full:

@@ -193,7 +193,7 @@ async def test_change_requires_a_reachable_quorum(members, leader):
     await miss(members, 3)
     with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
         await leader.control.remove(2, timeout_ms=0)
-    alive.control.silent = lambda: {3}
+    alive.control.unreachable_members = lambda: {3}
     for through in (leader, alive):  # a rejected change must not transfer leadership
         with pytest.raises(ControlPlaneError.Failed, match="node 3 is unreachable"):
             await through.control.remove(1, timeout_ms=0)

@@ -18,7 +18,7 @@ WELL = "healthy: "
 SECOND_STANDS = [([second, 7], 0, second * 1000) for second in range(12)]
 """Heartbeats of the workers, the number of their restarts, and when both were seen."""
 RESTARTED = [([1], 0, 0), ([2], 1, 1_000)]
-SHOWN_MS = 1_000 + limits.DNS_WORKER_RESTART_SHOWN_MS
+SHOWN_MS = 1_000 + limits.DNS_WORKER_DEGRADED_MS
 SILENT = "UDP workers not responding: "
 NO_LEADER = "no leader is known"
 CASES = {
@@ -33,7 +33,7 @@ CASES = {
         ({"at_ms": 1_000_000}, WELL),
         ({"started": False}, "degraded: the UDP workers are starting"),
         ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 (of 2)"),
-        ({"pulses": SECOND_STANDS, "at_ms": 11_001 + limits.DNS_WORKER_SILENT_MS}, f"unhealthy: {SILENT}*"),
+        ({"pulses": SECOND_STANDS, "at_ms": 11_001 + limits.DNS_WORKER_STUCK_MS}, f"unhealthy: {SILENT}*"),
         ({"pulses": [*SECOND_STANDS, ([12, 8], 0, 12_000)], "at_ms": 12_000}, WELL),
         ({"pulses": RESTARTED, "at_ms": 2_000}, "degraded: * restarted 1 s ago"),
         ({"pulses": [*RESTARTED, ([3], 1, SHOWN_MS)], "at_ms": SHOWN_MS}, WELL),
@@ -79,7 +79,7 @@ CASES = {
     ],
     "clock": [
         ({"ahead_ms": 0}, WELL),
-        ({"ahead_ms": limits.CLOCK_DIFFERENCE_MS}, "degraded: * 5.0 s ahead of *"),
+        ({"ahead_ms": limits.CLOCK_TOLERANCE_MS}, "degraded: * 5.0 s ahead of *"),
         ({"ahead_ms": -3_600_000}, "degraded: this node's clock is 3600.0 s behind the other nodes"),
     ],
 }

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from aspen.errors import InvariantViolation, NoLeader, OutcomeUnknown, Overloaded
-from aspen.limits import RAFT_ASKED_AGAIN_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
+from aspen.limits import RAFT_CLIENT_RECHECK_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
 from aspen.raft.core.messages import Entry
 from aspen.raft.core.pending import PendingProposals, PendingReads
 from aspen.raft.core.ports import ApplyJob, open_envelope
@@ -184,7 +184,7 @@ class Caller:
 
 async def test_abandoned_write_is_not_proposed(proposals, monkeypatch):
     """The client disconnected, or the caller was cancelled, while no leader was known."""
-    monkeypatch.setattr("aspen.limits.RAFT_ASKED_AGAIN_MS", 0)
+    monkeypatch.setattr("aspen.limits.RAFT_CLIENT_RECHECK_MS", 0)
     callers, futures = [Caller() for _ in range(3)], []
     for n, caller in enumerate(callers):
         trace = Trace(f"r{n}", carried=True, began_s=0)
@@ -208,7 +208,7 @@ async def test_client_liveness_is_checked_only_for_delayed_writes(proposals):
     trace.client = caller = Caller()
     caller.gone = True
     proposals.add(b"command", asyncio.Future(), 0, trace=trace)
-    assert [command for _, command in proposals.take(RAFT_ASKED_AGAIN_MS / 1_000)] == [b"command"]
+    assert [command for _, command in proposals.take(RAFT_CLIENT_RECHECK_MS / 1_000)] == [b"command"]
 
 
 async def test_rejected_write_counts_as_one_failure(proposals):

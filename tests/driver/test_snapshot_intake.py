@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from aspen.raft.core.messages import Message, MessageType, Snapshot
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.snapshots import Manifest, Reference, SnapshotIntake
+from aspen.raft.node.snapshots import Manifest, Reference, SnapshotReceiver
 from aspen.state.store.environment import Store
 
 
@@ -15,7 +15,7 @@ async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
     answers = [msgpack.encode(Manifest(False)), msgpack.encode(Manifest(True)), b""]
     stream, received = Mock(send=AsyncMock(), receive=AsyncMock(side_effect=answers)), asyncio.Queue()
     store = Store.open(tmp_path)
-    intake = SnapshotIntake(store, AsyncMock(return_value=stream), received.put_nowait)
+    intake = SnapshotReceiver(store, AsyncMock(return_value=stream), received.put_nowait)
     try:
         for offer_id in (b"withdrawn", b"valid"):
             reference = msgpack.encode(Reference(offer_id, 1, Roster()))
@@ -37,7 +37,7 @@ async def test_a_new_leader_supersedes_a_transfer_without_progress(tmp_path, mon
 
     store = Store.open(tmp_path)
     received = asyncio.Queue()
-    intake = SnapshotIntake(store, open_stream, received.put_nowait)
+    intake = SnapshotReceiver(store, open_stream, received.put_nowait)
     try:
         for leader_id in (1, 2):
             reference = msgpack.encode(Reference(b"offer", leader_id, Roster()))

@@ -98,7 +98,7 @@ def test_compaction_drops_only_applied_log_entries(large):
         assert log.node.endpoint_id == MEMBERS[3].endpoint_id
 
 
-@pytest.mark.parametrize("step", ["storage.copy_own_part", "environment.make_current"])
+@pytest.mark.parametrize("step", ["storage.copy_local_state", "environment.make_current"])
 def test_interrupted_compaction_keeps_the_old_store(large, step):
     before = state(large)
     script = (

@@ -20,7 +20,7 @@ RECORDS = 3_900
 
 
 def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(tmp_path):
-    with running(tmp_path, 1, enter=with_limits(DNS_WORKER_SILENT_MS=1_500)) as (node,):
+    with running(tmp_path, 1, enter=with_limits(DNS_WORKER_STUCK_MS=1_500)) as (node,):
         wait_until(lambda: node.probe("/healthz").status == 200, "it is alive")
         with node.paused(*node.workers_alive()):
             wait_until(lambda: node.probe("/healthz").status == 503, "it isn't alive")
@@ -64,7 +64,7 @@ def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
 @pytest.mark.long
 def test_one_stuck_worker_stops_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "900000"}
-    impatient = with_limits(DNS_WORKER_SILENT_MS=2_000)
+    impatient = with_limits(DNS_WORKER_STUCK_MS=2_000)
     with running(tmp_path, 1, settings=settings, workers=2, enter=impatient) as (node,):
         wait_until(lambda: "service_ready" in node.log(), "it is ready")
         with node.paused(min(node.workers_alive())):

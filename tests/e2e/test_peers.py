@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from aspen.limits import GOSSIP_KNOWN_MS
+from aspen.limits import GOSSIP_NODE_TTL_MS
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.processes import wait_until
@@ -16,7 +16,9 @@ def peers_of(node: NodeProcess) -> dict:
 
 
 def hears_all(node: NodeProcess, everyone: list[NodeProcess]) -> bool:
-    heard = {key for key, peer in peers_of(node).items() if 0 <= peer["announced_ms_ago"] <= GOSSIP_KNOWN_MS}
+    heard = {
+        key for key, peer in peers_of(node).items() if 0 <= peer["announced_ms_ago"] <= GOSSIP_NODE_TTL_MS
+    }
     return all(other.identity.z32 in heard for other in everyone if other is not node)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, ControlPlaneError
-from aspen.limits import CHECKPOINT_MS, CONTROL_MAX_MS, CONTROL_MS, HTTP_CONTROL_BYTES
+from aspen.limits import CONTROL_MAX_MS, CONTROL_MS, HASH_CHECK_TIMEOUT_MS, HTTP_CONTROL_BYTES
 from tests.support.http.http_fakes import Client
 from tests.support.http.served_node import get
 
@@ -198,7 +198,7 @@ async def test_control_requests_are_forwarded_and_return_the_status(node):
         report = (await node.post("/v1/cluster/check", body)).json
         assert (report["index"], report["alike"]) == (42, False)
         assert report["members"][1] == {"node_id": 2, "state": "silent", "hash": None, "reached": True}
-    assert changes == [("check", 5, 0), ("check", CHECKPOINT_MS, 0)]
+    assert changes == [("check", 5, 0), ("check", HASH_CHECK_TIMEOUT_MS, 0)]
 
 
 async def test_control_errors_map_to_status_codes(node):

@@ -18,8 +18,8 @@ import pytest
 
 from aspen import errors
 from aspen.client import Client, Lock, NodeClient, NodeZones, Session, parse_addr
-from aspen.client.calls import HttpAnswer, NodeCalls, parse_url, response_error
-from aspen.client.plain import PlainNode, finish
+from aspen.client.calls import HttpResponse, NodeCalls, parse_url, response_error
+from aspen.client.plain import BlockingNodeClient, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.limits import CLIENT_CONNECT_MS
 from tests.support.http.http_fakes import within
@@ -44,7 +44,7 @@ async def async_client(address: str, action: Action, **options: Any) -> Any:
 
 
 async def blocking_client(address: str, action: Action, **options: Any) -> Any:
-    return await asyncio.to_thread(lambda: finish(action(PlainNode(address, **options))))
+    return await asyncio.to_thread(lambda: finish(action(BlockingNodeClient(address, **options))))
 
 
 @pytest.fixture(params=[async_client, blocking_client])
@@ -215,7 +215,7 @@ async def test_export_has_an_idle_timeout_but_no_deadline(nodes):
             await client.ask("GET", "/")
         rest.set_result(b"4\r\nrest\r\n0\r\n\r\n")
         assert [part async for part in parts] == [b"rest"]
-    nodes.limit(CLIENT_SILENCE_MS=100)
+    nodes.limit(CLIENT_IDLE_TIMEOUT_MS=100)
     async with fake_node(half, keep_open=True) as node, NodeClient(node.address) as client:
         with pytest.raises(ClientUnavailable, match="timed out"):
             _ = [part async for part in NodeZones(client).export_parts("example.com")]
@@ -231,17 +231,19 @@ class SlowImportClient(NodeCalls):
         self.polls = 0
         self.done = asyncio.Event()
 
-    async def request(self, method: str, *_: object, body=None, timeout_ms=1, **_more: object) -> HttpAnswer:
+    async def request(
+        self, method: str, *_: object, body=None, timeout_ms=1, **_more: object
+    ) -> HttpResponse:
         if method == "POST":
             assert timeout_ms == 0
             assert [piece async for piece in body] == [b"a zone"]
             await self.done.wait()
-            return HttpAnswer(b'{"serial": 2}', 0)
+            return HttpResponse(b'{"serial": 2}', 0)
         self.polls += 1
         if self.polls == self.steps:
             self.done.set()
         step = min(self.polls, self.steps)
-        return HttpAnswer(b'{"imports": [{"records": 3, "steps": %d}]}' % step, 0)
+        return HttpResponse(b'{"imports": [{"records": 3, "steps": %d}]}' % step, 0)
 
 
 async def a_zone() -> AsyncIterator[bytes]:
@@ -249,7 +251,7 @@ async def a_zone() -> AsyncIterator[bytes]:
 
 
 async def test_import_continues_while_it_makes_progress(nodes):
-    nodes.limit(CLIENT_SILENCE_MS=1)
+    nodes.limit(CLIENT_IDLE_TIMEOUT_MS=1)
     client = SlowImportClient(steps=20)
     assert await NodeZones(client).bring_in("example.com", a_zone()) == {"serial": 2}
     assert client.polls == 20
@@ -258,7 +260,7 @@ async def test_import_continues_while_it_makes_progress(nodes):
 
 
 async def test_client_fails_over_from_an_unresponsive_node(nodes, node):
-    nodes.limit(CLIENT_WATCH_SILENCE_MS=200)
+    nodes.limit(CLIENT_WATCH_IDLE_TIMEOUT_MS=200)
     async with fake_node(keep_open=True) as hung:
         addrs = [hung.address, node.url]
         # Concurrent failures all switch to the same next node.

@@ -106,7 +106,7 @@ async def test_progress_does_not_skip_a_pending_event(turn_clock, member, monkey
     watch = await member.open(ONE)
     assert await watch.event() == progress(0)
     with monkeypatch.context() as patched:
-        set_limit(patched, "WATCHERS_WOKEN", 0)
+        set_limit(patched, "WATCHER_WAKE_BATCH", 0)
         await member.apply(put(1, A), UNRELATED)
         for _ in range(2):
             turn_clock(HTTP_HEARTBEAT_MS / 1_000)
@@ -146,7 +146,7 @@ async def test_compacted_history_rejects_or_ends_the_watch(member, monkeypatch):
     watch = await member.open(ONE, 6)
     assert await indexes(watch, 5) == [6, 7, 8, 9, 10]
     with monkeypatch.context() as patched:
-        set_limit(patched, "WATCHERS_WOKEN", 0)
+        set_limit(patched, "WATCHER_WAKE_BATCH", 0)
         await member.apply(*LOG[10:])  # Events 11 to 25 are compacted before the watcher wakes.
     event = await watch.next_change()
     assert (event.name, event.data["error"], await watch.event()) == ("end", "compacted", None)

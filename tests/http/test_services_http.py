@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from aspen.client.calls import HttpAnswer, KvCalls
-from aspen.client.services import ServiceInstance, Services, check_of, check_within
+from aspen.client.calls import HttpResponse, KvCalls
+from aspen.client.services import ServiceInstance, Services, check_with_timeout, parse_check
 from aspen.errors import ClientNotFound
 from aspen.limits import KV_SCAN_MAX, SERVICE_INSTANCES
 from tests.support.http.http_fakes import within
@@ -163,11 +163,11 @@ class FakeCluster(KvCalls):
 
     in_dns = ""
 
-    async def call(self, method: str, *_: Any, body: bytes | None = None, **__: Any) -> HttpAnswer:
+    async def call(self, method: str, *_: Any, body: bytes | None = None, **__: Any) -> HttpResponse:
         if method == "DELETE":
             raise ClientNotFound(404, "not_found", "web has no instance a")
         self.in_dns += "-" if b'"passing":false' in body else "+"
-        return HttpAnswer(b'{"service":"web","id":"a","lease":1,"ttl_ms":15000,"revision":1}', 1)
+        return HttpResponse(b'{"service":"web","id":"a","lease":1,"ttl_ms":15000,"revision":1}', 1)
 
 
 @pytest.mark.parametrize(
@@ -191,15 +191,15 @@ async def test_instance_health_follows_the_check_thresholds(failures, successes,
 
 @pytest.mark.parametrize("ends", ["exit 0", "sleep 60"])
 async def test_a_check_leaves_no_processes(tmp_path, ends):
-    check = check_of(f"sleep 60 & echo $! > {tmp_path}/pid; {ends}", ServiceInstance(("192.0.2.7",)))
-    assert "no answer" in str(await check_within(check, 0.5))
+    check = parse_check(f"sleep 60 & echo $! > {tmp_path}/pid; {ends}", ServiceInstance(("192.0.2.7",)))
+    assert "no answer" in str(await check_with_timeout(check, 0.5))
     command = Path("/proc", (tmp_path / "pid").read_text().strip(), "cmdline")
     await within(30, lambda: not command.exists() or not command.read_bytes())
 
 
 async def test_check_ends_even_if_a_detached_process_holds_its_output(tmp_path):
     pid_file = tmp_path / "pid"
-    check = check_of(
+    check = parse_check(
         f"setsid sh -c 'echo $$ > {pid_file}; exec sleep 600'; :", ServiceInstance(("192.0.2.7",))
     )
     checking = asyncio.ensure_future(check())

@@ -6,7 +6,7 @@ import time
 import pytest
 import structlog
 
-from aspen.limits import TRACES, TRACES_PER_S
+from aspen.limits import TRACES_BURST, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
 from aspen.telemetry.tracing import RequestIds, Trace
 from tests.support.http.http_fakes import Client, turns_until, within
@@ -15,22 +15,22 @@ from tests.support.http.served_node import get
 
 def test_only_well_formed_request_ids_are_accepted():
     ids = RequestIds("p")
-    assert ids.of("a.B-9:/x=") == ("a.B-9:/x=", True)
+    assert ids.assign("a.B-9:/x=") == ("a.B-9:/x=", True)
     for other in (None, "", "a b", "a\r\nX: y", "é", "x" * 65):
-        request_id, is_from_client = ids.of(other)
+        request_id, is_from_client = ids.assign(other)
         assert (request_id[:2], is_from_client) == ("p-", False)
-    assert len({ids.of(None)[0] for _ in range(100)}) == 100
+    assert len({ids.assign(None)[0] for _ in range(100)}) == 100
 
 
 async def test_client_requested_tracing_is_rate_limited(node):
-    requests = [get("/", f"X-Request-Id: flood-{n}\r\n") for n in range(3 * TRACES)]
+    requests = [get("/", f"X-Request-Id: flood-{n}\r\n") for n in range(3 * TRACES_BURST)]
     with structlog.testing.capture_logs() as logs:
         start_s = time.monotonic()
         conn = await node.connect(get("/") + b"".join(requests))
-        ids = [(await conn.response()).headers["x-request-id"] for _ in range(1 + 3 * TRACES)]
+        ids = [(await conn.response()).headers["x-request-id"] for _ in range(1 + 3 * TRACES_BURST)]
     traced = [entry["request_id"] for entry in logs if entry["event"] == "request_answered"]
-    assert traced[:TRACES] == ids[1 : 1 + TRACES] == [f"flood-{n}" for n in range(TRACES)]
-    assert len(traced) <= TRACES + (time.monotonic() - start_s) * TRACES_PER_S
+    assert traced[:TRACES_BURST] == ids[1 : 1 + TRACES_BURST] == [f"flood-{n}" for n in range(TRACES_BURST)]
+    assert len(traced) <= TRACES_BURST + (time.monotonic() - start_s) * TRACES_PER_S
 
 
 def test_stages_add_up_to_the_total():
@@ -55,7 +55,7 @@ async def test_slow_operations_are_logged_within_bounds(turn_clock, nodes, slow_
         node.held.set()
         await asyncio.gather(*puts)
 
-    node = await nodes.start(slow_operation_ms=slow_ms, SLOW_LINES=3, SLOW_LINES_PER_S=1)
+    node = await nodes.start(slow_operation_ms=slow_ms, SLOW_LINES_BURST=3, SLOW_LINES_PER_S=1)
     with structlog.testing.capture_logs() as logs, turn_clock.stopped():
         for seconds, count in ((1.999, 1), (2.001, 5), (2.25, 2)):
             await run_slow_puts(seconds, count)

@@ -9,7 +9,7 @@ import structlog.testing
 from aspen.api import Consistency
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import OutcomeUnknown
-from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_SLICE, ZONE_STEP_RECORDS
+from aspen.limits import ZONE_CHECK_FINDINGS, ZONE_DIFF_COMMAND_RECORDS, ZONE_SLICE
 from aspen.state.zones.commands import ZoneChunk, ZoneEdit, ZoneStage, ZoneUpdate
 from tests.support.http.http_fakes import Connection, within
 from tests.support.state.real_node import set_limit
@@ -192,7 +192,7 @@ async def test_dry_run_reports_only_new_warnings(node, zone):
 
 
 async def test_invalid_requests_are_rejected(node, zone):
-    assert (await node.change({**A, "data": ["192.0.2.1"] * (ZONE_STEP_RECORDS + 1)})).status == 413
+    assert (await node.change({**A, "data": ["192.0.2.1"] * (ZONE_DIFF_COMMAND_RECORDS + 1)})).status == 413
     assert (await node.change(op("delete", "www", was={}))).status == 422
     assert (await node.change()).status == 413
     assert (await node.change({**A, "operation": 1})).json["error"] == "bad_json"

@@ -141,4 +141,4 @@ def test_refusal_with_invalid_unicode_can_be_encoded():
     ],
 )
 def test_relay_name_matching(names, matching, not_matching):
-    assert [name for name in matching + not_matching if core.is_called(name, names)] == matching
+    assert [name for name in matching + not_matching if core.matches_relay_name(name, names)] == matching

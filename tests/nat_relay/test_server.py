@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from aspen.errors import ConfigError
 from aspen.identity import Identity
-from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_UNPROVEN_PER_ADDRESS
+from aspen.limits import RELAY_DATAGRAM_BYTES, RELAY_HANDSHAKES_PER_ADDRESS
 from aspen.nat_relay.core import Datagram, Gone
 from tests.support.nat_relay.peers import COOKIE, macs
 from tests.support.net.peers import soon, until
@@ -201,7 +201,7 @@ async def test_slow_reader_loses_old_datagrams_and_blocks_no_other_client(relay,
 
 async def test_one_address_cannot_use_all_handshake_slots(relay, raw_client):
     nat_relay = await relay()
-    silent = [await raw_client(nat_relay) for _ in range(RELAY_UNPROVEN_PER_ADDRESS)]
+    silent = [await raw_client(nat_relay) for _ in range(RELAY_HANDSHAKES_PER_ADDRESS)]
     with pytest.raises(aiohttp.WSServerHandshakeError, match="503"):
         await raw_client(nat_relay)
     await (

@@ -111,7 +111,7 @@ async def test_unreachable_reports_are_throttled_except_on_connection_loss(turn_
     with turn_clock.stopped():
         for _ in range(10):
             assert not a.send(b, b"no address is known")
-            await advance(0.51 * limits.NET_UNREACHABLE_MS)
+            await advance(0.51 * limits.NET_UNREACHABLE_REPORT_INTERVAL_MS)
         assert drain(a.unreachable) == [b.id] * 5
         assert not a.send(b, b"still none")
         await advance()
@@ -125,7 +125,9 @@ async def test_unreachable_reports_are_throttled_except_on_connection_loss(turn_
 
 async def test_relays_are_tried_in_turn(turn_clock, advance, start_peer, b):
     sent_via = []
-    relays = SimpleNamespace(ways_to=lambda _: RELAYS, send=lambda relay, to, _: sent_via.append((relay, to)))
+    relays = SimpleNamespace(
+        candidate_relays=lambda _: RELAYS, send=lambda relay, to, _: sent_via.append((relay, to))
+    )
     a = await start_peer(1, relay=SimpleNamespace(serve=lambda _: relays))
     with turn_clock.stopped():
         for relay in (*RELAYS, RELAYS[0]):

@@ -113,12 +113,12 @@ def test_unacknowledged_bytes_are_those_the_peer_has_not_confirmed(pair):
 
 def test_receive_only_side_keeps_a_bounded_ack_history(pair):
     remembered = []
-    for _ in range(20 * limits.NET_BARE_ACKS):
+    for _ in range(20 * limits.NET_ACK_ONLY_PACKETS):
         pair.now += 1  # Have each packet acknowledged separately.
         pair.dialler.send_stream_data(2, b"x")
         pair.settle()
         remembered.append(len(pair.listener._spaces[Epoch.ONE_RTT].sent_packets))
-    assert limits.NET_BARE_ACKS <= max(remembered) <= 2 * limits.NET_BARE_ACKS
+    assert limits.NET_ACK_ONLY_PACKETS <= max(remembered) <= 2 * limits.NET_ACK_ONLY_PACKETS
     assert remembered.count(max(remembered)) > 1  # The history is trimmed repeatedly.
 
 

@@ -45,7 +45,7 @@ def test_sender_and_recipient_are_checked_except_for_forwarded_transfers(transpo
 
 
 async def test_only_members_are_dialled(transport, endpoint):
-    transport.greet([1, 2, 3, 9])
+    transport.connect_to([1, 2, 3, 9])
     assert endpoint.dial.mock_calls == [call(b"B"), call(b"C")]
     transport.peer_unreachable(b"C")
     assert endpoint.on_unreachable.mock_calls == [call(3)]

@@ -57,7 +57,7 @@ async def test_late_relay_is_used_immediately(turn_clock, relayed, nowhere):
     a.book.add(b.id, nowhere, "manual")
     a.send(b, b"hello")
     turn_clock(NET_RELAY_AFTER_MS / 1000)  # The direct dial's head start.
-    await until(lambda: relay.ways_to.called)
+    await until(lambda: relay.candidate_relays.called)
     assert b.inbox.empty()
     relay.works = True
     a.endpoint.relays_changed()

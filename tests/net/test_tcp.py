@@ -34,9 +34,9 @@ def wire(monkeypatch):
 
 async def connect_over_tcp(start_peer, host="127.0.0.1", dialled="127.0.0.1"):
     """Return two test peers, the first connected to the second over TCP."""
-    a = await start_peer(1, host=host, tcp_silence_ms=SILENCE_MS)
+    a = await start_peer(1, host=host, tcp_timeout_ms=SILENCE_MS)
     while True:
-        b = await start_peer(2, host=host, tcp_silence_ms=SILENCE_MS)
+        b = await start_peer(2, host=host, tcp_timeout_ms=SILENCE_MS)
         with suppress(OSError):  # Another process may be using this port number for TCP.
             b.endpoint.accept_tcp()
             break
@@ -118,7 +118,7 @@ async def test_only_repeatable_unacknowledged_frames_are_resent(pair):
 
 
 async def test_quic_is_used_without_a_tcp_listener_or_the_setting(start_peer, a, b):
-    tcp_peer = await start_peer(3, tcp_silence_ms=SILENCE_MS)
+    tcp_peer = await start_peer(3, tcp_timeout_ms=SILENCE_MS)
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # Like the endpoint, ignore TIME_WAIT.
         with suppress(OSError):  # The port is already in use.

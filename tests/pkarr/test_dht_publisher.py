@@ -193,7 +193,7 @@ async def test_health_warns_of_too_many_packets_for_the_rate(dht, tmp_path, monk
     bootstrap = ["{}:{}".format(*dht.address)]
     dns = {"dht_bootstrap_nodes": bootstrap, "enable_dht_publish": True, "dht_publish_per_sec": 1}
     async with real_node(tmp_path, dns=dns) as node, ClientSession(url_of(node)) as session:
-        await node.housekeeper.stop()
+        await node.leader_task_runner.stop()
         statuses = []
         for each in PACKETS[:3]:
             await node.proposer.propose(PacketPut(each.public_key, each.payload))

@@ -162,7 +162,7 @@ def test_help_shows_only_the_new_option(command, old, new):
 @pytest.mark.parametrize("option", ["--idempotency-key", "--once"])
 def test_idempotency_key_option_is_sent(option, monkeypatch):
     node = RecordingNode()
-    monkeypatch.setattr("aspen.client.plain.PlainNode.exchange", node.exchange)
+    monkeypatch.setattr("aspen.client.plain.BlockingNodeClient.exchange", node.exchange)
     assert run("kv", "put", "key", "value", option, "abc").exit_code == 0
     assert node.requests == [(b"value", {"Idempotency-Key": "abc"})]
 
@@ -170,7 +170,7 @@ def test_idempotency_key_option_is_sent(option, monkeypatch):
 @pytest.mark.parametrize("option", ["--check-parent", "--look"])
 def test_check_parent_option_sends_the_old_step(option, monkeypatch):
     node = RecordingNode()
-    monkeypatch.setattr("aspen.client.plain.PlainNode.exchange", node.exchange)
+    monkeypatch.setattr("aspen.client.plain.BlockingNodeClient.exchange", node.exchange)
     run("zone", "dnssec", "example.com", option, "--json")
     assert node.requests == [(b'{"step":"look"}', None)]
 

@@ -6,7 +6,13 @@ import pytest
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import StagedContent, StagedZone, ZoneFollow, ZoneNotice, ZoneStatus
+from aspen.state.zones.commands import (
+    StagedContent,
+    StagedZone,
+    ZoneSecondaryStatus,
+    ZoneSetPrimaries,
+    ZoneStatus,
+)
 from tests.support.state.zone_world import SOA, ZONE, World, a, add, basics, n, remove, soa
 
 APEX = n(ZONE)
@@ -28,7 +34,7 @@ def staged(world: World, *records: ZoneRecord) -> StagedContent:
 
 def follow(world: World, *records: ZoneRecord, serial: int = 7, replace: bool = False) -> Any:
     content = StagedZone(staged(world, *basics(ZONE, serial), *records))
-    return world.do(ZoneFollow(APEX, (PRIMARY,), content, replace))
+    return world.do(ZoneSetPrimaries(APEX, (PRIMARY,), content, replace))
 
 
 def refresh(world: World, serial: int, notices: int = 0, **what: Any) -> Any:
@@ -93,8 +99,8 @@ def test_nobody_else_changes_a_copy(world):
     assert world.update(ZONE, add(WWW), strict=False).rcode == 5
     assert world.do(c.ZoneConfigure(APEX, c.ZoneSettings(notify=("192.0.2.9",)))).status == "done"
     assert world.zone(ZONE).primaries == (PRIMARY,)
-    assert world.do(ZoneFollow(APEX, ())).status is ZoneStatus.DONE
-    assert world.do(ZoneFollow(APEX, ())).rule == "not-followed"
+    assert world.do(ZoneSetPrimaries(APEX, ())).status is ZoneStatus.DONE
+    assert world.do(ZoneSetPrimaries(APEX, ())).rule == "not-followed"
     assert world.update(ZONE, add(WWW), remove(WWW), add(WWW)).serial == 8
     assert world.zone(ZONE).followed is None
     assert refresh(world, 8).status is ZoneStatus.CONFLICT, "a transfer that was under way counts no more"
@@ -103,11 +109,14 @@ def test_nobody_else_changes_a_copy(world):
 def test_an_expired_zone_comes_back_by_a_refresh(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
-    assert world.do(ZoneNotice(APEX, zone_id + 1, expired=True)).status is ZoneStatus.NO_ZONE
-    for notice in (ZoneNotice(APEX, zone_id, notified=True), ZoneNotice(APEX, zone_id, error="no answer")):
+    assert world.do(ZoneSecondaryStatus(APEX, zone_id + 1, expired=True)).status is ZoneStatus.NO_ZONE
+    for notice in (
+        ZoneSecondaryStatus(APEX, zone_id, notified=True),
+        ZoneSecondaryStatus(APEX, zone_id, error="no answer"),
+    ):
         world.do(notice)
         assert not world.dns_changed, "caches stay"
-    world.do(ZoneNotice(APEX, zone_id, expired=True))
+    world.do(ZoneSecondaryStatus(APEX, zone_id, expired=True))
     assert world.dns_changed
     followed = world.zone(ZONE).followed
     assert (followed.expired, followed.state.notices, followed.state.handled) == (True, 1, 0)

@@ -12,7 +12,7 @@ PINNED = {
     "DNS_NAME_POINTERS": 127,
     "DNS_CNAME_CHAIN": 8,
     "DNS_ORIGIN_BYTES": 101,
-    "DNS_READY_BYTES": 65_535,
+    "DNS_PRECOMPUTED_BYTES": 65_535,
     "TTL_MAX_S": 2_147_483_647,
     "PKARR_PACKET_BYTES": 1_000,
     "PKARR_PAYLOAD_BYTES": 1_072,
@@ -68,7 +68,7 @@ PINNED = {
     "ZONE_DIFFERENCE_RECORDS": 5_000,
     "ZONE_REFRESH_ERROR_CHARS": 400,
     "HISTORY_AUTHOR_CHARS": 2_048,
-    "DNSSEC_LEAST_S": 86_400,
+    "DNSSEC_MIN_VALIDITY_S": 86_400,
 }
 """Add a line for a new bound. Never change a line: released versions apply the log with these values."""
 
@@ -79,7 +79,7 @@ NOT_REPLICATED = {
     "aspen.state.store.renewals.view": "how pending renewals are indexed in memory",
     "aspen.state.store.renewals.writer": "which renewals are deferred",
     "aspen.state.state_hash": "the state hashes that a node keeps in memory",
-    "aspen.limits.DNS_CHANGES": "when a node empties its DNS caches",
+    "aspen.limits.DNS_CHANGE_RING_SIZE": "when a node empties its DNS caches",
 }
 """The modules that may read `aspen.limits`, and the limit that any may read, with what they decide."""
 

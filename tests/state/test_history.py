@@ -170,7 +170,7 @@ async def test_a_deleted_zone_comes_back_with_keys_alias_and_delegation_for_a_we
 async def test_an_import_and_all_after_it_stay_for_a_week_whatever_the_bounds_of_the_zone(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
     set_limit(monkeypatch, "HISTORY_ZONE_ENTRIES", 2)
-    set_limit(monkeypatch, "HISTORY_FORGET_ENTRIES", 2)
+    set_limit(monkeypatch, "HISTORY_TRIM_ENTRIES", 2)
     for hosts in (10, 20):
         await bring_in(node, hosts)
     for change in texts(3):
@@ -188,7 +188,7 @@ async def test_at_the_bounds_of_all_zones_the_largest_and_the_repeated_lose_firs
     for _ in range(3):
         await bring_in(node, 10)
     for most, left in ((42, ([12], [12, 12])), (28, ([12], [12])), (14, ([], [12]))):
-        set_limit(monkeypatch, "HISTORY_KEPT_RECORDS", most)
+        set_limit(monkeypatch, "HISTORY_COPY_RECORDS", most)
         await node.expire_history()
         assert (kept(node, LOW), kept(node)) == left
     for change in texts(5, "x" * 1_000):

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from aspen.errors import StorageError
-from aspen.limits import DNS_CHANGES
+from aspen.limits import DNS_CHANGE_RING_SIZE
 from aspen.state.commands import Command, Rejected, encode_command
 from aspen.state.kv.commands import KvDelete, KvSet, KvTxn, TxnPut
 from aspen.state.level import CLUSTER_SETTING, LEVELS, check_level, cluster_level
@@ -48,12 +48,12 @@ def test_dns_sees_a_packet_once_it_is_stored_and_only_what_it_can_see_moves_its_
         assert member.answers(KEY)
 
 
-@pytest.mark.parametrize("count", [DNS_CHANGES, DNS_CHANGES + 1])
+@pytest.mark.parametrize("count", [DNS_CHANGE_RING_SIZE, DNS_CHANGE_RING_SIZE + 1])
 def test_changed_packets_are_told_one_by_one_up_to_a_number(count):
     member, payload = Member(), packet(1).payload
     keys = {number.to_bytes(32, "big") for number in range(count)}
     member.apply(*(PacketPut(key, payload) for key in keys))
-    assert member.machine.take_dns_changes() == (keys if count == DNS_CHANGES else None)
+    assert member.machine.take_dns_changes() == (keys if count == DNS_CHANGE_RING_SIZE else None)
     assert member.machine.take_dns_changes() == set()
 
 

@@ -60,7 +60,7 @@ def small_journal(monkeypatch):
     for name, value in small.items():
         monkeypatch.setattr(limits, f"RENEWAL_{name}", value)
     monkeypatch.setattr(limits, "STORE_SYNC_MS", 1e9)
-    monkeypatch.setattr("aspen.state.state_hash.CHECKPOINT_PAUSE_MS", 0)
+    monkeypatch.setattr("aspen.state.state_hash.HASH_BATCH_SLEEP_MS", 0)
 
 
 def member(store=None, level=RENEWAL_JOURNAL_LEVEL):

@@ -153,7 +153,7 @@ def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
         put(store, b"k", b"v")
     saved = (store.path / "root").read_bytes()
     data.write_bytes(before + data.read_bytes()[2 * PAGE :])  # another moment than the one saved
-    monkeypatch.setattr("aspen.limits.STORE_READERS_END_MS", 20)
+    monkeypatch.setattr("aspen.limits.STORE_READERS_EXIT_MS", 20)
     command = [sys.executable, "-c", READER, store.path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
         assert reader.stdout.readline()
@@ -161,7 +161,7 @@ def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
             opened(tmp_path)
         assert (store.path / "root").read_bytes() == saved
     with opened(tmp_path) as store:
-        assert store.was_set_back
+        assert store.was_rolled_back
         assert rows(store)["kv"] == {b"k": b"v"}
 
 

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from aspen import errors
-from aspen.client.calls import HttpAnswer, read_event, response_error
+from aspen.client.calls import HttpResponse, read_event, response_error
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.discovery.core import bootstrap, join
 from aspen.discovery.core.gossip import Sealed, decode_message
@@ -60,9 +60,9 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
         (errors.RaftWireError, decode_context, packed([[_MEMBER]])),
         (errors.RaftWireError, decode_roster, packed([bytes(16), [], [_MEMBER]])),
         (errors.RaftWireError, decode_reference, Message(MessageType.SNAP, snapshot=_SNAPSHOT)),
-        (errors.ClientError, lambda data: HttpAnswer(data, 0).read(dict[str, str]), _JSON),
+        (errors.ClientError, lambda data: HttpResponse(data, 0).read(dict[str, str]), _JSON),
         (errors.ClientError, lambda data: read_event("changes", data), _EVENT),
-        (errors.ClientError, lambda data: HttpAnswer(data, 0).read(list), b"[" * 100_000),
+        (errors.ClientError, lambda data: HttpResponse(data, 0).read(list), b"[" * 100_000),
         (errors.RaftWireError, decode_raft_message, b"\xc1"),
     ],
     ids=lambda value: getattr(value, "__name__", "-"),

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.limits import TTL_MAX_S
 from aspen.state.zones import commands as c
-from aspen.state.zones.commands import OPEN_TTL, Prerequisite, ZoneResult, ZoneSettings, ZoneStatus
+from aspen.state.zones.commands import UNSPECIFIED_TTL, Prerequisite, ZoneResult, ZoneSettings, ZoneStatus
 from tests.support.state.zone_world import (
     NEW,
     STAGE,
@@ -180,7 +180,7 @@ def test_targets_that_only_look_like_addresses_are_names(world):
 
 # --- what authors write, by commands of level 2 ---------------------------------------------------
 
-OPEN = add(a(WWW, "192.0.2.3", OPEN_TTL))
+OPEN = add(a(WWW, "192.0.2.3", UNSPECIFIED_TTL))
 EDITS = [([add(a(WWW, "192.0.2.3", seconds))], seconds) for seconds in (0, TTL_MAX_S)]
 EDITS += [([OPEN], 30), ([remove(a(WWW)), OPEN], 30), ([add(a(WWW, "192.0.2.4", 40)), OPEN], 40)]
 EDITS += [([delete(WWW, A), OPEN], 7), ([delete(WWW), OPEN], 7)]
@@ -189,7 +189,7 @@ EDITS += [([delete(WWW, A), OPEN], 7), ([delete(WWW), OPEN], 7)]
 @pytest.mark.parametrize(("changes", "www"), EDITS)
 def test_an_author_s_ttl_may_be_any_or_open_which_is_the_default_in_a_new_rrset(world, changes, www):
     assert edit(world, *changes).status is ZoneStatus.DONE
-    edit(world, add(txt(WWW, "x", OPEN_TTL)), add(a(NEW, ttl=OPEN_TTL)))
+    edit(world, add(txt(WWW, "x", UNSPECIFIED_TTL)), add(a(NEW, ttl=UNSPECIFIED_TTL)))
     assert (world.node(WWW)[A].ttl, world.node(WWW)[TXT].ttl, world.node(NEW)[A].ttl) == (www, 7, 7)
 
 
@@ -207,7 +207,7 @@ def other_soa(serial: int = 1, seconds: int = 3_600) -> ZoneRecord:
 
 
 def test_a_changed_soa_is_one_change(world):
-    assert edit(world, add(other_soa(seconds=OPEN_TTL))).changed == 1
+    assert edit(world, add(other_soa(seconds=UNSPECIFIED_TTL))).changed == 1
     assert world.node(ZONE)[SOA] == (3_600, (other_soa(serial=2).rdata,)), "it keeps its TTL"
     assert [edit(world, add(other_soa(serial=9))).changed for _ in range(2)] == [1, 0]
     assert world.zone(ZONE).serial == 9
@@ -253,7 +253,10 @@ def test_chunks_of_both_levels_make_one_import_and_those_of_level_1_have_one_ttl
 
 # --- what stands in for them while the cluster is at level 1 --------------------------------------
 
-OWNERS, TTLS = st.sampled_from([ZONE, WWW, NEW]), st.sampled_from([OPEN_TTL, OPEN_TTL, 60, 604_800])
+OWNERS, TTLS = (
+    st.sampled_from([ZONE, WWW, NEW]),
+    st.sampled_from([UNSPECIFIED_TTL, UNSPECIFIED_TTL, 60, 604_800]),
+)
 ADDITIONS = st.builds(txt, OWNERS, st.sampled_from("ab"), TTLS).map(add)
 DELETIONS = st.builds(delete, OWNERS, st.just(TXT)) | st.sampled_from([WWW, NEW]).map(delete)
 
@@ -268,7 +271,7 @@ def test_what_stands_in_for_an_edit_does_the_same(steps):
 
 
 def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world):
-    for seconds in (OPEN_TTL, 0, 59, 604_801):  # the open one is 30, as `www` has it
+    for seconds in (UNSPECIFIED_TTL, 0, 59, 604_801):  # the open one is 30, as `www` has it
         assert world.edit_at_level_1(add(a(WWW, "192.0.2.3", seconds))) is None
     assert world.edit_at_level_1(remove(a(WWW))).changed == 1
 

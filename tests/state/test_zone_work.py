@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import CommandTooLarge
-from aspen.limits import ZONE_REWRITTEN_BYTES, ZONE_RRSET_BYTES, ZONE_STEP_RECORDS
+from aspen.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_REWRITTEN_BYTES, ZONE_RRSET_BYTES
 from aspen.state.zones import commands as c
 from tests.support.state.zone_world import (
     STAGE,
@@ -95,9 +95,9 @@ def test_an_rrset_stays_in_order_and_an_import_keeps_a_spelling_that_an_edit_rep
 
 
 def test_a_difference_of_many_records_is_refused_where_it_enters(world):
-    zone_id, many = world.zone(ZONE).zone_id, tuple(addresses(0, ZONE_STEP_RECORDS // 10)) * 10
+    zone_id, many = world.zone(ZONE).zone_id, tuple(addresses(0, ZONE_DIFF_COMMAND_RECORDS // 10)) * 10
     refresh = c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1])
-    for command in (refresh, c.ZoneStep(n(ZONE), zone_id, 1, many[:1], many[:-1])):
+    for command in (refresh, c.ZoneSignedDiff(n(ZONE), zone_id, 1, many[:1], many[:-1])):
         world.admit(command)
         with pytest.raises(CommandTooLarge, match="change fewer at a time"):
             world.admit(msgspec.structs.replace(command, added=many))

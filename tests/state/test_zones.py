@@ -290,10 +290,10 @@ def test_a_change_makes_one_entry_of_the_zones_to_notify_anew(world):
 def test_a_change_makes_one_entry_of_the_followed_zones_anew(world):
     for apex in (f"z{number}." for number in range(9)):
         world.stage(STAGE, apex, [basics(apex)])
-        world.do(c.ZoneFollow(n(apex), ("192.0.2.1",), c.StagedZone(c.StagedContent(STAGE, 1)), False))
+        world.do(c.ZoneSetPrimaries(n(apex), ("192.0.2.1",), c.StagedZone(c.StagedContent(STAGE, 1)), False))
     read = world.zones.followed
-    assert kept(read, world, c.ZoneNotice(n("z0."), world.zone("z0.").zone_id, notified=True)) == 8
-    assert kept(read, world, c.ZoneFollow(n("z1."), ("192.0.2.2",), None, False)) == 8
+    assert kept(read, world, c.ZoneSecondaryStatus(n("z0."), world.zone("z0.").zone_id, notified=True)) == 8
+    assert kept(read, world, c.ZoneSetPrimaries(n("z1."), ("192.0.2.2",), None, False)) == 8
     assert kept(read, world, c.ZoneDelete(n("z2."))) == 8
     assert read() == World(world.store).zones.followed()
     assert [each.state.notices for each in read()] == [1, 1] + [0] * 6

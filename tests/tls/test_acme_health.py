@@ -16,7 +16,7 @@ from tests.support.tls.acme_cluster import CERTIFICATE, Cluster, make_bundle
 @pytest.fixture
 def absent_ca(monkeypatch):
     """The URL of a CA that refuses connections."""
-    monkeypatch.setattr("aspen.tls.acme.AcmeDuty.interval_ms", 20)
+    monkeypatch.setattr("aspen.tls.acme.AcmeRenewalTask.interval_ms", 20)
     with socket.socket() as closed_port:
         closed_port.bind(("127.0.0.1", 0))
         yield f"https://127.0.0.1:{closed_port.getsockname()[1]}/directory"

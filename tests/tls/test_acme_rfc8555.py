@@ -62,7 +62,7 @@ async def node(cluster, tmp_path):
         acme = {"acme_challenge": "tls-alpn-01", "acme_directory": dead_url}
         https = HttpsConfig(cert_mode="acme", domains=["own.example"], port=0, dot_port=0, doq_port=0, **acme)
         async with real_node(tmp_path / "node", dns={"https_config": https}) as node:
-            await node.housekeeper.stop()
+            await node.leader_task_runner.stop()
             node.barriers = 0
             node.proposer.barrier = catch_up
             yield node

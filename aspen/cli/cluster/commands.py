@@ -150,9 +150,9 @@ def ticket(
         int | None,
         option(
             "SECONDS",
-            f"Lifetime of the ticket. Implies --signed. [{limits.TICKET_LIFE_S}]",
-            min=limits.TICKET_LIFE_MIN_S,
-            max=limits.TICKET_LIFE_MAX_S,
+            f"Lifetime of the ticket. Implies --signed. [{limits.TICKET_LIFETIME_S}]",
+            min=limits.TICKET_LIFETIME_MIN_S,
+            max=limits.TICKET_LIFETIME_MAX_S,
         ),
     ] = None,
 ) -> None:
@@ -548,7 +548,7 @@ def check(
         float | None,
         option(
             "SECONDS",
-            f"How long to wait for the members to respond. [{limits.CHECKPOINT_MS // 1000}]",
+            f"How long to wait for the members to respond. [{limits.HASH_CHECK_TIMEOUT_MS // 1000}]",
             min=0,
             max=limits.CONTROL_MAX_MS // 1000,
         ),
@@ -559,7 +559,7 @@ def check(
     Each member hashes its state at the same log index. Writes are not blocked. The command waits only briefly
     for unreachable members. Exits 1 if a hash differs, or 4 if none differs but some members did not respond.
     """
-    timeout_ms = timeout_to_ms(timeout, limits.CHECKPOINT_MS)
+    timeout_ms = timeout_to_ms(timeout, limits.HASH_CHECK_TIMEOUT_MS)
     names = Members(nodes).names
     report = nodes.call_async(lambda client: _poll_hash_check(client, timeout_ms, nodes, names))
     members = report.get("members", [])
@@ -587,13 +587,13 @@ async def _poll_hash_check(
     while True:
         polled_at = time.monotonic()
         remaining_ms = timeout_ms - round((polled_at - started) * 1000)
-        poll_ms = max(0, min(limits.CHECKPOINT_LOOK_MS, remaining_ms))
+        poll_ms = max(0, min(limits.HASH_CHECK_PROGRESS_MS, remaining_ms))
         report = await client.control("check", request, timeout_ms=poll_ms)
         pending = [member for member in report.get("members", ()) if member.get("state") == "silent"]
         waited_ms = round((time.monotonic() - started) * 1000)
         max_wait_ms = timeout_ms
         if not any(member.get("reached", True) for member in pending):
-            max_wait_ms = min(timeout_ms, limits.CHECKPOINT_UNREACHED_MS)
+            max_wait_ms = min(timeout_ms, limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS)
         if not pending or waited_ms >= max_wait_ms:
             return report
         for member in report.get("members", ()):
@@ -623,7 +623,7 @@ def _hash_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, ...]:
 def profile(
     nodes: Nodes,
     seconds: Annotated[
-        float, option(help="How long to sample.", min=0.1, max=limits.PROFILE_MS / 1000)
+        float, option(help="How long to sample.", min=0.1, max=limits.PROFILE_MAX_MS / 1000)
     ] = limits.PROFILE_DEFAULT_MS / 1000,
     node: Annotated[
         str | None, option("NODE", f"Member to profile, by {MEMBER_IDENTIFIERS}. [the node at --addr]")

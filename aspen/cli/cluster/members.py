@@ -96,7 +96,7 @@ class Members:
         and retries for the rest of the time.
         """
         timeout_ms = timeout_to_ms(timeout)
-        first_attempt_ms = min(timeout_ms, limits.CONTROL_LOOK_MS)
+        first_attempt_ms = min(timeout_ms, limits.CONTROL_PROGRESS_MS)
 
         async def request_change(client: NodeCalls) -> dict[str, Any]:
             try:

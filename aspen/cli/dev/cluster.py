@@ -34,7 +34,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from aspen.base.tasks import running
+from aspen.base.tasks import start_task
 from aspen.cli.failures import Exit
 from aspen.cli.node.run import PARENT_VARIABLE, PID_FILE, remove_pid, write_pid
 from aspen.cli.ports import bind_error
@@ -267,7 +267,7 @@ class DevCluster:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         watchers = [asyncio.create_task(self._watch(node, await self._start(node))) for node in self._nodes]
-        stop_announcing = running(self._announce(), "announce")
+        stop_announcing = start_task(self._announce(), "announce")
         all_exited = asyncio.gather(*watchers)
         all_exited.add_done_callback(lambda _: self._stopping.set())
         await self._stopping.wait()

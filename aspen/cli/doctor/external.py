@@ -20,13 +20,13 @@ from aspen.dns.client import DnsClient, DohDns, PlainDns
 from aspen.dns.wire.message import TXT
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
-from aspen.limits import DOCTOR_ASK_MS, GOSSIP_FUTURE_MS
+from aspen.limits import DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
 
 _DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 # A public key that has no packet. A 404 for it shows that the service works.
 _UNUSED_KEY: Final = "y" * 52
 _PUT_UNSUPPORTED_STATUSES: Final = frozenset({401, 403, 404, 405, 501})
-_TIMEOUT: Final = aiohttp.ClientTimeout(total=DOCTOR_ASK_MS / 1000)
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=DOCTOR_TIMEOUT_MS / 1000)
 _NAT_RELAY_HINT: Final = (
     "see “NAT relays” in docs/how-to/discovery.md; a relay with an allowlist may still accept this node"
 )
@@ -74,7 +74,7 @@ async def check_dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:
 async def dns_error(client: DnsClient, name: str, rrtype: int) -> str | None:
     """Send a query and close the client. Return the reason for a failure, or None on success."""
     try:
-        async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
+        async with asyncio.timeout(DOCTOR_TIMEOUT_MS / 1000):
             await client.ask(name_from_text(name), rrtype)
     except (NetworkError, TimeoutError, OSError) as error:
         return _describe_error(error)
@@ -91,7 +91,7 @@ async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFin
     """Check that the NAT relay responds and accepts the cluster secret."""
     from aspen.identity import ClusterSecrets
     from aspen.nat_relay.client import check_access
-    from aspen.nat_relay.core import COOKIE_CONTEXT, parse_relay_url
+    from aspen.nat_relay.core import MAC_CONTEXT, parse_relay_url
 
     parsed = parse_relay_url("iroh.relay_url", url)
     address = "http" + parsed.websocket.removeprefix("ws")
@@ -99,7 +99,7 @@ async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFin
     if finding.level != "ok":
         return finding
     authenticators = (
-        ClusterSecrets.of(config.all_cluster_secrets).authenticators(COOKIE_CONTEXT)
+        ClusterSecrets.of(config.all_cluster_secrets).authenticators(MAC_CONTEXT)
         if config.cluster_secret
         else ()
     )
@@ -150,7 +150,7 @@ async def check_http(topic: str, url: str, setting: str) -> DoctorFinding:
         skew_ms = int((time.time() - email.utils.parsedate_to_datetime(date).timestamp()) * 1000)
     except (ValueError, TypeError, IndexError):
         skew_ms = 0  # The Date header is missing or malformed.
-    if abs(skew_ms) > GOSSIP_FUTURE_MS:
+    if abs(skew_ms) > GOSSIP_MAX_SKEW_MS:
         direction = "ahead of" if skew_ms > 0 else "behind"
         message = f"this machine's clock is {abs(skew_ms) // 1000} s {direction} the clock of {url}"
         return problem("clock", message, "enable NTP (timedatectl set-ntp true)")
@@ -163,7 +163,7 @@ async def check_host_name(setting: str, text: str) -> DoctorFinding:
     except ConfigError:
         host = text.strip("[]")
     try:
-        async with asyncio.timeout(DOCTOR_ASK_MS / 1000):
+        async with asyncio.timeout(DOCTOR_TIMEOUT_MS / 1000):
             addresses = await asyncio.get_running_loop().getaddrinfo(host, None)
     except (OSError, TimeoutError) as error:
         reason = getattr(error, "strerror", "") or "timed out"

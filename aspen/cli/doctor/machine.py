@@ -15,7 +15,7 @@ from typing import Final
 
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.cli.ports import check_port, listen_ports
-from aspen.config.cluster import ClusterBootstrapConfig, against_readers
+from aspen.config.cluster import ClusterBootstrapConfig, permission_fix_command
 from aspen.errors import IdentityError
 from aspen.identity import Identity
 from aspen.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
@@ -82,7 +82,7 @@ def check_identity(config: ClusterBootstrapConfig) -> DoctorFinding:
     if not file.exists():
         return ok(topic, f"{file} does not exist yet and will be created")
     try:
-        command = against_readers(file, config.data_path)
+        command = permission_fix_command(file, config.data_path)
         identity = Identity.load(file)
     except (IdentityError, OSError) as error:
         return problem(topic, str(error), f"restore the node's key file {file}, mode 0600")

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from aspen import limits
-from aspen.base.systemd import GivenSockets
+from aspen.base.systemd import ActivatedSockets
 from aspen.cli.ports import bind_error
 from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
 
@@ -40,7 +40,7 @@ class ListenHost(NamedTuple):
     """Plain HTTP binds every address of a host name. The other listeners bind the first."""
 
 
-def listen_hosts(config: ClusterBootstrapConfig, sockets: GivenSockets) -> list[ListenHost]:
+def listen_hosts(config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> list[ListenHost]:
     """Return the hosts that the node will bind, skipping listeners that use socket activation.
 
     Raft over TCP and the DHT share the QUIC host. The built-in NAT relay shares the HTTP host.

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from aspen.base.files import reason
+from aspen.base.files import describe_os_error
 from aspen.cli.command import build_command
 from aspen.errors import AspenError
 
@@ -138,7 +138,9 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
             if not value.startswith("-") and "ignore_errors=yes" not in value:
                 raise AspenError(f"{unit} can't start without its environment file {file}") from None
         except OSError as error:
-            raise AspenError(f"{unit} also reads {file} ({reason(error)}): run the command as root") from None
+            raise AspenError(
+                f"{unit} also reads {file} ({describe_os_error(error)}): run the command as root"
+            ) from None
     return environment
 
 

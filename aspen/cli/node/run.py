@@ -30,13 +30,13 @@ from aspen.errors import (
     RemovedError,
     StorageSetBack,
 )
-from aspen.limits import ADDRESS_PATIENCE_MS, SERVICE_PATIENCE_MS, STEP_ASIDE_MS
+from aspen.limits import ADDRESS_MAX_EXTENSION_MS, SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Event, Future
 
-    from aspen.base.systemd import GivenSockets, Manager
-    from aspen.cluster.early_start import Groundwork
+    from aspen.base.systemd import ActivatedSockets, Manager
+    from aspen.cluster.early_start import EarlyStart
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
     from aspen.node import Node
@@ -183,7 +183,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     def load() -> LoadedConfig:
         loaded = load_config(config_file=config_file, environment=os.environ, flags=flags, defaults=defaults)
-        logs.never_show(_secrets(loaded.config))
+        logs.register_secrets(_secrets(loaded.config))
         return loaded
 
     loaded = load()
@@ -266,25 +266,25 @@ async def _serve(
     """
     import asyncio
 
-    from aspen.base.systemd import GivenSockets, Manager
+    from aspen.base.systemd import ActivatedSockets, Manager
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
     from aspen.cli.node.timeout_extension import extend_timeout
-    from aspen.cluster.early_start import answer_first
+    from aspen.cluster.early_start import start_dns_early
 
-    sockets = GivenSockets.from_environment(os.environ, os.getpid())
+    sockets = ActivatedSockets.from_environment(os.environ, os.getpid())
     manager = Manager.from_environment(os.environ, os.getpid())
     hosts = listen_hosts(config, sockets)
     stop = asyncio.Event()
     remove_handlers = stop_on_signals(stop)
     # After this limit systemd restarts the node, so a mistyped address doesn't delay the boot for long.
-    with extend_timeout(manager, ADDRESS_PATIENCE_MS):
+    with extend_timeout(manager, ADDRESS_MAX_EXTENSION_MS):
         await wait_for_addresses(hosts, stop, manager.status)
     if stop.is_set():
         return False
     remove_handlers()  # While the node's modules are imported, a signal terminates the process immediately.
     early_start = None
     try:
-        early_start = await answer_first(config, sockets)
+        early_start = await start_dns_early(config, sockets)
         return await _run_until_stopped(early_start, sockets, manager, config, load, show_joining)
     except ConfigError as error:
         if await asyncio.to_thread(missing_addresses, hosts):
@@ -297,8 +297,8 @@ async def _serve(
 
 
 async def _run_until_stopped(
-    early_start: Groundwork | None,
-    sockets: GivenSockets,
+    early_start: EarlyStart | None,
+    sockets: ActivatedSockets,
     manager: Manager,
     config: ClusterBootstrapConfig,
     load: Callable[[], ClusterBootstrapConfig],
@@ -314,9 +314,9 @@ async def _run_until_stopped(
 
     # Import the rest of the node before `_tune_garbage_collector`, so that its objects are frozen too.
     from aspen.cli.node.service import report_to_manager, wait_until_removed
-    from aspen.cluster.rejoin import set_aside
+    from aspen.cluster.rejoin import archive_data
     from aspen.node import bootstrap_node
-    from aspen.node.bootstrap import joins_anew, log_report
+    from aspen.node.bootstrap import log_report, should_rejoin
 
     log = structlog.get_logger("aspen.cli")
     _tune_garbage_collector()
@@ -343,7 +343,7 @@ async def _run_until_stopped(
 
         stopped_itself = closed.done()
         was_removed = removed.done()
-        will_rejoin = was_removed and joins_anew(node.config, node.consensus)
+        will_rejoin = was_removed and should_rejoin(node.config, node.consensus)
         running.clear()
         for task in (stopping, closed, removed, reporting):
             task.cancel()
@@ -355,11 +355,11 @@ async def _run_until_stopped(
     log.info("node_stopped")
 
     # A service manager must do any restart itself, so that it can pass the sockets again.
-    can_restart_itself = not manager.listens
+    can_restart_itself = not manager.is_connected
     if stopped_itself and node.rotation.wants_restart:
         return can_restart_itself
     if will_rejoin:
-        log.warning("rejoining_after_removal", former_data=str(set_aside(config.data_path)))
+        log.warning("rejoining_after_removal", former_data=str(archive_data(config.data_path)))
         return can_restart_itself
     if was_removed:
         raise RemovedError
@@ -399,7 +399,7 @@ async def _wait_for_start(starting: Future[Node], stopping: Future[Any], manager
 
     from aspen.cli.node.timeout_extension import extend_timeout
 
-    with extend_timeout(manager, SERVICE_PATIENCE_MS):
+    with extend_timeout(manager, SERVICE_MAX_EXTENSION_MS):
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
     if starting.done():
         return await starting
@@ -433,9 +433,9 @@ async def _shut_down(node: Node, manager: Manager, *, transfer_leadership: bool)
     from aspen.cli.node.timeout_extension import extend_timeout
 
     manager.stopping()
-    with extend_timeout(manager, SERVICE_PATIENCE_MS):
+    with extend_timeout(manager, SERVICE_MAX_EXTENSION_MS):
         if transfer_leadership:  # Otherwise, writes would stall until the next election.
-            await node.consensus.control.step_aside(STEP_ASIDE_MS)
+            await node.consensus.control.resign_leadership(SHUTDOWN_LEADER_TRANSFER_MS)
         await node.shutdown()
 
 

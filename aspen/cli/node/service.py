@@ -48,10 +48,10 @@ async def wait_until_removed(node: Node) -> None:
 
 async def report_to_manager(manager: Manager, node: Node) -> None:
     """Report readiness, then send status updates and watchdog keep-alives until cancelled."""
-    if not manager.listens:
+    if not manager.is_connected:
         return
     detector = StallDetector(node)
-    with extend_timeout(manager, limits.SERVICE_PATIENCE_MS):
+    with extend_timeout(manager, limits.SERVICE_MAX_EXTENSION_MS):
         while (stall := await detector.check()) is not None:
             manager.status(f"starting: {stall}")
             await asyncio.sleep(limits.SERVICE_PROBE_RETRY_MS / 1000)

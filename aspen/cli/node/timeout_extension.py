@@ -16,7 +16,7 @@ def extend_timeout(manager: Manager, limit_ms: int) -> Iterator[None]:
 
     The extensions are sent from the event loop, so a node whose loop is blocked still times out.
     """
-    if not manager.listens:
+    if not manager.is_connected:
         yield
         return
 

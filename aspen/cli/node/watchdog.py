@@ -40,7 +40,7 @@ class StallDetector:
         if dns is None:
             return None
         # The kernel keeps sending a share of the queries to a stuck worker, even if the others are healthy.
-        if stuck := dns.pulses.silent(node.clock.monotonic_ms()):
+        if stuck := dns.heartbeats.stuck_workers(node.clock.monotonic_ms()):
             return f"UDP workers that don't respond: {', '.join(map(str, stuck))}"
         previous_queries = self._queries
         self._queries = dns.udp_queries

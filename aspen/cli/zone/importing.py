@@ -23,7 +23,7 @@ from aspen.cli.findings import format_remark, lint_after_change, print_warnings
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name
 from aspen.errors import ClientError, InputError
-from aspen.limits import CLIENT_PROGRESS_MS, ZONE_CHECK_UNASKED
+from aspen.limits import CLIENT_PROGRESS_MS, ZONE_AUTO_CHECK_RECORDS
 
 if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
@@ -146,7 +146,7 @@ def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
     """Print the result of an import, together with lint warnings."""
     _exit_if_rejected(result, nodes.as_json)
     # Linting a large zone takes long, so check only its apex.
-    name = None if result["changed"] <= ZONE_CHECK_UNASKED else "@"
+    name = None if result["changed"] <= ZONE_AUTO_CHECK_RECORDS else "@"
     warnings = result.get("warnings", [])
     already_warned: set[str] = set()
     for warning in warnings:

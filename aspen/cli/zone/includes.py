@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import IO, Final
 
 from aspen.cli.names import ROUTE_53_STAR
-from aspen.dns.zones.encoding import MasterText
+from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.errors import ConfigError, InputError
-from aspen.limits import CLIENT_IMPORT_BYTES, MASTER_INCLUDE_DEPTH
+from aspen.limits import CLIENT_IMPORT_BYTES, ZONE_FILE_INCLUDE_DEPTH
 
 _INCLUDE: Final = re.compile(r"^\$INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
 _ARGUMENTS: Final = re.compile(
@@ -67,7 +67,7 @@ class IncludeExpander:
         return file, first + line - self._segment_starts[segment]
 
     def _read(self, file: Path, stream: IO[bytes], depth: int) -> Iterator[str]:
-        decoder = MasterText()
+        decoder = ZoneFileDecoder()
         file_line = 1
         pending = ""
         at_eof = False
@@ -95,7 +95,7 @@ class IncludeExpander:
             yield self._emit(complete_lines[position:])
 
     def _include(self, file: Path, line: int, arguments: str, depth: int) -> Iterator[str]:
-        if depth == MASTER_INCLUDE_DEPTH:
+        if depth == ZONE_FILE_INCLUDE_DEPTH:
             raise ConfigError(f"{file}, line {line}: $INCLUDE is nested more than {depth} levels deep")
         match = _ARGUMENTS.fullmatch(arguments)
         try:

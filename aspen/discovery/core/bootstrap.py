@@ -1,11 +1,11 @@
 """The protocol by which nodes that share only the cluster secret bootstrap exactly one cluster. It is
 sans-IO.
 
-Every node periodically sends `Here` to all the nodes it knows. Once enough nodes are present, the one with
-the lowest endpoint ID proposes a cluster of the configured size. Each other node in the proposal promises to
-take part, provided that it is also in contact with all of them. When the proposer has every promise, it
-commits and creates the cluster. The others keep repeating their promise until a member, initially the
-proposer, replies with `Belongs`.
+Every node periodically sends `Presence` to all the nodes it knows. Once enough nodes are present, the one
+with the lowest endpoint ID proposes a cluster of the configured size. Each other node in the proposal
+promises to take part, provided that it is also in contact with all of them. When the proposer has every
+promise, it commits and creates the cluster. The others keep repeating their promise until a member, initially
+the proposer, replies with `InCluster`.
 
 A promise applies to one proposal and is written to disk before it is sent. Only the proposer can release it,
 by withdrawing a proposal that it has not committed and never will. Therefore no node ends up in two clusters.
@@ -29,35 +29,35 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.discovery.core.gossip import KEY_BYTES, Key, Peer
 from aspen.discovery.core.join import CLUSTER_ID_BYTES
 from aspen.errors import InputError
 from aspen.identity import EndpointId
 
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
-Ballot = Annotated[int, msgspec.Meta(ge=1, le=limits.FOUNDING_BALLOT)]
+Ballot = Annotated[int, msgspec.Meta(ge=1, le=limits.BOOTSTRAP_MAX_BALLOT)]
 ClusterId = Annotated[bytes, msgspec.Meta(min_length=CLUSTER_ID_BYTES, max_length=CLUSTER_ID_BYTES)]
 
 
-class Seat(msgspec.Struct, frozen=True, array_like=True, order=True):
+class MemberEntry(msgspec.Struct, frozen=True, array_like=True, order=True):
     """A member of a cluster or of a proposal."""
 
     node_id: NodeId
     endpoint_id: Key
 
 
-Seats = Annotated[tuple[Seat, ...], msgspec.Meta(max_length=limits.RAFT_MEMBERS)]
+MemberEntries = Annotated[tuple[MemberEntry, ...], msgspec.Meta(max_length=limits.RAFT_MEMBERS)]
 
 
-class Here(msgspec.Struct, frozen=True, array_like=True, tag="here"):
+class Presence(msgspec.Struct, frozen=True, array_like=True, tag="here"):
     """Announces that the sender has no cluster and is waiting to bootstrap one."""
 
     size: Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_MEMBERS)]
     """The cluster size that the sender is configured for."""
     node_id: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]
     """The sender's configured node ID, or 0 if it has none."""
-    seen: Annotated[tuple[Peer, ...], msgspec.Meta(max_length=limits.FOUNDING_SEEN)]
+    seen: Annotated[tuple[Peer, ...], msgspec.Meta(max_length=limits.BOOTSTRAP_CONTACTS)]
     """Other nodes that the sender knows."""
 
 
@@ -65,7 +65,7 @@ class Propose(msgspec.Struct, frozen=True, array_like=True, tag="propose"):
     """Proposes a cluster with these members."""
 
     ballot: Ballot
-    seats: Seats
+    seats: MemberEntries
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True, tag="promise"):
@@ -80,37 +80,37 @@ class Withdraw(msgspec.Struct, frozen=True, array_like=True, tag="withdraw"):
     ballot: Ballot
 
 
-class Belongs(msgspec.Struct, frozen=True, array_like=True, tag="belongs"):
+class InCluster(msgspec.Struct, frozen=True, array_like=True, tag="belongs"):
     """Reports that the sender already belongs to a cluster with these members."""
 
     cluster_id: ClusterId
-    seats: Seats
+    seats: MemberEntries
 
 
-FoundingMessage = Here | Propose | Promise | Withdraw | Belongs
+BootstrapMessage = Presence | Propose | Promise | Withdraw | InCluster
 
 
-class FoundingRecord(msgspec.Struct, frozen=True):
+class BootstrapRecord(msgspec.Struct, frozen=True):
     """The bootstrap state that must survive a restart."""
 
-    ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.FOUNDING_BALLOT)] = 0
+    ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.BOOTSTRAP_MAX_BALLOT)] = 0
     """The ballot of this node's most recent proposal."""
     promised_to: Annotated[EndpointId, msgspec.Meta(max_length=KEY_BYTES)] = b""
-    promised_ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.FOUNDING_BALLOT)] = 0
+    promised_ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.BOOTSTRAP_MAX_BALLOT)] = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Decided:
     """The outcome for an initial member. The member with the lowest endpoint ID creates the cluster."""
 
-    seats: tuple[Seat, ...]
-    founds: bool
+    seats: tuple[MemberEntry, ...]
+    is_proposer: bool
     cluster_id: bytes = b""
     """The cluster's ID. It is empty on the node that creates the cluster, which has yet to choose it."""
 
 
 @dataclass(frozen=True, slots=True)
-class TooLate:
+class ClusterExists:
     """The outcome when a cluster already exists without this node, which must then request to join."""
 
     cluster_id: bytes
@@ -119,22 +119,22 @@ class TooLate:
 
 _SAME_NODE_ID: Final = "two nodes are configured with the same node ID; remove the node_id setting"
 
-_DECODER: Final[msgspec.msgpack.Decoder[FoundingMessage]] = msgspec.msgpack.Decoder(FoundingMessage)
+_DECODER: Final[msgspec.msgpack.Decoder[BootstrapMessage]] = msgspec.msgpack.Decoder(BootstrapMessage)
 
 
-def encode(message: FoundingMessage) -> bytes:
+def encode(message: BootstrapMessage) -> bytes:
     return msgspec.msgpack.encode(message)
 
 
-def decode(frame_untrusted: bytes) -> FoundingMessage:
+def decode(frame_untrusted: bytes) -> BootstrapMessage:
     """Parse a bootstrap message. Raises `InputError` if it is invalid."""
-    if len(frame_untrusted) > limits.FOUNDING_FRAME_BYTES:
+    if len(frame_untrusted) > limits.BOOTSTRAP_FRAME_BYTES:
         raise InputError(
-            f"a message of {len(frame_untrusted)} bytes exceeds the limit of {limits.FOUNDING_FRAME_BYTES}"
+            f"a message of {len(frame_untrusted)} bytes exceeds the limit of {limits.BOOTSTRAP_FRAME_BYTES}"
         )
     try:
         return _DECODER.decode(frame_untrusted)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise InputError(f"invalid bootstrap message: {error}") from None
 
 
@@ -146,18 +146,18 @@ class _Candidate:
     at_ms: int
 
 
-class Founding:
+class BootstrapCore:
     """One node's state in the bootstrap protocol. The protocol has finished once `outcome` is set."""
 
     def __init__(
-        self, own_id: EndpointId, size: int, node_id: int = 0, record: FoundingRecord | None = None
+        self, own_id: EndpointId, size: int, node_id: int = 0, record: BootstrapRecord | None = None
     ) -> None:
         """Start the protocol, or resume it from `record`. A `node_id` of 0 accepts any node ID."""
-        self.outcome: Decided | TooLate | None = None
-        self.record = record or FoundingRecord()
-        self.told: dict[EndpointId, Peer] = {}
+        self.outcome: Decided | ClusterExists | None = None
+        self.record = record or BootstrapRecord()
+        self.learned_contacts: dict[EndpointId, Peer] = {}
         """Contacts learned from other nodes. The caller reads and clears this dictionary."""
-        self.in_the_way = ""
+        self.conflict = ""
         """Describes a configuration conflict that prevents a proposal, or is empty if there is none."""
         self._own_id = own_id
         self._size = size
@@ -165,7 +165,7 @@ class Founding:
         self._now_ms = 0
         self._round = 0
         self._last_round: dict[EndpointId, int] = {}
-        """The round in which each peer was last sent `Here`."""
+        """The round in which each peer was last sent `Presence`."""
         self._candidates: dict[EndpointId, _Candidate] = {}
         self._settled_at_ms = 0
         self._proposal: Propose | None = None
@@ -173,19 +173,19 @@ class Founding:
         self._promised: set[EndpointId] = set()
         self._unresponsive: set[EndpointId] = set()
         """The nodes that did not promise in time for the previous proposal."""
-        self._outbox: list[tuple[EndpointId, FoundingMessage]] = []
+        self._outbox: list[tuple[EndpointId, BootstrapMessage]] = []
 
     @property
-    def here(self) -> int:
+    def waiting_count(self) -> int:
         """The number of waiting nodes, including this one."""
         return 1 + len(self._alive())
 
     @property
-    def waits_for(self) -> EndpointId | None:
+    def promised_to(self) -> EndpointId | None:
         """The proposer to which this node has promised, if any."""
         return self.record.promised_to or None
 
-    def drain(self) -> list[tuple[EndpointId, FoundingMessage]]:
+    def drain(self) -> list[tuple[EndpointId, BootstrapMessage]]:
         """Return the queued messages. Send them only after `record` is durable."""
         outbox = self._outbox
         self._outbox = []
@@ -194,25 +194,25 @@ class Founding:
     # --- events -----------------------------------------------------------------------------------
 
     def tick(self, now_ms: int, contacts: Iterable[Peer]) -> None:
-        """Advance the protocol. Call this every `FOUNDING_TICK_MS` with all potentially reachable nodes."""
+        """Advance the protocol. Call this every `BOOTSTRAP_TICK_MS` with all potentially reachable nodes."""
         self._now_ms = now_ms
         if self.outcome is not None:
             return
         recipients = self._choose_recipients(contacts)
-        here = Here(self._size, self._node_id, tuple(recipients))
+        here = Presence(self._size, self._node_id, tuple(recipients))
         for contact in recipients:
             self._send(contact.endpoint_id, here)
         if self.record.promised_to:
             self._send(self.record.promised_to, Promise(self.record.promised_ballot))
         elif self._proposal is None:
             self._propose()
-        elif self._now_ms - self._proposed_at_ms > limits.FOUNDING_PATIENCE_MS:
+        elif self._now_ms - self._proposed_at_ms > limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS:
             self._withdraw()
         else:
             self._send_proposal(self._proposal)
 
     def _choose_recipients(self, contacts: Iterable[Peer]) -> list[Peer]:
-        """Choose the contacts that receive `Here` in this round. The message also lists these contacts.
+        """Choose the contacts that receive `Presence` in this round. The message also lists these contacts.
 
         Up to `RAFT_MEMBERS` responsive nodes are included in every round. The others are included
         round-robin, because a node that we need could be hidden among many that never respond.
@@ -221,18 +221,18 @@ class Founding:
         last_round = {endpoint_id: self._last_round.get(endpoint_id, 0) for endpoint_id in by_id}
         responsive = sorted(self._alive().keys() & by_id.keys())[: limits.RAFT_MEMBERS]
         others = sorted(by_id.keys() - set(responsive), key=lambda peer: (last_round[peer], peer))
-        chosen = [*responsive, *others[: limits.FOUNDING_SEEN - len(responsive)]]
+        chosen = [*responsive, *others[: limits.BOOTSTRAP_CONTACTS - len(responsive)]]
         self._round += 1
         self._last_round = last_round | dict.fromkeys(chosen, self._round)
         return [by_id[endpoint_id] for endpoint_id in chosen]
 
-    def receive(self, sender: EndpointId, message: FoundingMessage, now_ms: int) -> None:
+    def receive(self, sender: EndpointId, message: BootstrapMessage, now_ms: int) -> None:
         """Handle a message from a node that has authenticated with the cluster secret."""
         self._now_ms = now_ms
         if self.outcome is not None or sender == self._own_id:
             return
         match message:
-            case Here():
+            case Presence():
                 self._handle_here(sender, message)
             case Propose():
                 self._handle_propose(sender, message)
@@ -241,35 +241,35 @@ class Founding:
             case Withdraw(ballot):
                 if (sender, ballot) == (self.record.promised_to, self.record.promised_ballot):
                     self.record = msgspec.structs.replace(self.record, promised_to=b"", promised_ballot=0)
-            case Belongs():
+            case InCluster():
                 self._handle_belongs(sender, message)
 
-    def _handle_here(self, sender: EndpointId, message: Here) -> None:
+    def _handle_here(self, sender: EndpointId, message: Presence) -> None:
         for contact in message.seen:
-            if len(self.told) < limits.FOUNDING_SEEN:
-                self.told[contact.endpoint_id] = contact
+            if len(self.learned_contacts) < limits.BOOTSTRAP_CONTACTS:
+                self.learned_contacts[contact.endpoint_id] = contact
         if message.size != self._size:
-            self.in_the_way = (
+            self.conflict = (
                 f"another node expects a cluster of {message.size} nodes, but this node expects {self._size}"
             )
             return
         if message.node_id and message.node_id == self._node_id:
-            self.in_the_way = _SAME_NODE_ID
+            self.conflict = _SAME_NODE_ID
         alive = self._alive()
         if sender not in alive:
-            if len(alive) >= limits.FOUNDING_SEEN:
+            if len(alive) >= limits.BOOTSTRAP_CONTACTS:
                 # There are more nodes than a cluster can have. Everyone keeps the lowest IDs, so all agree.
                 highest = max(alive)
                 if sender > highest:
                     return
                 del alive[highest]
-            self._settled_at_ms = self._now_ms + limits.FOUNDING_SETTLE_MS
+            self._settled_at_ms = self._now_ms + limits.BOOTSTRAP_SETTLE_MS
         self._candidates = alive | {sender: _Candidate(message.node_id, self._now_ms)}
         if self._proposal is not None and sender < self._own_id:
             self._withdraw()  # Defer to the node with the lower ID.
 
     def _alive(self) -> dict[EndpointId, _Candidate]:
-        since_ms = self._now_ms - limits.FOUNDING_ALIVE_MS
+        since_ms = self._now_ms - limits.BOOTSTRAP_ALIVE_MS
         return {key: candidate for key, candidate in self._candidates.items() if candidate.at_ms >= since_ms}
 
     # --- the proposer -----------------------------------------------------------------------------
@@ -285,11 +285,13 @@ class Founding:
         configured_ids[self._own_id] = self._node_id
         taken = [node_id for node_id in configured_ids.values() if node_id]
         if len(set(taken)) != len(taken):
-            self.in_the_way = _SAME_NODE_ID
+            self.conflict = _SAME_NODE_ID
             return
         # Assign the lowest free node IDs to the nodes that have none configured.
         free = (node_id for node_id in range(1, 2 * len(configured_ids) + 1) if node_id not in taken)
-        seats = tuple(sorted(Seat(configured_ids[key] or next(free), key) for key in sorted(configured_ids)))
+        seats = tuple(
+            sorted(MemberEntry(configured_ids[key] or next(free), key) for key in sorted(configured_ids))
+        )
         self.record = msgspec.structs.replace(self.record, ballot=self.record.ballot + 1)
         self._proposal = Propose(self.record.ballot, seats)
         self._proposed_at_ms = self._now_ms
@@ -323,7 +325,7 @@ class Founding:
 
     def _commit_if_unanimous(self, proposal: Propose) -> None:
         if len(self._promised) == len(proposal.seats):
-            self.outcome = Decided(proposal.seats, founds=True)
+            self.outcome = Decided(proposal.seats, is_proposer=True)
 
     # --- the other nodes --------------------------------------------------------------------------
 
@@ -336,7 +338,7 @@ class Founding:
         self.record = msgspec.structs.replace(record, promised_to=sender, promised_ballot=proposal.ballot)
         self._send(sender, Promise(proposal.ballot))
 
-    def _is_acceptable(self, sender: EndpointId, seats: tuple[Seat, ...]) -> bool:
+    def _is_acceptable(self, sender: EndpointId, seats: tuple[MemberEntry, ...]) -> bool:
         members = {seat.endpoint_id for seat in seats}
         own_seats = [seat for seat in seats if seat.endpoint_id == self._own_id]
         if len(own_seats) != 1:
@@ -349,7 +351,7 @@ class Founding:
             and members - {self._own_id} <= self._alive().keys()
         )
 
-    def _handle_belongs(self, sender: EndpointId, message: Belongs) -> None:
+    def _handle_belongs(self, sender: EndpointId, message: InCluster) -> None:
         if not message.seats:
             return
         members = {seat.endpoint_id for seat in message.seats}
@@ -357,12 +359,14 @@ class Founding:
             # The proposal that this node promised to was committed. Being listed as a member is not enough:
             # a member with no promise, or with a promise to another proposer, has lost its record. It must
             # not restart as a voter, and its new proposer might still create a cluster.
-            self.outcome = Decided(message.seats, founds=False, cluster_id=message.cluster_id)
+            self.outcome = Decided(message.seats, is_proposer=False, cluster_id=message.cluster_id)
             return
         self._withdraw()
         # A proposer that already belongs to a cluster without this node will never commit its proposal.
         if self.record.promised_to in (b"", sender):
-            self.outcome = TooLate(message.cluster_id, tuple(seat.endpoint_id for seat in message.seats))
+            self.outcome = ClusterExists(
+                message.cluster_id, tuple(seat.endpoint_id for seat in message.seats)
+            )
 
-    def _send(self, recipient: EndpointId, message: FoundingMessage) -> None:
+    def _send(self, recipient: EndpointId, message: BootstrapMessage) -> None:
         self._outbox.append((recipient, message))

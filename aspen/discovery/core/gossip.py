@@ -46,7 +46,7 @@ from typing import Annotated, Final, NamedTuple, Protocol, get_args
 import msgspec
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.errors import GossipError
 from aspen.identity import EndpointId
@@ -155,7 +155,7 @@ def decode_message(data_untrusted: bytes) -> GossipMessage:
         raise GossipError("size", f"a gossip message of {len(data_untrusted)} bytes is too large")
     try:
         return _DECODER.decode(data_untrusted)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise GossipError("malformed", f"invalid gossip message: {error}") from None
 
 
@@ -213,15 +213,15 @@ class Sealed:
         try:
             self._signed = _SIGNED_DECODER.decode(payload_untrusted)
             self.claim = _BODY_DECODER.decode(self._signed.body)
-        except UNDECODABLE as error:
+        except DECODE_ERRORS as error:
             raise GossipError("malformed", f"invalid announcement: {error}") from None
 
     def check_time(self, now_us: int) -> None:
         """Check the timestamp. Raises `GossipError` with the code `stale` or `future`."""
         age_ms = (now_us - self.claim.timestamp_us) // 1_000
-        if age_ms > limits.GOSSIP_PAST_MS:
+        if age_ms > limits.GOSSIP_MAX_AGE_MS:
             raise GossipError("stale", f"the announcement is {age_ms} ms old")
-        if age_ms < -limits.GOSSIP_FUTURE_MS:
+        if age_ms < -limits.GOSSIP_MAX_SKEW_MS:
             raise GossipError("future", f"the announcement is {-age_ms} ms ahead of this node's clock")
 
     def open(self, verify: Verify) -> Announcement:
@@ -235,7 +235,7 @@ class Sealed:
 TOPIC_CONTEXT: Final = "aspen 2026 gossip topic v1"
 """The key derivation context for deriving the topic from the cluster secret."""
 _MINUTE_MS: Final = 60_000
-_MIN_INTERVAL_MS: Final = _MINUTE_MS // limits.GOSSIP_PEER_A_MINUTE
+_MIN_INTERVAL_MS: Final = _MINUTE_MS // limits.GOSSIP_AUTHOR_PER_MINUTE
 """The minimum interval between announcements, which keeps a node within its peers' rate limit."""
 
 
@@ -285,21 +285,21 @@ class GossipPorts:
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class AnnouncementReceived:
     """The event for a new announcement that has been accepted."""
 
     announcement: Announcement
 
 
 @dataclass(frozen=True, slots=True)
-class Behind:
+class MembershipOutdated:
     """The event for a node whose membership is newer than ours, or has the same version but differs."""
 
     endpoint_id: EndpointId
     version: int
 
 
-Event = Heard | Behind
+Event = AnnouncementReceived | MembershipOutdated
 
 
 class KnownNode(NamedTuple):
@@ -316,7 +316,7 @@ def message_id(payload: bytes) -> bytes:
     return blake2b(payload, digest_size=MESSAGE_ID_BYTES).digest()
 
 
-def a_minute(count: int) -> Rate:
+def per_minute(count: int) -> Rate:
     return Rate(count / 60, count)
 
 
@@ -330,7 +330,7 @@ class GossipCore:
         self.peers: dict[EndpointId, int] = {}
         """The current peers, with the time of each one's last message."""
         self.known: dict[EndpointId, KnownNode] = {}
-        """The nodes that have announced themselves within `GOSSIP_KNOWN_MS`, oldest first."""
+        """The nodes that have announced themselves within `GOSSIP_NODE_TTL_MS`, oldest first."""
         self.refused: Counter[str] = Counter()
         """The number of rejected announcements for each reason."""
         self.sent: Counter[type[GossipMessage]] = Counter()
@@ -345,9 +345,11 @@ class GossipCore:
         """When each contact was last invited to become a peer."""
         self._outbox: deque[tuple[EndpointId, GossipMessage]] = deque(maxlen=limits.GOSSIP_OUTBOX)
         self._events: list[Event] = []
-        self._author_limiter = RateLimiter(a_minute(limits.GOSSIP_PEER_A_MINUTE), limits.GOSSIP_KNOWN_PEERS)
-        self._global_limiter = RateLimiter(a_minute(limits.GOSSIP_ALL_A_MINUTE))
-        self._invalid_limiter = RateLimiter(a_minute(limits.GOSSIP_INVALID_A_MINUTE))
+        self._author_limiter = RateLimiter(
+            per_minute(limits.GOSSIP_AUTHOR_PER_MINUTE), limits.GOSSIP_KNOWN_PEERS
+        )
+        self._global_limiter = RateLimiter(per_minute(limits.GOSSIP_TOTAL_PER_MINUTE))
+        self._invalid_limiter = RateLimiter(per_minute(limits.GOSSIP_INVALID_PER_MINUTE))
         self._next_invite_ms = 0
         self._next_offer_ms = 0
         self._next_announcement_ms = 0
@@ -394,17 +396,17 @@ class GossipCore:
         self.peers = {
             peer: last_ms
             for peer, last_ms in self.peers.items()
-            if now_ms - last_ms <= limits.GOSSIP_SILENT_MS
+            if now_ms - last_ms <= limits.GOSSIP_PEER_TIMEOUT_MS
         }
         if now_ms >= self._next_invite_ms:
-            self._next_invite_ms = now_ms + limits.GOSSIP_ASK_MS
+            self._next_invite_ms = now_ms + limits.GOSSIP_INVITE_INTERVAL_MS
             self._invite_contacts()
         if now_ms >= self._next_announcement_ms:
             self._announce()
         if now_ms >= self._next_offer_ms:
             self._next_offer_ms = now_ms + limits.GOSSIP_OFFER_MS
             self._broadcast(IHave(tuple(self._recent())))
-        since_ms = now_ms - limits.GOSSIP_KNOWN_MS
+        since_ms = now_ms - limits.GOSSIP_NODE_TTL_MS
         self.known = {author: node for author, node in self.known.items() if node.at_ms >= since_ms}
 
     def announce_soon(self) -> None:
@@ -427,14 +429,14 @@ class GossipCore:
 
     def _invite_contacts(self) -> None:
         """Invite a few contacts to become peers, starting with those that were invited least recently."""
-        retry_ms = limits.GOSSIP_ASK_AGAIN_MS if self.peers else limits.GOSSIP_ASK_MS
+        retry_ms = limits.GOSSIP_REINVITE_MS if self.peers else limits.GOSSIP_INVITE_INTERVAL_MS
         contacts = set(self._ports.contacts()) - self.peers.keys() - {self._ports.own_id}
-        never_ms = -limits.GOSSIP_ASK_AGAIN_MS
+        never_ms = -limits.GOSSIP_REINVITE_MS
         self._invited = {contact: self._invited.get(contact, never_ms) for contact in contacts}
         due = [
             (at_ms, contact) for contact, at_ms in self._invited.items() if self._now_ms - at_ms >= retry_ms
         ]
-        count = min(limits.GOSSIP_ASKED, limits.GOSSIP_PEERS - len(self.peers))
+        count = min(limits.GOSSIP_INVITES_PER_ROUND, limits.GOSSIP_PEERS - len(self.peers))
         for _, endpoint_id in sorted(due)[:count]:
             self._invited[endpoint_id] = self._now_ms
             own_peer = Peer(self._ports.own_id, self._ports.describe().addresses)
@@ -471,7 +473,7 @@ class GossipCore:
         now_us = self._wall_ms * 1_000
         # Timestamps must increase even if the clock moves backwards. The exception is a clock that was so far
         # ahead that no node accepted our announcements.
-        was_accepted = self._last_us - now_us <= limits.GOSSIP_FUTURE_MS * 1_000
+        was_accepted = self._last_us - now_us <= limits.GOSSIP_MAX_SKEW_MS * 1_000
         self._last_us = max(now_us, self._last_us + 1) if was_accepted else now_us
         announcement = Announcement(
             topic=self._ports.topics()[0],
@@ -516,11 +518,11 @@ class GossipCore:
             return
         known = KnownNode(announcement, self._now_ms, payload)
         keep_latest(self.known, announcement.endpoint_id, known, limits.GOSSIP_KNOWN_PEERS)
-        self._events.append(Heard(announcement))
+        self._events.append(AnnouncementReceived(announcement))
         ours = self._ports.topology()
         theirs = announcement.topology_version
         if theirs > ours.version or (theirs == ours.version and announcement.topology_hash != ours.digest):
-            self._events.append(Behind(announcement.endpoint_id, theirs))
+            self._events.append(MembershipOutdated(announcement.endpoint_id, theirs))
 
     def _check(self, payload: bytes) -> Announcement:
         """Validate an announcement, leaving the expensive signature check until last. Raises
@@ -536,7 +538,7 @@ class GossipCore:
         sealed.check_time(now_us)
         latest_us = self._latest_us.get(endpoint_id, -1)
         # Ignore a stored timestamp that is far in the future. It was accepted before our clock moved back.
-        if claim.timestamp_us <= latest_us <= now_us + limits.GOSSIP_FUTURE_MS * 1_000:
+        if claim.timestamp_us <= latest_us <= now_us + limits.GOSSIP_MAX_SKEW_MS * 1_000:
             raise GossipError("replayed", "the announcement is not newer than the author's previous one")
         if claim.node_id and self._ports.bound_to(claim.node_id) not in (None, endpoint_id):
             raise GossipError("node_id", f"node ID {claim.node_id} belongs to another key")

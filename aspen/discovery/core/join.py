@@ -35,7 +35,7 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.base.z32 import encode_key
 from aspen.discovery.core.gossip import KEY_BYTES, SIGNATURE_BYTES, Addresses, Peer, Sign, Verify
 from aspen.errors import InputError, TicketError
@@ -66,15 +66,16 @@ class Ticket:
         return PREFIX + _encode_base32(self._body())
 
     def sign(
-        self, issuer: bytes, sign: Sign, now_s: int, nonce: bytes, life_s: int = limits.TICKET_LIFE_S
+        self, issuer: bytes, sign: Sign, now_s: int, nonce: bytes, life_s: int = limits.TICKET_LIFETIME_S
     ) -> SignedTicket:
         """Return a signed ticket that is valid for `life_s` seconds from `now_s`.
 
         Raises `TicketError` if `life_s` is out of range.
         """
-        if not limits.TICKET_LIFE_MIN_S <= life_s <= limits.TICKET_LIFE_MAX_S:
+        if not limits.TICKET_LIFETIME_MIN_S <= life_s <= limits.TICKET_LIFETIME_MAX_S:
             raise _malformed(
-                f"a ticket's lifetime must be {limits.TICKET_LIFE_MIN_S} to {limits.TICKET_LIFE_MAX_S} s, "
+                f"a ticket's lifetime must be {limits.TICKET_LIFETIME_MIN_S} "
+                f"to {limits.TICKET_LIFETIME_MAX_S} s, "
                 f"not {life_s}"
             )
         unsigned = SignedTicket(self, now_s, now_s + life_s, nonce, issuer, b"")
@@ -112,11 +113,11 @@ class SignedTicket:
     def check(self, verify: Verify, now_s: int) -> None:
         """Verify the signature and validity period. Raises `TicketError` (`forged`, `expired` or `not_yet`).
 
-        This does not check that the issuer is a member; see `check_nodes`.
+        This does not check that the issuer is a member; see `check_ticket_members`.
         """
         if not verify(self.issuer, self._signed_data(), self.signature):
             raise TicketError("forged", "the ticket's signature is invalid")
-        if self.expires_at_s - self.issued_at_s > limits.TICKET_LIFE_MAX_S:
+        if self.expires_at_s - self.issued_at_s > limits.TICKET_LIFETIME_MAX_S:
             raise TicketError("forged", "the ticket's lifetime exceeds the maximum")
         if (ago_s := now_s - self.expires_at_s) > limits.TICKET_SKEW_S:
             raise TicketError("expired", f"the ticket expired {ago_s} s ago; request a new one")
@@ -270,7 +271,7 @@ def decode_request(frame_untrusted: bytes) -> JoinRequest:
                 f"a request of {len(frame_untrusted)} bytes exceeds the limit of {limits.JOIN_FRAME_BYTES}"
             )
         request = msgspec.msgpack.decode(frame_untrusted, type=JoinRequest)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise InputError(f"invalid join request: {error}") from None
     if not all(host.isprintable() for host, _ in request.addresses):
         raise InputError("invalid join request: an address contains unprintable characters")
@@ -281,11 +282,11 @@ def decode_answer(frame_untrusted: bytes) -> Answer:
     """Parse the response to a join request. Raises `InputError` if it is invalid."""
     try:
         return _ANSWER.decode(frame_untrusted)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise InputError(f"invalid join response: {error}") from None
 
 
-def check_term(text_untrusted: str, cluster_id: bytes, verify: Verify, now_s: int) -> SignedTicket:
+def check_signed_ticket(text_untrusted: str, cluster_id: bytes, verify: Verify, now_s: int) -> SignedTicket:
     """Parse a signed ticket and run the checks that do not need the membership. Raises `TicketError`."""
     ticket = parse_ticket(text_untrusted)
     if not isinstance(ticket, SignedTicket):
@@ -298,7 +299,9 @@ def check_term(text_untrusted: str, cluster_id: bytes, verify: Verify, now_s: in
     return ticket
 
 
-def check_nodes(ticket: SignedTicket, members: Iterable[bytes], has_removed: Callable[[bytes], bool]) -> None:
+def check_ticket_members(
+    ticket: SignedTicket, members: Iterable[bytes], has_removed: Callable[[bytes], bool]
+) -> None:
     """Check that a ticket's issuer is a member and that none of its nodes has been removed.
 
     The holder may have sent the ticket to a removed node, which could use it to rejoin. Raises `TicketError`.

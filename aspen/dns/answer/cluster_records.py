@@ -21,7 +21,7 @@ from typing import Final, Protocol
 import msgspec
 
 from aspen.base.z32 import encode_key
-from aspen.dns.answer.packet_answers import CutRRset, add_record, pack_answers
+from aspen.dns.answer.packet_answers import SplitRRset, add_record, pack_answers
 from aspen.dns.wire.message import AAAA, SRV, TXT, A
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
@@ -65,7 +65,7 @@ class PacketSource(Protocol):
         ...
 
 
-class LiveNodes:
+class MemberRecords:
     """The current cluster members and their synthesized records. All copies of a view share this object."""
 
     def __init__(self) -> None:
@@ -98,12 +98,12 @@ class LiveNodes:
 
 
 @dataclass(slots=True)
-class WithNodes:
+class PacketsWithMembers:
     """A `PacketSource` that falls back to the members' records, so that their keys aren't sought in the
     DHT."""
 
     records: PacketSource
-    live: LiveNodes
+    live: MemberRecords
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         block = self.records.packet_answers(public_key)
@@ -116,7 +116,7 @@ def _address_texts(node: PublishedNode) -> list[bytes]:
 
 
 def _iroh_block(node: PublishedNode) -> bytes:
-    names: dict[bytes, dict[int, CutRRset]] = {}
+    names: dict[bytes, dict[int, SplitRRset]] = {}
     for text in _address_texts(node):
         add_record(names, _IROH, TXT, DNS_MEMBERS_TTL_S, (text,))
     return pack_answers(names)

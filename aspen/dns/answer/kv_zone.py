@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from aspen.dns.wire.message import NS, SOA, TXT
-from aspen.dns.wire.name import labels_of, relative_to
+from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import MemoryZone, Node, ZoneReader
@@ -22,7 +22,7 @@ from aspen.limits import DNS_KV_TEXT_BYTES, DNS_KV_TTL_S, KV_KEY_BYTES
 _KV: Final = b"\x02kv"
 
 
-class Texts(Protocol):
+class KvSource(Protocol):
     """Read access to the key-value store in the local replica."""
 
     def value(self, key: bytes) -> bytes | None: ...
@@ -35,7 +35,7 @@ class Texts(Protocol):
 class KvSubtree:
     """The `kv.<origin>` subtree. Every lookup reads the key-value store."""
 
-    def __init__(self, origin: ZoneReader, store: Texts, prefix: bytes) -> None:
+    def __init__(self, origin: ZoneReader, store: KvSource, prefix: bytes) -> None:
         self.apex = _KV + origin.apex
         node = origin.node(origin.apex) or {}
         records = [
@@ -55,7 +55,7 @@ class KvSubtree:
             return node
         if not relative:
             return node or {}
-        key = self._prefix + b"/".join(reversed(labels_of(relative + b"\x00")))
+        key = self._prefix + b"/".join(reversed(split_labels(relative + b"\x00")))
         if len(key) > KV_KEY_BYTES:
             return None
         value = self._store.value(key)

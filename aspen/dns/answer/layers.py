@@ -6,7 +6,7 @@ name (its *node*) and returns the records to serve. Layers are applied in this o
 | layer | adds | scope |
 |---|---|---|
 | `KvSubtree.apply_layer` | the key-value store as TXT | below `kv.<origin>` |
-| `LiveNodes.apply_layer` | cluster members | a pkarr origin, except `service.<origin>` |
+| `MemberRecords.apply_layer` | cluster members | a pkarr origin, except `service.<origin>` |
 | `ServiceNames.apply_layer` | registered services | at and below `service.<origin>` |
 | `OnlineZone.apply_layer` | DNSKEY and related types | the apex of an origin that uses online signing |
 | `with_dnssec_records` | RRSIG, NSEC and DNSKEY | a signed zone, if the query is for one of these types |

@@ -18,13 +18,13 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from aspen.base.z32 import KEY_CHARS, decode_key
-from aspen.dns.answer.cluster_records import LiveNodes, PacketSource
-from aspen.dns.answer.kv_zone import KvSubtree, Texts
+from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
+from aspen.dns.answer.kv_zone import KvSource, KvSubtree
 from aspen.dns.answer.layers import ServedZone, with_dnssec_records
 from aspen.dns.answer.online_zone import OnlineSigningStep
 from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_stored_soas
 from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, PrecomputedAnswer, find_answer, find_any
-from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
+from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
 from aspen.dns.answer.settings import DnsSettings, Policy, ViewStatus, compile_policy
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
@@ -45,8 +45,8 @@ from aspen.dns.wire.message import (
     SVCB,
     A,
     Rcode,
-    rdata_of,
     read_record,
+    uncompressed_rdata,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
 from aspen.dns.wire.networks import networks
@@ -56,7 +56,7 @@ from aspen.dns.zones.zone import (
     WILDCARD,
     Consistency,
     Node,
-    SearchedZone,
+    SearchableZone,
     SignedZone,
     ZoneReader,
     Zones,
@@ -65,7 +65,7 @@ from aspen.dns.zones.zone import (
 from aspen.errors import IdentityError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_NAME_BYTES
 
-__all__ = ["DnsSettings", "KeySource", "View", "find_in_packet", "locate", "resolve", "search"]
+__all__ = ["DnsSettings", "PacketLocation", "View", "find_in_packet", "locate", "resolve", "search"]
 
 # RRSIG and NSEC can coexist with a CNAME (RFC 4035 §2.5), so queries for them don't follow the alias.
 _COEXIST_WITH_CNAME: Final = frozenset({RRSIG, NSEC})
@@ -87,10 +87,10 @@ class View(NamedTuple):
     configured: Origins
     """The pkarr origins as configured, ignoring any stored zones with the same names."""
     origins: dict[bytes, Origin]
-    """The pkarr origins with their current SOA records. Call `renew` after a zone has changed."""
+    """The pkarr origins with their current SOA records. Call `reload_origins` after a zone has changed."""
     policy: Policy
     status: ViewStatus
-    live: LiveNodes
+    live: MemberRecords
     online: OnlineSigning
     keys: list[KvSubtree]
     """The `kv.<origin>` subtrees, longest origin first. Empty unless `kv_prefix` is configured."""
@@ -102,8 +102,8 @@ class View(NamedTuple):
         records: PacketSource,
         settings: DnsSettings,
         zones: Zones,
-        live: LiveNodes | None = None,
-        texts: Texts | None = None,
+        live: MemberRecords | None = None,
+        texts: KvSource | None = None,
         online: OnlineSigning | None = None,
         registry: Registry | None = None,
     ) -> View:
@@ -118,12 +118,12 @@ class View(NamedTuple):
                 keys.append(KvSubtree(origins[name].zone, texts, settings.kv_prefix.encode()))
         current = with_stored_soas(origins, zones)
         policy = compile_policy(settings)
-        live = live or LiveNodes()
+        live = live or MemberRecords()
         online = online or OnlineSigning()
         services = None if registry is None else ServiceNames(registry)
         return cls(records, zones, origins, current, policy, ViewStatus(), live, online, keys, services)
 
-    def renew(self) -> bool:
+    def reload_origins(self) -> bool:
         """Reload the SOA of each pkarr origin, in this view and all its copies. Return True if any
         changed."""
         changed = False
@@ -137,7 +137,7 @@ class View(NamedTuple):
 # --- selecting the source ---------------------------------------------------------------------------
 
 
-class KeySource(NamedTuple):
+class PacketLocation(NamedTuple):
     """The source of a pkarr name, which has the form `<relative name>.<public key>.<origin>`."""
 
     public_key: bytes
@@ -147,7 +147,7 @@ class KeySource(NamedTuple):
     origin_offset: int
 
 
-def locate(view: View, name: bytes, qtype: int) -> KeySource | ServedZone | None:
+def locate(view: View, name: bytes, qtype: int) -> PacketLocation | ServedZone | None:
     """Return the source of a lower-cased name, or None if this server isn't authoritative for it."""
     origins = view.origins
     offset = 0
@@ -164,7 +164,7 @@ def locate(view: View, name: bytes, qtype: int) -> KeySource | ServedZone | None
         except IdentityError:
             pass  # The label has the length of a key but isn't one, so this is an ordinary name.
         else:
-            return KeySource(public_key, origin, key_offset, offset)
+            return PacketLocation(public_key, origin, key_offset, offset)
     return _locate_zone(view, name, qtype, origin)
 
 
@@ -178,8 +178,8 @@ def _locate_zone(view: View, name: bytes, qtype: int, origin: Origin | None) -> 
         return None
     if qtype == DS and zone.apex == name and len(name) > 1:
         # The DS RRset belongs to the parent zone (RFC 4035 §3.1.4.1), so use that zone if we serve it.
-        parent = locate(view, parent_of(name), 0)
-        if parent is not None and not isinstance(parent, KeySource):
+        parent = locate(view, get_parent_name(name), 0)
+        if parent is not None and not isinstance(parent, PacketLocation):
             return parent
     return zone
 
@@ -230,13 +230,13 @@ def get_answer_block(view: View, public_key: bytes) -> bytes | None:
 
 
 def find_in_packet(
-    block: bytes | None, source: KeySource, name: bytes, qtype: int
+    block: bytes | None, source: PacketLocation, name: bytes, qtype: int
 ) -> PrecomputedAnswer | None:
     """Look up a lower-cased name in a packet's answer block. Return None if the packet is stored as a
     zone."""
     if block is None:
         return NO_SUCH_NAME
-    if block[0] == ZONE_VERSION:
+    if block[0] == ZONE_BLOCK_VERSION:
         return None
     relative = name[: source.key_offset]
     if qtype == ANY:
@@ -245,7 +245,7 @@ def find_in_packet(
     return find_answer(block, relative, 0 if qtype == NS else qtype)
 
 
-def parent_of(name: bytes) -> bytes:
+def get_parent_name(name: bytes) -> bytes:
     """Return a name without its first label. The root is its own parent."""
     return name[1 + name[0] :] if name != ROOT else name
 
@@ -285,7 +285,7 @@ _NODATA: Final = SearchResult(Verdict.NODATA)
 _NXDOMAIN: Final = SearchResult(Verdict.NXDOMAIN)
 
 
-def search(zone: SearchedZone, name: bytes, qtype: int) -> SearchResult:
+def search(zone: SearchableZone, name: bytes, qtype: int) -> SearchResult:
     """Look up a lower-cased name in the zone that contains it.
 
     The search descends from the apex one label at a time and stops early in three cases:
@@ -354,7 +354,7 @@ def _target_hosts(owner: bytes, rrtype: int, rrset: RRset) -> Iterator[bytes]:
             yield host
 
 
-def glue(zone: SearchedZone, cut: bytes, servers: RRset) -> tuple[list[Records], list[Records]]:
+def glue(zone: SearchableZone, cut: bytes, servers: RRset) -> tuple[list[Records], list[Records]]:
     """Return the required and the optional address records for a referral to the lower-cased name `cut`.
 
     Addresses are required for nameservers at or below the cut.
@@ -368,7 +368,7 @@ def glue(zone: SearchedZone, cut: bytes, servers: RRset) -> tuple[list[Records],
     return required, optional
 
 
-def addresses(zone: SearchedZone, owner: bytes, rrtype: int, rrset: RRset) -> list[Records]:
+def addresses(zone: SearchableZone, owner: bytes, rrtype: int, rrset: RRset) -> list[Records]:
     """Return the zone's address records for the hosts named in an RRset.
 
     For SVCB and HTTPS, the target's records of the same type are included as well (RFC 9460 §4.1).
@@ -384,7 +384,7 @@ def addresses(zone: SearchedZone, owner: bytes, rrtype: int, rrset: RRset) -> li
 
 
 def _host_records(
-    zone: SearchedZone, host: bytes, canonical: bytes, rrtypes: tuple[int, ...] = (A, AAAA)
+    zone: SearchableZone, host: bytes, canonical: bytes, rrtypes: tuple[int, ...] = (A, AAAA)
 ) -> Iterator[Records]:
     if relative_to(canonical, zone.apex) is None:
         return
@@ -474,7 +474,7 @@ class _Resolver:
             source = locate(self._view, canonical, self._qtype)
             if source is None or (self._alias_count and self._is_outside(source, canonical)):
                 return
-            if isinstance(source, KeySource):
+            if isinstance(source, PacketLocation):
                 name = self._resolve_pkarr(source, name, canonical)
             elif not self._apply_zone_settings(source):
                 return
@@ -485,13 +485,13 @@ class _Resolver:
             else:
                 name = self._resolve_in_zone(source, name, canonical)
 
-    def _is_outside(self, source: KeySource | ServedZone, name: bytes) -> bool:
+    def _is_outside(self, source: PacketLocation | ServedZone, name: bytes) -> bool:
         """Return True if an alias target is outside this server's data, although `locate` found a source.
 
         This happens with the pkarr origin `.`, which exists only to serve public keys without a suffix. All
         other names under it belong to the public DNS.
         """
-        if isinstance(source, KeySource) or source.apex != ROOT or self._view.zones.has(ROOT):
+        if isinstance(source, PacketLocation) or source.apex != ROOT or self._view.zones.has(ROOT):
             return False
         return source.node(name) is None
 
@@ -560,7 +560,7 @@ class _Resolver:
             self._use_compact_denial()
         return next_name
 
-    def _resolve_pkarr(self, source: KeySource, name: bytes, canonical: bytes) -> bytes | None:
+    def _resolve_pkarr(self, source: PacketLocation, name: bytes, canonical: bytes) -> bytes | None:
         """Perform one step for a pkarr name, and sign the result if its origin uses online signing."""
         block = get_answer_block(self._view, source.public_key)
         online = self._online.get(source.origin.name)
@@ -581,7 +581,7 @@ class _Resolver:
             self.resolution.rcode = Rcode.NOERROR
 
     def _resolve_in_zone(
-        self, zone: SearchedZone, name: bytes, canonical: bytes, origin: Origin | None = None
+        self, zone: SearchableZone, name: bytes, canonical: bytes, origin: Origin | None = None
     ) -> bytes | None:
         """Perform one step in a zone, and return the next name to look up, if any.
 
@@ -621,7 +621,7 @@ class _Resolver:
         # The synthesized CNAME is the final answer to a CNAME query.
         return target if self._qtype != CNAME else None
 
-    def _add_referral(self, zone: SearchedZone, owner: bytes, result: SearchResult) -> None:
+    def _add_referral(self, zone: SearchableZone, owner: bytes, result: SearchResult) -> None:
         resolution = self.resolution
         if not self._alias_count:
             resolution.authoritative = False
@@ -636,7 +636,7 @@ class _Resolver:
         self.resolution.authority.append(to_records(owner, SOA, soa))
 
     def _resolve_in_packet(
-        self, source: KeySource, block: bytes | None, name: bytes, canonical: bytes, key_name: bytes
+        self, source: PacketLocation, block: bytes | None, name: bytes, canonical: bytes, key_name: bytes
     ) -> bytes | None:
         """Perform one step in a packet, and return the next name if an alias points outside the packet.
 
@@ -672,5 +672,5 @@ def _expand_answer(answer: PrecomputedAnswer, name: bytes) -> list[Records]:
         record = read_record(message, offset)
         offset = record.rdata_end
         _, rdatas = rrsets.setdefault((record.owner, record.rrtype), (record.ttl, []))
-        rdatas.append(rdata_of(message, record))
+        rdatas.append(uncompressed_rdata(message, record))
     return [Records(owner, rrtype, ttl, tuple(rdatas)) for (owner, rrtype), (ttl, rdatas) in rrsets.items()]

@@ -12,13 +12,13 @@ from typing import Final, Protocol
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.origin import Origin
 from aspen.dns.answer.packet_answers import list_types
-from aspen.dns.answer.packet_zone import ZONE_VERSION, PacketZone
+from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.dnssec.online import OnlineZone
 from aspen.dns.dnssec.records import KEY_TYPES, NSEC, RRSIG
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.wire.writer import Records, to_records
-from aspen.dns.zones.zone import WILDCARD, SearchedZone, negative_ttl
+from aspen.dns.zones.zone import WILDCARD, SearchableZone, negative_ttl
 
 _HIDDEN_PACKET_TYPES: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
 """Types that a signed origin treats as absent from packets. The numbers are SIG, NXT, NSEC3 and NSEC3PARAM.
@@ -125,7 +125,7 @@ def _is_cut(zone: ServedZone, name: bytes) -> bool:
     return name != zone.apex and NS in (zone.node(name) or ())
 
 
-def _types_in_zone(zone: SearchedZone, name: bytes) -> Iterable[int] | None:
+def _types_in_zone(zone: SearchableZone, name: bytes) -> Iterable[int] | None:
     """Return the types at a lower-cased name or its matching wildcard (RFC 9824 §3.3), or None if neither
     exists."""
     node = zone.node(name)
@@ -140,7 +140,7 @@ def _types_in_zone(zone: SearchedZone, name: bytes) -> Iterable[int] | None:
 def _types_in_packet(block: bytes | None, key_name: bytes, name: bytes) -> Iterable[int] | None:
     if block is None:
         return None
-    if block[0] == ZONE_VERSION:
+    if block[0] == ZONE_BLOCK_VERSION:
         types = _types_in_zone(PacketZone(block, key_name), name)
     else:
         types = list_types(block, name[: len(name) - len(key_name)])

@@ -18,7 +18,7 @@ from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import ConfigError, DnsWireError
-from aspen.limits import DNS_NEGATIVE_S, DNS_ORIGIN_BYTES, TTL_MAX_S
+from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_ORIGIN_BYTES, TTL_MAX_S
 
 _SOA_NUMBERS: Final = struct.Struct(">IIIII")  # Serial, refresh, retry, expire, minimum.
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
@@ -36,7 +36,7 @@ class Origin:
         self.zone = zone
         self.apex_soa = soa or (zone.node(name) or {})[SOA]
         """The SOA with its original TTL."""
-        ttl = min(negative_ttl(self.apex_soa), DNS_NEGATIVE_S)
+        ttl = min(negative_ttl(self.apex_soa), DNS_NEGATIVE_TTL_S)
         self.soa = RRset(ttl, self.apex_soa.rdatas)
         """The SOA for negative pkarr answers. Its TTL is short because a packet may be published at any
         time."""

@@ -58,13 +58,13 @@ from aspen.limits.format import (
     DNS_LABEL_BYTES,
     DNS_NAME_BYTES,
     DNS_ORIGIN_BYTES,
-    DNS_READY_BYTES,
+    DNS_PRECOMPUTED_BYTES,
 )
 
 ANSWER_BLOCK_VERSION: Final = 1
-MARK_OFFSET: Final = 1
+MARKER_OFFSET: Final = 1
 INDEX_OFFSET: Final = 3
-DEFAULT_MARK: Final = b"\xff\xfe"
+DEFAULT_MARKER: Final = b"\xff\xfe"
 ENTRY: Final = struct.Struct(">HBHH")  # The end of an index entry: count, outcome, start, end.
 DEFAULT_TYPE: Final = b"\x00\x00"  # Type 0 is reserved (RFC 6895 §3.1), so no record has it.
 
@@ -91,14 +91,14 @@ Rdata = tuple[bytes, ...]
 """RDATA, split wherever a name ends in the zone's name. Joining the fragments with that name restores it."""
 
 
-class CutRRset(NamedTuple):
+class SplitRRset(NamedTuple):
     """An RRset whose RDATA is split into fragments that don't depend on the origin."""
 
     ttl: int
     rdatas: list[Rdata]
 
 
-Names = Mapping[bytes, Mapping[int, CutRRset]]
+Names = Mapping[bytes, Mapping[int, SplitRRset]]
 """The records of a packet, by relative owner name and type."""
 
 
@@ -134,26 +134,26 @@ def split_rdata(fields: list[tuple[int, bytes]], zone: bytes, *, kinds: Containe
 
 
 def add_record(
-    names: dict[bytes, dict[int, CutRRset]], owner: bytes, rrtype: int, ttl: int, rdata: Rdata
+    names: dict[bytes, dict[int, SplitRRset]], owner: bytes, rrtype: int, ttl: int, rdata: Rdata
 ) -> None:
     """Add a record to `names`, ignoring duplicates. An RRset gets the lowest TTL of its records (RFC 2181
     §5)."""
     rrsets = names.setdefault(owner, {})
     rrset = rrsets.get(rrtype)
     if rrset is None:
-        rrsets[rrtype] = CutRRset(ttl, [rdata])
+        rrsets[rrtype] = SplitRRset(ttl, [rdata])
         return
     # A name can have only one CNAME (RFC 2181 §10.1), so the first one wins.
     if rdata not in rrset.rdatas and rrtype != CNAME:
         rrset.rdatas.append(rdata)
     if ttl < rrset.ttl:
-        rrsets[rrtype] = CutRRset(ttl, rrset.rdatas)
+        rrsets[rrtype] = SplitRRset(ttl, rrset.rdatas)
 
 
 def pack_answers(names: Names) -> bytes:
     """Serialize RRsets into an answer block.
 
-    RRsets that would make the block larger than `DNS_READY_BYTES` are omitted.
+    RRsets that would make the block larger than `DNS_PRECOMPUTED_BYTES` are omitted.
     """
     packer = _Packer()
     for owner in sorted(names):
@@ -209,7 +209,7 @@ def _zone_pointer(owner: bytes) -> bytes:
     return (_POINTER_FLAGS | HEADER_BYTES + len(owner)).to_bytes(2, "big")
 
 
-def _serialize_rrset(owner: bytes, rrtype: int, rrset: CutRRset, pointer: bytes) -> bytes:
+def _serialize_rrset(owner: bytes, rrtype: int, rrset: SplitRRset, pointer: bytes) -> bytes:
     fixed = owner + _RR_FIXED.pack(rrtype, CLASS_IN, rrset.ttl)
     records = b""
     for fragments in rrset.rdatas:
@@ -227,15 +227,15 @@ class _Packer:
 
     def add(self, owner: bytes, rrtype: int, outcome: Outcome, count: int, records: bytes) -> None:
         key = bytes((len(owner),)) + owner + rrtype.to_bytes(2, "big")
-        size = len(DEFAULT_MARK) + len(key) + ENTRY.size + len(records)
-        if self._size + size <= DNS_READY_BYTES:
+        size = len(DEFAULT_MARKER) + len(key) + ENTRY.size + len(records)
+        if self._size + size <= DNS_PRECOMPUTED_BYTES:
             self._size += size
             self._entries.append((key, count, outcome, records))
 
     def finish(self) -> bytes:
         """Choose a marker that doesn't occur in the data, and return the block."""
         entries = self._entries
-        start = INDEX_OFFSET + sum(len(DEFAULT_MARK) + len(key) + ENTRY.size for key, _, _, _ in entries)
+        start = INDEX_OFFSET + sum(len(DEFAULT_MARKER) + len(key) + ENTRY.size for key, _, _, _ in entries)
         index = []
         for key, count, outcome, records in entries:
             end = start + len(records)
@@ -262,7 +262,7 @@ def _candidate_markers() -> Iterator[bytes]:
 
 def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
     """Look up a lower-cased relative name and a type in an answer block."""
-    entry_prefix = block[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
+    entry_prefix = block[MARKER_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
     offset = block.find(entry_prefix + rrtype.to_bytes(2, "big"), INDEX_OFFSET)
     if offset < 0:
         offset = block.find(entry_prefix + DEFAULT_TYPE, INDEX_OFFSET)
@@ -280,7 +280,7 @@ def find_any(block: bytes, owner: bytes) -> PrecomputedAnswer:
 
 def list_types(block: bytes, owner: bytes) -> list[int] | None:
     """Return the types of the RRsets at a name, or None if the name doesn't exist."""
-    entry_prefix = block[MARK_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
+    entry_prefix = block[MARKER_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
     # A name's entries are ordered: its own RRsets, its default entry, then the types reached through a CNAME.
     types: list[int] = []
     offset = block.find(entry_prefix, INDEX_OFFSET)

@@ -20,7 +20,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from aspen.dns.answer.packet_answers import CutRRset, Names, add_record, pack_answers, split_rdata
+from aspen.dns.answer.packet_answers import Names, SplitRRset, add_record, pack_answers, split_rdata
 from aspen.dns.wire.message import (
     CLASS_IN,
     DNAME,
@@ -34,9 +34,9 @@ from aspen.dns.wire.name import parents, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node
-from aspen.limits.format import DNS_READY_BYTES
+from aspen.limits.format import DNS_PRECOMPUTED_BYTES
 
-ZONE_VERSION: Final = 2
+ZONE_BLOCK_VERSION: Final = 2
 _RECORD_FIELDS: Final = struct.Struct(">HIB")  # Type, TTL, fragment count.
 _LENGTH: Final = struct.Struct(">H")
 _TTL_SIGN_BIT: Final = 1 << 31
@@ -44,7 +44,7 @@ _TTL_SIGN_BIT: Final = 1 << 31
 _VERBATIM_TYPES: Final = frozenset({24, 30, 46, 47})
 
 
-def build_ready_answers(message: bytes, zone_label: bytes, *, expired_ms: int = 0) -> bytes:
+def build_answer_block(message: bytes, zone_label: bytes, *, expired_ms: int = 0) -> bytes:
     """Convert a packet's DNS message into an answer block, or into a zone block if necessary.
 
     `zone_label` is the public key in lower-case z-base-32. Only class IN records in the answer section whose
@@ -61,7 +61,7 @@ def build_ready_answers(message: bytes, zone_label: bytes, *, expired_ms: int = 
 
 def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bool]:
     """Return a packet's records, and whether any RDATA was split at a name that must not be compressed."""
-    names: dict[bytes, dict[int, CutRRset]] = {}
+    names: dict[bytes, dict[int, SplitRRset]] = {}
     depends_on_origin = False
     questions, count, _, _ = section_counts(message)
     offset = skip_questions(message, questions)
@@ -86,21 +86,21 @@ def _read_names(message: bytes, zone: bytes, expired_ms: int) -> tuple[Names, bo
 
 
 def pack_zone(names: Names) -> bytes:
-    """Serialize records into a zone block, omitting any that would make it exceed `DNS_READY_BYTES`."""
-    block = bytes((ZONE_VERSION,))
+    """Serialize records into a zone block, omitting any that would make it exceed `DNS_PRECOMPUTED_BYTES`."""
+    block = bytes((ZONE_BLOCK_VERSION,))
     for owner, rrsets in sorted(names.items()):
         for rrtype, rrset in sorted(rrsets.items()):
             owner_field = bytes((len(owner),)) + owner
             for fragments in rrset.rdatas:
                 record = owner_field + _RECORD_FIELDS.pack(rrtype, rrset.ttl, len(fragments))
                 record += b"".join(_LENGTH.pack(len(fragment)) + fragment for fragment in fragments)
-                if len(block) + len(record) <= DNS_READY_BYTES:
+                if len(block) + len(record) <= DNS_PRECOMPUTED_BYTES:
                     block += record
     return block
 
 
 class PacketZone:
-    """A `SearchedZone` that serves a zone block under one pkarr origin.
+    """A `SearchableZone` that serves a zone block under one pkarr origin.
 
     NS records are omitted. A resolver that saw them would send all later queries for the key to those
     nameservers and stop using the packet.

@@ -14,7 +14,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from aspen.dns.answer.lookup import (
-    KeySource,
+    PacketLocation,
     Resolution,
     View,
     find_in_packet,
@@ -158,7 +158,7 @@ def answer(
     compact_ok = query.edns is not None and query.edns.compact_ok
     try:
         # Most pkarr queries can be answered directly from the packet's precomputed answers.
-        if isinstance(source, KeySource) and not (dnssec_ok and source.origin.name in view.online.zones):
+        if isinstance(source, PacketLocation) and not (dnssec_ok and source.origin.name in view.online.zones):
             stored = find_in_packet(
                 get_answer_block(view, source.public_key), source, query.name, query.qtype
             )
@@ -266,7 +266,12 @@ def _aa_flag(query: Query, *, authoritative: bool) -> int:
 
 
 def _write_packet_reply(
-    query_bytes: bytes, query: Query, view: View, source: KeySource, stored: PrecomputedAnswer, limit: int
+    query_bytes: bytes,
+    query: Query,
+    view: View,
+    source: PacketLocation,
+    stored: PrecomputedAnswer,
+    limit: int,
 ) -> bytes:
     """Build a reply from a packet's precomputed answer.
 

@@ -61,7 +61,7 @@ class ResponseTally:
         """The number of answers by response code."""
         return [sum(buckets) for buckets in self.buckets]
 
-    def note(self, reply: bytes, elapsed_ns: int) -> int:
+    def record(self, reply: bytes, elapsed_ns: int) -> int:
         """Count a reply, which must include its ID, and return its response code."""
         rcode = response_code(reply[ID_BYTES:])
         self.buckets[rcode][bisect_left(LATENCY_BOUNDS_NS, elapsed_ns)] += 1

@@ -49,7 +49,7 @@ class RateDecision(Enum):
 class ResponseRateLimiter:
     """The rate limiter of one process.
 
-    Call `sample` for the replies that `sampled` selects, `judge` for replies to watched networks, and `tick`
+    Call `sample` for the replies that `sampled` selects, `decide` for replies to watched networks, and `tick`
     once per second. Clients are packed IP addresses, and IPv4 addresses must not be mapped into IPv6.
     """
 
@@ -90,7 +90,7 @@ class ResponseRateLimiter:
         ):
             self.watched.add(prefix)
 
-    def judge(self, client: bytes, reply: bytes, now_s: float) -> RateDecision:
+    def decide(self, client: bytes, reply: bytes, now_s: float) -> RateDecision:
         """Decide whether to send a reply (without ID) to a client. `now_s` is the monotonic time.
 
         Call this for every reply to a watched network, because each reply consumes a token.

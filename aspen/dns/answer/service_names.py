@@ -21,7 +21,7 @@ from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
 from aspen.dns.wire.message import AAAA, SRV, A
-from aspen.dns.wire.name import labels_of, relative_to
+from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.limits import SERVICE_ANSWERS
@@ -120,7 +120,7 @@ class ServiceNames:
         self._rotate = rotate
         self._random_state = 0
 
-    def without_turns(self) -> ServiceNames:
+    def without_rotation(self) -> ServiceNames:
         """Return a copy that doesn't rotate, for callers that compare successive answers."""
         return ServiceNames(self._registry, rotate=False)
 
@@ -137,7 +137,7 @@ class ServiceNames:
         """Return the records of a lower-cased name at or below `service.<origin>`, or None if it doesn't
         exist."""
         relative = owner[: len(owner) - len(_SERVICE) - len(origin)]
-        match labels_of(relative + b"\x00")[::-1]:
+        match split_labels(relative + b"\x00")[::-1]:
             case []:
                 return {}
             case [protocol] if protocol in _PROTOCOLS:

@@ -15,7 +15,7 @@ import msgspec
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.networks import Networks
 from aspen.errors import ConfigError
-from aspen.limits import DNS_NEGATIVE_S, DNS_STRING_BYTES
+from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_STRING_BYTES
 
 
 class CookiePolicy(StrEnum):
@@ -57,7 +57,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     expire_s: int = 604_800
     ttl_s: int = 3_600
     """The TTL of each origin's SOA, NS and nameserver address records."""
-    negative_ttl_s: int = DNS_NEGATIVE_S
+    negative_ttl_s: int = DNS_NEGATIVE_TTL_S
     """The TTL of negative answers."""
     nsid: str = ""
     """The server's EDNS identifier (NSID, RFC 5001). If empty, none is sent."""

@@ -65,11 +65,11 @@ from typing import Final
 
 from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 from aspen.dns.answer.layers import ServedZone
-from aspen.dns.answer.lookup import KeySource, View, locate, parent_of
+from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, locate
 from aspen.dns.answer.online_templates import SignedReplyCache
 from aspen.dns.answer.packet_answers import (
     ANSWER_BLOCK_VERSION,
-    DEFAULT_MARK,
+    DEFAULT_MARKER,
     DEFAULT_TYPE,
     ENTRY,
     INDEX_OFFSET,
@@ -113,14 +113,14 @@ from aspen.dns.wire.name import HEADER_BYTES, ROOT
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, SignedZone, ZoneReader, negative_ttl
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PLACES, DNS_PLANS, DNS_PROOFS
+from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PROOFS, DNS_TEMPLATES, DNS_ZONE_LOOKUPS
 
 # Placeholders for the variable part of a query. They are used when a template is built.
 _SAMPLE_NAME: Final = b"\x01x\x00"
 _SAMPLE_KEY: Final = bytes((KEY_CHARS,)) + ALPHABET[:1].encode() * KEY_CHARS
 
 # The fast path reads only answer blocks that start with this version and entry marker. Nearly all do.
-_BLOCK_PREFIX: Final = bytes((ANSWER_BLOCK_VERSION,)) + DEFAULT_MARK
+_BLOCK_PREFIX: Final = bytes((ANSWER_BLOCK_VERSION,)) + DEFAULT_MARKER
 # No block starts with these bytes, because the prefix is never followed by zeros.
 _IMPOSSIBLE_PREFIX: Final = _BLOCK_PREFIX + bytes(64)
 _UNPACK_ENTRY: Final = ENTRY.unpack_from
@@ -211,7 +211,7 @@ class _PacketTemplate:
         self.trailer_bytes = trailer_bytes
 
         # The strings that locate the queried RRset, and the name's default entry, in an answer block.
-        entry_prefix = DEFAULT_MARK + bytes((len(relative_name),)) + relative_name
+        entry_prefix = DEFAULT_MARKER + bytes((len(relative_name),)) + relative_name
         self.rrset_entry = entry_prefix + base.qtype.to_bytes(2, "big")
         self.default_entry = entry_prefix + DEFAULT_TYPE
 
@@ -357,7 +357,7 @@ class Templates:
         shape = query[ID_BYTES:HEADER_BYTES] + query[name_end:]
         template = templates.get(shape)
         if template is None and shape not in templates:
-            if len(templates) >= DNS_PLANS:
+            if len(templates) >= DNS_TEMPLATES:
                 templates.clear()
             # Substitute a valid name, so that one malformed name doesn't disqualify the whole shape.
             template = self._build_template(query[:HEADER_BYTES] + _SAMPLE_NAME + query[name_end:])
@@ -451,7 +451,7 @@ class Templates:
         return reply
 
     def _add_packet_template(self, shape: bytes, query: bytes, key_offset: int) -> _PacketTemplate | None:
-        if len(self._packet_templates) >= DNS_PLANS:
+        if len(self._packet_templates) >= DNS_TEMPLATES:
             self._packet_templates.clear()
             self._signed_packets.clear()
         template = self._build_packet_template(shape, query, key_offset)
@@ -478,7 +478,7 @@ class Templates:
         base = self._get_template(query, name_end)
         source = locate(self._view, sample_name, A)
         # The label may also be part of a longer origin, which takes precedence.
-        if base is None or not isinstance(source, KeySource) or source.key_offset != len(relative_name):
+        if base is None or not isinstance(source, PacketLocation) or source.key_offset != len(relative_name):
             return None
 
         trailer_bytes = len(query) - name_end - QUESTION_FIXED_BYTES
@@ -542,7 +542,7 @@ class Templates:
             # The cached authority sections assume lower-case names and no pointer to the first label.
             if owner in lookup.soa_names:
                 return None
-            if qname != owner and (signed_zone is not None or parent_of(qname) != parent):
+            if qname != owner and (signed_zone is not None or get_parent_name(qname) != parent):
                 return None
 
             header = template.nodata_header if name_exists else template.nxdomain_header
@@ -591,7 +591,7 @@ class Templates:
             return None
         if len(self._proofs) >= DNS_PROOFS:
             self._proofs.clear()
-        qname = owner if name_exists else _placeholder_name(label_length, parent_of(owner))
+        qname = owner if name_exists else _placeholder_name(label_length, get_parent_name(owner))
         nscount = sum([len(records.rdatas) for records in section])
         proof = (nscount, _serialize_records(qname, section))
         rrsigs = [rdata for records in section if records.rrtype == RRSIG for rdata in records.rdatas]
@@ -609,7 +609,7 @@ class Templates:
             cached.generation = self._generation
             return cached
 
-        if len(self._zone_lookups) >= DNS_PLACES:
+        if len(self._zone_lookups) >= DNS_ZONE_LOOKUPS:
             self._zone_lookups.clear()
         lookup = _ZoneLookup(edition, self._generation)
         self._zone_lookups[parent] = lookup
@@ -617,7 +617,7 @@ class Templates:
             return lookup
         source = locate(self._view, parent, 0)
         # Packets and the key-value store change without a new edition, so their names can't be cached here.
-        if source is None or isinstance(source, KeySource) or source.reads_kv_store:
+        if source is None or isinstance(source, PacketLocation) or source.reads_kv_store:
             return lookup
 
         zone = source.base
@@ -646,4 +646,4 @@ def _is_ordinary_parent(zone: ServedZone, parent: bytes) -> bool:
             return True
         if NS in node:
             return False
-        parent = parent_of(parent)
+        parent = get_parent_name(parent)

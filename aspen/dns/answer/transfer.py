@@ -67,13 +67,13 @@ def ixfr_serial(message: bytes, query: Query) -> int:
 
     Raises `DnsWireError` with the response code FORMERR.
     """
-    serial = serial_in(message, query, in_answer=False)
+    serial = find_soa_serial(message, query, in_answer=False)
     if serial is None:
         raise DnsWireError("an IXFR query must include the client's current SOA")
     return serial
 
 
-def serial_in(message: bytes, query: Query, *, in_answer: bool) -> int | None:
+def find_soa_serial(message: bytes, query: Query, *, in_answer: bool) -> int | None:
     """Return the serial of the zone's SOA in a message, or None if there is no such record.
 
     Search the answer section if `in_answer` is set, and the authority section otherwise. A NOTIFY may carry
@@ -98,7 +98,7 @@ def may_be_newer(serial: int, than: int) -> bool:
     return 0 < (serial - than) & _SERIAL_MASK <= _SERIAL_HALF
 
 
-class Form(Enum):
+class TransferKind(Enum):
     """The kind of reply to a transfer request."""
 
     SOA = "SOA"
@@ -111,19 +111,19 @@ class Form(Enum):
 
 def plan_transfer(
     zone: TransferZone, serial: int | None, transport: DnsTransport
-) -> tuple[Form, Iterable[ZoneRecord]]:
+) -> tuple[TransferKind, Iterable[ZoneRecord]]:
     """Return the kind and the records of a transfer. `serial` is the secondary's serial, or None for AXFR."""
-    soa = soa_of(zone)
+    soa = get_soa_record(zone)
     if serial is not None:
         if transport is DnsTransport.UDP or not may_be_newer(zone.serial, serial):
-            return Form.SOA, (soa,)
+            return TransferKind.SOA, (soa,)
         diffs = zone.differences(serial)
         if diffs is not None:
-            return Form.IXFR, _ixfr_records(soa, diffs)
-    return Form.AXFR, _axfr_records(zone, soa)
+            return TransferKind.IXFR, _ixfr_records(soa, diffs)
+    return TransferKind.AXFR, _axfr_records(zone, soa)
 
 
-def soa_of(zone: ZoneReader) -> ZoneRecord:
+def get_soa_record(zone: ZoneReader) -> ZoneRecord:
     rrset = (zone.node(zone.apex) or {})[SOA]
     return ZoneRecord(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
 
@@ -150,7 +150,7 @@ def _ixfr_records(soa: ZoneRecord, diffs: Iterable[Difference]) -> Iterator[Zone
     yield soa
 
 
-def transfer_steps(
+def transfer_messages(
     message: bytes, query: Query, records: Iterable[ZoneRecord], room: int = 0
 ) -> Iterator[bytes]:
     """Pack records into reply messages, leaving `room` bytes in each for a TSIG record.

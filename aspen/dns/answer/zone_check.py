@@ -15,14 +15,14 @@ import msgspec
 
 from aspen.dns.answer.lookup import Verdict, search
 from aspen.dns.dnssec.records import RRSIG
-from aspen.dns.dnssec.signer import expire_fault
+from aspen.dns.dnssec.signer import check_soa_expire
 from aspen.dns.dnssec.verify import VerifiedZone, ZoneVerifier
-from aspen.dns.text.lint import doubt, doubt_of_texts
-from aspen.dns.text.presentation import CHECKED_BY_FORM, RDATA, format_rdata, type_name
+from aspen.dns.text.lint import lint_record, lint_txt_rrset
+from aspen.dns.text.presentation import FULLY_PARSED_TYPES, RDATA, format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.entry_checks import PTR, SIGNED_TYPES, ZONEMD, check_entry, check_place
+from aspen.dns.zones.entry_checks import PTR, SIGNED_TYPES, ZONEMD, check_entry, check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import Node, ZoneReader
 from aspen.errors import ZoneRuleError
@@ -87,7 +87,7 @@ def check_zone(zone: ZoneReader, only: bytes | None = None) -> Iterator[ZoneFind
                 if rrtype in SIGNED_TYPES:
                     reported_dnssec_types.add(rrtype)
             for rdata in rrset.rdatas:
-                if reason := doubt(owner, rrtype, rdata):
+                if reason := lint_record(owner, rrtype, rdata):
                     yield _record_finding("warning", owner, rrtype, rdata, "doubt", reason)
                 if repeated_apex is not None and repeated_apex in rdata.lower():
                     yield _record_finding(
@@ -143,7 +143,7 @@ def _check_owner(
     digests = _rdatas(node, ZONEMD) if owner == apex else ()
     if digests and all(int.from_bytes(digest[:4]) != zone.serial for digest in digests):
         yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _STALE_DIGEST)
-    if lint_warning := doubt_of_texts(owner, texts):
+    if lint_warning := lint_txt_rrset(owner, texts):
         yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), "doubt", lint_warning)
 
 
@@ -189,7 +189,7 @@ def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterat
         else:
             rrtype = type_name(fault.rrtype) if fault.rrtype else ""
             yield ZoneFinding("problem", name_to_text(fault.owner), rrtype, "dnssec", fault.reason)
-    if renewed and (reason := expire_fault(zone.apex, (zone.node(zone.apex) or {})[SOA])):
+    if renewed and (reason := check_soa_expire(zone.apex, (zone.node(zone.apex) or {})[SOA])):
         yield ZoneFinding("warning", name_to_text(zone.apex), type_name(SOA), "expire", reason)
     remaining_s = verifier.expires_s - now_s
     if remaining_s < DNSSEC_WARN_S and not renewed:
@@ -199,7 +199,7 @@ def check_signatures(zone: VerifiedZone, now_s: int, *, renewed: bool) -> Iterat
 
 def _check_rules(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterator[ZoneFinding]:
     """Yield a finding for each record that the current rules would reject."""
-    check = check_place if rrtype in CHECKED_BY_FORM else check_entry
+    check = check_placement if rrtype in FULLY_PARSED_TYPES else check_entry
     for rdata in rrset.rdatas:
         try:
             check(ZoneRecord(owner, rrtype, rrset.ttl, rdata), apex)

@@ -156,14 +156,14 @@ def key_tag(dnskey: bytes) -> int:
     return (total + (total >> 16)) & 0xFFFF
 
 
-def ds_of(apex: bytes, dnskey: bytes, digest_type: int = _DIGEST_SHA256) -> bytes:
+def build_ds(apex: bytes, dnskey: bytes, digest_type: int = _DIGEST_SHA256) -> bytes:
     """Build the RDATA of the DS record for a key. The default digest is SHA-256 (RFC 4509)."""
     digest = _DIGESTS[digest_type](apex + dnskey).digest()
     algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
     return key_tag(dnskey).to_bytes(2, "big") + bytes((algorithm, digest_type)) + digest
 
 
-def refers_to(ds: bytes, apex: bytes, dnskey: bytes) -> bool:
+def ds_matches_key(ds: bytes, apex: bytes, dnskey: bytes) -> bool:
     """Return True if a DS record, with any supported digest type, matches a key."""
     digest_type = ds[_DS_DIGEST_TYPE_OFFSET]
-    return digest_type in _DIGESTS and ds == ds_of(apex, dnskey, digest_type)
+    return digest_type in _DIGESTS and ds == build_ds(apex, dnskey, digest_type)

@@ -25,7 +25,7 @@ GENERATED_TYPES: Final = frozenset({RRSIG, NSEC, NSEC3PARAM, *KEY_TYPES})
 """The types that the signer generates. They are stored separately from a zone's ordinary records."""
 
 
-class Part(Enum):
+class ZonePart(Enum):
     """The three separately stored parts of a signed zone."""
 
     RECORDS = 0
@@ -56,22 +56,22 @@ _SERIAL_MASK: Final = (1 << 32) - 1
 _WINDOW_BYTES: Final = 32
 
 
-def covered(rrsig: bytes) -> int:
+def type_covered(rrsig: bytes) -> int:
     """Return the type that an RRSIG covers."""
     return rrsig[0] << 8 | rrsig[1]
 
 
-def part_of(record: ZoneRecord, apex: bytes) -> Part:
+def zone_part(record: ZoneRecord, apex: bytes) -> ZonePart:
     """Return the part of a signed zone that a record is stored in.
 
     CDS records below the apex describe other zones (RFC 9615), so they count as ordinary records.
     """
     rrtype = record.rrtype
-    if rrtype == NSEC3 or (rrtype == RRSIG and covered(record.rdata) == NSEC3):
-        return Part.NSEC3
+    if rrtype == NSEC3 or (rrtype == RRSIG and type_covered(record.rdata) == NSEC3):
+        return ZonePart.NSEC3
     if rrtype not in GENERATED_TYPES or (rrtype in KEY_TYPES and record.owner != apex):
-        return Part.RECORDS
-    return Part.SIGNATURES
+        return ZonePart.RECORDS
+    return ZonePart.SIGNATURES
 
 
 def expiration(rrsig: bytes) -> int:
@@ -79,7 +79,7 @@ def expiration(rrsig: bytes) -> int:
     return int.from_bytes(rrsig[_EXPIRATION_OFFSET:_INCEPTION_OFFSET], "big")
 
 
-def signing_tag(rrsig: bytes) -> int:
+def rrsig_key_tag(rrsig: bytes) -> int:
     """Return the tag of the key that created an RRSIG."""
     return rrsig[_KEY_TAG_OFFSET] << 8 | rrsig[_KEY_TAG_OFFSET + 1]
 

@@ -39,8 +39,8 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from aspen import limits
-from aspen.dns.dnssec.keys import ECDSAP256SHA256, Role, StoredKey, ZoneKey, as_zsk, ds_of, refers_to
-from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, KEY_TYPES, RRSIG, covered, signing_tag
+from aspen.dns.dnssec.keys import ECDSAP256SHA256, Role, StoredKey, ZoneKey, as_zsk, build_ds, ds_matches_key
+from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, KEY_TYPES, RRSIG, rrsig_key_tag, type_covered
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, make_rrset
 from aspen.errors import ZoneError
@@ -159,8 +159,8 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         values = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
         changes = {name: value for name, value in values.items() if value is not None}
         lifetimes_s = filter(None, (self.ksk_lifetime_s, self.zsk_lifetime_s))
-        if any(lifetime_s < limits.DNSSEC_LIFETIME_S for lifetime_s in lifetimes_s):
-            days = limits.DNSSEC_LIFETIME_S // 86_400
+        if any(lifetime_s < limits.DNSSEC_LIFETIME_MIN_S for lifetime_s in lifetimes_s):
+            days = limits.DNSSEC_LIFETIME_MIN_S // 86_400
             raise ZoneError.RuleBroken(
                 f"a key's lifetime must be at least {days} days, or 0 for no limit", rule="lifetime"
             )
@@ -176,7 +176,7 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return {(role, algorithm) for role in roles}
 
 
-def when_text(at_s: int) -> str:
+def format_utc_time(at_s: int) -> str:
     """Format a Unix time for messages."""
     return datetime.datetime.fromtimestamp(at_s, datetime.UTC).strftime("%Y-%m-%d %H:%M UTC")
 
@@ -196,7 +196,7 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
     """The TTL of the DNSKEY records on the zone's previous server, for as long as caches may hold them."""
 
     @property
-    def came_along(self) -> bool:
+    def has_imported_keys(self) -> bool:
         """True if the keys were imported from another server, which may still be signing with them."""
         return any(not key.since_s for key in self.keys)
 
@@ -206,8 +206,8 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
 
         This is the case if the keys were imported, or if the zone was about to become unsigned.
         """
-        settle = self.at(Stage.SETTLE)
-        return self.came_along or (settle is not None and settle.others_ttl_s > 0)
+        settle = self.rollover_at(Stage.SETTLE)
+        return self.has_imported_keys or (settle is not None and settle.others_ttl_s > 0)
 
     def rollover(self, roles: int) -> Rollover | None:
         """Return the rollover that replaces a key with any of these roles, or None."""
@@ -230,11 +230,11 @@ class KeyRing(msgspec.Struct, frozen=True, array_like=True):
             else:
                 lifetime_s = self.policy.zsk_lifetime_s
             has_expired = lifetime_s and now_s >= key.since_s + lifetime_s
-            if has_expired and self.rollover(key.role) is None and self.at(*blocking_stages) is None:
+            if has_expired and self.rollover(key.role) is None and self.rollover_at(*blocking_stages) is None:
                 return key
         return None
 
-    def at(self, *stages: Stage) -> Rollover | None:
+    def rollover_at(self, *stages: Stage) -> Rollover | None:
         """Return the first rollover that is at one of these stages, or None."""
         return next((rollover for rollover in self.rollovers if rollover.stage in stages), None)
 
@@ -250,14 +250,14 @@ def with_rollover(ring: KeyRing, new: tuple[StoredKey, ...], now_s: int, *, onli
     started = Rollover(Stage.PRESIGN, new, changes_algorithm, zsk=zsk)
     if ring.rollover(started.roles) is not None:
         raise ZoneError.RuleBroken("a rollover of this key is already in progress", rule="rollover")
-    if ring.at(Stage.LEAVE) is not None:
+    if ring.rollover_at(Stage.LEAVE) is not None:
         raise ZoneError.RuleBroken("the zone is about to become unsigned", rule="rollover")
     ring = msgspec.structs.replace(ring, rollovers=(*ring.rollovers, started))
     # Skip `PRESIGN` if no key has to sign in advance.
     return ring if changes_algorithm or zsk else with_next_stage(ring, started, now_s)
 
 
-def put(ring: KeyRing, old: Rollover, *new: Rollover) -> KeyRing:
+def replace_rollover(ring: KeyRing, old: Rollover, *new: Rollover) -> KeyRing:
     """Return the ring with the rollover `old` replaced by `new`, or removed if `new` isn't given."""
     rollovers: list[Rollover] = []
     for rollover in ring.rollovers:
@@ -268,7 +268,7 @@ def put(ring: KeyRing, old: Rollover, *new: Rollover) -> KeyRing:
     return msgspec.structs.replace(ring, rollovers=tuple(rollovers))
 
 
-def with_alone(ring: KeyRing, stage: Stage) -> KeyRing:
+def with_parent_stage(ring: KeyRing, stage: Stage) -> KeyRing:
     """Return the ring at a stage that involves no new keys, replacing any previous such stage.
 
     `SETTLE` is for a zone that is being signed, and `LEAVE` for one that is about to become unsigned. No
@@ -282,16 +282,18 @@ def with_next_stage(ring: KeyRing, ended: Rollover, now_s: int) -> KeyRing:
     """Return the ring with the rollover `ended` advanced. After its last stage, its keys replace the old
     ones."""
     if later_stages := [stage for stage in ended.stages if stage > ended.stage]:
-        return put(ring, ended, Rollover(later_stages[0], ended.new, ended.changes_algorithm, zsk=ended.zsk))
+        return replace_rollover(
+            ring, ended, Rollover(later_stages[0], ended.new, ended.changes_algorithm, zsk=ended.zsk)
+        )
     unchanged = [key for key in ring.keys if not key.role & ended.roles]
     activated = [msgspec.structs.replace(key, since_s=now_s) for key in ended.new]
     foreign_ttl_s = 0 if activated else ring.foreign_ttl_s
     return msgspec.structs.replace(
-        put(ring, ended), keys=(*unchanged, *activated), foreign_ttl_s=foreign_ttl_s
+        replace_rollover(ring, ended), keys=(*unchanged, *activated), foreign_ttl_s=foreign_ttl_s
     )
 
 
-def others_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
+def foreign_key_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
     """Return the DNSKEY, CDS and CDNSKEY records of other providers in a multi-signer zone (RFC 8901 §2.1.2).
 
     `dnssec` contains the DNSSEC records at the apex, and `keys` are our keys that signed them.
@@ -306,24 +308,28 @@ def others_records(apex: bytes, dnssec: Node, keys: ZoneKeys) -> Node:
     return foreign_records
 
 
-def lacking(keys: ZoneKeys, apex: bytes, server: str, ds_records: Collection[bytes]) -> str:
+def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Collection[bytes]) -> str:
     """Describe what is wrong with the DS records on one of the parent's servers. Return "" if they are
     correct."""
     ring = keys.ring
     obsolete = list(ds_records)
-    if ring.at(Stage.LEAVE) is None:
+    if ring.rollover_at(Stage.LEAVE) is None:
         for key in keys.submitted:
-            if not any(refers_to(ds, apex, key.dnskey) for ds in ds_records):
+            if not any(ds_matches_key(ds, apex, key.dnskey) for ds in ds_records):
                 our_dnskeys = [published.dnskey for published in keys.published]
-                has_our_ds = any(refers_to(ds, apex, dnskey) for ds in ds_records for dnskey in our_dnskeys)
+                has_our_ds = any(
+                    ds_matches_key(ds, apex, dnskey) for ds in ds_records for dnskey in our_dnskeys
+                )
                 if ds_records and not has_our_ds:
                     return f"{server} has the DS of another key instead, so resolvers reject the zone"
                 return f"{server} doesn't have it"
         # Only a DS for one of our outgoing keys is obsolete. Any other may belong to another signer.
         outgoing = (
-            [key for key in keys.published if key not in keys.submitted] if ring.at(Stage.SUBMIT) else []
+            [key for key in keys.published if key not in keys.submitted]
+            if ring.rollover_at(Stage.SUBMIT)
+            else []
         )
-        obsolete = [ds for ds in ds_records if any(refers_to(ds, apex, key.dnskey) for key in outgoing)]
+        obsolete = [ds for ds in ds_records if any(ds_matches_key(ds, apex, key.dnskey) for key in outgoing)]
     tags = sorted(int.from_bytes(ds[:2], "big") for ds in obsolete)
     return f"{server} still has the DS of key {tags[0]}" if tags else ""
 
@@ -378,7 +384,9 @@ class ZoneKeys:
     def have_signed(self, dnssec: Node) -> bool:
         """Return True if the DNSSEC records of a name were signed by exactly the current zone-signing
         keys."""
-        tags = {signing_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if covered(rrsig) not in KEY_TYPES}
+        tags = {
+            rrsig_key_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if type_covered(rrsig) not in KEY_TYPES
+        }
         return tags == {key.tag for key in self.zone_signers}
 
     def apex_records(self, apex: bytes) -> dict[int, RRset]:
@@ -388,10 +396,10 @@ class ZoneKeys:
         """
         if not self._apex_records:
             records = {DNSKEY: [key.dnskey for key in self.published]}
-            if self.ring.at(Stage.LEAVE) is not None:
+            if self.ring.rollover_at(Stage.LEAVE) is not None:
                 records |= {CDS: [_DELETE_CDS], CDNSKEY: [_DELETE_CDNSKEY]}
-            elif self.ring.at(Stage.SETTLE) is None:
-                records[CDS] = [ds_of(apex, key.dnskey) for key in self.submitted]
+            elif self.ring.rollover_at(Stage.SETTLE) is None:
+                records[CDS] = [build_ds(apex, key.dnskey) for key in self.submitted]
                 records[CDNSKEY] = [key.dnskey for key in self.submitted]
             self._apex_records = {
                 rrtype: make_rrset(rrtype, limits.DNSSEC_DNSKEY_TTL_S, rdatas)

@@ -19,7 +19,7 @@ from zlib import crc32
 from aspen import limits
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.keys import ZoneKey
-from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, RRSIG, covered, nsec_rdata, signing_tag
+from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, RRSIG, nsec_rdata, rrsig_key_tag, type_covered
 from aspen.dns.dnssec.rollover import Stage, ZoneKeys
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, NS, SOA
@@ -28,7 +28,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl, soa_timers
 
 _EMPTY_NODE: Final[Node] = {}
-Before = Callable[[bytes], tuple[Node, Node]]
+PreviousRecords = Callable[[bytes], tuple[Node, Node]]
 """A function that returns a name's ordinary records and DNSSEC records as they were when it was last
 signed."""
 
@@ -70,7 +70,7 @@ class ZoneSigner:
         self._keys = keys
         self._now_s = now_s
         self._key_records = dict(keys.apex_records(apex))
-        is_going_unsigned = keys.ring.at(Stage.LEAVE) is not None
+        is_going_unsigned = keys.ring.rollover_at(Stage.LEAVE) is not None
         for rrtype, rrset in others.items():
             if is_going_unsigned and rrtype != DNSKEY:
                 continue  # A request to delete the DS must be the only record in its RRset (RFC 8078 §4).
@@ -99,7 +99,7 @@ class ZoneSigner:
 
         old_rrsigs = old_dnssec[RRSIG].rdatas if old_dnssec else ()
         fresh_rrsigs = (rrsig for rrsig in old_rrsigs if not is_due(rrsig, self._now_s))
-        reusable = {(covered(rrsig), signing_tag(rrsig)): rrsig for rrsig in fresh_rrsigs}
+        reusable = {(type_covered(rrsig), rrsig_key_tag(rrsig)): rrsig for rrsig in fresh_rrsigs}
         rrsigs = []
         for rrtype, rrset in (*rrsets.items(), *result.items()):
             old_rrsets = old_dnssec if rrtype in result else old_node
@@ -124,12 +124,15 @@ class ZoneSigner:
 
 def is_due(rrsig: bytes, now_s: int) -> bool:
     """Return True if a signature expires soon, or isn't valid yet because the signer's clock was ahead."""
-    expires_soon = records.seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_AHEAD_S
+    expires_soon = records.seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S + limits.DNSSEC_RENEW_AHEAD_S
     return expires_soon or records.seconds_valid(rrsig, now_s) < 0
 
 
 def sign_zone(
-    apex: bytes, nodes: Iterable[tuple[bytes, Node]], signer: ZoneSigner, before: Before | None = None
+    apex: bytes,
+    nodes: Iterable[tuple[bytes, Node]],
+    signer: ZoneSigner,
+    before: PreviousRecords | None = None,
 ) -> Iterator[tuple[bytes, Node]]:
     """Yield the DNSSEC records for each name of a zone. `nodes` must be in canonical order."""
 
@@ -207,7 +210,7 @@ def _is_below_cut(zone: ChangedZone, owner: bytes) -> bool:
     return any(NS in zone.get(owner[offset:]) for offset in ancestor_offsets)
 
 
-def fitting_soa(rdata: bytes) -> bytes:
+def with_safe_expire(rdata: bytes) -> bytes:
     """Return SOA RDATA with EXPIRE set to a time that signatures are sure to outlast (RFC 6781 §4.4.1).
 
     An isolated secondary must stop serving the zone before its signatures expire. Resolvers reject expired
@@ -217,14 +220,14 @@ def fitting_soa(rdata: bytes) -> bytes:
     return rdata[:-8] + limits.DNSSEC_EXPIRE_S.to_bytes(4, "big") + rdata[-4:]
 
 
-def expire_fault(apex: bytes, soa: RRset) -> str:
+def check_soa_expire(apex: bytes, soa: RRset) -> str:
     """Return a warning with a command to fix it if the SOA's EXPIRE is too long, or else an empty string."""
     (rdata,) = soa.rdatas
     *_, expire_s = soa_timers(rdata)
     if expire_s <= limits.DNSSEC_EXPIRE_S:
         return ""
     name = quote(name_to_text(apex))
-    data = quote(format_rdata(SOA, fitting_soa(rdata)))
+    data = quote(format_rdata(SOA, with_safe_expire(rdata)))
     return (
         f"the SOA's EXPIRE is {expire_s} seconds, but signatures may last only {limits.DNSSEC_EXPIRE_S} on "
         f"an isolated secondary: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"

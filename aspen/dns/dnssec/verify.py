@@ -34,7 +34,16 @@ from aspen.dns.dnssec.keys import (
     ZONE_KEY,
     key_tag,
 )
-from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3, NSEC3PARAM, RRSIG, covered, nsec_rdata, original_ttl
+from aspen.dns.dnssec.records import (
+    DNSKEY,
+    NSEC,
+    NSEC3,
+    NSEC3PARAM,
+    RRSIG,
+    nsec_rdata,
+    original_ttl,
+    type_covered,
+)
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
@@ -238,7 +247,7 @@ class ZoneVerifier:
                 yield Fault(owner, rrtype, reason)
             else:
                 self.expires_s = min(self.expires_s, *expiry_by_algorithm.values())
-        covered_types = {covered(rrsig) for rrsig in _rrsigs(dnssec)}
+        covered_types = {type_covered(rrsig) for rrsig in _rrsigs(dnssec)}
         for rrtype in covered_types:
             if rrtype not in rrsets:
                 yield Fault(owner, rrtype, "there is a signature but no RRset to sign")
@@ -256,7 +265,7 @@ class ZoneVerifier:
         labels = records.label_count(owner)
         for rrsig in _rrsigs(dnssec):
             algorithm = rrsig[records.RRSIG_ALGORITHM_OFFSET]
-            if covered(rrsig) != rrtype or algorithm not in algorithms:
+            if type_covered(rrsig) != rrtype or algorithm not in algorithms:
                 continue
             expires_s = self._now_s + records.seconds_left(rrsig, self._now_s)
             if expires_s <= expiry_by_algorithm.get(algorithm, 0):
@@ -283,7 +292,7 @@ class ZoneVerifier:
         fields = rrsig[: records.RRSIG_SIGNER_OFFSET] + signer.lower()
         signature = rrsig[len(fields) :]
         data = records.signed_data(fields, owner, rrtype, rrset)
-        key = (rrsig[records.RRSIG_ALGORITHM_OFFSET], records.signing_tag(rrsig))
+        key = (rrsig[records.RRSIG_ALGORITHM_OFFSET], records.rrsig_key_tag(rrsig))
         for verify in self._keys.get(key, ()):
             with suppress(InvalidSignature, ValueError):
                 verify(signature, data)

@@ -17,7 +17,7 @@ import structlog
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.external_source import UnknownKey
-from aspen.dns.wire.cookies import CookieMaker, add_cookie, take_cookie
+from aspen.dns.wire.cookies import CookieMaker, add_cookie, extract_cookie
 from aspen.dns.wire.networks import UNKNOWN, unmapped
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
@@ -47,7 +47,8 @@ class MessageAnswers:
     """Answers queries from `view`, with cookies, padding and metrics. `view` may be replaced at any time."""
 
     def __init__(self, view: View, padding: Padding = Padding.NONE, *, defer: Defer | None = None) -> None:
-        """`defer` handles messages that can't be answered immediately (see `needs_time` and `must_wait`)."""
+        """`defer` handles messages that can't be answered immediately (see `needs_deferring` and
+        `must_wait`)."""
         self.view = view
         self.padding = padding
         self.defer = defer
@@ -82,8 +83,8 @@ class MessageAnswers:
 
     def _record_latency(self, reply: bytes, started_ns: int) -> None:
         elapsed_ns = time.perf_counter_ns() - started_ns
-        rcode = self.tally.note(reply, elapsed_ns)
-        self.slow.note("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
+        rcode = self.tally.record(reply, elapsed_ns)
+        self.slow.record("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
 
     def _answer(self, query_untrusted: bytes, client: bytes) -> bytes | None:
         """Like `answer`, but without padding and metrics."""
@@ -93,7 +94,7 @@ class MessageAnswers:
         reply: bytes | None
         try:
             if maker is not None and client != UNKNOWN:
-                cookie = take_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
+                cookie = extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
             if cookie is None:
                 reply = self._run_pipeline(query_untrusted, client)
             elif cookie.reply is not None:
@@ -126,7 +127,7 @@ class MessageAnswers:
             return None
         return result.message
 
-    async def answer_in_time(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
+    async def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
         reply = self.answer(query_untrusted, client)
         if reply is not None or not self.must_wait or self.defer is None:
@@ -136,10 +137,10 @@ class MessageAnswers:
             nonlocal reply
             reply = message
 
-        await self.defer(query_untrusted, peer, self.noting(send))
+        await self.defer(query_untrusted, peer, self.track_first_reply(send))
         return None if reply is None else self.pad(query_untrusted, reply)
 
-    def noting(self, send: Send) -> Send:
+    def track_first_reply(self, send: Send) -> Send:
         """Wrap `send` to record the time from now until the first message of a deferred response."""
         started_ns = time.perf_counter_ns()
         is_recorded = False

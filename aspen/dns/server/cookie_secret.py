@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.dns.wire.cookie_secrets import SECRET_BYTES, CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.limits import DNS_COOKIE_CHECK_MS, DNS_COOKIE_SECRET_MS
@@ -34,7 +34,7 @@ def read_cookie_maker(settings: LmdbSettings) -> CookieMaker | None:
         return None
     try:
         return CookieMaker(msgspec.msgpack.decode(value, type=CookieSecrets))
-    except (ValueError, *UNDECODABLE) as error:
+    except (ValueError, *DECODE_ERRORS) as error:
         log.error("cookie_secret_unreadable", error=str(error))
         return None
 
@@ -45,8 +45,9 @@ def cluster_cookies(stored: LmdbSettings, generation: Callable[[], int]) -> Call
     return lambda: read(generation())
 
 
-class CookieSecretDuty:
-    """The periodic leader task that creates and rotates the secret (see `aspen.cluster.duties.Duty`)."""
+class CookieSecretRotation:
+    """The periodic leader task that creates and rotates the secret (see
+    `aspen.cluster.duties.LeaderTask`)."""
 
     name = "dns_cookie_secret"
     interval_ms = DNS_COOKIE_CHECK_MS

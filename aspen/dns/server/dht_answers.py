@@ -13,7 +13,7 @@ from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.server.answers import Defer, Send
-from aspen.dns.server.external_source import answering, is_foreign
+from aspen.dns.server.external_source import answer_with_lookups, uses_external_data
 from aspen.dns.server.forward import Answer, needs_node
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
@@ -24,15 +24,15 @@ from aspen.limits import DNS_TCP_MESSAGE_BYTES
 _EDE_FROM_DHT: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
 
 
-def waiting_stream(stream: Defer) -> Defer:
+def with_dht_lookups(stream: Defer) -> Defer:
     """Wrap the deferred handler of a stream transport so that it waits for DHT lookups of unknown keys."""
 
     async def handler(message_untrusted: bytes, client: Any, send: Send) -> None:
         async def send_marked(reply: bytes) -> None:
-            await send(_mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if is_foreign() else reply)
+            await send(_mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if uses_external_data() else reply)
 
         # Retrying is safe, because `UnknownKey` is raised before anything is sent.
-        await answering(lambda: stream(message_untrusted, client, send_marked), client)
+        await answer_with_lookups(lambda: stream(message_untrusted, client, send_marked), client)
 
     return handler
 
@@ -45,13 +45,13 @@ def _mark_as_from_dht(reply: bytes, limit: int) -> bytes:
     return reply if len(reply) + len(_EDE_FROM_DHT) > limit else add_option(reply, _EDE_FROM_DHT)
 
 
-class WaitingAnswers:
+class DhtAnswers:
     """Answers datagrams forwarded by UDP workers. The `datagram` method is a `forward.Answer`."""
 
     def __init__(
         self, view: View, settings: DnsSettings, cookies: Callable[[], CookieMaker | None], otherwise: Answer
     ) -> None:
-        """`view` must read from `FallbackRecords`. `otherwise` handles all other requests, such as
+        """`view` must read from `FallbackPacketSource`. `otherwise` handles all other requests, such as
         updates."""
         self.answers = UdpAnswers(view, policy=settings.cookies, caching=False, waiting=True)
         self._cookies = cookies
@@ -67,13 +67,13 @@ class WaitingAnswers:
                 reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))
                 if reply is not None:
                     reply = query_untrusted[:ID_BYTES] + reply
-                    if is_foreign():
+                    if uses_external_data():
                         return _mark_as_from_dht(
                             reply, size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP)
                         )
                     return reply
-                if not answers.must_pass_on:
+                if not answers.must_forward:
                     return None
             return await self._otherwise(query_untrusted, client)
 
-        return await answering(attempt, client)
+        return await answer_with_lookups(attempt, client)

@@ -1,9 +1,9 @@
 """Falls back to an external source, the DHT, for public keys that aren't in the replica.
 
 The answer pipeline is synchronous, but a DHT lookup takes time. The packet source therefore raises
-`UnknownKey` for a key that hasn't been looked up yet. In the node process, `answering` catches the exception,
-waits for the lookup, and runs the pipeline again. A UDP worker can't wait, so it forwards the query instead
-(see `forward`).
+`UnknownKey` for a key that hasn't been looked up yet. In the node process, `answer_with_lookups` catches the
+exception, waits for the lookup, and runs the pipeline again. A UDP worker can't wait, so it forwards the
+query instead (see `forward`).
 
 If the lookup fails or times out, the answer is SERVFAIL rather than NXDOMAIN, because the key may have a
 packet. This module never writes lookup results to the replica.
@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
-from aspen.base.ratelimit import peer_of
+from aspen.base.ratelimit import rate_limit_key
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
@@ -51,7 +51,7 @@ class ExternalSource(Protocol):
         ...
 
     async def look_up(self, public_key: bytes, client: str) -> None:
-        """Look up a key on behalf of a client, as identified by `peer_of`. This method never raises.
+        """Look up a key on behalf of a client, as identified by `rate_limit_key`. This method never raises.
 
         Afterwards `known` has a result, unless the source was unreachable or the client was rate limited.
         """
@@ -59,7 +59,7 @@ class ExternalSource(Protocol):
 
 
 @dataclass(slots=True)
-class RaisingRecords:
+class ForwardingPacketSource:
     """The packet source of a UDP worker. It raises `UnknownKey` to have the query forwarded.
 
     That happens for keys that aren't in the replica, and for stored packets that are due for a refresh. In
@@ -78,7 +78,7 @@ class RaisingRecords:
 
 
 @dataclass(slots=True)
-class FallbackRecords:
+class FallbackPacketSource:
     """The packet source of the node process. It reads the replica first, then the external source's cache."""
 
     _records: PacketSource
@@ -93,7 +93,7 @@ class FallbackRecords:
         known, block = self._source.known(public_key)
         state = _lookup_state.get()
         if state is None:
-            # Outside `answering`, we can neither wait for a lookup nor mark the answer as external.
+            # Outside `answer_with_lookups`, we can neither wait for a lookup nor mark the answer as external.
             if not known or block is not None:
                 raise UnknownKey(public_key, self._source)
             return None
@@ -107,7 +107,7 @@ class FallbackRecords:
 
 
 class _LookupState:
-    """The state of one `answering` call."""
+    """The state of one `answer_with_lookups` call."""
 
     def __init__(self) -> None:
         self.attempted_keys: set[bytes] = set()
@@ -119,13 +119,16 @@ class _LookupState:
 _lookup_state: ContextVar[_LookupState | None] = ContextVar("waiting", default=None)
 
 
-def is_foreign() -> bool:
-    """Return True if the answer being built within `answering` uses data from the external source."""
+def uses_external_data() -> bool:
+    """Return True if the answer being built within `answer_with_lookups` uses data from the external
+    source."""
     state = _lookup_state.get()
     return state is not None and state.used_external_data
 
 
-async def answering(answer: Callable[[], Awaitable[T]], client: Any, wait_ms: int = DNS_DHT_WAIT_MS) -> T:
+async def answer_with_lookups(
+    answer: Callable[[], Awaitable[T]], client: Any, wait_ms: int = DNS_DHT_WAIT_MS
+) -> T:
     """Call `answer` and return its result, looking up the key and retrying whenever it raises `UnknownKey`.
 
     `client` is a socket address. All lookups together are limited to `wait_ms`.
@@ -143,7 +146,7 @@ async def answering(answer: Callable[[], Awaitable[T]], client: Any, wait_ms: in
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(deadline):
                         if unknown.source is not None:
-                            await unknown.source.look_up(unknown.public_key, peer_of(client[0]))
+                            await unknown.source.look_up(unknown.public_key, rate_limit_key(client[0]))
         raise InvariantViolation("a query referred to more unknown keys than a CNAME chain can contain")
     finally:
         _lookup_state.reset(token)

@@ -22,7 +22,7 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.ratelimit import Guard, Rate, RateLimiter, peer_of
+from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.sockets import Ancillary
 from aspen.dns.wire.message import AXFR, FLAGS_OFFSET, IXFR, OPCODE_MASK, TSIG
@@ -90,7 +90,7 @@ def _is_signed(query: bytes) -> bool:
         return True
 
 
-def needs_time(query_untrusted: bytes) -> bool:
+def needs_deferring(query_untrusted: bytes) -> bool:
     """Like `needs_node`, but for stream transports, where AXFR requests must be deferred as well."""
     query = query_untrusted
     return needs_node(query) or (_AXFR_PATTERN in query and _has_qtype(query, AXFR))
@@ -125,7 +125,9 @@ class ForwardedQueries:
         """
         self._sockets = sockets
         self._answer = answer
-        self._tasks: Guard[asyncio.Task[None]] = Guard(limits.DNS_FORWARDED, limits.DNS_FORWARDED)
+        self._tasks: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
+            limits.DNS_FORWARDED, limits.DNS_FORWARDED
+        )
         """The queries currently being answered."""
         self.tally = ResponseTally()
         self.dropped = 0
@@ -148,7 +150,7 @@ class ForwardedQueries:
         """Answer a datagram in a background task, and send the reply through `udp`, the socket it arrived
         on."""
         loop = asyncio.get_running_loop()
-        client = peer_of(forwarded.client[0])
+        client = rate_limit_key(forwarded.client[0])
         free_slots = limits.DNS_FORWARDED - len(self._tasks)
         if self._tasks.count(client) >= free_slots or self._limiter.take(None, loop.time()):
             self.dropped += 1
@@ -174,6 +176,6 @@ class ForwardedQueries:
             return
         if reply is None:
             return
-        self.tally.note(reply, time.perf_counter_ns() - started_ns)
+        self.tally.record(reply, time.perf_counter_ns() - started_ns)
         with suppress(OSError):  # The client is unreachable or the buffer is full. UDP tolerates the loss.
             udp.sendmsg((reply,), forwarded.source, socket.MSG_DONTWAIT, forwarded.client)

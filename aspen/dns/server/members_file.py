@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE, read_bounded
+from aspen.base.files import DECODE_ERRORS, read_bounded
 from aspen.dns.answer.cluster_records import PublishedNode
 from aspen.limits import STATE_FILE_BYTES
 
@@ -31,5 +31,5 @@ def read_nodes(data_dir: Path) -> tuple[PublishedNode, ...]:
     """Return the members listed in the file, or an empty tuple if it is missing or invalid."""
     try:
         return _DECODER.decode(read_bounded(data_dir / _FILE, STATE_FILE_BYTES))
-    except (OSError, *UNDECODABLE):
+    except (OSError, *DECODE_ERRORS):
         return ()

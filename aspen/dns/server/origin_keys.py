@@ -81,7 +81,7 @@ class OriginKeys:
     messages: tuple[bytes, ...] = field(default=(), repr=False)
     """The encoded keys to send to the UDP workers."""
 
-    def look(self) -> bool:
+    def reload(self) -> bool:
         """Reload the keys and start signing with them. Return True if anything changed."""
         signed = signed_origins(self._settings).intersection(self._origins)
         keys_by_origin = {origin: self._try_load_keys(origin) for origin in signed}

@@ -20,10 +20,10 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
-from aspen.base.ratelimit import client_of
+from aspen.base.ratelimit import client_key
 from aspen.dns.answer.respond import View
 from aspen.dns.server.answers import Defer, MessageAnswers, Padding
-from aspen.dns.server.forward import needs_time
+from aspen.dns.server.forward import needs_deferring
 from aspen.dns.wire.networks import UNKNOWN, packed_address
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
@@ -96,7 +96,7 @@ class _Connection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         self._peer = transport.get_extra_info("peername")
         self._address = packed_address(self._peer)
-        if not self._server.connections.admit(self, client_of(self._peer)):
+        if not self._server.connections.admit(self, client_key(self._peer)):
             self.transport.abort()
             return
         self.transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
@@ -188,7 +188,7 @@ class _Connection(asyncio.Protocol):
             end = start + (received[offset] << 8 | received[offset + 1])
             message = bytes(received[start:end])
             defer = self._server.defer
-            is_slow = defer is not None and needs_time(message)
+            is_slow = defer is not None and needs_deferring(message)
             reply = None if is_slow else self._server.answer(message, self._address)
             if defer is not None and (is_slow or self._server.must_wait):
                 if len(self._deferred) >= limits.DNS_TCP_DEFERRED:
@@ -209,10 +209,10 @@ class _Connection(asyncio.Protocol):
 
     async def _answer_deferred(self, defer: Defer, message: bytes) -> None:
         try:
-            await defer(message, self._peer, self._server.noting(self._send))
+            await defer(message, self._peer, self._server.track_first_reply(self._send))
         except Exception as error:
             # Abort, so that the client can't mistake a partial response for a complete one.
-            log.warning("answer_cut_off", client=client_of(self._peer), error=repr(error))
+            log.warning("answer_cut_off", client=client_key(self._peer), error=repr(error))
             self.transport.abort()
 
     async def _send(self, reply: bytes) -> None:

@@ -115,7 +115,7 @@ class UdpWorkers:
         ends = [(node, sock) for (node, _), sock in zip(self._pairs, self._sockets, strict=True)]
         self.forwarded = ForwardedQueries(answer, ends)
 
-    def give_keys(self, messages: Sequence[bytes]) -> None:
+    def send_signing_keys(self, messages: Sequence[bytes]) -> None:
         """Send the signing keys of pkarr origins (see `origin_keys`) to workers that don't have them yet.
 
         Call this regularly, because a restarted worker has no keys.
@@ -193,8 +193,8 @@ class WorkerHeartbeats:
     _heartbeats: list[tuple[int, int]] = field(default_factory=list)
     """Each worker's last heartbeat value, and the time at which it was first seen."""
 
-    def look(self, pulses: Sequence[int], restarts: int, now_ms: int) -> None:
-        """Record the current heartbeat counters. Call this several times per `DNS_WORKER_SILENT_MS`.
+    def observe(self, pulses: Sequence[int], restarts: int, now_ms: int) -> None:
+        """Record the current heartbeat counters. Call this several times per `DNS_WORKER_STUCK_MS`.
 
         `restarts` is the total number of worker restarts so far.
         """
@@ -211,9 +211,9 @@ class WorkerHeartbeats:
     def workers(self) -> int:
         return len(self._heartbeats)
 
-    def silent(self, now_ms: int) -> list[int]:
+    def stuck_workers(self, now_ms: int) -> list[int]:
         """Return the indexes of the workers whose heartbeat has stopped."""
-        cutoff_ms = now_ms - limits.DNS_WORKER_SILENT_MS
+        cutoff_ms = now_ms - limits.DNS_WORKER_STUCK_MS
         return [worker for worker, (_, since_ms) in enumerate(self._heartbeats) if since_ms < cutoff_ms]
 
 

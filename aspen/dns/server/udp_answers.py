@@ -37,7 +37,14 @@ from aspen.dns.answer.templates import Templates
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.external_source import UnknownKey
 from aspen.dns.server.forward import needs_node
-from aspen.dns.wire.cookies import Cookie, CookieMaker, Standing, add_cookie, cookie_only_reply, take_cookie
+from aspen.dns.wire.cookies import (
+    Cookie,
+    CookieMaker,
+    CookieStatus,
+    add_cookie,
+    cookie_only_reply,
+    extract_cookie,
+)
 from aspen.dns.wire.message import (
     ARCOUNT_LOW_OFFSET,
     FLAG_TC,
@@ -91,7 +98,7 @@ class ReplyCache:
         for public_key in public_keys:
             self._queries_by_key_prefix.setdefault(public_key[:KEY_PREFIX_BYTES], []).append(query)
 
-    def forget(self, key_prefixes: Iterable[bytes]) -> None:
+    def invalidate(self, key_prefixes: Iterable[bytes]) -> None:
         """Invalidate all replies that depend on a packet whose public key has one of these prefixes."""
         for prefix in key_prefixes:
             for query in self._queries_by_key_prefix.pop(prefix, ()):
@@ -206,15 +213,15 @@ class UdpAnswers:
         """Counters of infrequent events, indexed by `WorkerMetric`. Use `totals` to get all counters."""
         self.cache = ReplyCache()
         self.limiter = ResponseRateLimiter(rrl, processes)
-        self.must_pass_on = False
+        self.must_forward = False
         """True if the last query must be forwarded to the node process."""
         self._responses = ResponseTally()
         self._pending_rcodes = [0] * EXTENDED_RCODES
         """Reply counts by response code that have not been added to `_responses` yet."""
         self._policy = policy
         self._cookie_required = policy is CookiePolicy.REQUIRED
-        self._cookie_counts = [0] * len(Standing)
-        """Counts of queries with cookies, indexed by `Standing`."""
+        self._cookie_counts = [0] * len(CookieStatus)
+        """Counts of queries with cookies, indexed by `CookieStatus`."""
         self._hits = 0
         self._misses = 0
         self._caching = caching
@@ -280,7 +287,7 @@ class UdpAnswers:
             else:
                 reply = self.reply_to(query, datagrams.client(slot))
             if reply is None:
-                if self.must_pass_on:
+                if self.must_forward:
                     forwarded_slots.append(slot)
                 # Only consecutive slots can be sent together, so flush the replies before this gap.
                 self._send(datagrams, first_unsent, slot)
@@ -308,12 +315,12 @@ class UdpAnswers:
         """Return the reply to a query, without its ID. `client` is a packed IP address.
 
         Return None if no reply should be sent, or if the node process must answer, in which case
-        `must_pass_on` is set. The reply is SERVFAIL if the replica can't be read.
+        `must_forward` is set. The reply is SERVFAIL if the replica can't be read.
 
         Raises `UnknownKey` if this object was created with `waiting`.
         """
         query = query_untrusted
-        self.must_pass_on = False
+        self.must_forward = False
         cookie = None
         try:
             cookie = self._take_cookie(query, client)
@@ -331,7 +338,7 @@ class UdpAnswers:
         except UnknownKey:
             if self._waiting:
                 raise
-            self.must_pass_on = True
+            self.must_forward = True
             return None
         except Exception as error:
             reply = self._fail(query, error)
@@ -348,7 +355,7 @@ class UdpAnswers:
         if self._cookie_maker is None or len(query) <= HEADER_BYTES or not query[ARCOUNT_LOW_OFFSET]:
             return None
         required = self._cookie_required
-        cookie = take_cookie(query, client, int(self._wall_s()), self._cookie_maker, required=required)
+        cookie = extract_cookie(query, client, int(self._wall_s()), self._cookie_maker, required=required)
         if cookie is not None:
             self._cookie_counts[cookie.standing] += 1
         return cookie
@@ -404,14 +411,14 @@ class UdpAnswers:
             return reply[:NO_ID_QUESTION_OFFSET] + name + reply[NO_ID_QUESTION_OFFSET + len(name) :]
         self._keys_read.clear()
         if self._forwards and needs_node(query):
-            self.must_pass_on = True
+            self.must_forward = True
             return None
         result = answer(query, self._view, DnsTransport.UDP, client)
         if result is None:
             self.tally[WorkerMetric.IGNORED] += 1
             return None
         if result.consistency != "stale" and self._forwards:
-            self.must_pass_on = True
+            self.must_forward = True
             return None
         reply = result.message[ID_BYTES:]
         if self._caching and result.shared and result.consistency == "stale":
@@ -441,9 +448,9 @@ class UdpAnswers:
 
         A valid cookie proves that the source address isn't spoofed, so such clients are never limited.
         """
-        if cookie is not None and cookie.standing is Standing.GOOD:
+        if cookie is not None and cookie.standing is CookieStatus.GOOD:
             return reply
-        decision = self.limiter.judge(client, reply, self._monotonic_s())
+        decision = self.limiter.decide(client, reply, self._monotonic_s())
         if decision is RateDecision.SEND:
             return reply
         if decision is RateDecision.DROP:

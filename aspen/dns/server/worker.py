@@ -37,13 +37,13 @@ import msgspec
 import structlog
 
 from aspen.config import LogFormat, LogLevel
-from aspen.dns.answer.cluster_records import LiveNodes, PacketSource
+from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.server.cookie_secret import read_cookie_maker
 from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.external_source import RaisingRecords
+from aspen.dns.server.external_source import ForwardingPacketSource
 from aspen.dns.server.forward import forward_to_node
 from aspen.dns.server.members_file import read_nodes
 from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
@@ -57,15 +57,15 @@ from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
-from aspen.state.store.status_page import CHANGES, EPOCH, PULSE, StatusPage
-from aspen.state.zones.reader import MomentZones
+from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, StatusPage
+from aspen.state.zones.reader import SharedSnapshotZones
 from aspen.telemetry.logs import configure
 
 log = structlog.get_logger("aspen.dns.worker")
 
 _TICK_S: Final = DNS_TICK_MS / 1_000
 _TIMEVAL: Final = struct.Struct("@ll")
-invariant(COUNTERS <= PULSE, "a worker's counters fit in its block of the status page")
+invariant(COUNTERS <= HEARTBEAT_COUNTER, "a worker's counters fit in its block of the status page")
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,10 +97,10 @@ class Worker:
         self._epoch = -1
         self._seen_changes = 0
         self._store: Store | None = None
-        self._readers: tuple[SnapshotRecords | MomentZones, ...] = ()
+        self._readers: tuple[SnapshotRecords | SharedSnapshotZones, ...] = ()
         """Readers that keep a read transaction open."""
         self._view: View
-        self._live = LiveNodes()
+        self._live = MemberRecords()
         self._members_version = -1
         self._answers: UdpAnswers
         self._node_socket = socket.socket(fileno=options.forward_descriptor)
@@ -126,7 +126,7 @@ class Worker:
         words = self._page.words
         sampler = self._sampler
         is_waiting_for_data = self._view.status.staleness is Staleness.NO_DATA
-        self._counters.add(PULSE, 1)  # The first heartbeat signals that the worker is ready.
+        self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
         next_tick_s = time.monotonic() + _TICK_S
         try:
             while True:
@@ -163,12 +163,12 @@ class Worker:
         # `changes_since` returns None if the change wasn't limited to a few known packets.
         elif key_prefixes is None:
             self._answers.tally[WorkerMetric.FLUSHED] += 1
-            self._answers.invalidate_zones(origins=self._view.renew())
+            self._answers.invalidate_zones(origins=self._view.reload_origins())
             self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
             self._update_signing_keys()
         else:
             self._answers.tally[WorkerMetric.FORGOTTEN] += len(key_prefixes)
-            self._answers.cache.forget(key_prefixes)
+            self._answers.cache.invalidate(key_prefixes)
 
     def _release_readers(self) -> None:
         """End the read transactions. The next query starts new ones."""
@@ -189,7 +189,7 @@ class Worker:
             return
         self._store = store
         self._cluster_settings = LmdbSettings(store)
-        zones = MomentZones(store)
+        zones = SharedSnapshotZones(store)
         settings = options.settings
         clock = PacketClock(self._page.wall_ms, lambda: self._page.packet_cutoff_ms)
         records: PacketSource
@@ -200,7 +200,9 @@ class Worker:
             records = SnapshotRecords(store, clock)
             self._readers = (zones, records)
         if settings.ask_elsewhere:
-            records = RaisingRecords(records, OverduePackets(LmdbPackets(store), clock.wall_ms).is_due)
+            records = ForwardingPacketSource(
+                records, OverduePackets(LmdbPackets(store), clock.wall_ms).is_due
+            )
         kv_store = LmdbTexts(store)
         registry = RegistryReader(kv_store)
         self._view = View.build(records, settings, zones, self._live, kv_store, self._online, registry)
@@ -257,7 +259,7 @@ class Worker:
         totals = self._answers.totals()
         for counter, total in enumerate(totals):
             self._counters.add(counter, total - self._published[counter])
-        self._counters.add(PULSE, 1)
+        self._counters.add(HEARTBEAT_COUNTER, 1)
         self._published = totals
 
 

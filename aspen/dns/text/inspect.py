@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from dnslib import CLASS, QTYPE, RCODE, RR, DNSBuffer, DNSError, DNSHeader, DNSQuestion
 
 from aspen.dns.text.presentation import format_rdata, type_name
-from aspen.dns.wire.message import EDE_OPTION, Rcode, rdata_of, read_record
+from aspen.dns.wire.message import EDE_OPTION, Rcode, read_record, uncompressed_rdata
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import DnsWireError
 
@@ -25,7 +25,7 @@ _EXTENDED_ERROR_NAMES: Final = {
 _QUERY_TYPES: Final = {251: "IXFR", 252: "AXFR", 255: "ANY"}
 
 
-class ShownReply(NamedTuple):
+class FormattedResponse(NamedTuple):
     """A decoded response, with its records formatted as text."""
 
     message_id: int
@@ -61,7 +61,7 @@ class ShownReply(NamedTuple):
                 yield from self.sections[section]
 
 
-def read_reply(reply_untrusted: bytes) -> ShownReply:
+def decode_response(reply_untrusted: bytes) -> FormattedResponse:
     """Decode a response. Raises `DnsWireError` if it is malformed."""
     try:
         return _read_reply(reply_untrusted)
@@ -69,7 +69,7 @@ def read_reply(reply_untrusted: bytes) -> ShownReply:
         raise DnsWireError(str(error)) from None
 
 
-def _read_reply(reply_untrusted: bytes) -> ShownReply:
+def _read_reply(reply_untrusted: bytes) -> FormattedResponse:
     buffer = DNSBuffer(reply_untrusted)
     header = DNSHeader.parse(buffer)
     questions = [DNSQuestion.parse(buffer) for _ in range(header.q)]
@@ -88,11 +88,11 @@ def _read_reply(reply_untrusted: bytes) -> ShownReply:
                 ]
                 continue
             buffer.offset = record.rdata_end
-            text = format_rdata(record.rrtype, rdata_of(reply_untrusted, record))
+            text = format_rdata(record.rrtype, uncompressed_rdata(reply_untrusted, record))
             owner = name_to_text(record.owner)
             rrclass = _class_name(record.rrclass)
             sections[section].append(f"{owner} {record.ttl} {rrclass} {type_name(record.rrtype)} {text}")
-    return ShownReply(
+    return FormattedResponse(
         header.id,
         "BADVERS" if rcode == Rcode.BADVERS else RCODE.forward.get(rcode, f"RCODE{rcode}"),
         tuple(flag for flag in _FLAGS if getattr(header, flag)),

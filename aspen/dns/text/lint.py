@@ -10,7 +10,7 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Final
 
-from aspen.dns.wire.name import label_offsets, labels_of
+from aspen.dns.wire.name import label_offsets, split_labels
 
 _TEXT_TYPES: Final = frozenset({16, 99})
 """TXT and SPF."""
@@ -27,14 +27,14 @@ _CUT_OFF: Final = re.compile(rb"v=(?:DKIM1|DMARC1|STSv1|TLSRPTv1|BIMI1)|k=(?:rsa
 """The remainder of an unquoted policy after a zone file parser has treated its first `;` as a comment."""
 
 
-def doubt(owner: bytes, rrtype: int, rdata: bytes) -> str:
+def lint_record(owner: bytes, rrtype: int, rdata: bytes) -> str:
     """Return a lint warning for a record, or an empty string if the record looks fine."""
     if rrtype in _TEXT_TYPES and (reason := _lint_text(rdata)):
         return reason
     if b" " in owner and any(owner[offset - 1 : offset] == b" " for offset in label_offsets(owner)[1:]):
         return "a label of the name ends with a space"
     name = owner.removeprefix(b"\1*")
-    if b"*" in name and any(b"*" in label for label in labels_of(name)):
+    if b"*" in name and any(b"*" in label for label in split_labels(name)):
         return "`*` is a wildcard only if it is the entire first label (RFC 4592 §2.1.1)"
     octets = owner + rdata if rrtype in _TEXTUAL_TYPES else owner
     if octets.isascii():
@@ -48,7 +48,7 @@ def doubt(owner: bytes, rrtype: int, rdata: bytes) -> str:
     return ""
 
 
-def doubt_of_texts(owner: bytes, rdatas: Sequence[bytes]) -> str:
+def lint_txt_rrset(owner: bytes, rdatas: Sequence[bytes]) -> str:
     """Return a lint warning if a name has several TXT records for one policy, or else an empty string."""
     # The match starts at offset 1, after the length byte of the first string.
     versions = [match[0].lower() for rdata in rdatas if (match := _VERSION_TAG.match(rdata, 1))]

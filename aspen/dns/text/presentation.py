@@ -261,7 +261,7 @@ def _from_wire(rrtype: int, rdata: bytes) -> dns.rdata.Rdata:
 
 # --- validation -------------------------------------------------------------------------------
 
-CHECKED_BY_FORM: Final = frozenset(PLAIN_WRITERS) - {DS}
+FULLY_PARSED_TYPES: Final = frozenset(PLAIN_WRITERS) - {DS}
 """Types that `read_rdata` validates completely, so that they need no further checks."""
 
 
@@ -283,7 +283,7 @@ def _check(rrtype: int, rdata: bytes) -> None:
     fields = read_rdata(rdata, rrtype, 0, len(rdata))
     if b"".join(octets for _, octets in fields) != rdata:
         raise InputError("it contains a compressed name")
-    if rrtype in CHECKED_BY_FORM:
+    if rrtype in FULLY_PARSED_TYPES:
         return
     name = type_name(rrtype)
     if len(rdata) < MIN_RDATA_BYTES.get(name, 0):

@@ -31,7 +31,7 @@ _COMMENTED: Final = re.compile(
 _SUGGESTION_CHARS: Final = 200
 
 
-def typed_words(rrtype: int, data: str) -> list[str]:
+def split_user_data(rrtype: int, data: str) -> list[str]:
     """Split a record's data into words for `presentation.parse_rdata`. Raises `InputError`."""
     data = data.strip(string.whitespace)
     if data and not _GENERIC_FORM.match(data):

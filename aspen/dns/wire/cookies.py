@@ -47,7 +47,7 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_COOKIE_FUTURE_S, DNS_COOKIE_LIFE_S, DNS_COOKIE_RENEW_S, DNS_COOKIES_PROVEN
+from aspen.limits import DNS_COOKIE_CACHE_ENTRIES, DNS_COOKIE_FUTURE_S, DNS_COOKIE_LIFE_S, DNS_COOKIE_RENEW_S
 
 COOKIE_OPTION: Final = 10
 CLIENT_BYTES: Final = 8
@@ -79,7 +79,7 @@ _QUERY_MASK: Final = FLAG_QR | OPCODE_MASK
 _siphash24: Final = lib.crypto_shorthash_siphash24
 
 
-class Standing(IntEnum):
+class CookieStatus(IntEnum):
     """The result of validating a query's cookie."""
 
     NEW = 0
@@ -91,8 +91,8 @@ class Standing(IntEnum):
 
 
 # These aliases avoid an enum attribute lookup on the hot path.
-_NEW: Final = Standing.NEW
-_GOOD: Final = Standing.GOOD
+_NEW: Final = CookieStatus.NEW
+_GOOD: Final = CookieStatus.GOOD
 
 
 class Cookie:
@@ -100,7 +100,7 @@ class Cookie:
 
     def __init__(
         self,
-        standing: Standing,
+        standing: CookieStatus,
         value: bytes,
         udp_bytes: int,
         stripped_query: bytes,
@@ -144,7 +144,9 @@ class CookieMaker:
         head = _VERSION + (now_s & _TIMESTAMP_MASK).to_bytes(4, "big")
         return head + self._siphash24(client + head + address, self._current)
 
-    def validate(self, client: bytes, server: bytes, address: bytes, now_s: int) -> tuple[Standing, bytes]:
+    def validate(
+        self, client: bytes, server: bytes, address: bytes, now_s: int
+    ) -> tuple[CookieStatus, bytes]:
         """Validate a query's cookie, and return the result and the server cookie for the reply.
 
         A valid, recent cookie is echoed. In all other cases, the client gets a new one (RFC 9018 §4.3).
@@ -163,12 +165,12 @@ class CookieMaker:
                     # Nonzero reserved bytes are accepted, but we must not send them (RFC 9018 §4.2).
                     is_recent = age < DNS_COOKIE_RENEW_S and secret is self._current
                     if is_recent and head.startswith(_VERSION):
-                        if len(self._verified_until) >= DNS_COOKIES_PROVEN:
+                        if len(self._verified_until) >= DNS_COOKIE_CACHE_ENTRIES:
                             self._verified_until.clear()
                         self._verified_until[cache_key] = now_s - age + DNS_COOKIE_RENEW_S
-                        return Standing.GOOD, server
-                    return Standing.GOOD, self.make(client, address, now_s)
-        return Standing.BAD, self.make(client, address, now_s)
+                        return CookieStatus.GOOD, server
+                    return CookieStatus.GOOD, self.make(client, address, now_s)
+        return CookieStatus.BAD, self.make(client, address, now_s)
 
 
 def _age_s(server: bytes, now_s: int) -> int | None:
@@ -182,7 +184,7 @@ def _age_s(server: bytes, now_s: int) -> int | None:
     return age if -DNS_COOKIE_FUTURE_S <= age <= DNS_COOKIE_LIFE_S else None
 
 
-def take_cookie(
+def extract_cookie(
     query_untrusted: bytes, address: bytes, now_s: int, maker: CookieMaker, *, required: bool = False
 ) -> Cookie | None:
     """Remove and validate the cookie of a query from `address`.
@@ -226,7 +228,7 @@ def take_cookie(
 
     # A query without a question only requests a server cookie (RFC 7873 §5.4). Test one byte before slicing.
     if not query[QDCOUNT_OFFSET + 1] and query[QDCOUNT_OFFSET:ARCOUNT_OFFSET] == _THREE_ZERO_COUNTS:
-        rcode = Rcode.BADCOOKIE if standing is Standing.BAD else Rcode.NOERROR
+        rcode = Rcode.BADCOOKIE if standing is CookieStatus.BAD else Rcode.NOERROR
         return Cookie(standing, value, udp_bytes, b"", cookie_only_reply(query, value, rcode))
     if required and standing is not _GOOD:
         return Cookie(standing, value, udp_bytes, b"", cookie_only_reply(query, value))

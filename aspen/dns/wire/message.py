@@ -199,7 +199,7 @@ def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[Record
         yield record
 
 
-def rdata_of(message_untrusted: bytes, record: RecordView) -> bytes:
+def uncompressed_rdata(message_untrusted: bytes, record: RecordView) -> bytes:
     """Return a record's RDATA with its names decompressed. Raises `DnsWireError`."""
     fields = read_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
     return b"".join([octets for _, octets in fields])

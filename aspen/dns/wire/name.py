@@ -94,7 +94,7 @@ def label_offsets(name: bytes) -> list[int]:
     return offsets
 
 
-def labels_of(name: bytes) -> list[bytes]:
+def split_labels(name: bytes) -> list[bytes]:
     """Return the labels of a name without their length bytes. The root label is omitted."""
     return [name[offset + 1 : offset + 1 + name[offset]] for offset in label_offsets(name)[:-1]]
 
@@ -172,4 +172,4 @@ _NAME_ESCAPES: Final = escapes('."\\();@$')
 
 def name_to_text(name: bytes) -> str:
     """Convert a name to presentation format, with a trailing dot."""
-    return ".".join([label.decode("latin-1").translate(_NAME_ESCAPES) for label in labels_of(name)]) + "."
+    return ".".join([label.decode("latin-1").translate(_NAME_ESCAPES) for label in split_labels(name)]) + "."

@@ -166,7 +166,7 @@ def _read_rdata(message: bytes, start: int, name: bytes, rdata_start: int, end: 
     return TsigRecord(start, name, algorithm.lower(), time_s, fudge_s, mac, original_id, error, other)
 
 
-def unsigned_form(message: bytes, tsig: TsigRecord) -> bytes:
+def strip_tsig(message: bytes, tsig: TsigRecord) -> bytes:
     """Return the message as it was before signing, which is what the MAC covers (RFC 8945 §4.3.2)."""
     return tsig.original_id.to_bytes(ID_BYTES, "big") + _adjust_arcount(message[: tsig.start], -1)[ID_BYTES:]
 
@@ -238,7 +238,7 @@ class TsigSigner:
         return _append_tsig(message, self.key.name, algorithm.wire, times, self.mac, error, other)
 
 
-class TsigRefusal(NamedTuple):
+class TsigRejection(NamedTuple):
     """The reason why a signed request was rejected, and what is needed to respond to it."""
 
     error: TsigError
@@ -262,21 +262,21 @@ class TsigRefusal(NamedTuple):
 
 def verify_request(
     message: bytes, tsig: TsigRecord, keys: KnownTsigKeys, now_s: int
-) -> TsigSigner | TsigRefusal:
+) -> TsigSigner | TsigRejection:
     """Verify a request's TSIG record (RFC 8945 §5.2), and return a signer for the response or the rejection.
 
     Raises `DnsWireError` with the response code FORMERR if the MAC has an invalid size.
     """
     key = keys.get(tsig.name)
     if key is None:
-        return TsigRefusal(TsigError.BADKEY, tsig, None)
+        return TsigRejection(TsigError.BADKEY, tsig, None)
     if key.algorithm.wire != tsig.algorithm:
-        return TsigRefusal(TsigError.BADKEY, tsig, None, key.algorithm)
+        return TsigRejection(TsigError.BADKEY, tsig, None, key.algorithm)
     if not _mac_matches(key, message, tsig, b"", is_first=True):
-        return TsigRefusal(TsigError.BADSIG, tsig, None)
+        return TsigRejection(TsigError.BADSIG, tsig, None)
     signer = TsigSigner(key, tsig.mac)
     if abs(now_s - tsig.time_s) > tsig.fudge_s:
-        return TsigRefusal(TsigError.BADTIME, tsig, signer)
+        return TsigRejection(TsigError.BADTIME, tsig, signer)
     return signer
 
 
@@ -292,7 +292,7 @@ def _mac_matches(key: TsigKey, message: bytes, tsig: TsigRecord, prefix: bytes, 
         return False
     times = _encode_timers(tsig.time_s, tsig.fudge_s)
     covered = _encode_variables(key, times, tsig.error, tsig.other) if is_first else times
-    data = prefix + unsigned_form(message, tsig) + covered
+    data = prefix + strip_tsig(message, tsig) + covered
     expected = hmac.digest(key.secret, data, key.algorithm.digest)
     return hmac.compare_digest(expected[: len(tsig.mac)], tsig.mac)
 

@@ -15,7 +15,7 @@ _RAW_FORMAT_PREFIX: Final = b"\0\0\0"
 """The start of a file in BIND's raw format, which BIND uses for secondary zones by default."""
 
 
-class MasterText:
+class ZoneFileDecoder:
     """Decodes a zone file incrementally, converting all line endings to `\\n`.
 
     Bytes that are not valid UTF-8 are preserved with `surrogateescape`, because strings may contain any byte.

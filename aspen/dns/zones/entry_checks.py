@@ -33,10 +33,10 @@ _DNSKEY: Final = 48
 def check_entry(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
     """Check a record that arrived in wire format, including its data. Raises `ZoneRuleError`."""
     check_rdata(record.rrtype, record.rdata)
-    check_place(record, apex, changes=changes)
+    check_placement(record, apex, changes=changes)
 
 
-def check_place(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
+def check_placement(record: ZoneRecord, apex: bytes, *, changes: bool = False) -> None:
     """Check that a record's type is allowed at its owner name. Raises `ZoneRuleError`.
 
     The data is not checked, so use this for records that were parsed from text. `changes` is True if the

@@ -10,15 +10,15 @@ from typing import Final
 
 import msgspec
 
-from aspen.dns.text.lint import doubt
+from aspen.dns.text.lint import lint_record
 from aspen.dns.wire.message import DNAME, NS, SOA
-from aspen.dns.wire.name import ROOT, label_offsets, labels_of, name_to_text, relative_to
-from aspen.dns.zones.entry_checks import PTR, REVERSE_SUFFIX, SIGNED, SIGNED_TYPES, ZONEMD, check_place
+from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
+from aspen.dns.zones.entry_checks import PTR, REVERSE_SUFFIX, SIGNED, SIGNED_TYPES, ZONEMD, check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
-from aspen.dns.zones.zone_file import MasterRecord, record_text
+from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import MasterFileError, ZoneError, ZoneRuleError
-from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, MASTER_MISTAKES, MASTER_WARNINGS, TTL_MAX_S
+from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_FILE_ERRORS, ZONE_FILE_WARNINGS
 
 _TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""
@@ -43,7 +43,7 @@ class Remark(msgspec.Struct, frozen=True, omit_defaults=True):
     record: str = ""
 
 
-class ImportReview:
+class ImportValidator:
     """Checks the records of one import before they are sent to the cluster."""
 
     def __init__(self, apex: bytes, *, drop_dnssec: bool = False, presigned: bool = False) -> None:
@@ -56,11 +56,11 @@ class ImportReview:
         self.presigned = presigned
         self._in_zone_count = 0
         self._out_of_zone_count = 0
-        self._soa: MasterRecord | None = None
+        self._soa: ZoneFileRecord | None = None
         self._has_ns = False
         self._omits_trailing_dots = False
         """True if the SOA record shows that the file omits the trailing dot from absolute names."""
-        self._foreign_soa: MasterRecord | None = None
+        self._foreign_soa: ZoneFileRecord | None = None
         """The first SOA record outside the zone, which suggests that this is another zone's file."""
         self._dnssec_count = 0
         self._last_owners: dict[int, bytes] = {}
@@ -71,20 +71,20 @@ class ImportReview:
 
     # --- errors -------------------------------------------------------------------------------
 
-    def mistake(self, error: MasterFileError) -> None:
+    def add_parse_error(self, error: MasterFileError) -> None:
         """Record an error that the zone file parser has found."""
         self._add_error(Remark(error.line, error.reason, error.rule))
 
-    def refuse(self, entry: MasterRecord, rule: str, reason: str) -> None:
+    def reject(self, entry: ZoneFileRecord, rule: str, reason: str) -> None:
         """Record that a record violates a rule."""
         self._add_error(Remark(entry.line, reason, rule, record_text(entry.record)))
 
     def _add_error(self, remark: Remark) -> None:
         self._errors.append(remark)
-        if len(self._errors) == MASTER_MISTAKES:
+        if len(self._errors) == ZONE_FILE_ERRORS:
             self._raise_if_errors()
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """Run the checks that need the whole file. Raises `ZoneError.RuleBroken` if there were any errors."""
         zone = name_to_text(self._apex)
         if not self._in_zone_count and self._out_of_zone_count and not self._errors:
@@ -92,7 +92,7 @@ class ImportReview:
             self._add_error(Remark(0, reason, "out-of-zone"))
         elif self._foreign_soa is not None and self._soa is None:
             other = name_to_text(self._foreign_soa.record.owner)
-            self.refuse(
+            self.reject(
                 self._foreign_soa, "soa", f"this SOA record is for {other}, and there is none for {zone}"
             )
         elif self._in_zone_count and not self._errors and self._soa is None:
@@ -113,7 +113,7 @@ class ImportReview:
 
     # --- records ------------------------------------------------------------------------------
 
-    def meant(self, entry: MasterRecord) -> MasterRecord:
+    def correct(self, entry: ZoneFileRecord) -> ZoneFileRecord:
         """Return the record with two unambiguous mistakes corrected, which some providers' exports contain.
 
         If the SOA's owner lacks its trailing dot, the zone's name is assumed to lack it throughout the file.
@@ -136,7 +136,7 @@ class ImportReview:
             rdata = rdata.replace(self._apex_twice, self._apex)
         return entry._replace(record=ZoneRecord(owner, rrtype, ttl, rdata))
 
-    def takes(self, entry: MasterRecord) -> bool:
+    def accepts(self, entry: ZoneFileRecord) -> bool:
         """Check a record, noting any errors and warnings. Return True if it should be imported."""
         record = entry.record
         owner, rrtype, ttl, rdata = record
@@ -161,16 +161,16 @@ class ImportReview:
             )
             return False
         try:
-            check_place(record, self._apex)
+            check_placement(record, self._apex)
         except ZoneRuleError as error:
             # A signed file has DNSSEC records at every name, so report only the first one.
             if error.rule != SIGNED or not self._dnssec_count:
-                self.refuse(entry, error.rule, error.reason)
+                self.reject(entry, error.rule, error.reason)
             self._dnssec_count += error.rule == SIGNED
             return False
         if owner.endswith(self._apex_twice):
             if rrtype == SOA:
-                self.refuse(entry, "soa", f"the SOA record must be at the apex; {self._missing_dot_hint()}")
+                self.reject(entry, "soa", f"the SOA record must be at the apex; {self._missing_dot_hint()}")
                 return False
             self._warn(entry, self._missing_dot_hint())
         elif rrtype in _TYPES_WITH_NAMES and self._apex_twice in rdata.lower():
@@ -179,7 +179,7 @@ class ImportReview:
             self._warn(
                 entry, f"the host name ends in {name_to_text(self._apex)}: is its trailing dot missing?"
             )
-        if reason := doubt(owner, rrtype, rdata):
+        if reason := lint_record(owner, rrtype, rdata):
             self._warn(entry, reason)
         elif not owner.isascii():
             self._warn(entry, "the name is not ASCII, but clients will query its xn-- form (RFC 5890)")
@@ -201,7 +201,7 @@ class ImportReview:
 
     # --- warnings -----------------------------------------------------------------------------
 
-    def other_ttl(self, line: int) -> None:
+    def warn_ttl_mismatch(self, line: int) -> None:
         """Warn that the record on this line has a different TTL than the rest of its RRset."""
         reason = "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)"
         self._add_warning(Remark(line, reason, "rrset-ttl"))
@@ -215,11 +215,11 @@ class ImportReview:
             warnings.append(Remark(0, reason, SIGNED))
         return tuple(warnings)
 
-    def _warn(self, entry: MasterRecord, reason: str) -> None:
+    def _warn(self, entry: ZoneFileRecord, reason: str) -> None:
         self._add_warning(Remark(entry.line, reason, record=record_text(entry.record)))
 
     def _add_warning(self, remark: Remark) -> None:
-        if len(self._warnings) < MASTER_WARNINGS:
+        if len(self._warnings) < ZONE_FILE_WARNINGS:
             self._warnings.append(remark)
         else:
             self._omitted_warnings += 1
@@ -228,7 +228,7 @@ class ImportReview:
 def _fix_mailbox(soa: bytes) -> bytes:
     """Return SOA RDATA in which an RNAME such as `user@example.com.` is encoded as in RFC 1035 §8."""
     start = label_offsets(soa)[-1] + 1
-    labels = labels_of(soa[start:])
+    labels = split_labels(soa[start:])
     # The user part may contain dots, so it extends up to the first label that contains an `@`.
     count = next((number for number, label in enumerate(labels, 1) if b"@" in label), 0)
     user, _, host = b".".join(labels[:count]).partition(b"@")

@@ -13,21 +13,21 @@ import msgspec
 
 from aspen.dns.text.presentation import parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name
-from aspen.dns.text.user_input import typed_words
+from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import Acl
-from aspen.dns.zones.entry_checks import check_place
+from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
-from aspen.limits import DNS_NEGATIVE_S, TTL_MAX_S, ZONE_BATCH_RECORDS
+from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 
 SYNTAX: Final = "syntax"
 """The name of the rule for records that can't be parsed."""
-SOA_TIMES: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_S)
+SOA_TIMES: Final = (7_200, 900, 1_209_600, DNS_NEGATIVE_TTL_S)
 """The REFRESH, RETRY, EXPIRE and MINIMUM of a new zone, based on RIPE-203 but with a short negative TTL."""
 
 
@@ -110,16 +110,16 @@ def read_record(
     """Parse and validate one record. Raises `ZoneError.RuleBroken`.
 
     A missing TTL becomes 0. Set `stored` for an existing record that is to be deleted, which skips the checks
-    for new records. `changes` is passed to `check_place`.
+    for new records. `changes` is passed to `check_placement`.
     """
     ttl_text = "" if ttl is None else f" {ttl}"
     text = f"{name}{ttl_text} IN {type_name(rrtype)} {data}"
     try:
-        rdata = parse_rdata(rrtype, typed_words(rrtype, data), apex, stored=stored)
+        rdata = parse_rdata(rrtype, split_user_data(rrtype, data), apex, stored=stored)
         record = ZoneRecord(owner_from_text(name, apex), rrtype, ttl or 0, rdata)
         check_record(record, apex, lenient=stored)
         if not stored:
-            check_place(record, apex, changes=changes)
+            check_placement(record, apex, changes=changes)
     except InputError as error:
         raise _to_zone_error(error, text) from None
     return record
@@ -157,7 +157,7 @@ class Edit(msgspec.Struct, frozen=True):
     """What to remove first: everything at the name, the RRset, or the given records."""
     records: tuple[ZoneRecord, ...]
     """The records to remove if `removes` is "records", and otherwise the records to add."""
-    shown: str
+    text: str
     """The change as the user wrote it, for error messages."""
     ttl: int | None = None
     """The TTL of the added records, or None if the user gave none."""
@@ -183,7 +183,7 @@ def read_changes(
             raise ZoneError.RuleBroken(
                 f"all records of an RRset must have the same TTL, not {ttl} and {edit.ttl} (RFC 2181 §5.2)",
                 rule="rrset-ttl",
-                record=edit.shown,
+                record=edit.text,
             )
     return edits
 
@@ -231,7 +231,7 @@ def read_alias(change: RecordChange, apex: bytes) -> Edit:
 # --- settings -----------------------------------------------------------------------------------
 
 
-def changed_settings(settings: ZoneSettings, changes: dict[str, Any]) -> ZoneSettings:
+def apply_setting_changes(settings: ZoneSettings, changes: dict[str, Any]) -> ZoneSettings:
     """Apply changes, which map field names to JSON values, and validate the result.
 
     Raises `ZoneError.RuleBroken`.
@@ -244,10 +244,10 @@ def changed_settings(settings: ZoneSettings, changes: dict[str, Any]) -> ZoneSet
         changed = msgspec.convert({**msgspec.structs.asdict(settings), **changes}, ZoneSettings)
     except msgspec.ValidationError as error:
         raise ZoneError.RuleBroken(f"invalid setting: {error}", rule="setting") from None
-    return checked_settings(changed)
+    return validate_zone_settings(changed)
 
 
-def checked_settings(settings: ZoneSettings) -> ZoneSettings:
+def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
     """Validate the settings and return them with normalized key names. Raises `ZoneError.RuleBroken`."""
     if not 0 <= settings.default_ttl_s <= TTL_MAX_S:
         raise ZoneError.RuleBroken(

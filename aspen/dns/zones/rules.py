@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, is_data_type
-from aspen.dns.wire.name import labels_of, name_to_text, relative_to
+from aspen.dns.wire.name import name_to_text, relative_to, split_labels
 from aspen.dns.wire.rdata import read_rdata
 from aspen.dns.zones.zone import Node
 from aspen.errors import DnsWireError, ZoneRuleError
@@ -121,7 +121,7 @@ def check_delegation(owner: bytes, node: Node, apex: bytes) -> None:
         raise ZoneRuleError("dname-and-ns", f"{name_to_text(owner)} has both DNAME and NS (RFC 6672 §2.3)")
 
 
-def dname_above(owner: bytes, dname_owner: bytes) -> ZoneRuleError:
+def below_dname_error(owner: bytes, dname_owner: bytes) -> ZoneRuleError:
     """Return the error for a name that is below a DNAME."""
     return ZoneRuleError(
         "below-dname",
@@ -149,7 +149,7 @@ def check_target(record: ZoneRecord, apex: bytes) -> None:
         return
     type_name, start = _TARGETS[record.rrtype]
     target = record.rdata[start:]
-    labels = labels_of(target)
+    labels = split_labels(target)
     # An IPv4 address parses as four labels, followed by the root or, if it had no trailing dot, the apex.
     # An IPv6 address parses as a single label.
     first_four = b".".join(labels[:4]).decode("latin-1")

@@ -13,7 +13,7 @@ import msgspec
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
 from aspen.dns.zones.acl import stored_acl
-from aspen.dns.zones.update_rules import checked_rule
+from aspen.dns.zones.update_rules import normalize_rule
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError, InputError
 from aspen.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
@@ -106,4 +106,4 @@ def make_key(name: str, algorithm: str, secret: bytes, only: Collection[str] = (
         raise InputError(f"invalid key name: {error}") from None
     if len(only) > TSIG_KEY_RULES:
         raise InputError(f"a key can have at most {TSIG_KEY_RULES} rules")
-    return TsigKey(wire, tsig_algorithm, secret, tuple(map(checked_rule, only)))
+    return TsigKey(wire, tsig_algorithm, secret, tuple(map(normalize_rule, only)))

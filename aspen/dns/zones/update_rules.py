@@ -20,7 +20,7 @@ _NAME = re.compile(r"\*\.?|(?:\*\.)?[^*@:]+|[^*@:]+\.\*\.?")
 """A name with at most one `*`, as its first or last label. Any other pattern would never match."""
 
 
-def checked_rule(text: str) -> str:
+def normalize_rule(text: str) -> str:
     """Validate a rule and return it in normalized form. Raises `InputError`."""
     name, _, types = text.strip().partition(" ")
     try:

@@ -18,7 +18,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 import msgspec
 
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS, SOA
-from aspen.dns.wire.name import label_offsets, labels_of, relative_to
+from aspen.dns.wire.name import label_offsets, relative_to, split_labels
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import DnsWireError
@@ -39,11 +39,11 @@ Node = Mapping[int, RRset]
 
 Consistency = Literal["stale", "consistent", "leader"]
 
-Ready = tuple[int, bytes]
+EncodedRRset = tuple[int, bytes]
 """An RRset that is already encoded for a response: the number of records and their wire format. The owner
 names are compression pointers to the question."""
-NO_DATA: Final[Ready] = (0, b"")
-NO_NAME: Final[Ready] = (-1, b"")
+NO_DATA: Final[EncodedRRset] = (0, b"")
+NO_NAME: Final[EncodedRRset] = (-1, b"")
 
 
 class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -68,7 +68,7 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The secondaries that receive NOTIFY, as `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY`."""
 
 
-class SearchedZone(Protocol):
+class SearchableZone(Protocol):
     """The minimal interface that a name lookup needs from a zone."""
 
     @property
@@ -82,7 +82,7 @@ class SearchedZone(Protocol):
         ...
 
 
-class SignedZone(SearchedZone, Protocol):
+class SignedZone(SearchableZone, Protocol):
     """One version of a signed zone."""
 
     def dnssec_node(self, owner: bytes) -> Node:
@@ -117,7 +117,7 @@ class SignedZone(SearchedZone, Protocol):
         ...
 
 
-class ZoneReader(SearchedZone, Protocol):
+class ZoneReader(SearchableZone, Protocol):
     """A snapshot of a zone, which does not change while it is being read."""
 
     settings: ZoneSettings
@@ -139,7 +139,7 @@ class ZoneReader(SearchedZone, Protocol):
         """The zone's DNSSEC data, or None if the zone is unsigned."""
         ...
 
-    def ready(self, owner: bytes, rrtype: int) -> Ready | None:
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
         """Return an RRset that is already encoded for a response. This is the fast path for lookups.
 
         `rrtype` must not be NS or CNAME. The result is `NO_NAME` if the name does not exist, and `NO_DATA` if
@@ -192,7 +192,7 @@ def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
 
 def canonical_order(name: bytes) -> tuple[bytes, ...]:
     """Return the key that sorts names in canonical order (RFC 4034 §6.1): the labels from right to left."""
-    return tuple(reversed(labels_of(name)))
+    return tuple(reversed(split_labels(name)))
 
 
 def make_rrset(rrtype: int, ttl: int, rdatas: Iterable[bytes]) -> RRset:
@@ -273,7 +273,7 @@ class MemoryZone:
     def node(self, owner: bytes) -> Node | None:
         return self._nodes.get(owner)
 
-    def ready(self, owner: bytes, rrtype: int) -> Ready | None:
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
         node = self._nodes.get(owner)
         if node is None:
             return NO_NAME

@@ -29,12 +29,12 @@ from aspen.dns.text.presentation import ALIASES, format_rdata, parse_rdata, type
 from aspen.dns.text.tokens import WORD, is_quoted, parse_name, parse_ttl, split_words
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.encoding import MasterText
+from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
-from aspen.limits import MASTER_ENTRY_BYTES, MASTER_GENERATED_RECORDS
+from aspen.limits import ZONE_FILE_ENTRY_BYTES, ZONE_FILE_GENERATED_RECORDS
 
 _NEEDS_TOKENIZER: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
 """Characters that need the full tokenizer. Other lines are simply split at whitespace."""
@@ -53,7 +53,7 @@ _FORMAT: Final = re.compile(r"([+-]?\d{1,9})(?:,(\d{1,3})(?:,([doxXnN]))?)?", re
 _WIDTH_MAX: Final = 255
 
 
-class MasterRecord(NamedTuple):
+class ZoneFileRecord(NamedTuple):
     """A record and its position in the zone file."""
 
     line: int
@@ -61,7 +61,7 @@ class MasterRecord(NamedTuple):
     record: ZoneRecord
 
 
-class MasterFileReader:
+class ZoneFileReader:
     """Parses a zone file incrementally. Call `feed` for each chunk and then `finish`; both yield records."""
 
     def __init__(
@@ -80,7 +80,7 @@ class MasterFileReader:
         self._owner: bytes | None = None
         self._include_stack: list[tuple[bytes, bytes | None]] = []
         """The origin and owner to restore at the end of each included file."""
-        self._decoder = MasterText()
+        self._decoder = ZoneFileDecoder()
         self._partial_line = ""
         self._line = 0
         # The state of the current entry, which spans several lines while parentheses are open.
@@ -96,12 +96,12 @@ class MasterFileReader:
         self.aliases: list[RecordChange] | None = None
         """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
 
-    def feed(self, data_untrusted: bytes) -> Iterator[MasterRecord]:
+    def feed(self, data_untrusted: bytes) -> Iterator[ZoneFileRecord]:
         """Parse the next chunk. Raises `MasterFileError` for an error that makes it impossible to
         continue."""
         return self._parse_text(self._decode(data_untrusted))
 
-    def finish(self) -> Iterator[MasterRecord]:
+    def finish(self) -> Iterator[ZoneFileRecord]:
         """Parse any remaining input. Raises `MasterFileError` as `feed` does."""
         yield from self._parse_text(self._decode(b"", final=True) + "\n")
         if self._depth:
@@ -113,23 +113,23 @@ class MasterFileReader:
         except InputError as error:
             raise MasterFileError(self._line + 1, str(error)) from None
 
-    def _parse_text(self, text: str) -> Iterator[MasterRecord]:
+    def _parse_text(self, text: str) -> Iterator[ZoneFileRecord]:
         *lines, self._partial_line = (self._partial_line + text).split("\n")
         for line in lines:
             self._line += 1
-            if len(line) > MASTER_ENTRY_BYTES:
+            if len(line) > ZONE_FILE_ENTRY_BYTES:
                 raise _line_too_long(self._line)
             record = self._parse_line(line)
             if record is not None:
                 yield record
             elif self._generated is not None:
                 yield from self._generate(self._generated)
-        if len(self._partial_line) > MASTER_ENTRY_BYTES:
+        if len(self._partial_line) > ZONE_FILE_ENTRY_BYTES:
             raise _line_too_long(self._line + 1)
 
     # --- lines and entries --------------------------------------------------------------------
 
-    def _parse_line(self, line: str) -> MasterRecord | None:
+    def _parse_line(self, line: str) -> ZoneFileRecord | None:
         """Process one line. Return the record that ends on it, if any."""
         if not self._depth:
             if not _NEEDS_TOKENIZER.search(line):
@@ -143,8 +143,8 @@ class MasterFileReader:
             self._entry_omits_owner = line.startswith(_BLANKS)
             self._entry_failed = False
         self._entry_bytes += len(line) + 1
-        if self._entry_bytes > MASTER_ENTRY_BYTES:
-            raise MasterFileError(self._entry_line, f"an entry is longer than {MASTER_ENTRY_BYTES} bytes")
+        if self._entry_bytes > ZONE_FILE_ENTRY_BYTES:
+            raise MasterFileError(self._entry_line, f"an entry is longer than {ZONE_FILE_ENTRY_BYTES} bytes")
         try:
             self._tokenize(line)
         except InputError as error:
@@ -176,13 +176,13 @@ class MasterFileReader:
 
     # --- entries ------------------------------------------------------------------------------
 
-    def _parse_entry(self, words: list[str], line: int, omits_owner: bool) -> MasterRecord | None:
+    def _parse_entry(self, words: list[str], line: int, omits_owner: bool) -> ZoneFileRecord | None:
         try:
             if not omits_owner and words[0].startswith("$"):
                 self._apply_directive(words[0], words[1:])
                 return None
             record = self._parse_record(words, omits_owner)
-            return None if record is None else MasterRecord(line, record)
+            return None if record is None else ZoneFileRecord(line, record)
         except InputError as error:
             if words[2:4] == ["ANY", "TSIG"]:
                 return None  # dig includes the TSIG record when it saves a signed transfer.
@@ -225,7 +225,7 @@ class MasterFileReader:
             case _:
                 raise InputError(f"unknown directive {name} (expected $ORIGIN, $TTL, $GENERATE or $INCLUDE)")
 
-    def _generate(self, entries: Iterator[str]) -> Iterator[MasterRecord]:
+    def _generate(self, entries: Iterator[str]) -> Iterator[ZoneFileRecord]:
         self._generated = None
         owner = self._owner
         for entry in entries:
@@ -287,7 +287,7 @@ def _parse_owner(text: str, origin: bytes) -> bytes:
 
 
 def _line_too_long(line: int) -> MasterFileError:
-    return MasterFileError(line, f"a line is longer than {MASTER_ENTRY_BYTES} bytes")
+    return MasterFileError(line, f"a line is longer than {ZONE_FILE_ENTRY_BYTES} bytes")
 
 
 def _expand_generate(words: list[str]) -> Iterator[str]:
@@ -303,9 +303,9 @@ def _expand_generate(words: list[str]) -> Iterator[str]:
     if stop < start or step < 1:
         raise InputError(f"the range {words[0]} is empty")
     numbers = range(start, stop + 1, step)
-    if len(numbers) > MASTER_GENERATED_RECORDS:
+    if len(numbers) > ZONE_FILE_GENERATED_RECORDS:
         raise InputError(
-            f"$GENERATE can create at most {MASTER_GENERATED_RECORDS} records, not {len(numbers)}"
+            f"$GENERATE can create at most {ZONE_FILE_GENERATED_RECORDS} records, not {len(numbers)}"
         )
     data = words[-1]
     if is_quoted(data):  # The quotes only group the data, and are not part of it.
@@ -347,7 +347,7 @@ def _format_counter(modifier: str, number: int) -> str:
 # --- writing ------------------------------------------------------------------------------------
 
 
-def write_master_file(
+def write_zone_file(
     apex: bytes, nodes: Iterable[tuple[bytes, Node]], aliases: Iterable[tuple[bytes, int, str]] = ()
 ) -> Iterator[str]:
     """Yield the lines of a zone file, including their newlines.

@@ -17,8 +17,8 @@ from aiohttp import web
 
 from aspen import errors, limits
 from aspen.base.aliases import DEPRECATED, fill_old_fields
-from aspen.http.server.admin_access import host_of
-from aspen.http.server.connection import exchange_of, streaming
+from aspen.http.server.admin_access import request_host
+from aspen.http.server.connection import get_exchange, streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import StreamSignal
@@ -33,7 +33,7 @@ log = structlog.get_logger("aspen.http")
 Targets = list[TargetGroup]
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
 TimeoutMs = Annotated[int, msgspec.Meta(ge=0, le=limits.CONTROL_MAX_MS)]
-Founder = tuple[int, bytes, tuple[Address, ...]]
+InitialMember = tuple[int, bytes, tuple[Address, ...]]
 """The node ID, endpoint ID and addresses of an initial member of a new cluster."""
 
 
@@ -143,7 +143,7 @@ def add_status(router: Router, status: Callable[[], ClusterStatus]) -> None:
             # `/metrics` is served by the same listener as the dashboard.
             target = urlsplit(member.dashboard).netloc
             if not target and member.node_id == current.node_id:
-                target = host_of(call.request)
+                target = request_host(call.request)
             if target:
                 labels = {"node_id": str(member.node_id), "name": member.name, "role": member.role}
                 groups.append(TargetGroup((target,), {f"__meta_aspen_{key}": labels[key] for key in labels}))
@@ -181,7 +181,7 @@ class CheckReport(msgspec.Struct, frozen=True):
 class ClusterControl(Protocol):
     """Changes the membership. Each method raises a subclass of `ControlPlaneError` on failure."""
 
-    async def found(self, members: Sequence[Founder]) -> None: ...
+    async def bootstrap(self, members: Sequence[InitialMember]) -> None: ...
 
     async def add_learner(
         self, node_id: int, endpoint_id: bytes, addresses: tuple[Address, ...], timeout_ms: int = ...
@@ -199,7 +199,7 @@ class ClusterControl(Protocol):
 class LocalNode(Protocol):
     """Operations on the node that received the request."""
 
-    def founder(self) -> Founder: ...
+    def founder(self) -> InitialMember: ...
 
     async def compact(self) -> int:
         """Compact the log now, and return its first index."""
@@ -217,7 +217,7 @@ class _Member(msgspec.Struct, forbid_unknown_fields=True):
     addresses: list[str] = []
     """The `host:port` addresses of the member's QUIC endpoint."""
 
-    def read(self) -> Founder:
+    def read(self) -> InitialMember:
         try:
             endpoint_id = parse_endpoint_id(self.endpoint_id)
         except errors.IdentityError as error:
@@ -245,7 +245,7 @@ class _Voters(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Nothing(msgspec.Struct, forbid_unknown_fields=True):
-    timeout_ms: TimeoutMs = limits.CHECKPOINT_MS
+    timeout_ms: TimeoutMs = limits.HASH_CHECK_TIMEOUT_MS
 
 
 class _Check(_Nothing, forbid_unknown_fields=True):
@@ -268,7 +268,9 @@ def add_control(
         others = [member.read() for member in body.members]
         this_node = node.founder()
         try:
-            await control.found([this_node, *(member for member in others if member[:2] != this_node[:2])])
+            await control.bootstrap(
+                [this_node, *(member for member in others if member[:2] != this_node[:2])]
+            )
         except errors.ControlPlaneError.Timeout as error:
             raise errors.ControlPlaneError.OutcomeUnknown(str(error)) from None  # The bootstrap continues.
         return status()
@@ -418,7 +420,7 @@ def add_peers(router: Router, view: PeersView) -> None:
             raise bad_query("ttl applies only to signed tickets; a plain ticket doesn't expire")
         try:
             if signed:
-                return TicketAnswer(*view.signed_ticket(life_s or limits.TICKET_LIFE_S))
+                return TicketAnswer(*view.signed_ticket(life_s or limits.TICKET_LIFETIME_S))
             return TicketAnswer(view.ticket())
         except errors.TicketError as error:
             raise errors.HttpError(409, "no_cluster", str(error)) from None
@@ -430,7 +432,7 @@ def add_peers(router: Router, view: PeersView) -> None:
 
 
 class Wanted(msgspec.Struct, forbid_unknown_fields=True):
-    seconds: Annotated[float, msgspec.Meta(gt=0, le=limits.PROFILE_MS / 1000)] = (
+    seconds: Annotated[float, msgspec.Meta(gt=0, le=limits.PROFILE_MAX_MS / 1000)] = (
         limits.PROFILE_DEFAULT_MS / 1000
     )
     node_id: NodeId | None = None
@@ -456,8 +458,8 @@ def add_backup(router: Router, stream: Callable[[], AsyncGenerator[bytes, None]]
     """Add the backup route. If `stream` fails before yielding any data, the client gets an error response."""
 
     async def get(call: Call) -> web.StreamResponse:
-        exchange = exchange_of(call.request)
-        headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.answer_headers}
+        exchange = get_exchange(call.request)
+        headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.response_headers}
         if call.request.method == "HEAD":
             return web.Response(headers=headers)
         chunks = stream()

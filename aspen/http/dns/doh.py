@@ -29,7 +29,7 @@ from aspen.http.server.forwarded import ClientAddress
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request
-from aspen.limits import DNS_CACHEABLE_S, DNS_TCP_MESSAGE_BYTES
+from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
 from aspen.operations import BINARY, JSON, Body, Operation, Parameter, Right
 from aspen.state.ports import Proposer
 
@@ -131,7 +131,7 @@ class DohRoutes:
         content_type = parameters.get("ct")
         if content_type and content_type not in _CONTENT_TYPES:
             raise bad_query(f"ct must be one of {', '.join(_CONTENT_TYPES)}")
-        message = query_in_words(parameters)
+        message = build_query_from_parameters(parameters)
         offers = (_CONTENT_TYPES[content_type],) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
         return await self._answer(request, message, offers, quotes="rd" not in parameters)
 
@@ -140,20 +140,22 @@ class DohRoutes:
     ) -> web.StreamResponse:
         """Answer a DNS query in the media type from `offers` that `Accept` prefers, by default the first.
 
-        `quotes` is passed to `json_of`.
+        `quotes` is passed to `response_to_json`.
         """
-        media_type = offers[0] if len(offers) == 1 else preferred(request.headers.get("Accept"), offers)
+        media_type = (
+            offers[0] if len(offers) == 1 else negotiate_media_type(request.headers.get("Accept"), offers)
+        )
         if media_type is None:
             raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(offers)}")
         headers = freshness_headers(self._proposer)
-        peer = (self._client.of(request), 0)
-        reply = await self._answers.answer_in_time(message, packed_address(peer), peer)
+        peer = (self._client.from_request(request), 0)
+        reply = await self._answers.answer_with_wait(message, packed_address(peer), peer)
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
         headers |= {"Cache-Control": _cache_control(reply), "Vary": "Accept", "Content-Type": media_type}
         if media_type == DNS_MESSAGE:
             return web.Response(body=reply, headers=headers)
-        return json_response(json_of(reply, quotes=quotes), headers=headers)
+        return json_response(response_to_json(reply, quotes=quotes), headers=headers)
 
 
 def _from_base64url(text_untrusted: bytes) -> bytes:
@@ -164,7 +166,7 @@ def _from_base64url(text_untrusted: bytes) -> bytes:
     return base64.urlsafe_b64decode(text + b"=" * (-len(text) % 4))
 
 
-def query_in_words(parameters: Query) -> bytes:
+def build_query_from_parameters(parameters: Query) -> bytes:
     """Build a query from `name`, `type`, `do` and `cd`. Raises `HttpError` 400."""
     if "name" not in parameters:
         raise bad_query("either dns or name is required")
@@ -219,10 +221,10 @@ def _cache_control(reply: bytes) -> str:
         elif record.rrtype == wire.SOA:
             minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
             ttls.append(min(record.ttl, minimum))
-    return f"max-age={min(*ttls, DNS_CACHEABLE_S)}" if ttls else "no-store"
+    return f"max-age={min(*ttls, DOH_MAX_AGE_S)}" if ttls else "no-store"
 
 
-def preferred(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:
+def negotiate_media_type(accept_untrusted: str | None, offers: Sequence[str]) -> str | None:
     """Return the offer that `Accept` prefers (RFC 9110 §12.5.1), or None if it allows none of them.
 
     Ties go to the earliest offer.
@@ -256,7 +258,7 @@ def _media_range(text: str) -> tuple[str, float]:
     return media_range, quality
 
 
-def json_of(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
+def response_to_json(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
     """Convert one of our own responses, assumed valid, to the JSON format of public resolvers.
 
     This is not the format of RFC 8427. For example:
@@ -295,7 +297,7 @@ def json_of(message: bytes, *, quotes: bool = True) -> dict[str, Any]:
 
 def _record_to_json(message: bytes, record: wire.RecordView, quotes: bool) -> dict[str, object]:
     try:
-        rdata = wire.rdata_of(message, record)
+        rdata = wire.uncompressed_rdata(message, record)
     except DnsWireError:
         rdata = message[record.rdata_start : record.rdata_end]
     data = (

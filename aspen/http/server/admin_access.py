@@ -23,12 +23,12 @@ from aiohttp import web
 from structlog.contextvars import bound_contextvars
 
 from aspen.errors import ConfigError, HttpError
-from aspen.http.server.connection import Exchange, exchange_of
+from aspen.http.server.connection import Exchange, get_exchange
 from aspen.http.server.operators import NOBODY, Operators, client_uid
-from aspen.http.server.request import target_of
+from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Caller
 from aspen.http.server.service import Request
-from aspen.limits import ADMIN_REFUSALS_LOGGED, TOKEN_CHECK_S
+from aspen.limits import ADMIN_DENIALS_LOGGED, TOKEN_CHECK_S
 from aspen.operations import API_KEY, Operation, Right
 
 log = structlog.get_logger("aspen.http")
@@ -53,7 +53,7 @@ class AdminGuard:
         """Accept any of the admin `tokens`. If there are none, accept only requests to a loopback name."""
         self._tokens = [token.encode() for token in tokens]
         self._operators = Operators()
-        self.find_limited: Callable[[bytes], Caller | None] = lambda _: None
+        self.find_scoped_token: Callable[[bytes], Caller | None] = lambda _: None
         """Looks up a scoped token. Only cluster members set this."""
         self._running: dict[Exchange, Caller] = {}
         """Running requests that were authenticated with a token."""
@@ -62,10 +62,10 @@ class AdminGuard:
         """User IDs and proxy header names for which a denial has already been logged."""
 
     @property
-    def asks_for_token(self) -> bool:
+    def requires_token(self) -> bool:
         return bool(self._tokens)
 
-    def accept(self, tokens: Sequence[str]) -> None:
+    def set_tokens(self, tokens: Sequence[str]) -> None:
         """Replace the admin tokens and reload the list of local administrators.
 
         Raises `ConfigError` if this would turn token authentication on or off, because that determines which
@@ -80,14 +80,14 @@ class AdminGuard:
         """Identify the caller. The permissions of a scoped token are checked later, by `Caller.check`."""
         if operation.right is Right.PUBLIC:
             return _ANYONE
-        if not self.shows_pages(request):
+        if not self.is_host_allowed(request):
             reason = "admin routes require the host name localhost or a loopback address"
             raise HttpError(403, "forbidden_host", reason)
         if operation.right is Right.PAGE:  # Static pages contain no data, and other sites may link to them.
             return _ANYONE
         origin = request.headers.get("Origin")
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
-        is_cross_origin = origin is not None and not _is_same_origin(origin, host_of(request))
+        is_cross_origin = origin is not None and not _is_same_origin(origin, request_host(request))
         if is_cross_origin or fetch_site not in _SAME_ORIGIN:
             raise HttpError(403, "cross_origin", "admin routes reject cross-origin requests")
         if operation.right is Right.POWERDNS and (key := request.headers.get(API_KEY)):
@@ -117,14 +117,14 @@ class AdminGuard:
         self._check_operator(request, operation)
         return _THIS_MACHINE
 
-    def shows_pages(self, request: Request) -> bool:
-        return bool(self._tokens) or names_loopback(host_of(request))
+    def is_host_allowed(self, request: Request) -> bool:
+        return bool(self._tokens) or is_loopback_host(request_host(request))
 
     def _check_token(self, credentials: bytes) -> Caller | None:
         # Compare in constant time, so that timing doesn't reveal how many bytes match.
         if any([hmac.compare_digest(credentials, token) for token in self._tokens]):
             return Caller("admin_token", lambda: credentials in self._tokens)
-        return self.find_limited(credentials)
+        return self.find_scoped_token(credentials)
 
     def _check_operator(self, request: Request, operation: Operation) -> None:
         """Require that a request without a token comes directly from a local administrator."""
@@ -132,7 +132,7 @@ class AdminGuard:
         if header is not None:
             self._log_denial(header[1].lower(), header=header[0])
         else:
-            exchange = exchange_of(request)
+            exchange = get_exchange(request)
             if exchange.client_uid is None:
                 exchange.client_uid = client_uid(exchange.transport)
             uid = exchange.client_uid
@@ -148,11 +148,11 @@ class AdminGuard:
         )
 
     def _log_denial(self, sender: object, **fields: str) -> None:
-        if sender not in self._logged_denials and len(self._logged_denials) < ADMIN_REFUSALS_LOGGED:
+        if sender not in self._logged_denials and len(self._logged_denials) < ADMIN_DENIALS_LOGGED:
             self._logged_denials.add(sender)
             log.warning("admin_request_denied", reason="no token, and not a local administrator", **fields)
 
-    async def using(
+    async def run_with_token(
         self, caller: Caller, exchange: Exchange, response: Awaitable[web.StreamResponse]
     ) -> web.StreamResponse:
         """Await a response, aborting the request if its token becomes invalid in the meantime.
@@ -181,12 +181,12 @@ class AdminGuard:
                 exchange.abort()
 
 
-def host_of(request: Request) -> str:
-    return target_of(request)[2] or request.headers.get("Host") or ""
+def request_host(request: Request) -> str:
+    return split_request_target(request)[2] or request.headers.get("Host") or ""
 
 
 @lru_cache(_HOST_CACHE_SIZE)
-def names_loopback(authority_untrusted: str) -> bool:
+def is_loopback_host(authority_untrusted: str) -> bool:
     """Return True if a host name or `Host` header is `localhost` or a loopback address."""
     host = _PORT.sub("", authority_untrusted) if "]" in authority_untrusted else authority_untrusted
     if host.count(":") == 1:  # More than one colon means an IPv6 address.

@@ -83,7 +83,7 @@ class Exchange(asyncio.Transport, ABC):
         """None if the client has disconnected."""
         self.host = ""
         """The address of the connection's peer."""
-        self.answer_headers: Mapping[str, str] = {}
+        self.response_headers: Mapping[str, str] = {}
         """Headers to add to the response. A handler that streams its response must add them itself."""
         self.signal: StreamSignal | None = None
         """The signal of the streaming response in progress, if any."""
@@ -102,7 +102,7 @@ class Exchange(asyncio.Transport, ABC):
         self._received = bytearray()
         self._head_bytes = 0
         """How many bytes of `_received` were fed to aiohttp as the head of a request not yet started."""
-        self.sends_no_more = False
+        self.received_eof = False
         self._data_waiter: asyncio.Future[None] | None = None
         """A handler waits on this future until the client sends more data or closes the connection."""
         self._request: Request | None = None
@@ -163,11 +163,11 @@ class Exchange(asyncio.Transport, ABC):
                 and request.method != "HEAD"
                 and self.stalled_since is None
             ):
-                self._send(octets_of(response, "HTTP/1.1", self.answer_headers))
+                self._send(serialize_response(response, "HTTP/1.1", self.response_headers))
                 await self._finish_request(request, keep_alive=True)
             else:
                 if not response.prepared:
-                    response.headers.update(self.answer_headers)
+                    response.headers.update(self.response_headers)
                     await response.prepare(request)
                 await response.write_eof()
                 await self._finish_request(request, bool(response.keep_alive))
@@ -230,7 +230,7 @@ class Exchange(asyncio.Transport, ABC):
     def _reject(self, status: int, code: str, reason: str) -> None:
         """Send an error and close. The response is HTTP/1.0, because the client's version may be unknown."""
         headers = {"Connection": "close", "Server": SERVER_NAME}
-        self._send(octets_of(problem(status, code, reason), "HTTP/1.0", headers))
+        self._send(serialize_response(problem(status, code, reason), "HTTP/1.0", headers))
         self._finish()
 
     def _close_with_error(self, status: int, code: str, reason: str) -> None:
@@ -321,7 +321,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Handle a half-close. The client may still be waiting for a response."""
-        self.sends_no_more = True
+        self.received_eof = True
         self._wake()
         if self.signal is not None:
             self.signal.half_close()
@@ -395,8 +395,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._feed(bytes(received[fed:]))
         else:
             self._mark_idle()
-        if self.sends_no_more:
-            self._loop.call_later(defaults.HTTP_REFUSAL_MS / 1_000 if self._head_bytes else 0, self.close)
+        if self.received_eof:
+            self._loop.call_later(
+                defaults.HTTP_PARSER_GRACE_MS / 1_000 if self._head_bytes else 0, self.close
+            )
         else:
             self._resume_socket()
 
@@ -413,7 +415,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Hand the received data to the PUT fast path. Return True if the fast path accepts it."""
         put = read_put(self._received)
         service = self.service
-        if put is None or self.stalled_since is not None or not service.take_usual_put(self, put):
+        if put is None or self.stalled_since is not None or not service.try_fast_put(self, put):
             return False
         self._received.clear()
         self._awaits_head = self._is_new = False
@@ -479,7 +481,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.body = None
             self._deadline = self._deadline_after(self.service.limits.keepalive_ms)
             self._awaits_head = True
-            if self._received or self.sends_no_more or self._paused:
+            if self._received or self.received_eof or self._paused:
                 self._read_head()
             else:
                 self._mark_idle()
@@ -538,7 +540,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 raise HttpError(417, "expectation", "only Expect: 100-continue is supported", close=True)
             if request.version >= (1, 1):
                 self._send(b"HTTP/1.1 100 Continue\r\n\r\n")
-        if self.sends_no_more:
+        if self.received_eof:
             reason = "the client closed the connection before the end of the body"
             raise HttpError(400, "bad_body", reason, close=True)
         self._resume_socket()
@@ -576,7 +578,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.transport.abort()
 
 
-def octets_of(response: web.Response, version: str, extra_headers: Mapping[str, str]) -> bytes:
+def serialize_response(response: web.Response, version: str, extra_headers: Mapping[str, str]) -> bytes:
     """Serialize a complete response, adding the headers in `extra_headers`."""
     headers = response.headers
     status = response.status
@@ -601,7 +603,7 @@ def _date_header_and_blank_line(seconds: float) -> str:
     return f"Date: {formatdate(seconds, usegmt=True)}\r\n\r\n"
 
 
-def exchange_of(request: Request) -> Exchange:
+def get_exchange(request: Request) -> Exchange:
     return request[_EXCHANGE]
 
 
@@ -612,7 +614,7 @@ def streaming(request: Request, signal: StreamSignal) -> Iterator[None]:
     A stream lasts as long as the client wants, so it counts neither as in flight nor as slow. Raises
     `HttpError` 503 if too many streams are open.
     """
-    exchange = exchange_of(request)
+    exchange = get_exchange(request)
     service = exchange.service
     if service.streams >= service.limits.streams:
         raise HttpError(503, "overloaded", f"{service.limits.streams} streams are open; try again")

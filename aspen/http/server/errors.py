@@ -48,7 +48,7 @@ def raw_problem(status: int, code: str, reason: str) -> bytes:
     return head.encode() + body
 
 
-def in_powerdns_form(response: web.Response) -> web.Response:
+def to_powerdns_error(response: web.Response) -> web.Response:
     """Convert an error response to the PowerDNS format, `{"error": text}`.
 
     PowerDNS clients display the text only for status 422, so several other statuses are mapped to it.
@@ -65,7 +65,7 @@ def in_powerdns_form(response: web.Response) -> web.Response:
     return response
 
 
-def answer_to(error: errors.AspenError) -> web.Response:
+def error_response(error: errors.AspenError) -> web.Response:
     """Return the error response for an exception. Don't pass `InvariantViolation`, which indicates a bug."""
     match error:
         case errors.HttpError():

@@ -28,14 +28,14 @@ class ClientAddress:
     def __init__(self, trusted: Sequence[Network] = ()) -> None:
         self._trusted = tuple(trusted)
 
-    def of(self, request: web.BaseRequest) -> str:
+    def from_request(self, request: web.BaseRequest) -> str:
         """Return the client's IP address: the peer address, unless a trusted proxy reports another one."""
         peer = request.transport.get_extra_info("peername") if request.transport is not None else None
         if not isinstance(peer, tuple):
             return "0.0.0.0"  # noqa: S104  (the connection is closed)
-        return self.behind(peer[0], request.headers)
+        return self.from_headers(peer[0], request.headers)
 
-    def behind(self, host: str, headers: MultiMapping[str]) -> str:
+    def from_headers(self, host: str, headers: MultiMapping[str]) -> str:
         """Return the client's IP address, given the peer address `host` and the request headers."""
         address = parse_address(host) if self._trusted else None
         if address is None or not self._trusts(address):

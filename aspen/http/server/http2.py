@@ -20,7 +20,7 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits as defaults
-from aspen.http.server.connection import HttpConnection, octets_of
+from aspen.http.server.connection import HttpConnection, serialize_response
 from aspen.http.server.errors import problem
 from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
 from aspen.http.server.http2_messages import MalformedRequest, RequestTranslator, ResponseTranslator
@@ -184,7 +184,7 @@ class Http2Connection(asyncio.Protocol):
             else:
                 is_head = stream.request.method == b"HEAD"
             response = ResponseTranslator(to_head_request=is_head)
-            response.feed(octets_of(problem(400, "bad_request", reason), "HTTP/1.1", _SERVER))
+            response.feed(serialize_response(problem(400, "bad_request", reason), "HTTP/1.1", _SERVER))
             status, fields = response.heads[0]
             self.framer.send_headers(stream_id, status, fields, end_stream=False)
             if 0 < len(response.body) <= self.framer.room(stream_id):

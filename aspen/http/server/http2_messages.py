@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 from aspen.http.server.http2_framing import Field
-from aspen.limits import HTTP_USUAL_PUT_BYTES
+from aspen.limits import HTTP_FAST_PUT_BYTES
 
 _TOKEN: Final = re.compile(rb"[-!#-'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
 _NAME: Final = re.compile(rb"[-!#-'*+.^_`|~0-9a-z]+")
@@ -58,7 +58,7 @@ class RequestTranslator:
     @property
     def small_body_follows(self) -> bool:
         """Whether the client is about to send the rest of a small request. Valid only before `take_head`."""
-        if self.ended or max(self.length or 0, self._received_bytes) > HTTP_USUAL_PUT_BYTES:
+        if self.ended or max(self.length or 0, self._received_bytes) > HTTP_FAST_PUT_BYTES:
             return False
         return all(name != b"expect" for name, _ in self._fields or ())
 

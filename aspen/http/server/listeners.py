@@ -24,27 +24,27 @@ from aiohttp import web
 
 from aspen import __version__
 from aspen.base.ratelimit import Rate, RateLimiter
-from aspen.base.systemd import NO_SOCKETS, GivenSockets
+from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, ConfigError, HttpError, InvariantViolation
-from aspen.http.server.admin_access import AdminGuard, names_loopback
-from aspen.http.server.connection import Exchange, HttpConnection, octets_of
-from aspen.http.server.errors import answer_to, in_powerdns_form, problem
+from aspen.http.server.admin_access import AdminGuard, is_loopback_host
+from aspen.http.server.connection import Exchange, HttpConnection, serialize_response
+from aspen.http.server.errors import error_response, problem, to_powerdns_error
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
 from aspen.http.server.presence import Presence
-from aspen.http.server.put_fast_path import UsualPut
-from aspen.http.server.request import target_of
+from aspen.http.server.put_fast_path import FastPut
+from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Call, Resource, Router
 from aspen.http.server.service import SERVER_NAME, HttpLimits, HttpService, OpenConnection, Request, new_pool
-from aspen.limits import HTTP_CONNECTIONS, TRACES, TRACES_PER_S
+from aspen.limits import HTTP_CONNECTIONS, TRACES_BURST, TRACES_PER_S
 from aspen.operations import JSON, Operation, Right
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 from aspen.telemetry.slow_log import SlowLog
 from aspen.telemetry.tracing import CURRENT, HEADER, RequestIds, Trace
-from aspen.tls.listener import Choose, TlsListener
+from aspen.tls.listener import SelectChallenge, TlsListener
 
 log = structlog.get_logger("aspen.http")
 
@@ -96,7 +96,7 @@ class Https(NamedTuple):
 
     address: Address
     context: Callable[..., ssl.SSLContext]
-    choose: Choose | None = None
+    choose: SelectChallenge | None = None
     """Selects the TLS context for a CA's ACME validation connection, which only inspects the certificate."""
 
 
@@ -111,11 +111,11 @@ class Tracing:
     def __init__(self, slow: SlowLog) -> None:
         self.slow = slow
         self.ids = RequestIds(os.urandom(4).hex())
-        self._propagation_limiter = RateLimiter(Rate(TRACES_PER_S, TRACES), peers=1)
+        self._propagation_limiter = RateLimiter(Rate(TRACES_PER_S, TRACES_BURST), peers=1)
 
     def begin(self, request_id_untrusted: str | None) -> Trace:
         """Start tracing a request, given the value of its `X-Request-Id` header."""
-        request_id, is_from_client = self.ids.of(request_id_untrusted)
+        request_id, is_from_client = self.ids.assign(request_id_untrusted)
         carried = is_from_client and self._propagation_limiter.take(None, time.monotonic()) == 0
         trace = Trace(request_id, carried, time.monotonic())
         CURRENT.set(trace)
@@ -138,7 +138,7 @@ class Tracing:
         if trace.carried:
             log.info("request_answered", ms=round(elapsed_s * 1000, 1), **details)
         if slow:
-            self.slow.note("http", elapsed_s, **details)
+            self.slow.record("http", elapsed_s, **details)
 
 
 class Listener:
@@ -151,7 +151,7 @@ class Listener:
         limits: HttpLimits,
         context: Callable[..., ssl.SSLContext] | None = None,
         tracing: Tracing | None = None,
-        choose: Choose | None = None,
+        choose: SelectChallenge | None = None,
         *,
         admin: bool,
         pool: ConnectionPool[OpenConnection] | None = None,
@@ -201,9 +201,9 @@ class Listener:
 
     # --- request handling ---------------------------------------------------------------------
 
-    def _try_fast_put(self, connection: HttpConnection, put: UsualPut) -> bool:
+    def _try_fast_put(self, connection: HttpConnection, put: FastPut) -> bool:
         """Offer a PUT to the fast path. Return True if it is accepted; `connection.answer_put` follows."""
-        take = self._all_routes.take_usual_put
+        take = self._all_routes.try_fast_put
         service = self.service
         if take is None:
             return False
@@ -225,24 +225,24 @@ class Listener:
             )
         else:
             if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
-                response = answer_to(error)
+                response = error_response(error)
             else:
                 response = _internal_error_response("PUT", connection, error, path, trace.request_id)
             headers = {**_PUBLIC_HEADERS, HEADER: trace.request_id}
             status = response.status
-            octets = octets_of(response, "HTTP/1.1", headers)
+            octets = serialize_response(response, "HTTP/1.1", headers)
         self._tracing.answered(trace, "PUT", path, status)
         connection.answer_put(octets)
 
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
-        path = target_of(request)[0]
+        path = split_request_target(request)[0]
         matched = self._router.find(path)
         powerdns = _POWERDNS_PATH.match(path)
         if powerdns and matched is not None and matched[0].public:
             matched = None  # Only the pkarr relay's catch-all `/{key}` matched.
         trace = self._tracing.begin(request.headers.get(HEADER))
         headers = _PUBLIC_HEADERS if matched is not None and matched[0].public else _HEADERS
-        exchange.answer_headers = {**headers, HEADER: trace.request_id}
+        exchange.response_headers = {**headers, HEADER: trace.request_id}
         if request.method not in _READ_METHODS:
             trace.client = Presence(exchange)
         try:
@@ -252,14 +252,14 @@ class Listener:
         except InvariantViolation:
             raise
         except AspenError as error:
-            response = answer_to(error)
+            response = error_response(error)
         except Exception as error:
             response = _internal_error_response(request.method, exchange, error, path, trace.request_id)
         if response.status == 404 and (matched is None or matched[1] == (path[1:],)):
             # Either no route matched, or only the catch-all `/{key}` did.
             response = self._explain_not_found(request, path) or response
         if response.status >= 400 and powerdns and isinstance(response, web.Response):
-            response = in_powerdns_form(response)
+            response = to_powerdns_error(response)
         trace.client = None
         if not response.prepared:
             self._tracing.answered(trace, request.method, path, response.status)
@@ -269,7 +269,9 @@ class Listener:
         """Return something more helpful than a plain 404 for `/` and for admin routes served elsewhere."""
         if path == "/":
             dashboard = self._router.find(DASHBOARD_PATH)
-            has_page = dashboard is not None and not dashboard[0].public and self._guard.shows_pages(request)
+            has_page = (
+                dashboard is not None and not dashboard[0].public and self._guard.is_host_allowed(request)
+            )
             if has_page and "text/html" in request.headers.get("Accept", ""):
                 return web.Response(status=302, headers={"Location": DASHBOARD_PATH[1:] + "/"})
             return web.Response(text=_ROOT_TEXT)
@@ -281,7 +283,7 @@ class Listener:
     ) -> web.StreamResponse:
         service = self.service
         if resource.first.operation.path in _PROBES:
-            service.clients.note_health_check(exchange.host)
+            service.clients.record_health_check(exchange.host)
         elif service.in_flight >= service.limits.in_flight:
             raise _overloaded(service)
         service.in_flight += 1
@@ -292,7 +294,9 @@ class Listener:
             caller.check(route, request, in_path)
             if method in resource.routes:
                 response = route.answer(request, in_path, caller)
-                return await (self._guard.using(caller, exchange, response) if caller.is_valid else response)
+                return await (
+                    self._guard.run_with_token(caller, exchange, response) if caller.is_valid else response
+                )
         finally:
             service.in_flight -= 1
         allow = resource.allow
@@ -320,7 +324,9 @@ def _fast_put_response(_second: float, is_iroh_path: bool) -> bytes:
     `PUT /{key}` takes the fast path only if the relay doesn't publish to the DHT, so it reports 0 DHT nodes.
     """
     count = {} if is_iroh_path else {STORED_NODES: "0"}
-    return octets_of(web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, **count, HEADER: "%s"})
+    return serialize_response(
+        web.Response(status=204), "HTTP/1.1", {**_PUBLIC_HEADERS, **count, HEADER: "%s"}
+    )
 
 
 def _internal_error_response(
@@ -352,7 +358,7 @@ class HttpServer:
         admin_token: str | None = None,
         https: Https | None = None,
         limits: HttpLimits,
-        sockets: GivenSockets = NO_SOCKETS,
+        sockets: ActivatedSockets = NO_SOCKETS,
         slow: SlowLog,
     ) -> None:
         """Sockets passed by systemd (`sockets`) override the configured addresses.
@@ -361,7 +367,7 @@ class HttpServer:
         """
         listen = sockets.address("http") or listen
         admin_listen = sockets.address("admin") or admin_listen
-        if admin_listen is not None and not names_loopback(admin_listen[0]) and not admin_token:
+        if admin_listen is not None and not is_loopback_host(admin_listen[0]) and not admin_token:
             raise ConfigError(
                 f"admin_addr {admin_listen[0]} is not loopback: set admin_token, or bind 127.0.0.1"
             )
@@ -369,7 +375,7 @@ class HttpServer:
         self._listen = listen
         self._admin_listen = admin_listen
         self.guard = AdminGuard([admin_token] if admin_token else [])
-        self._admin_on_public = admin_listen is None and (bool(admin_token) or names_loopback(listen[0]))
+        self._admin_on_public = admin_listen is None and (bool(admin_token) or is_loopback_host(listen[0]))
         self._https = https
         self._limits = limits
         self.pool = new_pool(limits)
@@ -387,7 +393,7 @@ class HttpServer:
             plan.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
             # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
-            admin = self._admin_listen is None and self.guard.asks_for_token
+            admin = self._admin_listen is None and self.guard.requires_token
             secure = new_listener(https.context, choose=https.choose, admin=admin, pool=self.pool)
             plan.append(("https", https.address, secure))
         try:

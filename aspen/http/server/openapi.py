@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import fields
 
-from aspen.http.server.routing import resolved
+from aspen.http.server.routing import resolve_declared
 from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Parameter, Right
 
 _COMPONENTS: Final = "#/components/schemas/{name}"
@@ -119,7 +119,7 @@ def _operation(operation: Operation) -> dict[str, Any]:
         spec["parameters"] = [_parameter(parameter) for parameter in operation.parameters]
     if (body := operation.body) is not None:
         required = body.required
-        kind = resolved(body.kind)
+        kind = resolve_declared(body.kind)
         if required is None:
             required = isinstance(kind, Mapping) or any(field.required for field in fields(kind))
         spec["requestBody"] = {"required": required, "content": _content(body.kind)}
@@ -160,7 +160,7 @@ def _media(kind: object) -> dict[str, object]:
     if kind is None:
         return {}
     media = kind if isinstance(kind, Mapping) else {JSON: kind}
-    return {media_type: resolved(declared) for media_type, declared in media.items()}
+    return {media_type: resolve_declared(declared) for media_type, declared in media.items()}
 
 
 def _content(kind: object) -> dict[str, Any]:

@@ -15,7 +15,7 @@ import struct
 from typing import Final, NamedTuple
 
 from aspen.http.server.connection import Exchange
-from aspen.limits import HTTP_PRESENCE_MS
+from aspen.limits import HTTP_PROBE_ACK_TIMEOUT_MS
 
 _FIRST_BYTE: Final = b"H"
 """The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""
@@ -42,7 +42,7 @@ class Presence:
 
     def has_closed(self) -> bool:
         """Return True if this process has already seen the client close. This needs no system call."""
-        return self._exchange.sends_no_more or self._exchange.is_closing()
+        return self._exchange.received_eof or self._exchange.is_closing()
 
     def is_gone(self) -> bool:
         """Return True if the client has disconnected.
@@ -67,7 +67,7 @@ class Presence:
         before = self._tcp_info().acknowledged
         self._exchange.write(_FIRST_BYTE)
         self._exchange.sent_ahead = len(_FIRST_BYTE)
-        for _ in range(int(HTTP_PRESENCE_MS / 1_000 / _POLL_S)):
+        for _ in range(int(HTTP_PROBE_ACK_TIMEOUT_MS / 1_000 / _POLL_S)):
             tcp = self._tcp_info()
             if tcp.state != _CLOSE_WAIT or tcp.acknowledged > before:
                 return tcp.state == _CLOSE_WAIT

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from multidict import CIMultiDict
 
-from aspen.limits import HTTP_HEADERS, HTTP_USUAL_HEADS, HTTP_USUAL_PUT_BYTES
+from aspen.limits import HTTP_FAST_PUT_BYTES, HTTP_FAST_PUT_CACHE_SIZE, HTTP_HEADERS
 
 _REQUEST_LINE: Final = re.compile(rb"PUT (/[/a-z0-9]*) HTTP/1\.1\r\n")
 # The possessive `*+` avoids quadratic backtracking on long runs of spaces.
@@ -30,7 +30,7 @@ _HARMLESS_HEADERS: Final = re.compile(
 )
 
 
-class UsualPut(NamedTuple):
+class FastPut(NamedTuple):
     path: str
     headers: CIMultiDict[str]
     """These are cached and shared between requests, so don't modify them."""
@@ -56,16 +56,16 @@ def _is_ipv6(text: str) -> bool:
     return True
 
 
-def read_put(data_untrusted: bytearray) -> UsualPut | None:
+def read_put(data_untrusted: bytearray) -> FastPut | None:
     """Parse the data as exactly one PUT request. Return None if it doesn't qualify for the fast path."""
-    if len(data_untrusted) > HTTP_USUAL_PUT_BYTES or not (start := _REQUEST_LINE.match(data_untrusted)):
+    if len(data_untrusted) > HTTP_FAST_PUT_BYTES or not (start := _REQUEST_LINE.match(data_untrusted)):
         return None
     head, _, body = bytes(data_untrusted[start.end() :]).partition(b"\r\n\r\n")
     headers, length = _read_headers(head)
-    return UsualPut(start[1].decode(), headers, body) if length == len(body) > 0 else None
+    return FastPut(start[1].decode(), headers, body) if length == len(body) > 0 else None
 
 
-@lru_cache(HTTP_USUAL_HEADS)  # A client usually sends identical headers with every request.
+@lru_cache(HTTP_FAST_PUT_CACHE_SIZE)  # A client usually sends identical headers with every request.
 def _read_headers(head_untrusted: bytes) -> tuple[CIMultiDict[str], int]:
     """Return the headers and the body length. The length is 0 if the headers rule out the fast path."""
     headers: CIMultiDict[str] = CIMultiDict()

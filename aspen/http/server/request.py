@@ -15,7 +15,7 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from aspen.errors import HttpError
-from aspen.http.server.connection import Exchange, exchange_of
+from aspen.http.server.connection import Exchange, get_exchange
 from aspen.http.server.service import Request
 from aspen.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
 from aspen.operations import NUMBER_MAX, Parameter
@@ -28,7 +28,7 @@ _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _MAX_DIGITS: Final = len(str(NUMBER_MAX))
 
 
-def target_of(request: Request) -> tuple[str, str, str | None]:
+def split_request_target(request: Request) -> tuple[str, str, str | None]:
     """Split the request target into the raw path, the raw query and the authority (None if absent)."""
     target = request.raw_path
     if target.startswith("/") and "?" not in target and "#" not in target:
@@ -56,11 +56,11 @@ def unquote(text_untrusted: str) -> bytes:
     return unquote_to_bytes(raw)
 
 
-def query_of(
+def parse_query_string(
     request: Request, readers: Mapping[str, Callable[[bytes], object]], *, ignore_others: bool
 ) -> Query:
     """Parse the query string. A parameter without a reader is an error unless `ignore_others` is set."""
-    query = target_of(request)[1]
+    query = split_request_target(request)[1]
     parameters: Query = {}
     if not query or (ignore_others and not readers):
         return parameters
@@ -89,7 +89,7 @@ def bad_query(reason: str) -> HttpError:
     return HttpError(400, "bad_query", reason)
 
 
-def reader_of(parameter: Parameter) -> Callable[[bytes], object]:
+def parameter_parser(parameter: Parameter) -> Callable[[bytes], object]:
     """Return a function that parses the parameter's value, raising `HttpError` 400 if it is invalid."""
     name = parameter.name
     kind = parameter.kind
@@ -130,17 +130,17 @@ async def read_body(request: Request, max_bytes: int, *, code: str = "too_large"
     on a timeout, and 415, 417 or 501 for unsupported headers.
     """
     _check_head(request, max_bytes, code)
-    exchange = exchange_of(request)
+    exchange = get_exchange(request)
     return await _receive_body(exchange, max_bytes, code) if exchange.body is None else exchange.body
 
 
-async def body_pieces(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:
+async def iter_body(request: Request, max_bytes: int, piece_ms: int) -> AsyncIterator[bytes]:
     """Yield the body in chunks, applying backpressure to the client while each one is processed.
 
     Raises the same errors as `read_body`. The timeout, `piece_ms`, applies to each chunk.
     """
     _check_head(request, max_bytes, "too_large")
-    exchange = exchange_of(request)
+    exchange = get_exchange(request)
     if exchange.body:
         yield exchange.body
     size = 0

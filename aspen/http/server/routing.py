@@ -16,11 +16,17 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import HttpError, invariant
 from aspen.http.server.errors import json_response
-from aspen.http.server.put_fast_path import UsualPut
-from aspen.http.server.request import Query, freshness_headers, query_of, read_body, reader_of
+from aspen.http.server.put_fast_path import FastPut
+from aspen.http.server.request import (
+    Query,
+    freshness_headers,
+    parameter_parser,
+    parse_query_string,
+    read_body,
+)
 from aspen.http.server.service import Request
 from aspen.operations import Body, Operation, Right
 from aspen.state.ports import Consistency, Proposer, require_data
@@ -91,7 +97,7 @@ class Call:
         self.headers = {"Cache-Control": "no-store"}
         """Response headers, used if the handler returns a value to encode as JSON."""
 
-    async def fresh(self, proposer: Proposer) -> None:
+    async def wait_for_consistency(self, proposer: Proposer) -> None:
         """Wait for the requested read consistency, and add the freshness headers to `headers`."""
         consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
         if consistency is Consistency.STALE:
@@ -101,7 +107,7 @@ class Call:
         self.headers = freshness_headers(proposer) | self.headers
 
 
-def resolved(kind: object) -> Any:
+def resolve_declared(kind: object) -> Any:
     """Return a declared type or function, importing it first if it is given by name."""
     return resolve_name(kind) if isinstance(kind, str) else kind
 
@@ -111,21 +117,21 @@ class Route:
 
     def __init__(self, operation: Operation, handler: Handler) -> None:
         self.operation = operation
-        self.answer_type = resolved(operation.answer)
+        self.answer_type = resolve_declared(operation.answer)
         self._handler = handler
         in_query = [param for param in operation.parameters if param.where == "query"]
-        self._readers = {param.name: reader_of(param) for param in in_query}
+        self._readers = {param.name: parameter_parser(param) for param in in_query}
         self._defaults = {param.name: param.default for param in in_query if param.default is not None}
-        self._path_readers = [resolved(param.reader or str) for param in operation.in_path]
+        self._path_readers = [resolve_declared(param.reader or str) for param in operation.in_path]
         body = self._body = operation.body if operation.body and operation.body.max_bytes else None
         is_json = body is not None and not isinstance(body.kind, Mapping)
-        self._decoder = msgspec.json.Decoder(resolved(body.kind)) if body and is_json else None
+        self._decoder = msgspec.json.Decoder(resolve_declared(body.kind)) if body and is_json else None
 
     def query(self, request: Request) -> Query:
         """Parse the query string and fill in defaults. Raises `HttpError` 400."""
         if "?" not in request.raw_path:
             return self._defaults.copy()
-        query = query_of(request, self._readers, ignore_others=self.operation.ignores_unknown)
+        query = parse_query_string(request, self._readers, ignore_others=self.operation.ignores_unknown)
         return self._defaults | query if self._defaults else query
 
     def path_values(self, in_path: Sequence[str]) -> list[Any]:
@@ -149,7 +155,7 @@ class Route:
     def _decode_body(self, body: Body, untrusted: bytes) -> object:
         try:
             return untrusted if self._decoder is None else self._decoder.decode(untrusted or body.empty)
-        except UNDECODABLE as error:
+        except DECODE_ERRORS as error:
             reason = body.invalid or f"invalid request body: {error}"
             raise HttpError(400, "bad_json", reason) from None
 
@@ -177,7 +183,7 @@ class Router:
 
     def __init__(self) -> None:
         self.handlers: dict[Operation, Handler] = {}
-        self.take_usual_put: Callable[[UsualPut, str, Trace, Answer], bool] | None = None
+        self.try_fast_put: Callable[[FastPut, str, Trace, Answer], bool] | None = None
         """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}

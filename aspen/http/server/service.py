@@ -133,16 +133,16 @@ class HttpService:
     def __init__(
         self,
         answer: Callable[..., Awaitable[web.StreamResponse]],
-        take_usual_put: Callable[..., bool],
+        try_fast_put: Callable[..., bool],
         limits: HttpLimits,
         pool: ConnectionPool[OpenConnection] | None = None,
     ) -> None:
-        """`answer` is called with each request and its `Exchange`, unless `take_usual_put` accepts it first.
+        """`answer` is called with each request and its `Exchange`, unless `try_fast_put` accepts it first.
 
         Several listeners can share a `pool`.
         """
         self.answer = answer
-        self.take_usual_put = take_usual_put
+        self.try_fast_put = try_fast_put
         self.limits = limits
         self.in_flight = 0
         """The number of requests being handled, excluding those still receiving their body."""
@@ -160,7 +160,7 @@ class HttpService:
     def admit(self, connection: OpenConnection, transport: asyncio.BaseTransport) -> bool:
         """Add a new connection to the pool. Return False if there is no room for it."""
         host = transport.get_extra_info("peername")[0]
-        return self.pool.admit(connection, self.clients.limited_as(host))
+        return self.pool.admit(connection, self.clients.limit_key(host))
 
     def release(self, connection: OpenConnection) -> None:
         """Remove a closed connection from the pool."""

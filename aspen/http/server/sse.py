@@ -22,10 +22,10 @@ from aiohttp import web
 
 from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
-from aspen.http.server.connection import Exchange, exchange_of, streaming
-from aspen.http.server.errors import answer_to
+from aspen.http.server.connection import Exchange, get_exchange, streaming
+from aspen.http.server.errors import error_response
 from aspen.http.server.service import Request, StreamSignal
-from aspen.limits import HTTP_PROBE_MS, HTTP_STREAM_RETRY_MS, WATCHERS_WOKEN
+from aspen.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.operations import EVENT_STREAM
 
 log = structlog.get_logger("aspen.http")
@@ -84,8 +84,8 @@ async def event_stream(
     `progress` is called for each heartbeat. It returns an event whose ID shows how far the client has caught
     up, or None to send only a comment. Raises `HttpError` 503 if too many streams are open.
     """
-    exchange = exchange_of(request)
-    headers = {**_HEADERS, **exchange.answer_headers}
+    exchange = get_exchange(request)
+    headers = {**_HEADERS, **exchange.response_headers}
     if request.method == "HEAD":
         await batches.aclose()
         return web.Response(headers=headers)
@@ -136,7 +136,9 @@ async def _pump(
     sending = asyncio.create_task(send())
     try:
         while True:
-            interval_ms = min(heartbeat_ms, HTTP_PROBE_MS) if signal.half_closed else heartbeat_ms
+            interval_ms = (
+                min(heartbeat_ms, HTTP_HALF_CLOSED_HEARTBEAT_MS) if signal.half_closed else heartbeat_ms
+            )
             left_ms = interval_ms - (now() - sent_at) * 1_000
             if left_ms > 0:
                 if not await signal.wait(sending, left_ms) or sending.done():
@@ -164,7 +166,7 @@ async def _next_batch(batches: Batches) -> Sequence[ServerSentEvent] | None:
     except InvariantViolation:
         raise
     except AspenError as error:
-        body = answer_to(error).body
+        body = error_response(error).body
         return (ServerSentEvent(msgspec.Raw(body) if isinstance(body, bytes) else None, None, "end"),)
 
 
@@ -189,9 +191,9 @@ class Waker:
         try:
             while self._pending:
                 with pace:
-                    for _ in range(min(WATCHERS_WOKEN, len(self._pending))):
+                    for _ in range(min(WATCHER_WAKE_BATCH, len(self._pending))):
                         self._pending.popleft().set()
                     await asyncio.sleep(0)  # Let the woken watchers write.
-                await pace.rest()
+                await pace.throttle()
         finally:
             self._waking = None

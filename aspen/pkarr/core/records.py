@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, Self
 from aspen.base.z32 import encode_key
 from aspen.dns.text import presentation
 from aspen.dns.text.tokens import WORD, is_quoted, parse_name, quote_string
-from aspen.dns.text.user_input import typed_words
+from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import (
     CLASS_IN,
     CNAME,
@@ -27,8 +27,8 @@ from aspen.dns.wire.message import (
     TXT,
     RecordView,
     is_data_type,
-    rdata_of,
     read_records,
+    uncompressed_rdata,
     validate_message,
 )
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text
@@ -120,7 +120,7 @@ def parse_record(text: str, zone: bytes, default_ttl: int) -> PkarrRecord:
     if is_quoted(words[position]):
         raise InputError(f"the type is missing before {words[position]}")
     rrtype = presentation.type_number(words[position])
-    data = typed_words(rrtype, text[matches[position].end() :])
+    data = split_user_data(rrtype, text[matches[position].end() :])
     return PkarrRecord(owner, rrtype, ttl, presentation.parse_rdata(rrtype, data, zone))
 
 
@@ -131,7 +131,7 @@ def format_message(message: bytes) -> list[str]:
     """
     validate_message(message)
     records = (record for record in read_records(message, 3) if record.rrtype != OPT)
-    return [_format_record(record, rdata_of(message, record)) for record in records]
+    return [_format_record(record, uncompressed_rdata(message, record)) for record in records]
 
 
 def check_answers(message: bytes, record_types: set[int]) -> None:
@@ -140,11 +140,11 @@ def check_answers(message: bytes, record_types: set[int]) -> None:
     Many DNS clients discard a whole response because of one malformed record. `message` must have passed
     `validate_message`, which also returns its `record_types`.
     """
-    if record_types <= presentation.CHECKED_BY_FORM:
+    if record_types <= presentation.FULLY_PARSED_TYPES:
         return
     for record in read_records(message):
         if record.rrclass == CLASS_IN and is_data_type(record.rrtype):
-            rdata = rdata_of(message, record)
+            rdata = uncompressed_rdata(message, record)
             try:
                 presentation.check_rdata(record.rrtype, rdata)
             except InputError as error:

@@ -17,7 +17,7 @@ from aspen.operations import pkarr
 from aspen.pkarr.core.explain import explain
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResult
-from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife
+from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRetention
 from aspen.state.ports import Proposer, propose_setting, require_data
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 
@@ -60,7 +60,7 @@ def add_packet_admin(
     proposer: Proposer,
     packets: LmdbPackets,
     settings: LmdbSettings,
-    life: PacketLife,
+    life: PacketRetention,
     clock: PacketClock,
 ) -> None:
     async def show(call: Call, public_key: bytes) -> PacketInfo:
@@ -71,7 +71,7 @@ def add_packet_admin(
         if stored.tombstone:
             state = "unpublished" if stored.payload else "deleted"
         else:
-            state = "expired" if life.is_over(stored, clock) else "live"
+            state = "expired" if life.is_expired(stored, clock) else "live"
         explained = explain(stored.payload, public_key) if call.query.get("fields") and stored.payload else ()
         key = encode_key(public_key)
         fields = tuple(PacketField(*field) for field in explained)

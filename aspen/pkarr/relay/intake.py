@@ -39,7 +39,7 @@ from aspen.state.packets.commands import (
     PacketsResult,
     PutCommand,
 )
-from aspen.state.packets.table import LmdbPackets, PacketClock, PacketLife, PacketRecord, unpublishes
+from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRecord, PacketRetention, unpublishes
 from aspen.state.ports import Consistency, Proposer
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.tracing import CURRENT, Trace
@@ -128,7 +128,7 @@ class Intake:
         network: PacketNetwork | None,
         verifier: Verifier,
         *,
-        life: PacketLife,
+        life: PacketRetention,
         clock: PacketClock,
         future_ms: int,
     ) -> None:
@@ -192,12 +192,12 @@ class Intake:
         has_lists: bool | None = None
         for put, packet in zip(puts, packets, strict=True):
             trace = put.trace
-            self.stages["receive"].note(trace.received_s - trace.began_s)
+            self.stages["receive"].observe(trace.received_s - trace.began_s)
             try:
                 if isinstance(packet, Exception):
                     raise packet
                 trace.verified_s = now_s
-                self.stages["verify"].note(now_s - trace.received_s)
+                self.stages["verify"].observe(now_s - trace.received_s)
                 if has_lists is None:
                     has_lists = self.policy.has_lists()
                 age = self._admit(put, packet, now_us, has_lists)
@@ -298,7 +298,7 @@ class Intake:
             return
         results = result.results if isinstance(result, PacketsResult) else [result] * len(group)
         failures = [_to_error(packet_result) for packet_result in results]
-        self.stages["replicate"].note(time.monotonic() - batch_trace.began_s, failures.count(None))
+        self.stages["replicate"].observe(time.monotonic() - batch_trace.began_s, failures.count(None))
         for (put, packet), failure in zip(group, failures, strict=True):
             put.trace.queued_s = batch_trace.queued_s
             put.trace.written = batch_trace.written
@@ -314,7 +314,7 @@ class Intake:
         except Exception as error:
             self._reject(put, error)
         else:
-            self.stages["replicate"].note(time.monotonic() - started_s)
+            self.stages["replicate"].observe(time.monotonic() - started_s)
             self._finish(put, packet, age, None)
 
     def _finish(self, put: Put, packet: SignedPacket, age: Age, failure: Exception | None) -> None:
@@ -395,7 +395,7 @@ class Intake:
 
     def live(self, stored: PacketRecord | None) -> PacketRecord | None:
         """Return `stored`, or None if it is a tombstone or has expired."""
-        if stored is None or stored.tombstone or self.life.is_over(stored, self._clock):
+        if stored is None or stored.tombstone or self.life.is_expired(stored, self._clock):
             return None
         return stored
 

@@ -17,7 +17,7 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
-from aspen.base.ratelimit import Guard, Rate, RateLimiter, peer_of, retry_after
+from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import HttpError
 from aspen.http.server.forwarded import ClientAddress, Network
@@ -63,13 +63,13 @@ class PublishPolicy:
         self._all = RateLimiter(rules.put_in_all, 1)
         self._gets = RateLimiter(rules.get_per_address)
         # The total number of streams is limited by the listeners, so only the per-client limit applies here.
-        self._watches: Guard[object] = Guard(sys.maxsize, PKARR_WATCHES_PER_CLIENT)
+        self._watches: ConcurrencyLimiter[object] = ConcurrencyLimiter(sys.maxsize, PKARR_WATCHES_PER_CLIENT)
         self.limited: Counter[str] = Counter()
         """Counts rate-limited requests by the limit that they exceeded (see `LIMITS`)."""
 
     def client_for_request(self, request: Request) -> str | None:
         """Return the rate limit key for a request's client, or None if the client is exempt."""
-        return self.client_for_address(self.addresses.of(request))
+        return self.client_for_address(self.addresses.from_request(request))
 
     def client_for_address(self, address: str) -> str | None:
         """Return the rate limit key for an address from `self.addresses`, or None if it is exempt."""
@@ -159,7 +159,7 @@ class PublishPolicy:
 @lru_cache(RATE_LIMIT_PEERS)
 def _classify_address(address: str) -> tuple[str, bool]:
     """Return the rate limit key for an address, and whether it is a loopback address."""
-    return peer_of(address), ip_address(address).is_loopback
+    return rate_limit_key(address), ip_address(address).is_loopback
 
 
 def _rate_limit_error(reason: str, wait_s: float) -> HttpError:

@@ -24,7 +24,7 @@ from aiohttp import web
 from aspen import errors, limits
 from aspen.base.z32 import KEY_CHARS
 from aspen.http.server.errors import problem
-from aspen.http.server.put_fast_path import UsualPut
+from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import freshness_headers, read_body
 from aspen.http.server.routing import Answer, Call, Handler, Router
 from aspen.http.server.service import Request
@@ -63,7 +63,7 @@ class Relay:
         self._life = intake.life
 
     def add_routes(self, router: Router) -> None:
-        router.take_usual_put = self.take_usual_put
+        router.try_fast_put = self.try_fast_put
         router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
         router.add({pkarr.BARE_PUT: _at_root_path(self.put_and_report)})
         router.add({pkarr.BARE_GET: _at_root_path(partial(self.get, RELAY_PAYLOAD))})
@@ -79,7 +79,7 @@ class Relay:
         request = call.request
         trace = CURRENT.get()
         assert trace is not None
-        address = self._policy.addresses.of(request)
+        address = self._policy.addresses.from_request(request)
         client = self._policy.client_for_address(address)
         try:
             self._policy.limit_puts(client)
@@ -101,7 +101,7 @@ class Relay:
             raise failure
         return SignedPacket.verified(key, payload_untrusted)
 
-    def take_usual_put(self, put: UsualPut, host: str, trace: Trace, respond: Answer) -> bool:
+    def try_fast_put(self, put: FastPut, host: str, trace: Trace, respond: Answer) -> bool:
         """Handle a PUT on the fast path. Return False if the request needs the regular handler."""
         path, _, key_untrusted = put.path.rpartition("/")
         waits_for_dht = self._network is not None and self._network.publishes
@@ -112,7 +112,7 @@ class Relay:
             key = parse_key(key_untrusted)
         except errors.PacketError:
             return False
-        address = self._policy.addresses.behind(host, put.headers)
+        address = self._policy.addresses.from_headers(host, put.headers)
         client = self._policy.client_for_address(address)
         try:
             self._policy.limit_puts(client)

@@ -48,7 +48,7 @@ from aspen.raft.core.progress import ReplicationState
 from aspen.raft.core.roster import ChangeContext, Member, NextKey, Roster, decode_context, encode_context
 from aspen.raft.core.state import RaftState, Role
 
-Founder = tuple[int, bytes, tuple[Address, ...]]
+InitialMember = tuple[int, bytes, tuple[Address, ...]]
 """The node ID, endpoint ID and addresses of an initial member."""
 
 
@@ -201,7 +201,7 @@ def _change(
     return ConfChangeV2(change.changes, change.transition, encode_context(context))
 
 
-def check_initial_members(members: Sequence[Founder], node_id: int, endpoint_id: bytes) -> None:
+def check_initial_members(members: Sequence[InitialMember], node_id: int, endpoint_id: bytes) -> None:
     """Raise `ControlPlaneError.InvalidRequest` unless this node can bootstrap a cluster of `members`."""
     invalid = ControlPlaneError.InvalidRequest
     identities = [(member_id, key) for member_id, key, _ in members]

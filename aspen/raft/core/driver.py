@@ -39,7 +39,7 @@ from aspen.errors import ControlPlaneError, NoLeader, NoRoom, Overloaded, Storag
 from aspen.limits import RAFT_BATCHES_IN_FLIGHT, RAFT_PENDING_PROPOSALS
 from aspen.raft.core.admission import (
     ChangeRefusal,
-    Founder,
+    InitialMember,
     RefusalCode,
     build_entries,
     check_initial_members,
@@ -210,7 +210,7 @@ class LeaderTimes:
         if leader_id:
             self.changes += 1
             if self._lost_s is not None:
-                self.without_seconds.note(self._now_s() - self._lost_s)
+                self.without_seconds.observe(self._now_s() - self._lost_s)
         self._leader_id = leader_id
 
     @property
@@ -239,7 +239,7 @@ class CommitTimes:
             self._uncommitted.append((appended[-1].index, len(appended), self._now_s()))
         while self._uncommitted and self._uncommitted[0][0] <= commit_index:
             _, count, since_s = self._uncommitted.popleft()
-            self.seconds.note(self._now_s() - since_s, count)
+            self.seconds.observe(self._now_s() - since_s, count)
 
 
 _FROM_LEADER: Final = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
@@ -514,7 +514,7 @@ class Driver:
         self._shell.wake()
         return True
 
-    def bootstrap(self, members: Sequence[Founder], cluster_id: bytes) -> None:
+    def bootstrap(self, members: Sequence[InitialMember], cluster_id: bytes) -> None:
         """Bootstrap a cluster of `members`, which must include this node.
 
         The log starts with one entry per member, and the other members receive these entries by replication.

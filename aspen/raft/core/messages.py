@@ -17,7 +17,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import RaftWireError
 from aspen.limits import RAFT_FRAME_BYTES
 
@@ -242,7 +242,7 @@ def decode_conf_change(entry: Entry) -> ConfChangeV2:
         if entry.kind is EntryKind.CONF_CHANGE:
             return _decode_v1(entry.data).as_v2()
         return _decode_v2(entry.data) if entry.data else _LEAVE_JOINT
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise RaftWireError(f"not a configuration change: {error}") from None
 
 
@@ -267,7 +267,7 @@ def decode_message(frame_untrusted: bytes) -> Message:
         raise RaftWireError(f"a frame of {size} bytes exceeds the limit of {RAFT_FRAME_BYTES}")
     try:
         message = _decode(frame_untrusted)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise RaftWireError(f"not a Raft message: {error}") from None
     _check(message)
     return message

@@ -19,7 +19,7 @@ from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import Waiter, encode_trace_marker
 from aspen.raft.core.roster import decode_context, encode_context
 from aspen.telemetry.histogram import Histogram
-from aspen.telemetry.tracing import RequestClient, Trace, Written
+from aspen.telemetry.tracing import RequestClient, Trace, WriteTimestamps
 
 _COUNTER_BYTES: Final = 8
 
@@ -98,7 +98,7 @@ class PendingProposals:
     def take(self, now_s: float) -> Batch:
         """Dequeue the next batch to propose, oldest first. Abandoned proposals are failed and left out."""
         batch = self._oldest()
-        cutoff_s = now_s - limits.RAFT_ASKED_AGAIN_MS / 1000
+        cutoff_s = now_s - limits.RAFT_CLIENT_RECHECK_MS / 1000
         abandoned = [request_id for request_id, _ in batch if self._is_abandoned(request_id, cutoff_s)]
         if not abandoned:
             return batch
@@ -145,12 +145,14 @@ class PendingProposals:
         for request_id, _ in batch:
             self._fail(request_id, error)
 
-    def applied(self, request_id: bytes, result: Any, now_s: float, written: Written | None = None) -> None:
+    def applied(
+        self, request_id: bytes, result: Any, now_s: float, written: WriteTimestamps | None = None
+    ) -> None:
         proposal = self._pending.pop(request_id, None)
         if proposal is not None:
             if proposal.trace is not None and written is not None:
                 proposal.trace.written = written
-            self.seconds.note(now_s - proposal.since_s)
+            self.seconds.observe(now_s - proposal.since_s)
             if not proposal.waiter.done():
                 proposal.waiter.set_result(result)
 

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import NoLeader, RaftWireError
 from aspen.limits import RAFT_REMOVED_MEMBERS, RAFT_REMOVED_VOTES_MS
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Message, MessageType
@@ -174,7 +174,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         return tuple(removed[-RAFT_REMOVED_MEMBERS:])
 
 
-def roster_of_one(member: Member) -> Roster:
+def single_member_roster(member: Member) -> Roster:
     """Return the roster of a cluster whose only member is the voter `member`."""
     return Roster(member.cluster_id, ConfState(voters=(member.node_id,)), (member,), version=1)
 
@@ -195,7 +195,7 @@ def decode_context(data: bytes) -> ChangeContext:
         return _NO_CONTEXT
     try:
         return _CONTEXT.decode(data)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise RaftWireError(f"not the context of a membership change: {error}") from None
 
 
@@ -207,7 +207,7 @@ def decode_roster(data: bytes) -> Roster:
     """Decode a roster. Raises `RaftWireError`."""
     try:
         return _ROSTER.decode(data)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise RaftWireError(f"not a roster: {error}") from None
 
 

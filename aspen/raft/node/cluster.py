@@ -228,7 +228,7 @@ class Consensus(ClusterMember):
             return roster.by_endpoint(endpoint_id) is not None
         return endpoint_id in (*self.known_peers.values(), *self._unlisted_peers.values())
 
-    def endpoint_of(self, node_id: int) -> bytes | None:
+    def endpoint_id_for(self, node_id: int) -> bytes | None:
         """Return the endpoint ID to which a node's messages are sent, or None if it is unknown."""
         roster = self.driver.roster
         if (member := roster.member(node_id)) is not None:

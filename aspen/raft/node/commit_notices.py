@@ -15,7 +15,7 @@ from asyncio import TimerHandle
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from aspen.limits import RAFT_COMMIT_ASKED_MS, RAFT_COMMIT_NOTICE_MS
+from aspen.limits import RAFT_COMMIT_NOTICE_BYPASS_MS, RAFT_COMMIT_NOTICE_MS
 from aspen.raft.core.messages import Message, MessageType
 
 _FORWARDED_REQUESTS: Final = (MessageType.PROP, MessageType.READ_INDEX)
@@ -85,4 +85,7 @@ class CommitNotices:
 
     def _has_recent_request(self, node_id: int) -> bool:
         last_request_s = self._last_request_s.get(node_id)
-        return last_request_s is not None and self._now_s() - last_request_s < RAFT_COMMIT_ASKED_MS / 1000
+        return (
+            last_request_s is not None
+            and self._now_s() - last_request_s < RAFT_COMMIT_NOTICE_BYPASS_MS / 1000
+        )

@@ -19,14 +19,14 @@ import structlog
 
 from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, Overloaded, ProposalError
 from aspen.identity import Address
-from aspen.limits import CONTROL_MS, CONTROL_PAUSE_MAX_MS, CONTROL_PAUSE_MIN_MS, CONTROL_POLL_MS
+from aspen.limits import CONTROL_BACKOFF_MAX_MS, CONTROL_BACKOFF_MIN_MS, CONTROL_MS, CONTROL_POLL_MS
 from aspen.raft.core.admission import (
     AddLearner,
     AdoptKey,
     AnnounceKey,
     ChangeRefusal,
     ChangeVoters,
-    Founder,
+    InitialMember,
     Plan,
     Promote,
     RefusalCode,
@@ -74,10 +74,10 @@ class MembershipControl:
 
     def __init__(self, member: ClusterMember) -> None:
         self.member = member
-        self.silent: Callable[[], Collection[int]] = lambda: ()
+        self.unreachable_members: Callable[[], Collection[int]] = lambda: ()
         """A callback, set by the node, that returns the unreachable members."""
 
-    async def found(self, members: Sequence[Founder]) -> None:
+    async def bootstrap(self, members: Sequence[InitialMember]) -> None:
         """Bootstrap a cluster of `members`, which must include this node, and wait until it has a leader.
 
         Raises `ControlPlaneError.InvalidRequest`, or `.Timeout` if no leader is elected in time.
@@ -100,7 +100,7 @@ class MembershipControl:
         """Promote a learner to voter once it has caught up."""
         await self._execute(Promote(node_id), timeout_ms)
 
-    async def take_vote(
+    async def promote_into_vacancy(
         self, node_id: int, voters: int, instead_of: int = 0, timeout_ms: int = CONTROL_MS
     ) -> None:
         """Promote a learner once it has caught up, either into a vacancy or to replace `instead_of`.
@@ -130,7 +130,7 @@ class MembershipControl:
         """Replace a member's key with the key that it announced."""
         await self._execute(AdoptKey(node_id, endpoint_id), timeout_ms)
 
-    async def step_aside(self, timeout_ms: int = CONTROL_MS) -> None:
+    async def resign_leadership(self, timeout_ms: int = CONTROL_MS) -> None:
         """If this node is the leader, try to transfer leadership to another voter."""
         member = self.member
         others = frozenset(member.roster.conf_state.voters) - {member.node_id}
@@ -148,7 +148,7 @@ class MembershipControl:
             raise ControlPlaneError.Failed(f"node {to} can't lead: it is unable to write to disk")
         deadline = self.member.driver.now_ms() + timeout_ms
         while not await self._hand_over_to(to, deadline):
-            await self.member.sleep_ms(CONTROL_PAUSE_MIN_MS)
+            await self.member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
             if self.member.driver.now_ms() >= deadline:
                 leader_id = self.member.leader_id
                 leader = f"node {leader_id} is the leader" if leader_id else "no leader is known"
@@ -162,7 +162,7 @@ class MembershipControl:
         member = self.member
         self._check_bootstrapped()
         deadline = member.driver.now_ms() + timeout_ms
-        backoff_ms = CONTROL_PAUSE_MIN_MS
+        backoff_ms = CONTROL_BACKOFF_MIN_MS
         while (refusal := await self._attempt(plan, deadline)) is not None:
             if refusal.code is RefusalCode.INVALID:
                 raise ControlPlaneError.InvalidRequest(refusal.reason)
@@ -172,7 +172,7 @@ class MembershipControl:
                 # The CLI extracts the reason by splitting at "changed: ".
                 raise error_type(f"the membership is unchanged: {refusal.reason}")
             await member.sleep_ms(backoff_ms)
-            backoff_ms = min(2 * backoff_ms, CONTROL_PAUSE_MAX_MS)
+            backoff_ms = min(2 * backoff_ms, CONTROL_BACKOFF_MAX_MS)
 
         def is_finished() -> bool:
             return not member.roster.joint or member.removed
@@ -196,7 +196,9 @@ class MembershipControl:
             return None
         voters = voters_after(member.roster, change)
         if member.leader_id not in voters:
-            refusal = predict_refusal(member.driver.raw.raft, member.roster, change, self.silent())
+            refusal = predict_refusal(
+                member.driver.raw.raft, member.roster, change, self.unreachable_members()
+            )
             if refusal is not None:
                 return refusal
         await self._retire_leader(voters, self._extend_deadline(deadline))
@@ -279,7 +281,7 @@ class MembershipControl:
                     raise ControlPlaneError.Failed("this node was removed from the cluster") from None
                 if member.driver.now_ms() >= deadline:
                     raise ControlPlaneError.Timeout(f"nothing was changed: {error}") from None
-                await member.sleep_ms(CONTROL_PAUSE_MIN_MS)
+                await member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
 
     def _extend_deadline(self, deadline: int) -> int:
         """Extend `deadline` to at least an election timeout from now, for a step that must be completed."""

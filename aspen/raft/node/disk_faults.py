@@ -19,7 +19,7 @@ import structlog
 from aspen import limits
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import Message, MessageType
-from aspen.raft.node.snapshots import SnapshotIntake
+from aspen.raft.node.snapshots import SnapshotReceiver
 from aspen.raft.node.writer import StoreWriter
 
 log = structlog.get_logger("aspen.raft")
@@ -76,7 +76,7 @@ class DiskFaults:
     """Reports this node's disk fault, and collects the reports of the other members."""
 
     def __init__(
-        self, driver: Driver, intake: SnapshotIntake, send: Callable[[Sequence[Message]], None]
+        self, driver: Driver, intake: SnapshotReceiver, send: Callable[[Sequence[Message]], None]
     ) -> None:
         self.by_member: dict[int, DiskFault] = {}
         """The current fault of each affected member, including this node, by node ID."""
@@ -96,7 +96,7 @@ class DiskFaults:
             self._set_fault(own_id, fault)
             self._report(fault)
         for node_id, reported_ms in list(self._reported_ms.items()):
-            if now_ms - reported_ms > limits.NET_SILENT_MS:
+            if now_ms - reported_ms > limits.NET_MEMBER_TIMEOUT_MS:
                 self._set_fault(node_id, None)
 
     def received(self, report: Message) -> None:

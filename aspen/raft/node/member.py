@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Sequence
 from typing import Any
 
-from aspen.raft.core.admission import ChangeRefusal, Founder, read_marker
+from aspen.raft.core.admission import ChangeRefusal, InitialMember, read_marker
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import MARKER
@@ -67,7 +67,7 @@ class ClusterMember:
 
     # --- requests -----------------------------------------------------------------------------
 
-    def initialise(self, members: Sequence[Founder]) -> None:
+    def initialise(self, members: Sequence[InitialMember]) -> None:
         """Bootstrap a new cluster of `members`. Raises `ControlPlaneError.InvalidRequest`."""
         self.driver.bootstrap(members, secrets.token_bytes(CLUSTER_ID_BYTES))
 

@@ -24,8 +24,8 @@ from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node.commit_notices import CommitNotices
 from aspen.raft.node.disk_faults import DiskFaults, StallDetector, is_disk_report
-from aspen.raft.node.snapshots import Incoming, OpenStream, SnapshotIntake, SnapshotOffers
-from aspen.raft.node.storage import Installed, RaftStorage
+from aspen.raft.node.snapshots import Incoming, OpenStream, SnapshotOffers, SnapshotReceiver
+from aspen.raft.node.storage import LocalRaftState, RaftStorage
 from aspen.raft.node.writer import Install, Retention, StateMachine, StoreWriter
 from aspen.telemetry.slow_log import SlowLog
 
@@ -110,7 +110,7 @@ class NodeShell:
             lambda: raw.raft.pending_conf_index > raw.raft.log.applied,
         )
         self.offers = SnapshotOffers(log_storage, self.driver.node_id, self.driver.snapshot_lost)
-        self.intake = SnapshotIntake(log_storage.store, open_stream, self._fetched)
+        self.intake = SnapshotReceiver(log_storage.store, open_stream, self._fetched)
         self.disk_faults = DiskFaults(self.driver, self.intake, transport.send)
         log_storage.offer_snapshot = self.offers.offer
 
@@ -221,7 +221,7 @@ class NodeShell:
             metadata = job.snapshot.metadata
             if incoming is None:
                 raise InvariantViolation("the core accepted a snapshot that was not received")
-            local_state = Installed(
+            local_state = LocalRaftState(
                 metadata.index, metadata.term, job.hard_state or HardState(), incoming.reference.roster
             )
             job.install = Install(incoming.environment, incoming.tables, incoming.folder, local_state)

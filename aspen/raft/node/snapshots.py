@@ -27,7 +27,7 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import AspenError, RaftWireError, StorageError, StorageFull
 from aspen.raft.core.log import LogUnavailable
 from aspen.raft.core.messages import Message, Snapshot, SnapshotMetadata
@@ -99,7 +99,7 @@ def decode_reference(message: Message) -> Reference:
     """Decode the reference in a SNAP message. Raises `RaftWireError`."""
     try:
         return _REFERENCE.decode(message.snapshot.data if message.snapshot is not None else b"")
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise RaftWireError(f"not a snapshot reference: {error}") from None
 
 
@@ -124,7 +124,7 @@ class _Offer:
     def idle_limit_ms(self) -> int:
         if self.streams:
             return limits.SNAPSHOT_STREAM_IDLE_MS
-        return limits.SNAPSHOT_OFFER_MS if self.requested else limits.SNAPSHOT_ASK_MS
+        return limits.SNAPSHOT_OFFER_MS if self.requested else limits.SNAPSHOT_REQUEST_TIMEOUT_MS
 
 
 class SnapshotOffers:
@@ -239,7 +239,7 @@ class SnapshotOffers:
             finally:
                 offer.streams -= 1
                 offer.used_at = self._clock()
-        except UNDECODABLE:
+        except DECODE_ERRORS:
             log.warning("snapshot_request_malformed", to=node_id)
         except ConnectionError as error:
             log.info("snapshot_transfer_interrupted", to=node_id, reason=str(error))
@@ -281,7 +281,7 @@ class Incoming:
     """Held while a thread writes a chunk, because cancelling the task doesn't stop the thread."""
 
 
-class SnapshotIntake:
+class SnapshotReceiver:
     """Fetches offered snapshots, one at a time, and calls `on_complete` for each complete one."""
 
     def __init__(
@@ -303,7 +303,7 @@ class SnapshotIntake:
 
     def _note_failure(self, error: AspenError) -> None:
         if isinstance(error, StorageFull):
-            self._no_room_until_s = time.monotonic() + limits.SNAPSHOT_NO_ROOM_MS / 1000
+            self._no_room_until_s = time.monotonic() + limits.SNAPSHOT_DISK_FULL_MS / 1000
 
     def begin(self, message: Message) -> None:
         """Start fetching the snapshot that a SNAP message offers.
@@ -404,7 +404,7 @@ class SnapshotIntake:
                 raise ConnectionError("the stream ended before the manifest arrived")
             try:
                 manifest = _MANIFEST.decode(first_frame)
-            except UNDECODABLE as error:
+            except DECODE_ERRORS as error:
                 raise StorageError(f"not a snapshot manifest: {error}") from None
             if not manifest.known:
                 log.info("snapshot_offer_expired", source=incoming.reference.node_id)

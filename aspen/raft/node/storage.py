@@ -10,7 +10,8 @@ methods, which return only entries that have been reported through `durable`. Th
 memory, because the core reads them most often.
 
 The log can also be stored in LMDB. That is the case for version 0.1.0, and for an environment that was just
-created from a snapshot or backup (`put_own_part`). Such a log is moved to files when the storage is opened.
+created from a snapshot or backup (`put_local_state`). Such a log is moved to files when the storage is
+opened.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Installed:
+class LocalRaftState:
     """The local Raft state that accompanies the replicated state of a snapshot at (`index`, `term`)."""
 
     index: int
@@ -75,7 +76,7 @@ class RaftStorage:
         move_log(store.environment, store.tables, store.path)
         store.use_schema()
         self.open_log(self.applied_index)
-        store.before_leaving.append(lambda: self._files.close())
+        store.before_close.append(lambda: self._files.close())
 
     def open_log(self, applied: int) -> None:
         """Open the log for a state that is at index `applied`. This runs at startup and after a snapshot."""
@@ -221,12 +222,12 @@ class RaftStorage:
         is_compacted = self._files.compact(self._applied, keep_entries, keep_bytes, self.store.sync)
         return self._files.start if is_compacted else None
 
-    def put_installed(self, txn: Txn, tables: dict[str, Any], install: Installed) -> None:
+    def put_installed(self, txn: Txn, tables: dict[str, Any], install: LocalRaftState) -> None:
         """Write this node's local state to an environment that was created from a snapshot."""
         node = self.node
         if node is None:
             raise InvariantViolation("a node without an identity can't install a snapshot")
-        put_own_part(txn, tables, node, install)
+        put_local_state(txn, tables, node, install)
 
     def put_applied(self, txn: Txn, index: int, term: int) -> None:
         txn.put(META_APPLIED, _POSITION.pack(index, term), db=self.store.tables["meta"])
@@ -257,7 +258,7 @@ class RaftStorage:
         self.claim(node_id, endpoint_id)
 
 
-def put_own_part(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: Installed) -> None:
+def put_local_state(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: LocalRaftState) -> None:
     """Write a node's local state, with an empty log, to an environment whose state is fully applied.
 
     Everything must be written in one transaction, so the empty log stays in LMDB until the storage is opened.
@@ -272,7 +273,7 @@ def put_own_part(txn: Txn, tables: dict[str, Any], node: NodeRecord, install: In
     txn.put(_META_IDENTITY, msgspec.msgpack.encode(node), db=meta)
 
 
-def copy_own_part(log: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
+def copy_local_state(log: RaftStorage, txn: Txn, tables: dict[str, Any]) -> None:
     """Copy the node's local state, including unapplied log entries, to a copy of its replicated state."""
     store = log.store
     with store.read() as source:

@@ -92,7 +92,7 @@ class RaftTransport:
             if not self._endpoint.send(endpoint_id, frames):
                 self.dropped["unreachable"] += len(frames)
 
-    def greet(self, node_ids: Sequence[int]) -> None:
+    def connect_to(self, node_ids: Sequence[int]) -> None:
         """Connect to members eagerly, so that they close their connections to this node's previous
         process."""
         for node_id in node_ids:

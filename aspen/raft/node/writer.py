@@ -32,7 +32,13 @@ import structlog
 
 from aspen.base.ratelimit import keep_latest
 from aspen.errors import StorageFull
-from aspen.limits import DISK_PROBE_MS, RAFT_ROOM_RETRY_MS, TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
+from aspen.limits import (
+    DISK_PROBE_MS,
+    RAFT_DISK_FULL_RETRY_MS,
+    TRACES_WAITING,
+    WRITER_APPLY_MS,
+    WRITER_YIELD_MS,
+)
 from aspen.raft.core.messages import Entry, EntryKind, HardState, MessageType
 from aspen.raft.core.ports import (
     HEAD_BYTES,
@@ -43,7 +49,7 @@ from aspen.raft.core.ports import (
     decode_trace_marker,
     open_envelope,
 )
-from aspen.raft.node.storage import Installed, RaftStorage, move_log
+from aspen.raft.node.storage import LocalRaftState, RaftStorage, move_log
 from aspen.state.store.environment import Store, Txn, make_current, write_to
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.slow_log import SlowLog
@@ -89,7 +95,7 @@ class Install:
     environment: Any
     tables: dict[str, Any]
     folder: str
-    local_state: Installed
+    local_state: LocalRaftState
 
 
 class Retention(NamedTuple):
@@ -264,7 +270,7 @@ class StoreWriter:
                 if not is_reported:
                     self._on_no_room(error)
                     is_reported = True
-                if self._stopping.wait(RAFT_ROOM_RETRY_MS / 1000):
+                if self._stopping.wait(RAFT_DISK_FULL_RETRY_MS / 1000):
                     raise _StoppedWaiting from None
             finally:
                 self._busy_since = None
@@ -346,7 +352,8 @@ class StoreWriter:
             job.durable_s = transaction.durable_s
             jobs.append(job)
         if any(job.rosters for job in jobs):
-            # Sync membership changes now: at startup, `take_identity` reads them before the log is replayed.
+            # Sync membership changes now: at startup, `load_node_identity` reads them before the log is
+            # replayed.
             self._retry_while_full(self._sync_store)
         self._retry_while_full(partial(self._log.applied, transaction.parts[-1].entries[-1].index))
         if transaction.checkpoint:
@@ -367,7 +374,7 @@ class StoreWriter:
         transaction = _Transaction(parts, checkpoint, dns_changed, began_s, applied_s, time.monotonic())
         apply_s = transaction.applied_s - transaction.begun_s
         sync_s = transaction.durable_s - transaction.applied_s
-        self.apply_seconds.note(apply_s)
+        self.apply_seconds.observe(apply_s)
         self._traces.durable(apply_s, sync_s)
         self._record_timing(apply_s, sync_s, commands=sum(len(part.entries) for part in parts))
         return transaction
@@ -408,9 +415,9 @@ class StoreWriter:
         return request_id, result
 
     def _record_timing(self, apply_s: float, sync_s: float, *, entries: int = 0, commands: int = 0) -> None:
-        self.commit_seconds.note(sync_s)
+        self.commit_seconds.observe(sync_s)
         if apply_s + sync_s >= self._slow.threshold_s:
-            self._slow.note(
+            self._slow.record(
                 "commit",
                 apply_s + sync_s,
                 apply_ms=round(apply_s * 1000, 1),

@@ -100,7 +100,7 @@ class KvRange(NamedTuple):
         return self._replace(end=key + b"\0") if self.descending else self._replace(start=key)
 
 
-def under(prefix: bytes, *, after: bytes | None = None, descending: bool = False) -> KvRange:
+def prefix_range(prefix: bytes, *, after: bytes | None = None, descending: bool = False) -> KvRange:
     """Return the range of keys that start with `prefix`, optionally resuming after the key `after`."""
     end = prefix_end(prefix)
     if after is None:
@@ -145,9 +145,9 @@ class LmdbKv(StoreReader):
 
     def get(self, key: bytes, revision: int | None = None) -> KvEntry | None:
         """Return a key's entry, or None. Raises `KeyValueStoreError.Compacted` or `.FutureRevision`."""
-        return self.look(key, revision)[0]
+        return self.get_with_revision(key, revision)[0]
 
-    def look(self, key: bytes, revision: int | None = None) -> tuple[KvEntry | None, int]:
+    def get_with_revision(self, key: bytes, revision: int | None = None) -> tuple[KvEntry | None, int]:
         """Like `get`, but also return the revision at which the key was read."""
         store = self._store
         with store.read() as txn:
@@ -207,7 +207,7 @@ class LmdbKv(StoreReader):
             following = next(pairs, None)
         return KvSlice(entries, None if following is None else range_.rest(following[0]), read_revision)
 
-    def has_as_many(self, range_: KvRange, count: int) -> bool:
+    def has_at_least(self, range_: KvRange, count: int) -> bool:
         """Return True if a range has at least `count` keys. This walks the keys, so keep `count` to a few
         thousand."""
         with self._store.read() as txn:
@@ -323,7 +323,7 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
 
 
 class LmdbTexts(StoreReader):
-    """Reads keys for the DNS view of the key-value store (implements `aspen.dns.answer.kv_zone.Texts`)."""
+    """Reads keys for the DNS view of the key-value store (implements `aspen.dns.answer.kv_zone.KvSource`)."""
 
     def value(self, key: bytes) -> bytes | None:
         with self._store.read() as txn:

@@ -196,7 +196,7 @@ class Gap(NamedTuple):
     next_log_index: int
 
 
-def move_on(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
+def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
     """Skip revisions and log indexes after a rollback to the state at `index`, and return its new index."""
     revision, *rest = _STATE.unpack(txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"]))
     gap = Gap(revision, index, revision + limits.SET_BACK_GAP, index + limits.SET_BACK_GAP)

@@ -82,7 +82,7 @@ class PacketsEvict(msgspec.Struct, frozen=True, tag=68, array_like=True, forbid_
 PacketCommand = PutCommand | PacketDelete | PacketsExpire | PacketsFrom | PacketsEvict
 
 
-def keys_of(put: PutCommand) -> list[bytes]:
+def public_keys_in(put: PutCommand) -> list[bytes]:
     """Return the public key of each packet, in order."""
     if isinstance(put, PacketsPut):
         return [public_key for public_key, _ in put.packets]
@@ -146,7 +146,7 @@ def validate_packet_command(command: PacketCommand) -> None:
                 raise CommandError(f"the expiry limit must be 1 to {PKARR_EXPIRE_BATCH} packets")
         case PacketsFrom():
             validate_packet_command(command.put)
-            if command.sources and len(command.sources) != len(keys_of(command.put)):
+            if command.sources and len(command.sources) != len(public_keys_in(command.put)):
                 raise CommandError("either all packets or none must have a source")
             if any(len(source) != PKARR_SOURCE_BYTES for source in command.sources):
                 raise CommandError(f"a source must be {PKARR_SOURCE_BYTES} bytes")

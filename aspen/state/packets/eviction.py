@@ -17,14 +17,16 @@ from aspen.state.packets.commands import (
     PacketCommandResult,
     PacketsEvict,
     PacketsFrom,
-    keys_of,
+    public_keys_in,
 )
 from aspen.state.packets.events import PacketEventKind, append_events, event_row
 
 
 def apply_packets_from(context: ApplyContext, command: PacketsFrom) -> PacketCommandResult:
     put = command.put
-    context.packet_sources = dict(zip(keys_of(put), command.sources, strict=True)) if command.sources else {}
+    context.packet_sources = (
+        dict(zip(public_keys_in(put), command.sources, strict=True)) if command.sources else {}
+    )
     return table.HANDLERS[type(put)](context, put)
 
 

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, cast
 
 from aspen.base.z32 import encode_key
-from aspen.dns.answer.packet_zone import build_ready_answers
+from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.wire.message import read_records
 from aspen.errors import InvariantViolation
 from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
@@ -184,7 +184,7 @@ def _put(context: ApplyContext, command: PacketPut) -> tuple[PacketResult, Seque
     else:
         admission = admit(context, key)
     if answers is None:
-        answers = build_ready_answers(message, encode_key(key).encode())
+        answers = build_answer_block(message, encode_key(key).encode())
     record = PacketRecord(key, timestamp_us, context.time_ms, tombstone, answers, payload, admission)
     value = encode_record(record)
     age_key = _age_key(record)
@@ -294,14 +294,14 @@ class PacketClock(NamedTuple):
     """Returns the time before which a packet must have been last published to count as expired."""
 
 
-class PacketLife(NamedTuple):
+class PacketRetention(NamedTuple):
     """The policy for how long a packet is served after its last publication. The leader removes it later."""
 
     retention_ms: int = PKARR_RETENTION_MS
     strict_ttl: bool = False
     """Serve each record only for its own TTL, as a resolver's cache would."""
 
-    def is_over(self, record: PacketRecord, clock: PacketClock) -> bool:
+    def is_expired(self, record: PacketRecord, clock: PacketClock) -> bool:
         """Return True if all of the packet's records have expired."""
         if record.received_at_ms < clock.cutoff_ms():
             return True
@@ -368,7 +368,7 @@ class LmdbPackets:
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return PacketUsage(int(stat["entries"]), int(pages * stat["psize"]))
 
-    def due(self, packets_before_ms: int, tombstones_before_ms: int) -> bool:
+    def has_expired(self, packets_before_ms: int, tombstones_before_ms: int) -> bool:
         """Return True if a `PacketsExpire` with these cutoffs would remove anything.
 
         Stale age entries count too, because skipping them could be slow and would be repeated at every check.
@@ -484,7 +484,7 @@ def _answers_still_valid(record: PacketRecord, age_ms: int) -> bytes | None:
         return record.answers
     if age_ms > 1_000 * max(ttls):
         return None
-    return build_ready_answers(message, encode_key(record.public_key).encode(), expired_ms=age_ms)
+    return build_answer_block(message, encode_key(record.public_key).encode(), expired_ms=age_ms)
 
 
 HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], PacketCommandResult]]] = {

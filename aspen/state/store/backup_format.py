@@ -27,7 +27,7 @@ from typing import Final, NamedTuple, TypeVar
 import blake3
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import BackupError, StorageError
 from aspen.limits import BACKUP_CHUNK_BYTES, BACKUP_HEADER_BYTES
 from aspen.state.store.chunks import Chunk, decode_chunk, encode_chunk
@@ -262,5 +262,5 @@ def _decode_header(body: bytes, start: int) -> Header:
 def _decode_struct(body: bytes, kind: type[T], name: str, start: int) -> T:
     try:
         return msgspec.msgpack.decode(body, type=kind)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise BackupError(f"the {name} can't be read: {error}", start) from None

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.errors import StorageError
 from aspen.limits import SNAPSHOT_CHUNK_BYTES
 from aspen.state.store.environment import STATE_TABLES, Txn
@@ -57,7 +57,7 @@ def decode_chunk(frame_untrusted: bytes) -> Chunk:
         raise StorageError("a snapshot chunk's checksum does not match")
     try:
         chunk = msgspec.msgpack.decode(data, type=Chunk)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise StorageError(f"not a snapshot chunk: {error}") from None
     if not chunk.pairs or not 0 <= chunk.table < len(STATE_TABLES):
         raise StorageError("a snapshot chunk is empty or refers to an unknown table")

@@ -247,7 +247,7 @@ def _wait_until_unused(lock_file: Path) -> None:
     """
     if not lock_file.exists():
         return
-    deadline = time.monotonic() + limits.STORE_READERS_END_MS / 1000
+    deadline = time.monotonic() + limits.STORE_READERS_EXIT_MS / 1000
     with open(lock_file, "r+b") as file:
         while True:
             try:

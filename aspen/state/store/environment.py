@@ -151,7 +151,7 @@ class Store:
         self._read_only = read_only
         self.map_bytes = map_bytes
         self._open(folder)
-        self.before_leaving: list[Callable[[], None]] = []
+        self.before_close: list[Callable[[], None]] = []
         """Callbacks that run before the environment is closed. They must end all open transactions."""
 
     def _open(self, folder: str) -> None:
@@ -159,7 +159,7 @@ class Store:
         self.folder = folder
         with _storage_errors(f"can't sync the store in {path}"):
             has_root, was_rolled_back = (False, False) if self._read_only else restore_root(path)
-            self.was_set_back = was_rolled_back
+            self.was_rolled_back = was_rolled_back
             """True if transactions were rolled back on opening. Their commands are still in the log."""
             self.environment = open_environment(
                 path, read_only=self._read_only, map_bytes=self.map_bytes, sync=not has_root
@@ -278,7 +278,7 @@ class Store:
         self.environment.close()
 
     def _prepare_to_close(self) -> None:
-        for callback in self.before_leaving:
+        for callback in self.before_close:
             callback()
         if self._root is not None:
             self._root.close()
@@ -364,7 +364,7 @@ def _has_room(path: Path) -> bool:
     probe = path / "room"
     try:
         with open(probe, "wb") as file:
-            allocate(file.fileno(), limits.STORE_ROOM_BYTES)
+            allocate(file.fileno(), limits.STORE_MIN_FREE_BYTES)
     except OSError as error:
         return error.errno not in FULL
     finally:

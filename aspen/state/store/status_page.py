@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from aspen.errors import StorageError, invariant
-from aspen.limits import DNS_CHANGES, DNS_WORKERS
+from aspen.limits import DNS_CHANGE_RING_SIZE, DNS_WORKERS
 from aspen.state.store.environment import allocate, private_opener
 
 MAGIC: Final = int.from_bytes(b"aspen\x00\x00\x03", "big")
@@ -51,9 +51,9 @@ _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
 _EVERYTHING: Final = 0
 """The mark that means that anything may have changed."""
-_HEADER_WORDS: Final = _RING_START + DNS_CHANGES
+_HEADER_WORDS: Final = _RING_START + DNS_CHANGE_RING_SIZE
 COUNTERS_PER_WORKER: Final = 384
-PULSE: Final = COUNTERS_PER_WORKER - 1
+HEARTBEAT_COUNTER: Final = COUNTERS_PER_WORKER - 1
 """The counter that serves as a worker's heartbeat. It changes every second unless the worker is stuck."""
 _WORD_BYTES: Final = 8
 
@@ -155,10 +155,10 @@ class StatusPage:
         """
         words = self.words
         marks = [_EVERYTHING]
-        if public_keys is not None and len(public_keys) <= DNS_CHANGES // 4:
+        if public_keys is not None and len(public_keys) <= DNS_CHANGE_RING_SIZE // 4:
             marks = [int.from_bytes(key[:CHANGE_MARK_BYTES], "big") for key in public_keys]
         for position, mark in enumerate(marks, words[CHANGES]):
-            words[_RING_START + position % DNS_CHANGES] = mark
+            words[_RING_START + position % DNS_CHANGE_RING_SIZE] = mark
         words[CHANGES] += len(marks)
         words[GENERATION] += 1
 
@@ -169,13 +169,13 @@ class StatusPage:
         """
         words = self.words
         count = int(words[CHANGES])
-        if count - seen > DNS_CHANGES // 2:
+        if count - seen > DNS_CHANGE_RING_SIZE // 2:
             return count, None
-        marks = [int(words[_RING_START + position % DNS_CHANGES]) for position in range(seen, count)]
+        marks = [int(words[_RING_START + position % DNS_CHANGE_RING_SIZE]) for position in range(seen, count)]
         # At most half of the ring is read, and the node writes at most a quarter ahead of the count. The
         # marks can therefore have been overwritten only if the count has advanced that far, so check it
         # again.
-        if _EVERYTHING in marks or words[CHANGES] - seen > DNS_CHANGES // 2:
+        if _EVERYTHING in marks or words[CHANGES] - seen > DNS_CHANGE_RING_SIZE // 2:
             return count, None
         return count, [mark.to_bytes(CHANGE_MARK_BYTES, "big") for mark in marks]
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
@@ -59,7 +59,7 @@ def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
     for name, value in settings:
         try:
             stored = msgspec.json.decode(value, type=_StoredAlias)
-        except UNDECODABLE:
+        except DECODE_ERRORS:
             continue  # A newer version has stored it in a different format.
         apex, _, owner = name[len(PREFIX) :].partition(" ")
         yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl)

@@ -4,13 +4,14 @@
   Both are atomic.
 - **An import** is uploaded as a series of `ZoneChunk` commands, which stage the records without serving them.
   `ZoneActivate` then makes them the zone's content, and `ZoneCollect` deletes the old content in batches.
-- **Secondary zones** are created and promoted by `ZoneFollow`. Only `ZoneRefresh` changes their records.
-- **Signed zones** are changed by `ZoneStep` and `ZoneSign`, which include the signatures. Other commands that
-  change records fail with `CONFLICT`.
+- **Secondary zones** are created and promoted by `ZoneSetPrimaries`. Only `ZoneRefresh` changes their
+  records.
+- **Signed zones** are changed by `ZoneSignedDiff` and `ZoneSign`, which include the signatures. Other
+  commands that change records fail with `CONFLICT`.
 - **Presigned zones**, which another server has signed, are replaced as a whole by `ZonePresigned`, or track
-  that server's changes with `ZoneStep`.
-- **The history** gets an entry for each command that is wrapped in a `ZoneBy`. `ZoneRestore` restores a
-  deleted zone, and `ZoneForget` removes old entries.
+  that server's changes with `ZoneSignedDiff`.
+- **The history** gets an entry for each command that is wrapped in a `ZoneAttributed`. `ZoneRestore` restores
+  a deleted zone, and `ZoneTrimHistory` removes old entries.
 
 While a cluster is at feature level 1 (see `aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead
 of `ZoneEdit` and `ZoneChunk`.
@@ -32,7 +33,7 @@ from aspen.limits import format
 from aspen.state.settings import SettingDelete, SettingPut, validate_setting_command
 
 STAGE_ID_BYTES: Final = 16
-OPEN_TTL: Final = -1
+UNSPECIFIED_TTL: Final = -1
 """Marks an `ADD` in a `ZoneEdit` that specifies no TTL. An existing RRset keeps its TTL, and a new RRset gets
 the zone's default."""
 
@@ -156,7 +157,7 @@ class ZoneChunk(msgspec.Struct, frozen=True, tag=49, array_like=True, forbid_unk
     records: tuple[ZoneRecord, ...]
 
 
-class ZoneStep(msgspec.Struct, frozen=True, tag=50, array_like=True, forbid_unknown_fields=True):
+class ZoneSignedDiff(msgspec.Struct, frozen=True, tag=50, array_like=True, forbid_unknown_fields=True):
     """Apply a diff of records and signatures to a signed zone, as in an IXFR (RFC 1995 §4)."""
 
     apex: bytes
@@ -177,7 +178,7 @@ class StagedContent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class ZoneSign(msgspec.Struct, frozen=True, tag=51, array_like=True, forbid_unknown_fields=True):
-    """Activate signatures that were staged with `ZoneChunk`, then apply a diff as `ZoneStep` does."""
+    """Activate signatures that were staged with `ZoneChunk`, then apply a diff as `ZoneSignedDiff` does."""
 
     apex: bytes
     zone_id: int
@@ -186,7 +187,7 @@ class ZoneSign(msgspec.Struct, frozen=True, tag=51, array_like=True, forbid_unkn
     removed: tuple[ZoneRecord, ...]
     added: tuple[ZoneRecord, ...]
     keys: bytes = b""
-    """See `ZoneStep.keys`."""
+    """See `ZoneSignedDiff.keys`."""
     content: StagedContent | None = None
     """A staged import that replaces the zone's records."""
     settings: ZoneSettings | None = None
@@ -231,7 +232,7 @@ class StagedZone(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     """When the earliest signature expires."""
 
 
-class ZoneFollow(msgspec.Struct, frozen=True, tag=56, array_like=True, forbid_unknown_fields=True):
+class ZoneSetPrimaries(msgspec.Struct, frozen=True, tag=56, array_like=True, forbid_unknown_fields=True):
     """Create a secondary zone from a transfer, or change the primaries of an existing secondary zone.
 
     Without `content`, only the primaries change. An empty list promotes the zone to a primary zone.
@@ -262,7 +263,7 @@ class ZoneRefresh(msgspec.Struct, frozen=True, tag=57, array_like=True, forbid_u
     added: tuple[ZoneRecord, ...] = ()
 
 
-class ZoneNotice(msgspec.Struct, frozen=True, tag=58, array_like=True, forbid_unknown_fields=True):
+class ZoneSecondaryStatus(msgspec.Struct, frozen=True, tag=58, array_like=True, forbid_unknown_fields=True):
     """Update the status of a secondary zone: a NOTIFY was received, a refresh failed, or the zone expired."""
 
     apex: bytes
@@ -283,7 +284,7 @@ class ZoneRestore(msgspec.Struct, frozen=True, tag=81, array_like=True, forbid_u
     """The number of the history entry that records the deletion."""
 
 
-class ZoneForget(msgspec.Struct, frozen=True, tag=82, array_like=True, forbid_unknown_fields=True):
+class ZoneTrimHistory(msgspec.Struct, frozen=True, tag=82, array_like=True, forbid_unknown_fields=True):
     """Remove the oldest part of a zone's history."""
 
     apex: bytes
@@ -310,20 +311,20 @@ class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     way: Way
 
 
-_RecordCommand = ZoneUpdate | ZoneEdit | ZoneStep | ZoneRefresh
+_RecordCommand = ZoneUpdate | ZoneEdit | ZoneSignedDiff | ZoneRefresh
 _WholeZoneCommand = (
-    ZoneCreate | ZoneDelete | ZoneActivate | ZoneSign | ZonePresigned | ZoneFollow | ZoneRestore
+    ZoneCreate | ZoneDelete | ZoneActivate | ZoneSign | ZonePresigned | ZoneSetPrimaries | ZoneRestore
 )
-AuthoredCommand = _RecordCommand | _WholeZoneCommand
+AttributableCommand = _RecordCommand | _WholeZoneCommand
 
 
-class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
+class ZoneAttributed(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknown_fields=True):
     """Apply a command and its ALIAS changes atomically, and record them in the zone's history.
 
-    A `ZoneEdit` inside this command may be as large as a `ZoneStep`.
+    A `ZoneEdit` inside this command may be as large as a `ZoneSignedDiff`.
     """
 
-    command: AuthoredCommand
+    command: AttributableCommand
     author: Author
     serial: int | None = None
     """If set, the command fails with `PREREQUISITE` unless the zone has this serial."""
@@ -334,7 +335,13 @@ class ZoneBy(msgspec.Struct, frozen=True, tag=80, array_like=True, forbid_unknow
 
 _StagingCommand = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
 ZoneCommand = (
-    AuthoredCommand | _StagingCommand | ZoneConfigure | ZoneUnsign | ZoneNotice | ZoneBy | ZoneForget
+    AttributableCommand
+    | _StagingCommand
+    | ZoneConfigure
+    | ZoneUnsign
+    | ZoneSecondaryStatus
+    | ZoneAttributed
+    | ZoneTrimHistory
 )
 
 
@@ -392,24 +399,24 @@ def validate_zone_command(command: ZoneCommand) -> None:
             max_bytes = format.ZONE_STAGE_BYTES
             if len(records) > max_count or sum(map(_record_bytes, records)) > max_bytes:
                 raise CommandError(f"a chunk has at most {max_count} records of {max_bytes} bytes in all")
-        case ZoneStep(child=child):
+        case ZoneSignedDiff(child=child):
             _check_diff(command)
             if child is not None:
                 validate_zone_command(child)
         case ZoneSign():
             _check_diff(command)
             _check_settings(command.settings)
-        case ZoneFollow(primaries=primaries):
+        case ZoneSetPrimaries(primaries=primaries):
             _check_entries(primaries, "a zone", "primaries")
         case ZoneRefresh():
             _check_diff(command)
-        case ZoneNotice(error=error) if len(error) > format.ZONE_REFRESH_ERROR_CHARS:
+        case ZoneSecondaryStatus(error=error) if len(error) > format.ZONE_REFRESH_ERROR_CHARS:
             raise CommandError(f"the reason has at most {format.ZONE_REFRESH_ERROR_CHARS} characters")
-        case ZoneBy():
+        case ZoneAttributed():
             _check_attributed(command)
         case ZoneRestore(apex=apex, number=number):
             _check_history_numbers(apex, number)
-        case ZoneForget(apex=apex):
+        case ZoneTrimHistory(apex=apex):
             _check_history_numbers(apex, command.entries_before, command.kept_before)
         case ZoneCollect(names=names) if not 1 <= names <= format.ZONE_COLLECT_NAMES:
             raise CommandError(f"1 to {format.ZONE_COLLECT_NAMES} names are collected at a time")
@@ -418,7 +425,7 @@ def validate_zone_command(command: ZoneCommand) -> None:
         raise CommandError(f"an import's id is {STAGE_ID_BYTES} bytes")
 
 
-def _check_attributed(wrapper: ZoneBy) -> None:
+def _check_attributed(wrapper: ZoneAttributed) -> None:
     if not 1 <= len(wrapper.author.who) <= format.HISTORY_AUTHOR_CHARS:
         raise CommandError(f"an author's name has 1 to {format.HISTORY_AUTHOR_CHARS} characters")
     command = wrapper.command
@@ -430,7 +437,7 @@ def _check_attributed(wrapper: ZoneBy) -> None:
         size += sum(map(_record_bytes, command.changes))
     else:
         validate_zone_command(command)
-    if isinstance(command, ZoneStep) and size:
+    if isinstance(command, ZoneSignedDiff) and size:
         size += sum(map(_record_bytes, (*command.removed, *command.added)))
     if size > format.ZONE_STEP_BYTES:
         raise CommandTooLarge(f"this change has more than {format.ZONE_STEP_BYTES} bytes of records")
@@ -452,7 +459,7 @@ def _check_size(count: int, size: int, noun: str) -> None:
         )
 
 
-def _check_diff(command: ZoneStep | ZoneSign | ZoneRefresh) -> None:
+def _check_diff(command: ZoneSignedDiff | ZoneSign | ZoneRefresh) -> None:
     if not isinstance(command, ZoneRefresh) and len(command.keys) > format.SETTING_VALUE_BYTES:
         raise CommandError(f"sealed keys have at most {format.SETTING_VALUE_BYTES} bytes")
     if sum(map(_record_bytes, (*command.removed, *command.added))) > format.ZONE_STEP_BYTES:

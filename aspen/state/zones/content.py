@@ -22,8 +22,8 @@ from typing import Any, Final
 
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.rules import check_node, dname_above
-from aspen.dns.zones.zone import NO_DATA, Node, Ready, soa_serial
+from aspen.dns.zones.rules import below_dname_error, check_node
+from aspen.dns.zones.zone import NO_DATA, EncodedRRset, Node, soa_serial
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNS_UDP_EDNS_BYTES
 from aspen.limits.format import ZONE_NODE_BYTES
@@ -118,7 +118,7 @@ def find_rrsig(value: bytes, rrtype: int) -> bytes:
     return b""
 
 
-def ready_records(value: bytes, rrtype: int) -> Ready | None:
+def ready_records(value: bytes, rrtype: int) -> EncodedRRset | None:
     """Convert one RRset of an encoded node directly to wire format, for `ZoneReader.ready`.
 
     Returns the record count and the records, or `NO_DATA` if the node lacks the type. Returns None if the
@@ -265,11 +265,11 @@ class Content:
             raise ZoneRuleError("node-size", f"one name has at most {ZONE_NODE_BYTES} bytes of records")
         above = self._dname_above(owner)
         if above is not None and not (lenient and self._is_cut(above)):
-            raise dname_above(owner, above)
+            raise below_dname_error(owner, above)
         if DNAME in node and not (lenient and self._is_cut(owner)):
             below = self._any_below(owner)
             if below is not None:
-                raise dname_above(below, owner)
+                raise below_dname_error(below, owner)
 
     def flush(self) -> None:
         for owner, node in self._changed.items():

@@ -8,8 +8,9 @@ must agree on::
     0xFF "e" ‖ apex ‖ number u64  → Entry
     0xFF "k" ‖ apex ‖ number u64  → RetainedCopy: the copy of the zone that this entry replaced or deleted
 
-Only commands wrapped in a `ZoneBy` create entries. Automatic changes don't: signatures, ALIAS addresses,
-delegations, the catalog, and ACME challenges. That is why the serials of consecutive entries can have gaps.
+Only commands wrapped in a `ZoneAttributed` create entries. Automatic changes don't: signatures, ALIAS
+addresses, delegations, the catalog, and ACME challenges. That is why the serials of consecutive entries can
+have gaps.
 """
 
 from __future__ import annotations

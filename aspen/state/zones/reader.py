@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.denial import hash_name
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
-from aspen.dns.zones.zone import NO_DATA, NO_NAME, Node, NotifyingZone, Ready, ZoneSettings
+from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node, NotifyingZone, ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn
@@ -101,7 +101,7 @@ class LmdbZone:
             return None
         return read_node(self._txn, self._rrsets, self._prefix, relative)
 
-    def ready(self, owner: bytes, rrtype: int) -> Ready | None:
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
         """Implement `ZoneReader.ready`, the fast path that answers a UDP query with a single read."""
         key = self._prefix + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
@@ -212,7 +212,7 @@ class LmdbZone:
         yield from self.walk_nsec3()
 
     @property
-    def followed(self) -> FollowedZone | None:
+    def followed(self) -> SecondaryZone | None:
         """The zone's status as a secondary zone, or None if it is a primary zone."""
         state = ZoneTables(self._store, self._txn).get_secondary_state(self.zone_id)
         return None if state is None else _secondary_zone(self.apex, self._info, state)
@@ -226,7 +226,7 @@ class LmdbZone:
         return ZoneTables(self._store, self._txn).journal_diffs(self.zone_id)
 
 
-class FollowedZone(NamedTuple):
+class SecondaryZone(NamedTuple):
     """A secondary zone and its refresh status."""
 
     apex: bytes
@@ -236,8 +236,8 @@ class FollowedZone(NamedTuple):
     state: SecondaryState
 
 
-def _secondary_zone(apex: bytes, info: ZoneInfo, state: SecondaryState) -> FollowedZone:
-    return FollowedZone(apex, info.zone_id, info.primaries, info.expired, state)
+def _secondary_zone(apex: bytes, info: ZoneInfo, state: SecondaryState) -> SecondaryZone:
+    return SecondaryZone(apex, info.zone_id, info.primaries, info.expired, state)
 
 
 class ZoneSummary(NamedTuple):
@@ -249,7 +249,7 @@ class ZoneSummary(NamedTuple):
     serial: int
     records: int
     changed_at_ms: int
-    followed: FollowedZone | None = None
+    followed: SecondaryZone | None = None
     """None for a primary zone."""
 
 
@@ -262,7 +262,7 @@ class LmdbZones:
         self._index: dict[bytes, ZoneInfo] = {}
         # The last results of `announced` and `followed`. Few zones change between calls, so most are reused.
         self._announced: dict[bytes, NotifyingZone] = {}
-        self._followed: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
+        self._followed: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
         """Each result is stored with the encoded state and the metadata that it was built from."""
 
     def count(self) -> int:
@@ -418,11 +418,11 @@ class LmdbZones:
         """Return a counter that changes whenever the result of `followed` changes."""
         return self._sum_counters(VERSION, FOLLOWS)
 
-    def followed(self) -> list[FollowedZone]:
+    def followed(self) -> list[SecondaryZone]:
         """Return all secondary zones with their refresh status."""
         tables = ZoneTables(self.store, self._begin())
         previous = self._followed
-        current: dict[bytes, tuple[bytes, ZoneInfo, FollowedZone]] = {}
+        current: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
         self._followed = current
         for apex, info in self._index.items():
             if info.primaries and (value := tables.encoded_secondary_state(info.zone_id)) is not None:
@@ -479,7 +479,7 @@ class LmdbZones:
                 self._index[apex] = info
 
 
-class MomentZones(LmdbZones):
+class SharedSnapshotZones(LmdbZones):
     """A variant of `LmdbZones` for UDP workers, which shares one read transaction among many queries.
 
     The transaction starts with the first query after a `release`. LMDB can't reuse pages while it is open, so

@@ -1,7 +1,7 @@
-"""Applies the commands that write the zone history: `ZoneBy`, `ZoneRestore` and `ZoneForget`.
+"""Applies the commands that write the zone history: `ZoneAttributed`, `ZoneRestore` and `ZoneTrimHistory`.
 
-`ZoneBy` applies the wrapped command unchanged, then inspects its effect on the zone to build the history
-entry (see `aspen.state.zones.history`).
+`ZoneAttributed` applies the wrapped command unchanged, then inspects its effect on the zone to build the
+history entry (see `aspen.state.zones.history`).
 
 No retention limit is enforced here. The leader decides what to expire (`aspen.zones.edit.history_expiry`), so
 that a later version can use different limits.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.dns.dnssec.records import KEY_TYPES, Part, part_of
+from aspen.dns.dnssec.records import KEY_TYPES, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
@@ -21,14 +21,14 @@ from aspen.state.zones import apply, secondary, signed, update
 from aspen.state.zones.apply import LOST, SIGNING_KEY, existing, handlers, replaceable
 from aspen.state.zones.commands import (
     ZoneActivate,
-    ZoneBy,
+    ZoneAttributed,
     ZoneEdit,
-    ZoneForget,
     ZoneRefresh,
     ZoneRestore,
     ZoneResult,
+    ZoneSignedDiff,
     ZoneStatus,
-    ZoneStep,
+    ZoneTrimHistory,
 )
 from aspen.state.zones.history import Entry, HistoryTable, Kind, RetainedCopy
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes, serve_contents
@@ -44,12 +44,14 @@ def serial_mismatch(expected: int, serial: int) -> ZoneResult:
     return ZoneResult(ZoneStatus.PREREQUISITE, serial, rule="serial", reason=reason)
 
 
-def apply_attributed_command(context: ApplyContext, tables: ZoneTables, wrapper: ZoneBy) -> ZoneResult:
+def apply_attributed_command(
+    context: ApplyContext, tables: ZoneTables, wrapper: ZoneAttributed
+) -> ZoneResult:
     # If a signed parent's diff wraps a command for a child zone, the entry belongs to the child. The parent's
     # change is automatic.
     command = (
         wrapper.command.child
-        if isinstance(wrapper.command, ZoneStep) and wrapper.command.child
+        if isinstance(wrapper.command, ZoneSignedDiff) and wrapper.command.child
         else wrapper.command
     )
     subject = tables.stage(command.stage_id) if isinstance(command, ZoneActivate) else command
@@ -81,7 +83,7 @@ def apply_attributed_command(context: ApplyContext, tables: ZoneTables, wrapper:
         kind = Kind.DELETED
         delegation = (
             _user_records(wrapper.command.apex, wrapper.command.removed)
-            if isinstance(wrapper.command, ZoneStep)
+            if isinstance(wrapper.command, ZoneSignedDiff)
             else ()
         )
         kept = RetainedCopy(
@@ -106,7 +108,7 @@ def apply_attributed_command(context: ApplyContext, tables: ZoneTables, wrapper:
     elif difference is None:
         return result
 
-    is_signed_diff = isinstance(command, ZoneStep)
+    is_signed_diff = isinstance(command, ZoneSignedDiff)
     removed, added = (
         ((), ()) if difference is None else _entry_records(apex, difference, is_signed_diff=is_signed_diff)
     )
@@ -135,7 +137,7 @@ def apply_attributed_command(context: ApplyContext, tables: ZoneTables, wrapper:
     return result
 
 
-def _change_aliases(context: ApplyContext, wrapper: ZoneBy) -> tuple[tuple[str, bytes, bytes], ...]:
+def _change_aliases(context: ApplyContext, wrapper: ZoneAttributed) -> tuple[tuple[str, bytes, bytes], ...]:
     """Apply the alias changes, and return those that had an effect in the format of `Entry.aliases`."""
     changed = []
     table = context.store.tables["settings"]
@@ -191,7 +193,7 @@ def _user_records(apex: bytes, records: _Records, *, with_keys: bool = False) ->
         [
             record
             for record in records
-            if part_of(record, apex) is Part.RECORDS or record.rrtype in extra_types
+            if zone_part(record, apex) is ZonePart.RECORDS or record.rrtype in extra_types
         ]
     )
 
@@ -205,11 +207,11 @@ def apply_zone_restore(context: ApplyContext, tables: ZoneTables, command: ZoneR
         return ZoneResult(ZoneStatus.NO_ZONE, reason="the deleted zone isn't kept any more")
     history.put_retained_copy(apex, command.number, None)
     if kept.follow is not None:
-        tables.put_follow_state(kept.info.zone_id, kept.follow)
+        tables.put_secondary_state(kept.info.zone_id, kept.follow)
     return serve_contents(context, tables, apex, kept.info, kept.serial, kept.records)
 
 
-def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneForget) -> ZoneResult:
+def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneTrimHistory) -> ZoneResult:
     history = HistoryTable(context.store, context.txn)
     apex = command.apex
     for _, number, kept in list(history.retained_copies(apex)):
@@ -224,7 +226,11 @@ def apply_zone_forget(context: ApplyContext, tables: ZoneTables, command: ZoneFo
 
 
 _HISTORY_HANDLERS: Final = handlers(
-    {ZoneBy: apply_attributed_command, ZoneRestore: apply_zone_restore, ZoneForget: apply_zone_forget}
+    {
+        ZoneAttributed: apply_attributed_command,
+        ZoneRestore: apply_zone_restore,
+        ZoneTrimHistory: apply_zone_forget,
+    }
 )
 HANDLERS: Final = apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | _HISTORY_HANDLERS
 """The handlers of all zone commands."""

@@ -1,4 +1,4 @@
-"""Applies the commands for secondary zones: `ZoneFollow`, `ZoneRefresh` and `ZoneNotice`.
+"""Applies the commands for secondary zones: `ZoneSetPrimaries`, `ZoneRefresh` and `ZoneSecondaryStatus`.
 
 The leader transfers the zone (see `aspen.zones.secondary.refresh`) and proposes what it received. A secondary
 zone keeps its primary's serial. Any other command that would change its records is rejected.
@@ -10,20 +10,27 @@ from typing import Final
 
 import msgspec
 
-from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, Part, part_of
+from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
 from aspen.errors import ZoneRuleError
 from aspen.limits.format import ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
-from aspen.state.zones.commands import StagedZone, ZoneFollow, ZoneNotice, ZoneRefresh, ZoneResult, ZoneStatus
+from aspen.state.zones.commands import (
+    StagedZone,
+    ZoneRefresh,
+    ZoneResult,
+    ZoneSecondaryStatus,
+    ZoneSetPrimaries,
+    ZoneStatus,
+)
 from aspen.state.zones.serving import serve_contents
 from aspen.state.zones.signed import ChangedZone
 from aspen.state.zones.tables import Presigned, SecondaryState, ZoneCounters, ZoneInfo, ZoneTables
 
 
-def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
+def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
     apex = command.apex
     primaries = command.primaries
     if command.content is None:
@@ -41,14 +48,14 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
     return result
 
 
-def _set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneFollow) -> ZoneResult:
+def _set_primaries(context: ApplyContext, tables: ZoneTables, command: ZoneSetPrimaries) -> ZoneResult:
     info = apply.existing(tables, command.apex)
     state = tables.get_secondary_state(info.zone_id)
     if state is None:
         raise ZoneRuleError("not-followed", "this zone follows no other server")
     # Count the change as a NOTIFY, so that the leader queries the new primaries immediately.
     after = msgspec.structs.replace(state, notices=state.notices + 1) if command.primaries else None
-    tables.put_follow_state(info.zone_id, after)
+    tables.put_secondary_state(info.zone_id, after)
     expired = info.expired and bool(command.primaries)
     tables.put_info(command.apex, msgspec.structs.replace(info, primaries=command.primaries, expired=expired))
     context.dns_changed = True
@@ -73,7 +80,9 @@ def apply_zone_refresh(context: ApplyContext, tables: ZoneTables, command: ZoneR
     return result
 
 
-def apply_secondary_status(context: ApplyContext, tables: ZoneTables, command: ZoneNotice) -> ZoneResult:
+def apply_secondary_status(
+    context: ApplyContext, tables: ZoneTables, command: ZoneSecondaryStatus
+) -> ZoneResult:
     info = tables.info(command.apex)
     state = None if info is None else tables.get_secondary_state(info.zone_id)
     if info is None or state is None or info.zone_id != command.zone_id:
@@ -85,7 +94,7 @@ def apply_secondary_status(context: ApplyContext, tables: ZoneTables, command: Z
     if command.expired and not info.expired:
         tables.put_info(command.apex, msgspec.structs.replace(info, expired=True))
         context.dns_changed = True
-    tables.put_follow_state(info.zone_id, state)
+    tables.put_secondary_state(info.zone_id, state)
     return ZoneResult(ZoneStatus.DONE, tables.numbers(info.zone_id).serial)
 
 
@@ -96,7 +105,7 @@ def _record_refresh(context: ApplyContext, tables: ZoneTables, apex: bytes, hand
     before = tables.get_secondary_state(info.zone_id)
     notices = 0 if before is None else before.notices
     state = SecondaryState(context.time_ms, *soa_timers(soa.rdatas[0]), notices, handled)
-    tables.put_follow_state(info.zone_id, state)
+    tables.put_secondary_state(info.zone_id, state)
 
 
 def _apply_full_transfer(
@@ -142,7 +151,7 @@ def _apply_diff(
     """Apply an IXFR diff."""
     apex = command.apex
     records = (*command.removed, *command.added)
-    if not info.signatures_id and any(part_of(record, apex) is not Part.RECORDS for record in records):
+    if not info.signatures_id and any(zone_part(record, apex) is not ZonePart.RECORDS for record in records):
         raise ZoneRuleError("signed", "the zone has become a signed one")
     zone = ChangedZone(context, tables, apex, info)
     after = zone.change(command, numbers)
@@ -155,5 +164,9 @@ def _apply_diff(
 
 
 HANDLERS: Final = apply.handlers(
-    {ZoneFollow: apply_set_primaries, ZoneRefresh: apply_zone_refresh, ZoneNotice: apply_secondary_status}
+    {
+        ZoneSetPrimaries: apply_set_primaries,
+        ZoneRefresh: apply_zone_refresh,
+        ZoneSecondaryStatus: apply_secondary_status,
+    }
 )

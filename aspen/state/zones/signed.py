@@ -1,12 +1,12 @@
-"""Applies the commands for signed zones: `ZoneStep`, `ZoneSign`, `ZonePresigned` and `ZoneUnsign`.
+"""Applies the commands for signed zones: `ZoneSignedDiff`, `ZoneSign`, `ZonePresigned` and `ZoneUnsign`.
 
 The node that proposes a change to a signed zone also computes the signatures, and one command carries both.
 The command is valid for only one serial, which guarantees that the records served are the records signed.
 Members only check structural properties that the output of any signer must have. They don't recompute
 anything that a later version of the signer might do differently.
 
-A signed zone has one content for each `Part`: one for the user's records, and one for the DNSSEC records. A
-presigned zone may have a third for its NSEC3 records.
+A signed zone has one content for each `ZonePart`: one for the user's records, and one for the DNSSEC records.
+A presigned zone may have a third for its NSEC3 records.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from typing import Final
 from aspen.dns.dnssec.records import (
     NSEC3PARAM,
     RRSIG,
-    Part,
-    covered,
+    ZonePart,
     original_ttl,
-    part_of,
     seconds_left,
     seconds_valid,
     signer_name,
+    type_covered,
+    zone_part,
 )
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import ZoneSettings, canonical_rdata
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import DNSSEC_LEAST_S, ZONE_RECORDS
+from aspen.limits.format import DNSSEC_MIN_VALIDITY_S, ZONE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.apply import editable, existing, find_stages, handlers, replaceable, serial_conflict
@@ -38,8 +38,8 @@ from aspen.state.zones.commands import (
     ZoneRefresh,
     ZoneResult,
     ZoneSign,
+    ZoneSignedDiff,
     ZoneStatus,
-    ZoneStep,
     ZoneUnsign,
 )
 from aspen.state.zones.content import count_records
@@ -58,7 +58,7 @@ from aspen.state.zones.tables import (
 _SIGNATURE_RULE: Final = "signature"
 
 
-def apply_signed_diff(context: ApplyContext, tables: ZoneTables, command: ZoneStep) -> ZoneResult:
+def apply_signed_diff(context: ApplyContext, tables: ZoneTables, command: ZoneSignedDiff) -> ZoneResult:
     info = existing(tables, command.apex)
     numbers = tables.numbers(info.zone_id)
     if not info.signatures_id or (info.zone_id, numbers.serial) != (command.zone_id, command.serial):
@@ -151,13 +151,13 @@ class ChangedZone:
         self._info = info
         self._records = tables.content(info.content_id, apex)
         self.signatures = tables.content(info.signatures_id, apex)
-        self.contents = {Part.RECORDS: self._records, Part.SIGNATURES: self.signatures}
+        self.contents = {ZonePart.RECORDS: self._records, ZonePart.SIGNATURES: self.signatures}
         self._is_signed_locally = info.presigned is None
         """True if Aspen signs the zone. Signatures made by another server aren't checked."""
         if info.nsec3_id:
-            self.contents[Part.NSEC3] = tables.content(info.nsec3_id, apex)
+            self.contents[ZonePart.NSEC3] = tables.content(info.nsec3_id, apex)
 
-    def change(self, command: ZoneStep | ZoneSign | ZoneRefresh, before: ZoneCounters) -> ZoneCounters:
+    def change(self, command: ZoneSignedDiff | ZoneSign | ZoneRefresh, before: ZoneCounters) -> ZoneCounters:
         """Apply the diff in memory, and return the zone's new counters. Raises `ZoneRuleError`."""
         self._edit(command.removed, command.added)
         self._records.check(self._apex)  # For an import, this is the first complete check of the apex.
@@ -170,19 +170,19 @@ class ChangedZone:
             raise ZoneRuleError("records", f"a zone has at most {ZONE_RECORDS} records")
         return before._replace(serial=self._records.serial(), records=records)
 
-    def serve(self, command: ZoneStep | ZoneRefresh, after: ZoneCounters) -> None:
+    def serve(self, command: ZoneSignedDiff | ZoneRefresh, after: ZoneCounters) -> None:
         """Write the changes to the store."""
         difference = ZoneDifference(command.serial, after.serial, command.removed, command.added)
         serve_changes(self._context, self._tables, self._info, after, difference, self.contents.values())
 
     def _edit(self, removed: Iterable[ZoneRecord], added: Iterable[ZoneRecord]) -> None:
-        edits: dict[tuple[bytes, Part], NodeEdit] = {}
+        edits: dict[tuple[bytes, ZonePart], NodeEdit] = {}
         changed: dict[bytes, set[int]] = {}  # The record types that the diff changes at each name.
         new_rrsigs: set[bytes] = set()
 
         def get_edit(record: ZoneRecord) -> NodeEdit:
             check_record(record, self._apex, lenient=True)
-            part = part_of(record, self._apex)
+            part = zone_part(record, self._apex)
             if part not in self.contents or record.rrtype == NSEC3PARAM:
                 raise ZoneRuleError("nsec3", "the way names are hashed can't change in a step")
             key = record.owner, part
@@ -215,7 +215,7 @@ class ChangedZone:
         if signer_name(rrsig) != self._apex:
             raise ZoneRuleError(_SIGNATURE_RULE, "a signature is not the zone's own")
         now_s = self._context.time_ms // 1_000
-        if seconds_valid(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_LEAST_S:
+        if seconds_valid(rrsig, now_s) < 0 or seconds_left(rrsig, now_s) < DNSSEC_MIN_VALIDITY_S:
             raise ZoneRuleError(
                 _SIGNATURE_RULE,
                 "a new signature isn't valid yet, or expires within a day: the clock of the node that signed "
@@ -233,7 +233,7 @@ class ChangedZone:
         needed |= {rrtype: rrset.ttl for rrtype, rrset in dnssec.items() if rrtype != RRSIG}
         signed: dict[int, int] = {}
         for rrsig in dnssec[RRSIG].rdatas if RRSIG in dnssec else ():
-            rrtype = covered(rrsig)
+            rrtype = type_covered(rrsig)
             signed[rrtype] = original_ttl(rrsig)
             if rrtype in changed and rrsig not in new_rrsigs:
                 raise ZoneRuleError(
@@ -245,7 +245,7 @@ class ChangedZone:
 
 HANDLERS: Final = handlers(
     {
-        ZoneStep: apply_signed_diff,
+        ZoneSignedDiff: apply_signed_diff,
         ZoneSign: apply_zone_sign,
         ZonePresigned: apply_zone_presigned,
         ZoneUnsign: apply_zone_unsign,

@@ -261,12 +261,12 @@ class ZoneTables:
         value = self.encoded_secondary_state(zone_id)
         return None if value is None else decode_secondary_state(value)
 
-    def follow_states(self) -> list[tuple[int, SecondaryState]]:
+    def secondary_states(self) -> list[tuple[int, SecondaryState]]:
         """Return the ID and refresh status of each secondary zone."""
         pairs = pairs_under(self._txn, self.zones, _FOLLOW)
         return [(_U64.unpack(key[len(_FOLLOW) :])[0], decode_secondary_state(value)) for key, value in pairs]
 
-    def put_follow_state(self, zone_id: int, state: SecondaryState | None) -> None:
+    def put_secondary_state(self, zone_id: int, state: SecondaryState | None) -> None:
         key = _FOLLOW + _U64.pack(zone_id)
         if state is None:
             self._txn.delete(key, db=self.zones)

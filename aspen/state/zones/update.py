@@ -22,7 +22,7 @@ from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.apply import RecordRefused, check_names, editable, handlers, serial_conflict
 from aspen.state.zones.commands import (
-    OPEN_TTL,
+    UNSPECIFIED_TTL,
     ChangeKind,
     Prerequisite,
     PrerequisiteKind,
@@ -199,7 +199,7 @@ def _add(
     ttl = change.ttl
     rdata = change.rdata
     rrsets = edit.rrsets
-    if ttl == OPEN_TTL and default_ttl_s is not None:
+    if ttl == UNSPECIFIED_TTL and default_ttl_s is not None:
         ttl = rrsets[rrtype].ttl if rrtype in rrsets else default_ttl_s
     check_record(ZoneRecord(owner, rrtype, ttl, rdata), apex)
     if strict and default_ttl_s is None and not ZONE_TTL_MIN_S <= ttl <= ZONE_TTL_MAX_S:

@@ -13,7 +13,7 @@ import structlog
 
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.key_files import check_key, with_roles
-from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, ds_of
+from aspen.dns.dnssec.keys import Role, StoredKey, ZoneKey, build_ds
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import (
     AT_PARENT,
@@ -23,8 +23,8 @@ from aspen.dns.dnssec.rollover import (
     Rollover,
     Stage,
     ZoneKeys,
-    put,
-    when_text,
+    format_utc_time,
+    replace_rollover,
     with_rollover,
 )
 from aspen.dns.text.presentation import format_rdata
@@ -35,11 +35,11 @@ from aspen.errors import ConfigError, InputError, ZoneError
 from aspen.limits import DNSSEC_DS_TTL_S
 from aspen.state.ports import Consistency
 from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, SignatureRenewal
-from aspen.zones.dnssec.parent_checks import ServersByDns
+from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.dnssec.status import SigningStatus, signing_status
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.delegation import child_ds_records, parent_here
+from aspen.zones.edit.delegation import child_ds_records, local_parent
 from aspen.zones.edit.full_signing import PRESIGNED
 from aspen.zones.edit.proposing import wait_until_all_can_sign
 from aspen.zones.edit.signed_changes import KeyRingUpdate, new_keys
@@ -58,7 +58,7 @@ class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
     private_key: bytes = b""
 
 
-class ZoneSecurity:
+class DnssecAdmin:
     """The entry point to DNSSEC on a node.
 
     The node makes all zone changes through `changes`. While it is the leader, it runs the periodic tasks
@@ -66,7 +66,7 @@ class ZoneSecurity:
     """
 
     def __init__(
-        self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], others: ServersByDns
+        self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], others: ServerChecker
     ) -> None:
         self.changes = changes
         self.others = others
@@ -97,7 +97,7 @@ class ZoneSecurity:
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get_active(apex)
         await signer.start_unsigning(force=force)
-        await self.rollovers.go_on(signer, self._now_s())
+        await self.rollovers.advance(signer, self._now_s())
         return await self.status(apex)
 
     async def roll_over(self, apex: bytes, role: Role = Role.CSK) -> SigningStatus:
@@ -128,7 +128,7 @@ class ZoneSecurity:
 
         def change(keys: ZoneKeys) -> KeyRing:
             ring = keys.ring
-            if ring.at(Stage.LEAVE) is not None:
+            if ring.rollover_at(Stage.LEAVE) is not None:
                 raise ZoneError.RuleBroken(
                     "the zone is about to become unsigned: once the parent has removed the DS and its TTL "
                     "has passed, add --force to `aspen zone unsecure`",
@@ -140,18 +140,18 @@ class ZoneSecurity:
                 if rollover.stage in AT_PARENT and not rollover.until_s
             ]
             if not waiting:
-                early = ring.at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
+                early = ring.rollover_at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
                 if early is None:
                     raise ZoneError.RuleBroken("no key is waiting for its DS", rule="rollover")
-                until = f" before {when_text(early.until_s)}" if early.until_s else " yet"
+                until = f" before {format_utc_time(early.until_s)}" if early.until_s else " yet"
                 raise ZoneError.RuleBroken(f"caches aren't ready for a new DS{until}", rule="too-early")
-            parent = parent_here(self._zones, apex)
-            if parent is not None and ds_of(apex, keys.submitted[0].dnskey) not in child_ds_records(
+            parent = local_parent(self._zones, apex)
+            if parent is not None and build_ds(apex, keys.submitted[0].dnskey) not in child_ds_records(
                 parent, apex
             ):
                 raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")
             for rollover in waiting:
-                ring = put(ring, rollover, msgspec.structs.replace(rollover, seen=True))
+                ring = replace_rollover(ring, rollover, msgspec.structs.replace(rollover, seen=True))
             return ring
 
         return await self._change_keys(apex, change)
@@ -170,7 +170,9 @@ class ZoneSecurity:
                 raise ZoneError.RuleBroken("no key is waiting for other providers", rule="rollover")
             for rollover in waiting:
                 ttl_s = rollover.others_ttl_s or DNSSEC_DS_TTL_S
-                ring = put(ring, rollover, msgspec.structs.replace(rollover, seen=True, others_ttl_s=ttl_s))
+                ring = replace_rollover(
+                    ring, rollover, msgspec.structs.replace(rollover, seen=True, others_ttl_s=ttl_s)
+                )
             return ring
 
         return await self._change_keys(apex, change)
@@ -224,7 +226,7 @@ def _key_view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
         key.algorithm,
         Role(key.role).name.lower(),
         format_rdata(DNSKEY, key.dnskey),
-        format_rdata(DS, ds_of(apex, key.dnskey)) if key.role & Role.KSK else "",
+        format_rdata(DS, build_ds(apex, key.dnskey)) if key.role & Role.KSK else "",
         key.stored.secret if private else b"",
     )
 
@@ -242,9 +244,9 @@ def _apply_policy(requested: PolicyChange, now_s: int) -> KeyRingUpdate:
 
     def change(keys: ZoneKeys) -> KeyRing | None:
         ring = keys.ring
-        leaving = ring.at(Stage.LEAVE)
+        leaving = ring.rollover_at(Stage.LEAVE)
         if leaving is not None:  # Cancel the pending `unsecure`.
-            ring = put(ring, leaving, Rollover(Stage.SETTLE, others_ttl_s=leaving.others_ttl_s))
+            ring = replace_rollover(ring, leaving, Rollover(Stage.SETTLE, others_ttl_s=leaving.others_ttl_s))
         ring = msgspec.structs.replace(ring, policy=requested.policy(ring.policy))
         kinds = requested.kinds(ring.planned)
         if kinds != {(key.role, key.algorithm) for key in ring.planned}:

@@ -19,17 +19,17 @@ import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of, refers_to
-from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, covered, seconds_left, seconds_valid
+from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, ds_matches_key
+from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, seconds_left, seconds_valid, type_covered
 from aspen.dns.dnssec.rollover import (
     AT_PARENT,
     KeyRing,
     Rollover,
     Stage,
     ZoneKeys,
-    lacking,
-    put,
-    when_text,
+    describe_ds_problem,
+    format_utc_time,
+    replace_rollover,
     with_next_stage,
     with_rollover,
 )
@@ -49,10 +49,10 @@ from aspen.errors import (
 from aspen.state.zones.apply import SIGNING_KEY
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import ZoneDifference
-from aspen.zones.dnssec.parent_checks import ServerAnswer, ServersByDns
+from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.changes import ZoneChanges, check_allowed
-from aspen.zones.edit.delegation import child_ds_records, delegate, parent_here, replace_ds
+from aspen.zones.edit.delegation import child_ds_records, delegate, local_parent, replace_ds
 from aspen.zones.edit.signed_changes import new_keys
 
 log = structlog.get_logger("aspen.dnssec")
@@ -69,7 +69,7 @@ class KeyReencryption:
     """
 
     name: Final = "encryption of zone keys"
-    interval_ms: ClassVar[int] = limits.DNSSEC_SEAL_MS
+    interval_ms: ClassVar[int] = limits.DNSSEC_REENCRYPT_MS
 
     def __init__(self, changes: ZoneChanges) -> None:
         self._changes = changes
@@ -122,7 +122,7 @@ class SignatureRenewal:
     @property
     def interval_ms(self) -> int:
         """The first run happens early, because signatures may have expired while the cluster was down."""
-        return limits.DNSSEC_RENEW_MS if self._has_run else limits.DNSSEC_FIRST_LOOK_MS
+        return limits.DNSSEC_RENEW_MS if self._has_run else limits.DNSSEC_FIRST_SCAN_MS
 
     def rescan(self) -> None:
         """Scan all zones in the next run, even those where nothing is expected to be due."""
@@ -136,7 +136,7 @@ class SignatureRenewal:
         failed = 0
         pace = Pace()
         for apex in signed:
-            await pace.rest()
+            await pace.throttle()
             try:
                 await self.renew(apex, now_s, pace)
             except (SigningKeyUnusable, Overloaded, ZoneError) as error:
@@ -163,7 +163,7 @@ class SignatureRenewal:
         next_due_in_s = _EARLIEST_RENEWAL_S
         due: list[bytes] = []
         renewed = 0
-        async for batch in pace.batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
+        async for batch in pace.batches(zone.walk_dnssec(), limits.DNSSEC_SCAN_NAMES):
             for owner, node in batch:
                 rrsigs = node[RRSIG].rdatas
                 due_in_s = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in rrsigs]
@@ -171,7 +171,7 @@ class SignatureRenewal:
                 if is_outdated or any(is_due(rrsig, now_s) for rrsig in rrsigs):
                     due.append(owner)
                 # Signatures that aren't renewed now determine when the next scan is needed.
-                remaining_s = [seconds for seconds in due_in_s if seconds >= limits.DNSSEC_AHEAD_S]
+                remaining_s = [seconds for seconds in due_in_s if seconds >= limits.DNSSEC_RENEW_AHEAD_S]
                 next_due_in_s = min([next_due_in_s, *remaining_s])
             if len(due) >= limits.DNSSEC_RENEW_NAMES:
                 renewed += await self._sign(apex, due)
@@ -201,7 +201,7 @@ class KeyRollovers:
 
     name: Final = "rollovers of zone keys"
 
-    def __init__(self, signers: Signers, checker: ServersByDns) -> None:
+    def __init__(self, signers: Signers, checker: ServerChecker) -> None:
         self._signers = signers
         self._changes = signers.changes
         self._zones = signers.changes.zones
@@ -221,7 +221,7 @@ class KeyRollovers:
     @property
     def interval_ms(self) -> int:
         """The first run happens early, but after the first signature renewal, which some stages wait for."""
-        return limits.DNSSEC_ROLLOVER_MS if self._has_run else 2 * limits.DNSSEC_FIRST_LOOK_MS
+        return limits.DNSSEC_ROLLOVER_MS if self._has_run else 2 * limits.DNSSEC_FIRST_SCAN_MS
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         self._has_run = True
@@ -240,7 +240,7 @@ class KeyRollovers:
             for (apex, stage), backoff in self._query_backoff.items()
             if apex in busy_zones
         }
-        await asyncio.gather(*(self._run_step(signer, self.go_on(signer, now_s)) for signer in busy))
+        await asyncio.gather(*(self._run_step(signer, self.advance(signer, now_s)) for signer in busy))
         # Check the DS records when the interval has passed, or if the clock has jumped backwards.
         if not 0 < self._next_ds_check_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:
             self._next_ds_check_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
@@ -287,7 +287,9 @@ class KeyRollovers:
             except NetworkError:
                 return
         problems = [
-            lacking(keys, apex, answer.server, answer.rdatas) for answer in answers if not answer.failure
+            describe_ds_problem(keys, apex, answer.server, answer.rdatas)
+            for answer in answers
+            if not answer.failure
         ]
         if not all(problems):
             self._with_ds.add(apex)
@@ -299,20 +301,20 @@ class KeyRollovers:
 
     def _parent(self, apex: bytes) -> LmdbZone | None:
         """Return the parent zone if it is in this cluster and editable."""
-        parent = parent_here(self._zones, apex)
+        parent = local_parent(self._zones, apex)
         return None if parent is None or parent.presigned is not None or parent.primaries else parent
 
     async def start(self, signer: Signer, now_s: int) -> None:
         """Start the first stage of a rollover now, instead of waiting minutes for the leader's next run."""
         keys = signer.keys()
         if keys is not None and keys.online:
-            await self.go_on(signer, now_s)
+            await self.advance(signer, now_s)
             return
-        if keys is not None and keys.ring.at(Stage.PRESIGN) is not None:
+        if keys is not None and keys.ring.rollover_at(Stage.PRESIGN) is not None:
             await self._run_step(signer, SignatureRenewal(self._changes).renew(signer.apex, now_s, Pace()))
         with suppress(TimeoutError):  # If other servers are slow to answer, leave the rest to the leader.
-            async with asyncio.timeout(limits.DNS_ASK_MS / 1_000):
-                await self._run_step(signer, self.go_on(signer, now_s))
+            async with asyncio.timeout(limits.DNS_QUERY_TIMEOUT_MS / 1_000):
+                await self._run_step(signer, self.advance(signer, now_s))
 
     async def check_parent(self, signer: Signer, now_s: int) -> None:
         """Query the servers that the rollover is waiting for now, ignoring the backoff."""
@@ -323,14 +325,14 @@ class KeyRollovers:
         }
         async with self._slots:
             keys = signer.keys()
-            settle = None if keys is None else keys.ring.at(Stage.SETTLE)
+            settle = None if keys is None else keys.ring.rollover_at(Stage.SETTLE)
             if (
                 keys is not None
                 and settle is not None
                 and await self._is_unregistered(signer.apex, keys.ring)
             ):
                 await _compare_and_swap(signer, keys.ring, with_next_stage(keys.ring, settle, now_s))
-            await self.go_on(signer, now_s)
+            await self.advance(signer, now_s)
 
     async def _is_unregistered(self, apex: bytes, ring: KeyRing) -> bool:
         """Return True if the parent zone answers NXDOMAIN, so no resolver can have cached unsigned answers.
@@ -339,7 +341,7 @@ class KeyRollovers:
         going through its parent.
         """
         has_secondaries = self._zones.has(apex) and self._zones.secondaries(apex)
-        with parent_here(self._zones, apex) or nullcontext() as parent:
+        with local_parent(self._zones, apex) or nullcontext() as parent:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
         try:
@@ -348,7 +350,7 @@ class KeyRollovers:
             return False
         return bool(answers) and all(answer.is_unknown for answer in answers)
 
-    async def go_on(self, signer: Signer, now_s: int) -> None:
+    async def advance(self, signer: Signer, now_s: int) -> None:
         """Advance a signer's rollovers as far as currently possible, and start one for an expired key."""
         for _ in range(2 * len(Stage)):
             with self._zones.reading(signer.apex) as zone:
@@ -356,7 +358,9 @@ class KeyRollovers:
                 keys = signer.keys()
             if keys is None:
                 return
-            exclusive = keys.ring.at(Stage.LEAVE, Stage.SETTLE)  # These stages suspend all other rollovers.
+            exclusive = keys.ring.rollover_at(
+                Stage.LEAVE, Stage.SETTLE
+            )  # These stages suspend all other rollovers.
             active = keys.ring.rollovers if exclusive is None else (exclusive,)
             for rollover in active:
                 ring = await self._next_step(signer, keys, rollover, now_s)
@@ -370,7 +374,11 @@ class KeyRollovers:
                     return
                 new = new_keys([(old.role, old.algorithm)], now_s, keys)
                 ring = with_rollover(keys.ring, new, now_s, online=keys.online)
-            if exclusive is not None and exclusive.stage is Stage.LEAVE and ring.at(Stage.LEAVE) is None:
+            if (
+                exclusive is not None
+                and exclusive.stage is Stage.LEAVE
+                and ring.rollover_at(Stage.LEAVE) is None
+            ):
                 # Every change of the key ring changes the serial, so this fails if an operator has
                 # re-enabled signing in the meantime.
                 await signer.unsign(serial)
@@ -384,11 +392,13 @@ class KeyRollovers:
         apex = signer.apex
         ring = keys.ring
         stage = rollover.stage
-        if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCKS_S:
+        if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCK_SKEW_S:
             # This deadline was set by a clock that was ahead. Restart the wait.
-            return put(ring, rollover, msgspec.structs.replace(rollover, until_s=0, spread_s=0, expires_s=0))
+            return replace_rollover(
+                ring, rollover, msgspec.structs.replace(rollover, until_s=0, spread_s=0, expires_s=0)
+            )
         if rollover.spread_s and now_s >= rollover.spread_s:
-            return put(ring, rollover, await self._check_secondaries(apex, rollover, now_s))
+            return replace_rollover(ring, rollover, await self._check_secondaries(apex, rollover, now_s))
         if now_s < rollover.until_s:
             return ring
         if stage in AT_PARENT:
@@ -401,7 +411,7 @@ class KeyRollovers:
         if stage is Stage.PUBLISH:
             checked = await self._check_other_signers(signer, keys, rollover, now_s)
             if checked.waits_for:
-                return put(ring, rollover, checked)
+                return replace_rollover(ring, rollover, checked)
             ttl_s = max(limits.DNSSEC_DNSKEY_TTL_S, checked.others_ttl_s, ring.foreign_ttl_s)
         elif stage is Stage.WITHDRAW:
             ttl_s = limits.DNSSEC_DNSKEY_TTL_S
@@ -412,7 +422,7 @@ class KeyRollovers:
             if stage is Stage.PRESIGN and not rollover.changes_algorithm:
                 return with_next_stage(ring, rollover, now_s)  # Caches don't need the new ZSK's signatures.
             ttl_s = max(longest_s, rollover.others_ttl_s)
-        return put(ring, rollover, await self._with_deadlines(apex, rollover, ttl_s, now_s))
+        return replace_rollover(ring, rollover, await self._with_deadlines(apex, rollover, ttl_s, now_s))
 
     async def _with_deadlines(
         self, changed_apex: bytes, rollover: Rollover, ttl_s: int, now_s: int
@@ -447,13 +457,13 @@ class KeyRollovers:
             expires_s = max(expires_s, at_s + expire_s)
             # A lagging secondary may still be serving this version.
             last_s = now_s if has_secondaries and at_s + expire_s > now_s else at_s
-            until_s = max(until_s, last_s + refresh_s + retry_s + min(ttl_s, limits.DNSSEC_CACHED_S))
+            until_s = max(until_s, last_s + refresh_s + retry_s + min(ttl_s, limits.DNSSEC_MAX_CACHE_TTL_S))
         # A secondary stops answering after EXPIRE, so there is no need to wait for a longer REFRESH.
-        until_s = min(until_s, now_s + limits.DNSSEC_LONGEST_WAIT_S - limits.DNSSEC_CLOCKS_S)
+        until_s = min(until_s, now_s + limits.DNSSEC_LONGEST_WAIT_S - limits.DNSSEC_CLOCK_SKEW_S)
         spread_s = min(spread_s, now_s + limits.DNSSEC_EXPIRE_S)
         return msgspec.structs.replace(
             rollover,
-            until_s=until_s + limits.DNSSEC_CLOCKS_S,
+            until_s=until_s + limits.DNSSEC_CLOCK_SKEW_S,
             spread_s=spread_s if has_secondaries else 0,
             expires_s=expires_s,
             serial=serial,
@@ -467,7 +477,7 @@ class KeyRollovers:
         """
         changed_apex = apex if self._zones.has(apex) else None
         if rollover.stage in AT_PARENT:
-            with parent_here(self._zones, apex) or nullcontext() as parent:
+            with local_parent(self._zones, apex) or nullcontext() as parent:
                 changed_apex = None if parent is None else parent.apex
         if changed_apex is not None and now_s < rollover.expires_s:
             targets = [parse_target(text) for text in self._zones.secondaries(changed_apex)]
@@ -479,7 +489,7 @@ class KeyRollovers:
                 if not has_change:
                     problem = (
                         f"the secondary {target} lacks the last change of {name_to_text(changed_apex)}, and "
-                        f"may serve the old version until {when_text(rollover.expires_s)}"
+                        f"may serve the old version until {format_utc_time(rollover.expires_s)}"
                     )
                     return msgspec.structs.replace(rollover, waits_for=problem)
         until_s = now_s + rollover.until_s - rollover.spread_s
@@ -508,7 +518,7 @@ class KeyRollovers:
         is_shared = signer.is_shared()
         needed = [ZoneKey(key) for key in rollover.new if not is_shared or key.role & Role.ZSK]
         with self._zones.reading(apex) as zone:
-            if zone is None or not needed or rollover.seen or not (is_shared or keys.ring.came_along):
+            if zone is None or not needed or rollover.seen or not (is_shared or keys.ring.has_imported_keys):
                 return msgspec.structs.replace(rollover, waits_for="")
             names = (zone.node(apex) or {})[NS].rdatas
         if rollover.waits_for and not self._may_query(apex, keys.ring, rollover.stage, now_s):
@@ -543,15 +553,17 @@ class KeyRollovers:
             if answer.failure:
                 problem = f"{answer.server} {answer.failure}"
             else:
-                problem = lacking(keys, apex, answer.server, answer.rdatas)
+                problem = describe_ds_problem(keys, apex, answer.server, answer.rdatas)
             if problem:
                 break
         if not problem and (rollover.until_s or rollover.stage is Stage.JOIN):
             return with_next_stage(ring, rollover, now_s)
-        cached_s = min(ttl_s or limits.DNSSEC_DS_TTL_S, limits.DNSSEC_CACHED_S) + limits.DNSSEC_CLOCKS_S
+        cached_s = (
+            min(ttl_s or limits.DNSSEC_DS_TTL_S, limits.DNSSEC_MAX_CACHE_TTL_S) + limits.DNSSEC_CLOCK_SKEW_S
+        )
         until_s = 0 if problem else now_s + cached_s
         updated = msgspec.structs.replace(rollover, waits_for=problem, others_ttl_s=ttl_s, until_s=until_s)
-        return put(ring, rollover, updated)
+        return replace_rollover(ring, rollover, updated)
 
     async def _change_parent(
         self, parent: LmdbZone, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int
@@ -567,7 +579,9 @@ class KeyRollovers:
         old_ds = node.get(DS)
         if old_ds is not None and old_ds.ttl > rollover.others_ttl_s:
             # Record the TTL before replacing the DS, so that the next leader knows how long to wait.
-            return put(ring, rollover, msgspec.structs.replace(rollover, others_ttl_s=old_ds.ttl))
+            return replace_rollover(
+                ring, rollover, msgspec.structs.replace(rollover, others_ttl_s=old_ds.ttl)
+            )
         if NS not in node:
             # A signed parent would delegate the zone, so this one is unsigned. The DS is added once it does.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
@@ -575,7 +589,7 @@ class KeyRollovers:
             check_allowed(await self._changes.submit(edit))
         if rollover.stage is Stage.JOIN or (rollover.until_s and edit is None):
             return with_next_stage(ring, rollover, now_s)
-        return put(
+        return replace_rollover(
             ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.others_ttl_s, now_s)
         )
 
@@ -606,11 +620,13 @@ async def _compare_and_swap(signer: Signer, old: KeyRing, new: KeyRing) -> bool:
 
 def _desired_ds(signer: Signer, keys: ZoneKeys, current: Collection[bytes]) -> list[bytes]:
     """Return the DS records that a parent zone in this cluster should have, including other providers'."""
-    if keys.ring.at(Stage.LEAVE) is not None:
+    if keys.ring.rollover_at(Stage.LEAVE) is not None:
         return []
     ours = [key.dnskey for key in keys.published] if signer.is_shared() else []
-    others = [ds for ds in current if ours and not any(refers_to(ds, signer.apex, dnskey) for dnskey in ours)]
-    return [*others, *(ds_of(signer.apex, key.dnskey) for key in keys.submitted)]
+    others = [
+        ds for ds in current if ours and not any(ds_matches_key(ds, signer.apex, dnskey) for dnskey in ours)
+    ]
+    return [*others, *(build_ds(signer.apex, key.dnskey) for key in keys.submitted)]
 
 
 class _ZoneVersion(NamedTuple):
@@ -636,7 +652,9 @@ def _replaced_version(difference: ZoneDifference, stage: Stage, now_s: int) -> _
     ttls_s = [record.ttl for record in difference.removed if rrtype in (0, record.rrtype)]
     # A diff has no timestamp, so derive one from the inception of the new SOA's signatures.
     rrsigs = [
-        record.rdata for record in difference.added if record.rrtype == RRSIG and covered(record.rdata) == SOA
+        record.rdata
+        for record in difference.added
+        if record.rrtype == RRSIG and type_covered(record.rdata) == SOA
     ]
     signed_s = [now_s - seconds_valid(rrsig, now_s) + limits.DNSSEC_INCEPTION_S for rrsig in rrsigs]
     return _ZoneVersion(max(signed_s, default=0), soa_timers(soa), max(ttls_s, default=0))

@@ -42,7 +42,7 @@ class ServerAnswer(NamedTuple):
         return () if self.found is None else self.found.rdatas
 
 
-class ServersByDns:
+class ServerChecker:
     """Finds a zone's authoritative servers through a resolver, and queries each of them directly."""
 
     def __init__(self, resolver: DnsClient, port: int = DNS_PORT) -> None:

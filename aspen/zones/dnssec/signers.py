@@ -20,8 +20,15 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, original_ttl
-from aspen.dns.dnssec.rollover import KeyRing, PolicyChange, Stage, ZoneKeys, others_records, with_alone
-from aspen.dns.dnssec.signer import fitting_soa
+from aspen.dns.dnssec.rollover import (
+    KeyRing,
+    PolicyChange,
+    Stage,
+    ZoneKeys,
+    foreign_key_records,
+    with_parent_stage,
+)
+from aspen.dns.dnssec.signer import with_safe_expire
 from aspen.dns.server.origin_keys import SIGNED_ORIGIN, signed_origins
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
@@ -31,14 +38,21 @@ from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.ports import propose_setting
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.apply import SIGNING_KEY
-from aspen.state.zones.commands import OPEN_TTL, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus, ZoneUnsign
+from aspen.state.zones.commands import (
+    UNSPECIFIED_TTL,
+    ChangeKind,
+    RecordUpdate,
+    ZoneEdit,
+    ZoneStatus,
+    ZoneUnsign,
+)
 from aspen.zones.edit.changes import ZoneChanges
 from aspen.zones.edit.delegation import (
     child_ds_records,
     delegate,
     delegates,
     find_undelegated,
-    parent_here,
+    local_parent,
     signed_parent,
 )
 from aspen.zones.edit.full_signing import PRESIGNED
@@ -135,7 +149,7 @@ class Signer(ABC):
             keys = self.stored_keys()
             if keys is None:
                 return False
-            return DNSKEY in others_records(self.apex, zone.dnssec_node(self.apex), keys)
+            return DNSKEY in foreign_key_records(self.apex, zone.dnssec_node(self.apex), keys)
 
     async def start_unsigning(self, *, force: bool) -> None:
         """Ask the parent zone to remove the DS or, with `force`, disable signing immediately."""
@@ -143,7 +157,9 @@ class Signer(ABC):
             await self.unsign()
         else:
             await self.change(
-                lambda keys: None if keys.ring.at(Stage.LEAVE) else with_alone(keys.ring, Stage.LEAVE)
+                lambda keys: (
+                    None if keys.ring.rollover_at(Stage.LEAVE) else with_parent_stage(keys.ring, Stage.LEAVE)
+                )
             )
 
     async def _check_children_delegated(self, zone: ZoneReader) -> None:
@@ -196,7 +212,7 @@ class OfflineSigner(Signer):
         result = await self._changes.sign(apex, policy)
         (soa,) = (zones.existing(apex).node(apex) or {})[SOA].rdatas
         if soa_timers(soa) == SOA_TIMES[:3]:  # Adjust the default timers, but not ones the user has chosen.
-            new_soa = RecordUpdate(ChangeKind.ADD, apex, SOA, OPEN_TTL, fitting_soa(soa))
+            new_soa = RecordUpdate(ChangeKind.ADD, apex, SOA, UNSPECIFIED_TTL, with_safe_expire(soa))
             await self._changes.submit(ZoneEdit(apex, (new_soa,)))
         log.info("zone_signed", zone=self.name, serial=result.serial)
 
@@ -222,7 +238,7 @@ class OfflineSigner(Signer):
         if child_ds_records(parent, self.apex):
             return True
         with suppress(SigningKeyUnusable):
-            return self._keys.of(zone_id).ring.at(Stage.LEAVE) is not None
+            return self._keys.of(zone_id).ring.rollover_at(Stage.LEAVE) is not None
         return False
 
     async def unsign(self, serial: int = 0) -> None:
@@ -235,7 +251,7 @@ class OfflineSigner(Signer):
         with self._zones.reading(self.apex) as zone:
             if zone is None:
                 return None
-            async for batch in Pace().batches(zone.walk_dnssec(), limits.DNSSEC_LOOK_NAMES):
+            async for batch in Pace().batches(zone.walk_dnssec(), limits.DNSSEC_SCAN_NAMES):
                 if not all(keys.have_signed(node) for _, node in batch):
                     return None
                 ttls_s = (original_ttl(rrsig) for _, node in batch for rrsig in node[RRSIG].rdatas)
@@ -290,7 +306,7 @@ class OriginSigner(Signer):
         log.info("origin_signed", origin=self.name)
 
     def _check_parent(self) -> None:
-        parent = parent_here(self._zones, self.apex)
+        parent = local_parent(self._zones, self.apex)
         if parent is not None and not delegates(parent, self.apex):
             name = self.name
             zone = name_to_text(parent.apex)
@@ -306,7 +322,7 @@ class OriginSigner(Signer):
 
     async def longest_ttl(self, keys: ZoneKeys) -> int:
         # With online signing, new keys take effect immediately, so only caches need to expire.
-        return limits.DNSSEC_ONLINE_CACHED_S
+        return limits.DNSSEC_ONLINE_MAX_TTL_S
 
     def _last_ring(self) -> tuple[int, ZoneKeys | None]:
         while number := self._last_number():

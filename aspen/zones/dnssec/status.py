@@ -10,19 +10,19 @@ from typing import Final, Literal
 import msgspec
 
 from aspen.base.tasks import Pace
-from aspen.dns.dnssec.keys import Role, ZoneKey, ds_of, key_tag
+from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left
-from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, others_records, when_text
-from aspen.dns.dnssec.signer import expire_fault
+from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, foreign_key_records, format_utc_time
+from aspen.dns.dnssec.signer import check_soa_expire
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import SigningKeyUnusable
-from aspen.limits import DNSSEC_LOOK_NAMES, DNSSEC_REFRESH_S
+from aspen.limits import DNSSEC_REFRESH_S, DNSSEC_SCAN_NAMES
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.signers import Signers
-from aspen.zones.edit.delegation import child_ds_records, find_undelegated, parent_here, signed_parent
+from aspen.zones.edit.delegation import child_ds_records, find_undelegated, local_parent, signed_parent
 
 _NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
 _CANT_DECRYPT: Final = (
@@ -118,7 +118,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
         return SigningStatus(name, zone.serial, False, _NOT_SIGNED.format(name=name), warnings=warnings)
     now_s = int(signers.changes.now_s())
     min_remaining_s = 1 << 31
-    async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_LOOK_NAMES):
+    async for batch in Pace().batches(zone.walk_dnssec(), DNSSEC_SCAN_NAMES):
         rrsigs = (rrsig for _, node in batch for rrsig in node[RRSIG].rdatas)
         min_remaining_s = min(min_remaining_s, *(seconds_left(rrsig, now_s) for rrsig in rrsigs))
     expires_s = now_s + min_remaining_s
@@ -128,7 +128,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     if zone.primaries:
         step = f"{name} is a secondary zone, signed by its primary."
     elif zone.presigned is not None:
-        step = f"Another server signs this zone: import it again before {when_text(expires_s)}."
+        step = f"Another server signs this zone: import it again before {format_utc_time(expires_s)}."
     else:
         try:
             keys = signers.changes.keys.of(zone.zone_id)
@@ -137,7 +137,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
         else:
             dnskey = keys.submitted[0].dnskey
             step = _describe_next_step(signers, apex, keys)
-            if keys.ring.expired(now_s) is not None and DNSKEY in others_records(apex, dnssec, keys):
+            if keys.ring.expired(now_s) is not None and DNSKEY in foreign_key_records(apex, dnssec, keys):
                 step = (
                     f"A key has reached the end of its lifetime. Another provider also signs the zone, so "
                     f"run `aspen zone rollover {name}`, then give that provider the new key."
@@ -145,7 +145,7 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     if not step or (expires_s <= now_s and zone.presigned is None):
         step = _describe_renewal(now_s, renews_s, expires_s)
     status = await _signed_status(signers, zone, step, dnskey, keys)
-    fault = "" if keys is None else expire_fault(apex, (zone.node(apex) or {})[SOA])
+    fault = "" if keys is None else check_soa_expire(apex, (zone.node(apex) or {})[SOA])
     warnings = (*status.warnings, fault) if fault else status.warnings
     return msgspec.structs.replace(
         status, renews_at_ms=renews_s * 1_000, expires_at_ms=expires_s * 1_000, warnings=warnings
@@ -157,8 +157,8 @@ async def _signed_status(
 ) -> SigningStatus:
     """Build the status of a signed zone or origin. `keys` is None if this node doesn't have the keys."""
     name = name_to_text(zone.apex)
-    is_leaving = keys is not None and keys.ring.at(Stage.LEAVE) is not None
-    parent = parent_here(signers.changes.zones, zone.apex)
+    is_leaving = keys is not None and keys.ring.rollover_at(Stage.LEAVE) is not None
+    parent = local_parent(signers.changes.zones, zone.apex)
     return SigningStatus(
         zone=name,
         serial=zone.serial,
@@ -167,7 +167,7 @@ async def _signed_status(
         key_tag=key_tag(dnskey),
         algorithm=dnskey[_ALGORITHM_OFFSET],
         dnskey=format_rdata(DNSKEY, dnskey),
-        ds="" if is_leaving else format_rdata(DS, ds_of(zone.apex, dnskey)),
+        ds="" if is_leaving else format_rdata(DS, build_ds(zone.apex, dnskey)),
         warnings=tuple(
             f"this cluster also serves {child}, but {name} doesn't delegate it: resolvers reject its answers "
             f"until you run `aspen record set --zone {name} {child} NS <server>`"
@@ -183,8 +183,8 @@ def _describe_next_step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
     """Describe the next step for the keys, or return an empty string if there is none."""
     zones = signers.changes.zones
     rollovers = keys.ring.rollovers
-    is_waiting = not rollovers or keys.ring.at(Stage.JOIN) is not None
-    parent = parent_here(zones, apex)
+    is_waiting = not rollovers or keys.ring.rollover_at(Stage.JOIN) is not None
+    parent = local_parent(zones, apex)
     if is_waiting and parent is not None and signed_parent(zones, signers.origins, apex) is None:
         return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent.apex)}`."
     return (
@@ -196,7 +196,9 @@ def _describe_next_step(signers: Signers, apex: bytes, keys: ZoneKeys) -> str:
 
 def _most_urgent(ring: KeyRing) -> Rollover:
     """Choose the rollover to report, preferring one without a deadline, which may need the operator."""
-    return ring.at(Stage.LEAVE, Stage.SETTLE) or min(ring.rollovers, key=lambda rollover: rollover.until_s)
+    return ring.rollover_at(Stage.LEAVE, Stage.SETTLE) or min(
+        ring.rollovers, key=lambda rollover: rollover.until_s
+    )
 
 
 def _step_statuses(ring: KeyRing) -> tuple[StepStatus, ...]:
@@ -227,14 +229,14 @@ def _key_statuses(keys: ZoneKeys) -> tuple[KeyStatus, ...]:
 
 def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     """Describe a rollover's next step. A stage without a deadline is waiting for an event instead."""
-    on = f"On {when_text(rollover.until_s)}" if rollover.until_s else ""
+    on = f"On {format_utc_time(rollover.until_s)}" if rollover.until_s else ""
     detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
     ds = f"the DS record from `aspen zone ds {name}`"
     if rollover.spread_s and detail:
         return f"The next step is delayed: {rollover.waits_for}."
     match rollover.stage:
         case Stage.SETTLE if may_have_ds:
-            later = f"on {when_text(rollover.until_s)}" if on else "later"
+            later = f"on {format_utc_time(rollover.until_s)}" if on else "later"
             return f"If the parent zone has {ds} already, leave it there. If not, add it {later}."
         case Stage.SETTLE if on:
             return f"{on}, when unsigned answers have expired from caches, the parent zone can get {ds}."
@@ -273,7 +275,7 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
 
 
 def _describe_renewal(now_s: int, renews_s: int, expires_s: int) -> str:
-    expiry = when_text(expires_s)
+    expiry = format_utc_time(expires_s)
     if expires_s <= now_s:
         return (
             f"Signatures expired on {expiry}: validators reject answers until the cluster has a leader that "
@@ -283,4 +285,6 @@ def _describe_renewal(now_s: int, renews_s: int, expires_s: int) -> str:
         return (
             f"The leader renews the signatures before they start to expire on {expiry}; no action is needed."
         )
-    return f"The next signatures are renewed automatically on {when_text(renews_s)}; no action is needed."
+    return (
+        f"The next signatures are renewed automatically on {format_utc_time(renews_s)}; no action is needed."
+    )

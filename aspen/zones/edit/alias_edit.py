@@ -16,9 +16,9 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import InputError, ZoneError
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
-from aspen.state.zones.commands import OPEN_TTL, ChangeKind, RecordUpdate
+from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.edit.proposing import Terms, check_editable
+from aspen.zones.edit.proposing import ChangeMetadata, check_editable
 
 
 def deletes_alias(update: RecordUpdate) -> bool:
@@ -55,7 +55,7 @@ class AliasEdit:
             raise InputError("the name is too long for an ALIAS")
         if owner not in self.after and len(self._other_aliases) + len(self.after) >= limits.ALIASES:
             raise InputError(f"the cluster has reached the limit of {limits.ALIASES} ALIAS records")
-        if ttl == OPEN_TTL:
+        if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
         self.after[owner] = Alias(self._apex, owner, name_to_text(target), ttl)
 
@@ -90,7 +90,7 @@ class AliasEdit:
         ]
 
     def displaced(self, zone: LmdbZone, updates: Sequence[RecordUpdate]) -> tuple[ZoneRecord, ...]:
-        """Return the address records that new aliases will overwrite, for `ZoneBy.displaced`.
+        """Return the address records that new aliases will overwrite, for `ZoneAttributed.displaced`.
 
         RRsets that the updates change explicitly are omitted.
         """
@@ -102,7 +102,7 @@ class AliasEdit:
                     records += [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
         return tuple(records)
 
-    def attach_to(self, metadata: Terms) -> Terms:
+    def attach_to(self, metadata: ChangeMetadata) -> ChangeMetadata:
         """Return a copy of `metadata` that carries the setting changes of this edit."""
         deleted = [owner for owner in self.before if owner not in self.after]
         changed = [alias for owner, alias in self.after.items() if alias != self.before.get(owner)]

@@ -15,7 +15,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.lookup import KeySource, View, locate, parent_of, resolve
+from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, locate, resolve
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.server.external_source import UnknownKey
 from aspen.dns.wire.message import AAAA, CNAME, A, Rcode
@@ -75,7 +75,7 @@ class Aliases:
         await propose_setting(self._proposer, SettingDelete(alias_setting(alias.apex, alias.owner)))
 
 
-class AliasDuty:
+class AliasTask:
     """Periodic leader task that copies the addresses of ALIAS targets into zones."""
 
     name = "aliases"
@@ -92,7 +92,7 @@ class AliasDuty:
         if view is None:
             return False
         if view.services is not None:  # Round-robin rotation would change the zone on every run.
-            view = view._replace(services=view.services.without_turns())
+            view = view._replace(services=view.services.without_rotation())
         self._failed = {
             alias: at_ms
             for alias, at_ms in self._failed.items()
@@ -106,7 +106,7 @@ class AliasDuty:
         for alias in aliases:
             if alias in self._failed:
                 continue
-            await pace.rest()
+            await pace.throttle()
             try:
                 with pace:
                     updates = _address_updates(view, alias)
@@ -193,12 +193,12 @@ def _leads_into_loop(view: View, alias: Alias, targets: Mapping[tuple[bytes, byt
 def _answering_owner(view: View, name: bytes) -> tuple[bytes, bytes]:
     """Return the apex and the owner name that answer for `name`. The owner may be a wildcard (RFC 4592)."""
     zone = locate(view, name, A)
-    if zone is None or isinstance(zone, KeySource):
+    if zone is None or isinstance(zone, PacketLocation):
         return b"", name
     if zone.node(name) is not None:
         return zone.apex, name
     while zone.node(name) is None:
-        name = parent_of(name)
+        name = get_parent_name(name)
     return zone.apex, b"\x01*" + name
 
 

@@ -19,16 +19,16 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS, CNAME, NS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.acl import stored_acl
-from aspen.dns.zones.import_checks import ImportReview, Remark
+from aspen.dns.zones.import_checks import ImportValidator, Remark
 from aspen.dns.zones.record_input import (
     NewZone,
     RecordChange,
     apex_from_text,
-    changed_settings,
-    checked_settings,
+    apply_setting_changes,
     new_zone_records,
     read_alias,
     read_changes,
+    validate_zone_settings,
 )
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
@@ -38,7 +38,7 @@ from aspen.state.level import KEYED_ACL_LEVEL, required_level
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
-    OPEN_TTL,
+    UNSPECIFIED_TTL,
     Author,
     ChangeKind,
     RecordUpdate,
@@ -55,10 +55,16 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.update import compute_update
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
-from aspen.zones.edit.delegation import parent_here
+from aspen.zones.edit.delegation import local_parent
 from aspen.zones.edit.full_signing import with_zonemd_removed
 from aspen.zones.edit.importing import ImportResult, ZoneImport
-from aspen.zones.edit.proposing import PlainChanges, Terms, check_editable, check_result, wait_for_level
+from aspen.zones.edit.proposing import (
+    ChangeMetadata,
+    UnsignedChanges,
+    check_editable,
+    check_result,
+    wait_for_level,
+)
 from aspen.zones.edit.staging import Stage
 
 log = structlog.get_logger("aspen.dns.updates")
@@ -80,7 +86,7 @@ class ZoneAuthor:
 
     def __init__(
         self,
-        changes: PlainChanges,
+        changes: UnsignedChanges,
         author: Author | None = None,
         check_permissions: PermissionCheck | None = None,
     ) -> None:
@@ -88,7 +94,7 @@ class ZoneAuthor:
         self._changes = changes
         self._proposer = changes.proposer
         self._zones = changes.zones
-        self._metadata = Terms(author)
+        self._metadata = ChangeMetadata(author)
         self._check_permissions = check_permissions
 
     def on_behalf_of(self, author: Author, check_permissions: PermissionCheck | None = None) -> ZoneAuthor:
@@ -98,13 +104,13 @@ class ZoneAuthor:
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)
         records = new_zone_records(new, apex, _FIRST_SERIAL)
-        settings = checked_settings(new.settings)
+        settings = validate_zone_settings(new.settings)
         command = ZoneCreate(apex, settings, tuple(records))
         return await self._propose_settings(command, [record_text(record) for record in records])
 
     async def configure(self, apex: bytes, changes: dict[str, Any]) -> ZoneSettings:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        settings = changed_settings(self._zones.existing(apex).settings, changes)
+        settings = apply_setting_changes(self._zones.existing(apex).settings, changes)
         await self._propose_settings(ZoneConfigure(apex, settings))
         return settings
 
@@ -143,7 +149,7 @@ class ZoneAuthor:
         return result
 
     def _restore_delegation(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
-        parent = parent_here(self._zones, apex)
+        parent = local_parent(self._zones, apex)
         if not records or parent is None or NS in (parent.node(apex) or ()):
             return None
         return ZoneEdit(parent.apex, tuple(RecordUpdate(ChangeKind.ADD, *record) for record in records))
@@ -153,14 +159,14 @@ class ZoneAuthor:
     ) -> ZoneResult:
         """Apply the changes atomically.
 
-        The limit is `ZONE_BATCH_RECORDS` records, or `ZONE_STEP_RECORDS` if `large` is set.
+        The limit is `ZONE_BATCH_RECORDS` records, or `ZONE_DIFF_COMMAND_RECORDS` if `large` is set.
         """
         if not self._zones.has(apex):  # The zone may be so new that this replica doesn't have it yet.
             await self._proposer.barrier(Consistency.CONSISTENT)
         default_ttl_s = self._zones.existing(apex).settings.default_ttl_s
         if large:
             updates, record_texts = await asyncio.to_thread(
-                _parse_changes, changes, apex, default_ttl_s, limits.ZONE_STEP_RECORDS
+                _parse_changes, changes, apex, default_ttl_s, limits.ZONE_DIFF_COMMAND_RECORDS
             )
         else:
             updates, record_texts = _parse_changes(changes, apex, default_ttl_s, limits.ZONE_BATCH_RECORDS)
@@ -209,13 +215,15 @@ class ZoneAuthor:
             result = await self._rewrite(command, metadata, record_texts)
         except LevelTooLow:
             with self._zones.reading(apex) as zone:
-                fallback = None if zone is None else as_update(command, zone)
+                fallback = None if zone is None else to_strict_update(command, zone)
             if fallback is None:
                 raise
             result = await self._propose(fallback, metadata, record_texts)
         return msgspec.structs.replace(result, changed=result.changed + len(metadata.aliases))
 
-    async def _rewrite(self, command: ZoneEdit, metadata: Terms, record_texts: Sequence[str]) -> ZoneResult:
+    async def _rewrite(
+        self, command: ZoneEdit, metadata: ChangeMetadata, record_texts: Sequence[str]
+    ) -> ZoneResult:
         """Apply an edit that is too large for one command by importing an edited copy of the zone."""
         for _ in range(limits.ZONE_REWRITE_TRIES):
             await self._proposer.barrier(Consistency.CONSISTENT)
@@ -257,7 +265,9 @@ class ZoneAuthor:
             edit.apply(update)
         return await self._replace(apex, nodes, edit.attach_to(self._metadata._replace(serial=serial)))
 
-    async def _replace(self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], metadata: Terms) -> ZoneResult:
+    async def _replace(
+        self, apex: bytes, nodes: Iterable[tuple[bytes, Node]], metadata: ChangeMetadata
+    ) -> ZoneResult:
         async with Stage(self._proposer, apex, Pace()) as stage:
             async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
                 for owner, node in batch:
@@ -286,7 +296,7 @@ class ZoneAuthor:
         If `exact` is given, it is called with those ALIAS records and may reject them. The zone then ends up
         with exactly the file's aliases: an invalid alias fails the import, and no existing alias is kept.
         """
-        review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        review = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._start_import(apex, replace, review, settings) as zone_import:
             await zone_import.read(chunks, aliases)
             metadata = self._metadata
@@ -302,7 +312,7 @@ class ZoneAuthor:
 
     def _imported_aliases(
         self, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
-    ) -> tuple[Terms, list[Remark]]:
+    ) -> tuple[ChangeMetadata, list[Remark]]:
         """Return the metadata that stores the aliases of an imported file, and any warnings.
 
         The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
@@ -325,7 +335,7 @@ class ZoneAuthor:
                 )
             try:
                 (record,) = read_alias(alias, apex).records
-                edit.set(record.owner, record.rdata, OPEN_TTL if alias.ttl is None else alias.ttl)
+                edit.set(record.owner, record.rdata, UNSPECIFIED_TTL if alias.ttl is None else alias.ttl)
             except InputError as error:
                 if exact:
                     raise
@@ -342,13 +352,13 @@ class ZoneAuthor:
         presigned: bool = False,
     ) -> ImportResult:
         """Import the records of a zone transfer. The options are the same as for a zone file."""
-        review = ImportReview(apex, drop_dnssec=drop_dnssec, presigned=presigned)
+        review = ImportValidator(apex, drop_dnssec=drop_dnssec, presigned=presigned)
         async with await self._start_import(apex, replace, review, None) as zone_import:
             await zone_import.receive(batches)
             return await zone_import.activate(self._changes, None, replace, self._metadata)
 
     async def _start_import(
-        self, apex: bytes, replace: bool, review: ImportReview, settings: ZoneSettings | None
+        self, apex: bytes, replace: bool, review: ImportValidator, settings: ZoneSettings | None
     ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
         existing = self._zones.get(apex)
@@ -360,7 +370,7 @@ class ZoneAuthor:
         return ZoneImport(self._proposer, apex, (settings or ZoneSettings()).default_ttl_s, review)
 
     async def _propose(
-        self, command: ZoneCommand, metadata: Terms, record_texts: Sequence[str] = ()
+        self, command: ZoneCommand, metadata: ChangeMetadata, record_texts: Sequence[str] = ()
     ) -> ZoneResult:
         try:
             return check_result(await self._changes.submit(command, metadata), record_texts)
@@ -381,9 +391,9 @@ def _parse_changes(
         elif edit.removes == "rrset":
             updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, edit.rrtype or 0))
         kind = ChangeKind.DELETE_RECORD if edit.removes == "records" else ChangeKind.ADD
-        ttl = OPEN_TTL if edit.ttl is None else edit.ttl
+        ttl = UNSPECIFIED_TTL if edit.ttl is None else edit.ttl
         updates += [RecordUpdate(kind, owner, rrtype, ttl, rdata) for owner, rrtype, _, rdata in edit.records]
-        record_texts += [edit.shown] * (len(updates) - start - len(edit.records))
+        record_texts += [edit.text] * (len(updates) - start - len(edit.records))
         record_texts += [_describe_record(record, edit.ttl) for record in edit.records]
     return updates, record_texts
 
@@ -394,7 +404,7 @@ def _describe_record(record: ZoneRecord, ttl: int | None) -> str:
     return text if ttl is not None else text.replace(f" {record.ttl} IN ", " IN ", 1)
 
 
-def as_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
+def to_strict_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
     """Convert an edit to a `ZoneUpdate`, for a cluster at feature level 1.
 
     Missing TTLs are filled in from this replica. Returns None if a TTL is outside the range that a strict
@@ -414,7 +424,7 @@ def as_update(edit: ZoneEdit, zone: ZoneReader) -> ZoneUpdate | None:
             ttls[owner].pop(rrtype, None)
         elif change.kind is ChangeKind.ADD:
             ttl = change.ttl
-            if ttl == OPEN_TTL:
+            if ttl == UNSPECIFIED_TTL:
                 ttl = ttls[owner].get(rrtype, zone.settings.default_ttl_s)
             if not limits.ZONE_TTL_MIN_S <= ttl <= limits.ZONE_TTL_MAX_S:
                 return None

@@ -20,7 +20,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Tasks
-from aspen.dns.dnssec.records import DNSKEY, Part, part_of
+from aspen.dns.dnssec.records import DNSKEY, ZonePart, zone_part
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_to_text
@@ -29,7 +29,7 @@ from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
 from aspen.state.commands import validate_command
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
-from aspen.state.zone_cost import check_work
+from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones.commands import (
     ChangeKind,
     ZoneActivate,
@@ -39,8 +39,8 @@ from aspen.state.zones.commands import (
     ZoneEdit,
     ZonePresigned,
     ZoneResult,
+    ZoneSignedDiff,
     ZoneStatus,
-    ZoneStep,
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZones
@@ -48,8 +48,8 @@ from aspen.state.zones.recording import serial_mismatch
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.edit.delegation import parent_edit
 from aspen.zones.edit.full_signing import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
-from aspen.zones.edit.proposing import AUTOMATIC, PlainChanges, Terms, propose_zone
-from aspen.zones.edit.signed_changes import Drafts, Encryptor, KeyRingUpdate, KeyStore, SignedChange
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, UnsignedChanges, propose_zone
+from aspen.zones.edit.signed_changes import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
 
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
@@ -61,11 +61,11 @@ _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
 
 class _QueuedChange(NamedTuple):
     command: ZoneUpdate | ZoneEdit
-    metadata: Terms
+    metadata: ChangeMetadata
     result: asyncio.Future[ZoneResult]
 
 
-class ZoneChanges(PlainChanges):
+class ZoneChanges(UnsignedChanges):
     """Signs and proposes zone changes. Each node has one instance.
 
     Every method can raise `ZoneError` or `ProposalError`.
@@ -79,13 +79,13 @@ class ZoneChanges(PlainChanges):
         self._store = zones.store
         self.now_s = now_s
         self.keys = KeyStore(LmdbSettings(zones.store), seal)
-        self._drafts = Drafts(zones.store, self.keys, now_s)
+        self._drafts = ChangeSigner(zones.store, self.keys, now_s)
         self._full_signer = FullZoneSigner(proposer, zones.store, self._drafts)
         self._queues: dict[bytes, deque[_QueuedChange]] = {}
         """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()
 
-    async def submit(self, command: ZoneCommand, metadata: Terms = AUTOMATIC) -> ZoneResult:
+    async def submit(self, command: ZoneCommand, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
         """Apply a command, signing the change if the zone is signed. May also raise `CommandTooLarge`."""
         if isinstance(command, ZonePresigned):
             return await self._full_signer.serve_presigned(command, metadata)
@@ -126,7 +126,7 @@ class ZoneChanges(PlainChanges):
             await _back_off(conflicts)
         return False
 
-    async def _attempt(self, command: ZoneCommand, metadata: Terms) -> ZoneResult | ZoneActivate:
+    async def _attempt(self, command: ZoneCommand, metadata: ChangeMetadata) -> ZoneResult | ZoneActivate:
         """Try the command once. Return its result, or an updated command to retry with."""
         if isinstance(command, ZoneUpdate | ZoneEdit):
             return await self._change_records(command, metadata)
@@ -143,7 +143,7 @@ class ZoneChanges(PlainChanges):
             return PRESIGNED_READ_ONLY
         return result if apex is None else await self._full_signer.replace(apex, command, metadata)
 
-    async def _parent_diff(self, command: ZoneCommand) -> ZoneStep | None:
+    async def _parent_diff(self, command: ZoneCommand) -> ZoneSignedDiff | None:
         """Wrap the command in a change of its signed parent zone, or return None if the parent is
         unaffected."""
         if not isinstance(command, ZoneCreate | ZoneActivate | ZoneDelete):
@@ -165,7 +165,7 @@ class ZoneChanges(PlainChanges):
 
     # --- record changes -----------------------------------------------------------------------
 
-    async def _change_records(self, command: ZoneUpdate | ZoneEdit, metadata: Terms) -> ZoneResult:
+    async def _change_records(self, command: ZoneUpdate | ZoneEdit, metadata: ChangeMetadata) -> ZoneResult:
         apex = command.apex
         info = self.zones.info(apex)
         if info is None or not info.signatures_id or info.primaries:
@@ -181,12 +181,12 @@ class ZoneChanges(PlainChanges):
             raise error from None
         except CommandError as error:
             raise ZoneError.Limit(str(error)) from None
-        check_work(self._store, command)
+        check_zone_cost(self._store, command)
         queue = self._queues.get(apex)
         if queue is None:
             queue = self._queues[apex] = deque()
             self._tasks.start(self._drain_queue(apex, queue), "changes of a signed zone")
-        elif len(queue) >= limits.DNSSEC_WAITING:
+        elif len(queue) >= limits.DNSSEC_QUEUED_CHANGES:
             raise Overloaded("too many changes to this zone are queued: try again")
         change = _QueuedChange(command, metadata, asyncio.get_running_loop().create_future())
         queue.append(change)
@@ -221,7 +221,7 @@ class ZoneChanges(PlainChanges):
                 change.result.set_result(results[index])
 
     async def _apply_batch(
-        self, commands: list[ZoneUpdate | ZoneEdit], metadata: Terms
+        self, commands: list[ZoneUpdate | ZoneEdit], metadata: ChangeMetadata
     ) -> list[ZoneResult] | None:
         """Apply changes to distinct names in one command. Return None if they must be applied one by one."""
         updates = tuple(update for command in commands for update in command.changes)
@@ -236,14 +236,14 @@ class ZoneChanges(PlainChanges):
             return [result] * len(commands)
         diff = (*draft.command.removed, *draft.command.added)
         changed_owners = [
-            record.owner for record in diff if part_of(record, draft.command.apex) is Part.RECORDS
+            record.owner for record in diff if zone_part(record, draft.command.apex) is ZonePart.RECORDS
         ]
         return [
             msgspec.structs.replace(draft.result, changed=sum(owner in owners for owner in changed_owners))
             for owners in map(_batchable_owners, commands)
         ]
 
-    async def _apply_single(self, command: ZoneUpdate | ZoneEdit, metadata: Terms) -> ZoneResult:
+    async def _apply_single(self, command: ZoneUpdate | ZoneEdit, metadata: ChangeMetadata) -> ZoneResult:
         draft = await self._draft(command)
         if isinstance(draft, ZoneResult):
             # The change looks invalid or redundant, but the replica may be stale. Catch up and check again.
@@ -292,7 +292,7 @@ def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
     batch = [first]
     owners = _batchable_owners(first.command)
     size = len(first.command.changes)
-    while queue and owners and first.metadata == queue[0].metadata == Terms(first.metadata.author):
+    while queue and owners and first.metadata == queue[0].metadata == ChangeMetadata(first.metadata.author):
         next_owners = _batchable_owners(queue[0].command)
         size += len(queue[0].command.changes)
         is_same_type = type(queue[0].command) is type(first.command)

@@ -15,9 +15,9 @@ from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
-from aspen.limits import DNSSEC_LOOK_NAMES
+from aspen.limits import DNSSEC_SCAN_NAMES
 from aspen.state.zones.commands import (
-    OPEN_TTL,
+    UNSPECIFIED_TTL,
     ChangeKind,
     RecordUpdate,
     ZoneActivate,
@@ -28,7 +28,7 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.edit.proposing import PlainChanges
+from aspen.zones.edit.proposing import UnsignedChanges
 
 NodeLookup = Callable[[bytes], Node | None]
 """A function that returns the records of a name in one zone."""
@@ -36,7 +36,7 @@ _Updates = list[RecordUpdate]
 _Rejections = list[tuple[bytes, ZoneResult]]
 
 
-def parent_here(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
+def local_parent(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
     """Return the parent zone, or None if this cluster doesn't serve the zone's direct parent."""
     parent_name = apex[1 + apex[0] :]
     parent = zones.find(parent_name) if parent_name else None
@@ -45,7 +45,7 @@ def parent_here(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
 
 def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:
     """Return the parent zone if this cluster serves it and it is signed."""
-    parent = parent_here(zones, apex)
+    parent = local_parent(zones, apex)
     return parent if parent is not None and (parent.signatures_id or parent.apex in origins) else None
 
 
@@ -66,12 +66,12 @@ async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: Z
     apex = zone.apex
     names: list[str] = []
     below = {origin for origin in origins if origin != apex and relative_to(origin, apex) is not None}
-    async for batch in Pace().batches(below.union(zones.below(apex)), DNSSEC_LOOK_NAMES):
+    async for batch in Pace().batches(below.union(zones.below(apex)), DNSSEC_SCAN_NAMES):
         names += [name_to_text(other) for other in batch if not delegates(zone, other)]
     return sorted(names)
 
 
-async def delegate(changes: PlainChanges, parents: Iterable[bytes]) -> _Rejections:
+async def delegate(changes: UnsignedChanges, parents: Iterable[bytes]) -> _Rejections:
     """Add the missing delegations of child zones to each of `parents`.
 
     Returns the children that couldn't be delegated, each with the rejection. Raises `ZoneError` or
@@ -83,8 +83,8 @@ async def delegate(changes: PlainChanges, parents: Iterable[bytes]) -> _Rejectio
     for parent in parents:
         with pace:
             children = zones.below(parent)
-        await pace.rest()
-        async for batch in pace.batches(children, DNSSEC_LOOK_NAMES):
+        await pace.throttle()
+        async for batch in pace.batches(children, DNSSEC_SCAN_NAMES):
             candidates = [(apex, _missing_delegation(zones, apex, parent)) for apex in batch]
             missing = [(apex, updates) for apex, updates in candidates if updates]
             if missing:
@@ -95,14 +95,14 @@ async def delegate(changes: PlainChanges, parents: Iterable[bytes]) -> _Rejectio
 def _missing_delegation(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> _Updates:
     """Return the updates that delegate a zone from `parent_apex`, or none if that isn't its direct parent."""
     child = zones.get(apex)
-    parent = parent_here(zones, apex)
+    parent = local_parent(zones, apex)
     if child is None or not child.settings.enabled or parent is None or parent.apex != parent_apex:
         return []
     return _delegation_updates(parent.node, apex, child.node)
 
 
 async def _add_delegations(
-    changes: PlainChanges, parent: bytes, missing: Sequence[tuple[bytes, _Updates]]
+    changes: UnsignedChanges, parent: bytes, missing: Sequence[tuple[bytes, _Updates]]
 ) -> _Rejections:
     """Add the delegations in one command. If it is rejected, bisect to find the zones that cause it."""
     result = await changes.submit(
@@ -123,7 +123,7 @@ def replace_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEd
     """Return the edit that replaces a child's DS records in `parent`, keeping their TTL, or None if equal."""
     old = set(child_ds_records(parent, apex))
     new = set(rdatas)
-    changes = [RecordUpdate(ChangeKind.ADD, apex, DS, OPEN_TTL, rdata) for rdata in sorted(new - old)]
+    changes = [RecordUpdate(ChangeKind.ADD, apex, DS, UNSPECIFIED_TTL, rdata) for rdata in sorted(new - old)]
     changes += [RecordUpdate(ChangeKind.DELETE_RECORD, apex, DS, 0, rdata) for rdata in sorted(old - new)]
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
@@ -133,7 +133,7 @@ def parent_edit(
 ) -> ZoneEdit | None:
     """Return the edit that a signed parent zone needs when `command` creates or deletes a child, if any."""
     child = zones.get(apex)
-    parent = parent_here(zones, apex)
+    parent = local_parent(zones, apex)
     if parent is None or not parent.signatures_id:
         return None
     if isinstance(command, ZoneDelete):

@@ -24,8 +24,8 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
-from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, others_records
-from aspen.dns.dnssec.signer import Before, sign_zone
+from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, foreign_key_records
+from aspen.dns.dnssec.signer import PreviousRecords, sign_zone
 from aspen.dns.dnssec.verify import Fault, ZoneVerifier
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.rrset import RRset
@@ -52,8 +52,8 @@ from aspen.state.zones.content import Content, changed_names, content_prefix, re
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import advance_serial, diff_nodes, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
-from aspen.zones.edit.proposing import AUTOMATIC, Terms, propose_zone, wait_until_all_can_sign
-from aspen.zones.edit.signed_changes import Drafts, dnssec_difference
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone, wait_until_all_can_sign
+from aspen.zones.edit.signed_changes import ChangeSigner, dnssec_difference
 from aspen.zones.edit.staging import Stage
 
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
@@ -88,14 +88,14 @@ class _SigningJob(NamedTuple):
 class FullZoneSigner:
     """Runs the DNSSEC operations that cover a whole zone."""
 
-    def __init__(self, proposer: Proposer, store: TableStore, drafts: Drafts) -> None:
+    def __init__(self, proposer: Proposer, store: TableStore, drafts: ChangeSigner) -> None:
         self._proposer = proposer
         self._store = store
         self._drafts = drafts
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone that Aspen doesn't sign yet. Raises `ZoneError` or `ProposalError`."""
-        previous: Before | None = None
+        previous: PreviousRecords | None = None
         with ExitStack() as transactions:
             zone = self._info(transactions.enter_context(self._store.read()), apex)
             now_s = int(self._drafts.now_s())
@@ -127,7 +127,9 @@ class FullZoneSigner:
                     return result
         raise Overloaded("the zone is changing faster than it can be signed: try again")
 
-    async def replace(self, apex: bytes, command: ZoneActivate, metadata: Terms) -> ZoneResult | ZoneActivate:
+    async def replace(
+        self, apex: bytes, command: ZoneActivate, metadata: ChangeMetadata
+    ) -> ZoneResult | ZoneActivate:
         """Sign an import that replaces a signed zone, and activate it.
 
         If a concurrent change interferes, returns the command to retry with instead of a result.
@@ -173,7 +175,9 @@ class FullZoneSigner:
             raise ZoneError.ImportLost("the import was abandoned: start it again")
         return stage.content_id
 
-    def _previous_records(self, apex: bytes, records: tuple[Txn, int], dnssec: tuple[Txn, int]) -> Before:
+    def _previous_records(
+        self, apex: bytes, records: tuple[Txn, int], dnssec: tuple[Txn, int]
+    ) -> PreviousRecords:
         """Return a lookup of a name's earlier records and DNSSEC records, so that signatures can be reused.
 
         `records` and `dnssec` each consist of a transaction and a content ID.
@@ -191,7 +195,7 @@ class FullZoneSigner:
         return lookup
 
     async def _sign_and_stage(
-        self, job: _SigningJob, content_id: int, before: Before | None, *keep_alive: Stage
+        self, job: _SigningJob, content_id: int, before: PreviousRecords | None, *keep_alive: Stage
     ) -> Stage:
         """Sign the records of `content_id` and stage the DNSSEC records, keeping other stages alive."""
         apex = job.apex
@@ -210,7 +214,7 @@ class FullZoneSigner:
         if job.imported is None:
             return {}
         signatures = Content(txn, self._store.tables["rrsets"], zone.signatures_id, job.apex)
-        return others_records(job.apex, signatures.get(job.apex), job.keys)
+        return foreign_key_records(job.apex, signatures.get(job.apex), job.keys)
 
     def _unsigned_nodes(self, apex: bytes, txn: Txn, content_id: int) -> Iterator[tuple[bytes, Node]]:
         for relative, node in walk_content(txn, self._store.tables["rrsets"], content_id):
@@ -224,7 +228,7 @@ class FullZoneSigner:
             yield relative + apex, node
 
     async def _activate(
-        self, job: _SigningJob, staged: StagedContent, metadata: Terms = AUTOMATIC
+        self, job: _SigningJob, staged: StagedContent, metadata: ChangeMetadata = AUTOMATIC
     ) -> ZoneResult | None:
         """Activate the staged signatures. Return None if the zone has changed too much to use them."""
         for _ in range(limits.DNSSEC_TRIES):
@@ -293,7 +297,7 @@ class FullZoneSigner:
 
     # --- presigned zones ----------------------------------------------------------------------
 
-    async def serve_presigned(self, command: ZonePresigned, metadata: Terms) -> ZoneResult:
+    async def serve_presigned(self, command: ZonePresigned, metadata: ChangeMetadata) -> ZoneResult:
         """Verify the signatures of a presigned import and activate it. Raises `ZoneError` or
         `ProposalError`."""
         await wait_until_all_can_sign(LmdbSettings(self._store))
@@ -313,7 +317,7 @@ class FullZoneSigner:
             async for fault in _paced(verifier.faults(), pace, stages):
                 if fault:
                     faults.append(fault)
-                if len(faults) == limits.MASTER_MISTAKES:
+                if len(faults) == limits.ZONE_FILE_ERRORS:
                     break
         if faults:
             mistakes = [Remark(0, str(fault), PRESIGNED) for fault in faults]
@@ -346,7 +350,7 @@ async def _paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Stage])
     while True:
         with pace:
             batch = list(islice(results, limits.DNSSEC_SIGN_NAMES))
-        await pace.rest()
+        await pace.throttle()
         for stage in keep_alive:
             await stage.keep_alive()
         if not batch:

@@ -9,7 +9,7 @@ from typing import ClassVar, Final, NamedTuple
 from aspen import limits
 from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.commands import Way, ZoneForget
+from aspen.state.zones.commands import Way, ZoneTrimHistory
 from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span
 
 
@@ -36,26 +36,26 @@ class HistoryExpiry:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         cutoffs = _Cutoffs(
             entries_ms=self._cutoff_ms(limits.HISTORY_MS),
-            contents_ms=self._cutoff_ms(limits.HISTORY_KEPT_MS),
-            latest_ms=now_ms + limits.HISTORY_KEPT_MS,
+            contents_ms=self._cutoff_ms(limits.HISTORY_COPY_RETENTION_MS),
+            latest_ms=now_ms + limits.HISTORY_COPY_RETENTION_MS,
         )
         for command in await asyncio.to_thread(self._expiry_commands, cutoffs):
             await self._proposer.propose(command)
         return False
 
-    def _expiry_commands(self, cutoffs: _Cutoffs) -> list[ZoneForget]:
+    def _expiry_commands(self, cutoffs: _Cutoffs) -> list[ZoneTrimHistory]:
         """Return the commands that bring all histories within the per-zone and cluster-wide limits."""
         with self._store.read() as txn:
             table = HistoryTable(self._store, txn)
             spans = {apex: _trim_to_zone_limits(table, apex, span, cutoffs) for apex, span in table.spans()}
             max_size = _fair_share(span.size for span in spans.values())
-            commands: list[ZoneForget] = []
+            commands: list[ZoneTrimHistory] = []
             for apex, span in spans.items():
                 while span.size > max_size:
                     span = _without_oldest(table, apex, span)
                 # Each command removes a limited number of entries, oldest first.
-                boundaries = range(span.first, table.span(apex).first, -limits.HISTORY_FORGET_ENTRIES)
-                commands += [ZoneForget(apex, number, 0) for number in reversed(boundaries)]
+                boundaries = range(span.first, table.span(apex).first, -limits.HISTORY_TRIM_ENTRIES)
+                commands += [ZoneTrimHistory(apex, number, 0) for number in reversed(boundaries)]
             return [*commands, *_evict_copies(table, cutoffs)]
 
 
@@ -88,11 +88,11 @@ def _fair_share(sizes: Iterable[int]) -> int:
     return budget // len(ordered) if ordered else limits.HISTORY_BYTES
 
 
-def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneForget]:
+def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneTrimHistory]:
     """Return the commands that evict retained copies of replaced and deleted zones.
 
-    Copies older than `HISTORY_KEPT_MS` are always evicted. If the remaining ones have too many records in
-    total, superseded copies are evicted first, then the rest, oldest first.
+    Copies older than `HISTORY_COPY_RETENTION_MS` are always evicted. If the remaining ones have too many
+    records in total, superseded copies are evicted first, then the rest, oldest first.
     """
     copies = list(table.retained_copies())
     newest = {apex: number for apex, number, _ in copies}
@@ -108,6 +108,8 @@ def _evict_copies(table: HistoryTable, cutoffs: _Cutoffs) -> Iterator[ZoneForget
     retained: set[tuple[bytes, int]] = set()
     for apex, number, content in sorted(recent, key=priority, reverse=True):
         records += content.records
-        if records <= limits.HISTORY_KEPT_RECORDS:
+        if records <= limits.HISTORY_COPY_RECORDS:
             retained.add((apex, number))
-    return (ZoneForget(apex, 0, number + 1) for apex, number, _ in copies if (apex, number) not in retained)
+    return (
+        ZoneTrimHistory(apex, 0, number + 1) for apex, number, _ in copies if (apex, number) not in retained
+    )

@@ -14,17 +14,17 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, Part, expiration, part_of
+from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
 from aspen.dns.text.presentation import check_rdata
-from aspen.dns.zones.import_checks import ImportReview, Remark
+from aspen.dns.zones.import_checks import ImportValidator, Remark
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.dns.zones.zone_file import MasterFileReader, MasterRecord
+from aspen.dns.zones.zone_file import ZoneFileReader, ZoneFileRecord
 from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import StagedZone, ZoneActivate, ZonePresigned, ZoneResult
-from aspen.zones.edit.proposing import PlainChanges, Terms, check_result
+from aspen.zones.edit.proposing import ChangeMetadata, UnsignedChanges, check_result
 from aspen.zones.edit.staging import Stage
 
 
@@ -39,12 +39,12 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
     staged records are discarded.
     """
 
-    def __init__(self, proposer: Proposer, apex: bytes, default_ttl_s: int, review: ImportReview) -> None:
+    def __init__(self, proposer: Proposer, apex: bytes, default_ttl_s: int, review: ImportValidator) -> None:
         self._apex = apex
         self._review = review
-        self._reader = MasterFileReader(apex, default_ttl_s, review.mistake)
+        self._reader = ZoneFileReader(apex, default_ttl_s, review.add_parse_error)
         self._pace = Pace()
-        self._stages = {part: Stage(proposer, apex, self._pace, review=review) for part in Part}
+        self._stages = {part: Stage(proposer, apex, self._pace, review=review) for part in ZonePart}
         self._nsec3param = b""
         self._expires_s = (1 << 32) - 1  # The earliest RRSIG expiration so far.
 
@@ -56,13 +56,13 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._reader.aliases = aliases
         try:
             async for chunk in chunks:
-                for start in range(0, len(chunk), limits.MASTER_PIECE_BYTES):
+                for start in range(0, len(chunk), limits.ZONE_FILE_BATCH_BYTES):
                     await self._stage_records(
-                        self._reader.feed(chunk[start : start + limits.MASTER_PIECE_BYTES])
+                        self._reader.feed(chunk[start : start + limits.ZONE_FILE_BATCH_BYTES])
                     )
             await self._stage_records(self._reader.finish())
         except MasterFileError as error:  # The rest of the file can't be parsed.
-            self._review.mistake(error)
+            self._review.add_parse_error(error)
         await self._finish(may_be_unsigned=False)
 
     async def receive(
@@ -71,22 +71,24 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         """Stage the records of a zone transfer. Raises the same errors as `read`."""
         async for records in batches:
             await self._stage_records(
-                filter(self._has_valid_rdata, (MasterRecord(0, record) for record in records))
+                filter(self._has_valid_rdata, (ZoneFileRecord(0, record) for record in records))
             )
         await self._finish(may_be_unsigned)
 
     async def _finish(self, may_be_unsigned: bool) -> None:
         """Flush the remaining records. Raises `ZoneError` if the import had errors, or `ProposalError`."""
-        await self._stages[Part.RECORDS].flush()
-        if self._review.presigned and (not may_be_unsigned or self._stages[Part.SIGNATURES].is_used):
-            await self._stages[Part.SIGNATURES].flush()
-            if not self._stages[Part.NSEC3].is_used:
+        await self._stages[ZonePart.RECORDS].flush()
+        if self._review.presigned and (not may_be_unsigned or self._stages[ZonePart.SIGNATURES].is_used):
+            await self._stages[ZonePart.SIGNATURES].flush()
+            if not self._stages[ZonePart.NSEC3].is_used:
                 self._nsec3param = b""
             elif self._nsec3param:
-                await self._stages[Part.NSEC3].flush()
+                await self._stages[ZonePart.NSEC3].flush()
             elif not may_be_unsigned:  # A secondary zone's primary may still be building the NSEC3 chain.
-                self._review.mistake(MasterFileError(0, "the zone has NSEC3 records but no NSEC3PARAM"))
-        self._review.end()
+                self._review.add_parse_error(
+                    MasterFileError(0, "the zone has NSEC3 records but no NSEC3PARAM")
+                )
+        self._review.finish()
 
     @property
     def staged(self) -> StagedZone:
@@ -100,7 +102,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         )
 
     async def activate(
-        self, changes: PlainChanges, settings: ZoneSettings | None, replace: bool, metadata: Terms
+        self, changes: UnsignedChanges, settings: ZoneSettings | None, replace: bool, metadata: ChangeMetadata
     ) -> ImportResult:
         """Make the staged records the content of the zone. Raises `ZoneError` or `ProposalError`."""
         zone = self.staged
@@ -118,26 +120,26 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         for stage in self._stages.values():
             await stage.__aexit__(exc_type, error, trace)
 
-    def _has_valid_rdata(self, entry: MasterRecord) -> bool:
+    def _has_valid_rdata(self, entry: ZoneFileRecord) -> bool:
         """Return True if the RDATA is valid for its type. For zone files, the parser checks this."""
         try:
             check_rdata(entry.record.rrtype, entry.record.rdata)
         except ZoneRuleError as error:
-            self._review.refuse(entry, error.rule, error.reason)
+            self._review.reject(entry, error.rule, error.reason)
             return False
         return True
 
-    async def _stage_records(self, records: Iterator[MasterRecord]) -> None:
+    async def _stage_records(self, records: Iterator[ZoneFileRecord]) -> None:
         has_more = True
         while has_more:
             with self._pace:  # Parsing takes time even if it finds only comments and blank lines.
-                batch = list(map(self._review.meant, islice(records, limits.MASTER_PIECE_RECORDS)))
-                accepted = [record for record in batch if self._review.takes(record)]
-            await self._pace.rest()
-            has_more = len(batch) == limits.MASTER_PIECE_RECORDS
+                batch = list(map(self._review.correct, islice(records, limits.ZONE_FILE_BATCH_RECORDS)))
+                accepted = [record for record in batch if self._review.accepts(record)]
+            await self._pace.throttle()
+            has_more = len(batch) == limits.ZONE_FILE_BATCH_RECORDS
             for entry in accepted:
                 record = entry.record
-                part = part_of(record, self._apex) if self._review.presigned else Part.RECORDS
+                part = zone_part(record, self._apex) if self._review.presigned else ZonePart.RECORDS
                 if record.rrtype == RRSIG:
                     self._expires_s = min(self._expires_s, expiration(record.rdata))
                 if record.rrtype == RRSIG or record.ttl > limits.TTL_MAX_S:

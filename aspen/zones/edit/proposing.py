@@ -17,9 +17,9 @@ from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
+    AttributableCommand,
     Author,
-    AuthoredCommand,
-    ZoneBy,
+    ZoneAttributed,
     ZoneCommand,
     ZoneResult,
     ZoneSign,
@@ -41,8 +41,9 @@ class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy sees
     """The state machine rejected a command that had passed the proposer's validation."""
 
 
-class Terms(NamedTuple):
-    """The metadata of a user's change, such as its author and precondition. See `ZoneBy` for the fields."""
+class ChangeMetadata(NamedTuple):
+    """The metadata of a user's change, such as its author and precondition. See `ZoneAttributed` for the
+    fields."""
 
     author: Author | None = None
     """None for changes that the cluster makes automatically. They aren't recorded in the history."""
@@ -50,21 +51,21 @@ class Terms(NamedTuple):
     aliases: tuple[SettingPut | SettingDelete, ...] = ()
     displaced: tuple[ZoneRecord, ...] = ()
     must_be_atomic: bool = False
-    """What to do while the cluster's feature level is too low for `ZoneBy`. If True, the change is rejected.
-    If False, the bare command is proposed first and the alias changes follow separately."""
+    """What to do while the cluster's feature level is too low for `ZoneAttributed`. If True, the change is
+    rejected. If False, the bare command is proposed first and the alias changes follow separately."""
 
     def wrap(self, command: ZoneCommand) -> ZoneCommand:
-        """Wrap the command in a `ZoneBy`, or return it unchanged if it needs no history entry."""
-        if self.author is None or not isinstance(command, AuthoredCommand):
+        """Wrap the command in a `ZoneAttributed`, or return it unchanged if it needs no history entry."""
+        if self.author is None or not isinstance(command, AttributableCommand):
             return command
-        return ZoneBy(command, self.author, self.serial, self.aliases, self.displaced)
+        return ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
 
 
-AUTOMATIC: Final = Terms()
+AUTOMATIC: Final = ChangeMetadata()
 """The metadata of a change that the cluster makes automatically."""
 
 
-class PlainChanges:
+class UnsignedChanges:
     """Proposes zone changes without signing them.
 
     The deterministic cluster uses this class. Real nodes use the subclass
@@ -75,11 +76,13 @@ class PlainChanges:
         self.proposer = proposer
         self.zones = zones
 
-    async def submit(self, command: ZoneCommand, metadata: Terms = AUTOMATIC) -> ZoneResult:
+    async def submit(self, command: ZoneCommand, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
         return await propose_zone(self.proposer, command, metadata)
 
 
-async def propose_zone(proposer: Proposer, command: ZoneCommand, metadata: Terms = AUTOMATIC) -> ZoneResult:
+async def propose_zone(
+    proposer: Proposer, command: ZoneCommand, metadata: ChangeMetadata = AUTOMATIC
+) -> ZoneResult:
     """Propose a command with its metadata and return the result.
 
     Raises `ProposalError`, `CommandTooLarge`, or `ZoneError.Limit` if the command exceeds any other limit.
@@ -146,10 +149,10 @@ async def wait_for_level(settings: LmdbSettings, level: int, feature: str) -> No
 
     A new cluster only reaches its feature level shortly after it starts.
     """
-    for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_RISE_MS):
+    for _ in range(limits.CLUSTER_LEVEL_WAIT_MS // limits.CLUSTER_LEVEL_FAST_CHECK_MS):
         if cluster_level(settings) >= level:
             return
-        await asyncio.sleep(limits.CLUSTER_LEVEL_RISE_MS / 1_000)
+        await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
     raise LevelTooLow(f"not every member of the cluster runs a version that {feature}: upgrade all first")
 
 

@@ -14,11 +14,18 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.dns.dnssec.key_files import new_rsa_secret
 from aspen.dns.dnssec.keys import RANDOM_BYTES, RSASHA256, Role, StoredKey, ZoneKey, as_zsk, new_secret
-from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, Part, part_of
-from aspen.dns.dnssec.rollover import KeyRing, PolicyChange, Stage, ZoneKeys, others_records, with_alone
+from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, ZonePart, zone_part
+from aspen.dns.dnssec.rollover import (
+    KeyRing,
+    PolicyChange,
+    Stage,
+    ZoneKeys,
+    foreign_key_records,
+    with_parent_stage,
+)
 from aspen.dns.dnssec.signer import ChangedZone, ZoneSigner, resign
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
@@ -26,7 +33,7 @@ from aspen.errors import CertificateError, SigningKeyUnusable
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.apply import SIGNING_KEY
-from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneStatus, ZoneStep, ZoneUpdate
+from aspen.state.zones.commands import ZoneEdit, ZoneResult, ZoneSignedDiff, ZoneStatus, ZoneUpdate
 from aspen.state.zones.content import Content
 from aspen.state.zones.serving import diff_nodes, put_serial, with_served_ttl
 from aspen.state.zones.tables import ZoneCounters, ZoneInfo, ZoneTables, next_serial
@@ -40,7 +47,7 @@ class Encryptor(Protocol):
 
     def open(self, name: str, sealed: bytes) -> bytes: ...
 
-    def is_old(self, name: str, sealed: bytes) -> bool: ...
+    def needs_reencryption(self, name: str, sealed: bytes) -> bool: ...
 
 
 class KeyStore:
@@ -66,7 +73,7 @@ class KeyStore:
             return cached[1]
         try:
             ring = msgspec.msgpack.decode(self._seal.open(name, sealed), type=KeyRing)
-        except (CertificateError, *UNDECODABLE):
+        except (CertificateError, *DECODE_ERRORS):
             raise SigningKeyUnusable(
                 "this node can't decrypt the zone's signing key: it was encrypted with another cluster secret"
             ) from None
@@ -75,7 +82,11 @@ class KeyStore:
         return keys
 
     def initial_keys(
-        self, zone_id: int | str, requested: PolicyChange, now_s: int, ttl_s: int = limits.DNSSEC_CACHED_S
+        self,
+        zone_id: int | str,
+        requested: PolicyChange,
+        now_s: int,
+        ttl_s: int = limits.DNSSEC_MAX_CACHE_TTL_S,
     ) -> ZoneKeys:
         """Return the keys to start signing a zone with.
 
@@ -90,8 +101,8 @@ class KeyStore:
         kinds = requested.kinds(earlier.planned)
         if kinds != {(key.role, key.algorithm) for key in earlier.planned}:
             earlier = KeyRing(new_keys(kinds, now_s))
-        ring = msgspec.structs.replace(with_alone(earlier, Stage.SETTLE), policy=policy)
-        return ZoneKeys(msgspec.structs.replace(ring, foreign_ttl_s=ttl_s if ring.came_along else 0))
+        ring = msgspec.structs.replace(with_parent_stage(earlier, Stage.SETTLE), policy=policy)
+        return ZoneKeys(msgspec.structs.replace(ring, foreign_ttl_s=ttl_s if ring.has_imported_keys else 0))
 
     def sealed(self, zone_id: int | str, ring: KeyRing) -> bytes:
         """Encrypt a key ring for storage in its setting."""
@@ -103,7 +114,7 @@ class KeyStore:
     def reencrypt_old_keys(self) -> Iterator[SettingPut]:
         """Yield commands that re-encrypt all keys that are still encrypted with an old cluster secret."""
         for name, sealed in self.settings.under(SIGNING_KEY.format("")).items():
-            if self._seal.is_old(name, sealed):
+            if self._seal.needs_reencryption(name, sealed):
                 yield SettingPut(name, self._seal.seal(name, self._seal.open(name, sealed)))
 
 
@@ -135,7 +146,7 @@ times, and may raise `ZoneError`."""
 class SignedChange(NamedTuple):
     """A signed change that is ready to be proposed."""
 
-    command: ZoneStep
+    command: ZoneSignedDiff
     result: ZoneResult
     """The result to report to the author once the command is applied."""
 
@@ -151,7 +162,7 @@ class _SignedZone(NamedTuple):
     keys: ZoneKeys
 
 
-class Drafts:
+class ChangeSigner:
     """Builds signed diffs from the local replica, without proposing them."""
 
     def __init__(self, store: TableStore, keys: KeyStore, now_s: Callable[[], float]) -> None:
@@ -175,19 +186,21 @@ class Drafts:
                 return None
             info, numbers, content, chain, keys = zone
             # Other providers' keys are stored with the DNSSEC records. Overlay them so they can be edited.
-            content.add_overlay(apex, others_records(apex, chain.get(apex), keys))
+            content.add_overlay(apex, foreign_key_records(apex, chain.get(apex), keys))
             update = compute_update(content, numbers, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
                 return update
             others = {rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES}
             _check_keys(chain, keys)
             old, new = dnssec_difference(content, chain, content.changed(), self.signer(apex, keys, others))
-        removed = tuple([record for record in update.removed if part_of(record, apex) is Part.RECORDS])
-        added = tuple([record for record in update.added if part_of(record, apex) is Part.RECORDS])
-        step = ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new)
+        removed = tuple([record for record in update.removed if zone_part(record, apex) is ZonePart.RECORDS])
+        added = tuple([record for record in update.added if zone_part(record, apex) is ZonePart.RECORDS])
+        step = ZoneSignedDiff(apex, info.zone_id, numbers.serial, removed + old, added + new)
         return SignedChange(step, ZoneResult(ZoneStatus.DONE, update.serial, update.changed))
 
-    def renewal(self, apex: bytes, due: Iterable[bytes], change: KeyRingUpdate | None) -> ZoneStep | None:
+    def renewal(
+        self, apex: bytes, due: Iterable[bytes], change: KeyRingUpdate | None
+    ) -> ZoneSignedDiff | None:
         """Build a diff that renews the signatures of the names in `due` and applies `change` to the keys.
 
         Returns None if the zone is no longer signed, or if `change` returns None.
@@ -203,11 +216,11 @@ class Drafts:
             put_serial(content, next_serial(numbers.serial))
             removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
             _check_keys(chain, keys)
-            others = others_records(apex, chain.get(apex), keys)
+            others = foreign_key_records(apex, chain.get(apex), keys)
             signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), others)
             old, new = dnssec_difference(content, chain, due, signer)
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
-        return ZoneStep(apex, info.zone_id, numbers.serial, removed + old, added + new, sealed)
+        return ZoneSignedDiff(apex, info.zone_id, numbers.serial, removed + old, added + new, sealed)
 
     def _load_signed_zone(self, txn: Txn, apex: bytes) -> _SignedZone | None:
         tables = ZoneTables(self._store, txn)

@@ -16,10 +16,10 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.zones.import_checks import ImportReview
+from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
-from aspen.dns.zones.zone_file import MasterRecord
+from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import CommandTooLarge, LevelTooLow, ProposalError, ZoneError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import (
@@ -47,17 +47,17 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     _pace: Pace
     staged: StagedContent = field(default_factory=lambda: StagedContent(os.urandom(STAGE_ID_BYTES), 0))
     """The stage ID and the number of chunks sent so far. Pass it to resume an existing stage."""
-    review: ImportReview | None = None
+    review: ImportValidator | None = None
     """If set, rejected records are reported here and skipped, so that an import lists all of its errors."""
     chunk_records: int = limits.ZONE_STAGE_RECORDS // 2
 
     def __post_init__(self) -> None:
         self.is_used = self.staged.chunks > 0
-        self._records: list[MasterRecord] = []
+        self._records: list[ZoneFileRecord] = []
         self._bytes = 0
         self._sent_s = time.monotonic()
 
-    async def add(self, record: MasterRecord) -> None:
+    async def add(self, record: ZoneFileRecord) -> None:
         self.is_used = True
         self._records.append(record)
         self._bytes += len(record.record.rdata) + len(record.record.owner)
@@ -67,7 +67,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     async def add_node(self, owner: bytes, node: Node) -> None:
         for rrtype, (ttl, rdatas) in node.items():
             for rdata in rdatas:
-                await self.add(MasterRecord(0, ZoneRecord(owner, rrtype, ttl, rdata)))
+                await self.add(ZoneFileRecord(0, ZoneRecord(owner, rrtype, ttl, rdata)))
 
     async def flush(self) -> None:
         """Send the buffered records. A stage needs at least one chunk, even if it is empty."""
@@ -80,7 +80,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
 
     async def keep_alive(self) -> None:
         """Send an empty chunk if needed to keep the stage from expiring. Call this often during long work."""
-        if time.monotonic() - self._sent_s >= limits.ZONE_STAGE_KEEP_MS / 1_000:
+        if time.monotonic() - self._sent_s >= limits.ZONE_STAGE_KEEPALIVE_MS / 1_000:
             await self._send([])
 
     async def abandon(self) -> None:
@@ -92,7 +92,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         if isinstance(error, LevelTooLow) or not isinstance(error, ProposalError | None):
             await self.abandon()
 
-    async def _send(self, records: list[MasterRecord]) -> None:
+    async def _send(self, records: list[ZoneFileRecord]) -> None:
         stage_id = self.staged.stage_id
         chunks = self.staged.chunks
         while True:
@@ -106,19 +106,19 @@ class Stage(AbstractAsyncContextManager["Stage"]):
                 await self._send(records[:middle])
                 await self._send(records[middle:])
                 return
-            await self._pace.rest()
+            await self._pace.throttle()
             if result.status is ZoneStatus.DONE:
                 break
             if self.review is None:
                 raise ZoneError.ImportLost(result.reason)
             if result.at < 0:  # The failure isn't caused by a particular record.
                 check_result(result)
-            self.review.refuse(records.pop(result.at), result.rule, result.reason)
+            self.review.reject(records.pop(result.at), result.rule, result.reason)
         self.staged = StagedContent(stage_id, chunks + 1)
         self._sent_s = time.monotonic()
         if self.review is not None:
             for index in result.other_ttls:
-                self.review.other_ttl(records[index].line)
+                self.review.warn_ttl_mismatch(records[index].line)
 
     async def _propose_with_retries(self, chunk: ZoneChunk) -> ZoneResult:
         for _ in range(limits.ZONE_STAGE_RETRIES):

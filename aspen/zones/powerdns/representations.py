@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from aspen import __version__
-from aspen.dns.dnssec.keys import ALGORITHMS, RSASHA256, Role, ZoneKey, ds_of
+from aspen.dns.dnssec.keys import ALGORITHMS, RSASHA256, Role, ZoneKey, build_ds
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import ZoneKeys
 from aspen.dns.text.presentation import format_rdata
@@ -137,7 +137,7 @@ def cryptokeys(apex: bytes, keys: ZoneKeys | None) -> dict[str, dict[str, object
 
 def _cryptokey(apex: bytes, key: ZoneKey, keys: ZoneKeys) -> dict[str, object]:
     dnskey = key.dnskey
-    ds = [format_rdata(DS, ds_of(apex, dnskey, digest)).lower() for digest in _DS_DIGESTS]
+    ds = [format_rdata(DS, build_ds(apex, dnskey, digest)).lower() for digest in _DS_DIGESTS]
     bits = 256
     if key.algorithm == RSASHA256:
         # An RSA key consists of the exponent's length, the exponent, and the modulus (RFC 3110 §2).

@@ -12,13 +12,13 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from aspen import limits
-from aspen.base.files import UNDECODABLE
+from aspen.base.files import DECODE_ERRORS
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.mnemonics import ALGORITHMS
 from aspen.dns.text.presentation import parse_rdata
 from aspen.dns.text.tokens import parse_name
-from aspen.dns.text.user_input import typed_words
+from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.zones.record_input import (
     NewZone,
@@ -107,7 +107,7 @@ def decode_body(untrusted: bytes, body_type: type[_T]) -> _T:
     try:
         # Decode leniently, because Perl clients may send numbers as strings.
         return msgspec.json.decode(untrusted, type=body_type, strict=False)
-    except UNDECODABLE as error:
+    except DECODE_ERRORS as error:
         raise InputError(f"the body isn't valid for this route: {error}") from None
 
 
@@ -180,7 +180,7 @@ def _record_data(rrset: PowerDnsRRset, operation: str, apex: bytes) -> Iterator[
         if rrset.ttl is None:
             raise InputError("`ttl` is missing")
         if type_text not in _WITHOUT_NAMES:
-            words = typed_words(rrtype, record.content)
+            words = split_user_data(rrtype, record.content)
             if parse_rdata(rrtype, words, ROOT) != parse_rdata(rrtype, words, apex):
                 raise InputError(f"a name in {record.content[:300]!r} lacks its final dot")
         yield record.content

@@ -21,24 +21,24 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.zones.commands import Author, Way
-from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.powerdns import operations as declared
 from aspen.zones.powerdns import representations, requests
 from aspen.zones.powerdns.requests import PowerDnsChanges, PowerDnsKey, PowerDnsZone, decode_body
-from aspen.zones.primary.notify import Notices
+from aspen.zones.primary.notify import NotifyRecorder
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
 from aspen.zones.routes.search import ZoneSearch, readable_zones, user_rrsets
-from aspen.zones.secondary.admin import FollowedZones
+from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.transfer_client import TransferClient
 
 
 class PowerDnsRoutes:
     def __init__(
         self,
-        security: ZoneSecurity,
+        security: DnssecAdmin,
         transfers: TransferClient,
         aliases: Aliases,
         defaults: ZoneDefaults,
@@ -53,8 +53,8 @@ class PowerDnsRoutes:
         self._aliases = aliases
         self._defaults = defaults
         self._notify = notify
-        self._secondary_zones = FollowedZones(proposer, zones, transfers)
-        self._notices = Notices(proposer, zones)
+        self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
+        self._notices = NotifyRecorder(proposer, zones)
         self.zone_search = ZoneSearch(zones, aliases)
         self._author = ZoneAuthor(security.changes)
         self._started_s = time.monotonic()
@@ -90,7 +90,7 @@ class PowerDnsRoutes:
 
     async def _with_zone_access(self, handler: Handler, call: Call, apex: bytes, *args: object) -> object:
         """Check that the zone exists and that the caller may access it, then call the handler."""
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         if not (call.caller.may_read(zone_resource(apex)) and self._zones.has(apex)):
             raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
         if call.route.operation.method != "GET":
@@ -108,7 +108,7 @@ class PowerDnsRoutes:
         return [{"name": "uptime", "type": "StatisticItem", "value": str(uptime_s)}]
 
     async def search(self, call: Call) -> object:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         limit = min(call.query["max"], limits.ZONE_SEARCH_RESULTS)
         object_type = call.query["object_type"]
         results = await self.zone_search.find(
@@ -125,7 +125,7 @@ class PowerDnsRoutes:
     # --- zones --------------------------------------------------------------------------------
 
     async def list_zones(self, call: Call) -> object:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         name = call.query.get("zone")
         if name:
             with self._zones.reading(apex_from_text(name)) as zone:
@@ -169,7 +169,7 @@ class PowerDnsRoutes:
         if not (new.name and new.kind):
             raise InputError("a new zone needs `name` and `kind`")
         apex = apex_from_text(new.name)
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         if self._zones.has(apex):
             raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
         if new.is_secondary:

@@ -15,7 +15,7 @@ import structlog
 from aspen.base.tasks import Pace
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.entry_checks import PTR
-from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, changed_settings
+from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, apply_setting_changes
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
@@ -41,14 +41,14 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
             f"the catalog is {name_to_text(catalog)}: remove it first with `aspen zone delete`"
         )
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
-    zone_settings = changed_settings(ZoneSettings(), settings)
+    zone_settings = apply_setting_changes(ZoneSettings(), settings)
     apex = apex_from_text(name)
     new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
     await ZoneAuthor(changes, by).create(new)
     await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
 
 
-class CatalogDuty:
+class CatalogTask:
     """Periodic leader task that keeps the catalog zone in sync with the cluster's zones."""
 
     name: Final = "catalog zone"

@@ -22,7 +22,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
-from aspen.dns.answer.transfer import Form, TransferZone
+from aspen.dns.answer.transfer import TransferKind, TransferZone
 from aspen.dns.wire import tsig
 from aspen.dns.wire.message import (
     AXFR,
@@ -45,12 +45,12 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text
 from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.notification import parse_target
-from aspen.dns.wire.tsig import KnownTsigKeys, TsigRefusal
+from aspen.dns.wire.tsig import KnownTsigKeys, TsigRejection
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
 from aspen.state.zones.tables import ZoneInfo
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.primary.notify import Notices
+from aspen.zones.primary.notify import NotifyRecorder
 from aspen.zones.primary.request import (
     FLAGS_OFFSET,
     NOT_AUTHORITATIVE,
@@ -76,7 +76,7 @@ _NO_DATA: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY)
 _BUSY: Final = Failure(Rcode.SERVFAIL, EDE_NOT_READY, "too many transfers are in progress")
 
 
-class Primary:
+class PrimaryHandler:
     """Verifies TSIG signatures and dispatches each message by its opcode. `now_s` returns Unix time."""
 
     def __init__(
@@ -90,8 +90,8 @@ class Primary:
         self._slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
         self._refusals = RefusalLog(now_s)
         self._updates = Updates(changes, now_s, self._refusals)
-        self._notices = Notices(changes.proposer, changes.zones)
-        self.transfers: Counter[Form] = Counter()
+        self._notices = NotifyRecorder(changes.proposer, changes.zones)
+        self.transfers: Counter[TransferKind] = Counter()
         """The number of completed transfers of each kind."""
 
     async def datagram(self, message_untrusted: bytes, client: Any) -> bytes | None:
@@ -124,8 +124,8 @@ class Primary:
             if record is not None:
                 verdict = tsig.verify_request(message, record, self._keys, int(self._now_s()))
                 # Strip the TSIG record, but keep the message ID as it was received.
-                message = message[:_ID_BYTES] + tsig.unsigned_form(message, record)[_ID_BYTES:]
-                if isinstance(verdict, TsigRefusal):
+                message = message[:_ID_BYTES] + tsig.strip_tsig(message, record)[_ID_BYTES:]
+                if isinstance(verdict, TsigRejection):
                     await send(self._reject_tsig(DnsRequest(message, client, transport, None), verdict))
                     return
                 signer = verdict
@@ -142,7 +142,7 @@ class Primary:
             self._truncate_to_fit(request, reply, request.signer.room), int(self._now_s())
         )
 
-    def _reject_tsig(self, request: DnsRequest, refusal: TsigRefusal) -> bytes:
+    def _reject_tsig(self, request: DnsRequest, refusal: TsigRejection) -> bytes:
         details = {"key": name_to_text(refusal.tsig.name), "client": request.client_text}
         failure = Failure(refusal.rcode)
         if refusal.key_algorithm is not None:
@@ -219,7 +219,7 @@ class Primary:
         elif not _is_from_primary(request, zone.primaries):
             self._refusals.record("notify_refused", zone=name_to_text(query.name), client=request.client_text)
             failure = Failure(Rcode.REFUSED, EDE_PROHIBITED, "not one of the zone's primaries")
-        elif self._may_be_newer(query.name, transfer.serial_in(request.message, query, in_answer=True)):
+        elif self._may_be_newer(query.name, transfer.find_soa_serial(request.message, query, in_answer=True)):
             try:
                 await self._notices.notified(query.name)
             except ProposalError:
@@ -264,7 +264,7 @@ class Primary:
     ) -> None:
         form, records = transfer.plan_transfer(zone, serial, request.transport)
         room = 0 if request.signer is None else request.signer.room
-        steps = transfer.transfer_steps(request.message, query, records, room)
+        steps = transfer.transfer_messages(request.message, query, records, room)
         pace = Pace()
         while True:
             with pace:
@@ -273,9 +273,9 @@ class Primary:
                 break
             if message:
                 await send(message)  # The connection times out if the client stops reading.
-            await pace.rest()
+            await pace.throttle()
         self.transfers[form] += 1
-        if form is not Form.SOA:
+        if form is not TransferKind.SOA:
             log.info(
                 "zone_transferred",
                 zone=name_to_text(zone.apex),

@@ -9,8 +9,8 @@ leader sends NOTIFY, so that a secondary is notified of each change once.
 - **Retries.** `_notify` repeats a NOTIFY with exponential backoff until it is answered, at most
   `NOTIFY_TRIES` times (RFC 1996 §3.6). If the zone changes again, it starts over with the new serial.
 
-`Notices` handles the other direction. Any node may receive a NOTIFY from the primary of a secondary zone, and
-records it in the replicated state for the leader.
+`NotifyRecorder` handles the other direction. Any node may receive a NOTIFY from the primary of a secondary
+zone, and records it in the replicated state for the leader.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace, Tasks
-from aspen.dns.answer.transfer import soa_of
+from aspen.dns.answer.transfer import get_soa_record
 from aspen.dns.wire.message import Rcode, is_reply
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_target
@@ -34,7 +34,7 @@ from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSi
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import ZoneNotice
+from aspen.state.zones.commands import ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.proposing import propose_zone
 from aspen.zones.primary.request import read_rcode
@@ -92,7 +92,7 @@ class Notifier:
                     self._compare()
             except Exception:
                 log.exception("zones_not_compared")
-            await pace.rest(limits.LOOKS_REST)
+            await pace.throttle(limits.ZONE_SCAN_IDLE_FACTOR)
 
     def _compare(self) -> None:
         term = self._leading_term()
@@ -166,7 +166,7 @@ class Notifier:
         with self._zones.reading(apex) as zone:
             if zone is None:
                 return None
-            message = notify_message(secrets.randbits(16), soa_of(zone))
+            message = notify_message(secrets.randbits(16), get_soa_record(zone))
         verifier = None
         if target.key is not None:
             key = self._keys.get(name_from_text(target.key.lower()))
@@ -223,7 +223,7 @@ class _Exchange(asyncio.DatagramProtocol):
         self.rcode.set_result(rcode)
 
 
-class Notices:
+class NotifyRecorder:
     """Records incoming NOTIFY messages in the replicated state, so that the leader refreshes the zone.
 
     Messages for the same zone are coalesced and rate-limited, because each write also triggers a refresh.
@@ -244,14 +244,14 @@ class Notices:
         await asyncio.shield(task)
 
     async def _store(self, apex: bytes) -> None:
-        remaining_ms = limits.ZONE_NOTICES_APART_MS - 1_000 * (
+        remaining_ms = limits.NOTIFY_RECORD_INTERVAL_MS - 1_000 * (
             time.monotonic() - self._stored_s.get(apex, 0.0)
         )
         try:
-            await asyncio.sleep(max(limits.ZONE_NOTICE_MS, remaining_ms) / 1_000)
+            await asyncio.sleep(max(limits.NOTIFY_RECORD_DELAY_MS, remaining_ms) / 1_000)
         finally:
             del self._pending[apex]  # A NOTIFY that arrives from now on may be for a later change.
         self._stored_s[apex] = time.monotonic()
         zone = self._zones.info(apex)
         if zone is not None:
-            await propose_zone(self._proposer, ZoneNotice(apex, zone.zone_id, notified=True))
+            await propose_zone(self._proposer, ZoneSecondaryStatus(apex, zone.zone_id, notified=True))

@@ -41,9 +41,9 @@ from aspen.dns.wire.message import (
     RecordView,
     bare_reply,
     is_data_type,
-    rdata_of,
     read_record,
     section_counts,
+    uncompressed_rdata,
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
 from aspen.dns.zones.entry_checks import check_entry
@@ -62,7 +62,7 @@ from aspen.state.zones.commands import (
 )
 from aspen.zones.edit.alias_edit import AliasEdit, deletes_alias
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.proposing import NotApplied, Terms
+from aspen.zones.edit.proposing import ChangeMetadata, NotApplied
 from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Failure, RefusalLog
 
 log = structlog.get_logger("aspen.dns.updates")
@@ -132,7 +132,7 @@ def parse_update(message_untrusted: bytes, zone: UpdateZone) -> ZoneUpdate:
             raise DnsWireError("a prerequisite must have a TTL of 0")
         if record.rrclass == CLASS_IN:
             _check_data_type(record.rrtype)
-            expected_rdatas.setdefault((owner, record.rrtype), []).append(rdata_of(message, record))
+            expected_rdatas.setdefault((owner, record.rrtype), []).append(uncompressed_rdata(message, record))
         else:
             prerequisites.append(_parse_prerequisite(record, owner))
     prerequisites += (
@@ -162,12 +162,14 @@ def _parse_change(message: bytes, record: RecordView, owner: bytes) -> RecordUpd
     rrtype = record.rrtype
     if record.rrclass == CLASS_IN:
         _check_data_type(rrtype)
-        return RecordUpdate(ChangeKind.ADD, owner, rrtype, record.ttl, rdata_of(message, record))
+        return RecordUpdate(ChangeKind.ADD, owner, rrtype, record.ttl, uncompressed_rdata(message, record))
     if record.ttl:
         raise DnsWireError("a deletion must have a TTL of 0")
     if record.rrclass == CLASS_NONE:
         _check_data_type(rrtype)
-        return RecordUpdate(ChangeKind.DELETE_RECORD, owner, rrtype, rdata=rdata_of(message, record))
+        return RecordUpdate(
+            ChangeKind.DELETE_RECORD, owner, rrtype, rdata=uncompressed_rdata(message, record)
+        )
     if record.rrclass != CLASS_ANY:
         raise DnsWireError(f"class {record.rrclass} in an update")
     if record.rdata_end != record.rdata_start:
@@ -286,7 +288,7 @@ class Updates:
             f"key {name_to_text(request.signer.key.name)}" if request.signer else client.rsplit(":", 1)[0]
         )
         try:
-            result = await self._changes.submit(command, Terms(Author(author_name, Way.UPDATE)))
+            result = await self._changes.submit(command, ChangeMetadata(Author(author_name, Way.UPDATE)))
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Failure(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")

@@ -34,7 +34,7 @@ class ZoneDefaults:
         return tuple((self._settings.get(_SETTING) or b"").decode().split())
 
     async def show(self, call: Call) -> Defaults:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         return Defaults(self.nameservers())
 
     async def set(self, _call: Call, defaults: Defaults) -> Defaults:

@@ -44,7 +44,7 @@ from aspen.zones.edit.staging import Stage
 from aspen.zones.routes.types import DryRun, RecordSetView, RRsetDifference, record_sets
 
 
-class Trial:
+class DryRunProposer:
     """The `Proposer` for one dry run. `check` runs the validation that the real proposer would."""
 
     def __init__(
@@ -76,12 +76,14 @@ class Trial:
         return await self._real.propose(command)
 
 
-def add_dry_runs(router: Router, begin: Callable[[], tuple[Trial, Router]]) -> None:
+def add_dry_runs(router: Router, begin: Callable[[], tuple[DryRunProposer, Router]]) -> None:
     """Add the dry-run routes. `begin` returns a new trial and a router whose real routes use its store."""
     router.add({dry: partial(_run, begin, real) for real, dry in declared.DRY_RUNS.items()})
 
 
-async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call: Call, *args: Any) -> DryRun:
+async def _run(
+    begin: Callable[[], tuple[DryRunProposer, Router]], real: Operation, call: Call, *args: Any
+) -> DryRun:
     apex = apex_from_text(args[0].name) if real is declared.CREATE else args[0]
     call.caller.need(zone_resource(apex), write=False)  # The response reveals records.
     trial, routes = begin()
@@ -97,7 +99,7 @@ async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call:
                 with LmdbZones(trial.store.real).existing(apex) as before:
                     await _report_warnings(report, before, zone, names)
             call.query = {"signatures": False}
-            if len(names) == 1 or zone.numbers().records > limits.ZONE_CHECK_UNASKED:
+            if len(names) == 1 or zone.numbers().records > limits.ZONE_AUTO_CHECK_RECORDS:
                 call.query["name"] = name_to_text(names[0] if len(names) == 1 else apex)
             report.check = await routes.handlers[declared.CHECK](call, apex)
         return report
@@ -107,7 +109,7 @@ async def _run(begin: Callable[[], tuple[Trial, Router]], real: Operation, call:
             await stage.abandon()
 
 
-async def _report_differences(report: DryRun, trial: Trial, apex: bytes, names: list[bytes]) -> None:
+async def _report_differences(report: DryRun, trial: DryRunProposer, apex: bytes, names: list[bytes]) -> None:
     """Add the differences at `names` to the report, or those in the whole zone if `names` is empty."""
     layer = trial.store.layer or Layer(trial.store.read())
     trial.store.layer = layer
@@ -144,7 +146,7 @@ async def _report_warnings(report: DryRun, before: LmdbZone, zone: LmdbZone, nam
 
     If records are lost, the whole zone is checked unless it is too large, because any name may refer to them.
     """
-    whole_zone = report.lost and zone.numbers().records <= limits.ZONE_CHECK_UNASKED
+    whole_zone = report.lost and zone.numbers().records <= limits.ZONE_AUTO_CHECK_RECORDS
     findings = chain.from_iterable(check_zone(zone, name) for name in ([None] if whole_zone else {*names}))
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
         for finding in filter(None, batch):

@@ -16,7 +16,7 @@ import structlog
 from aiohttp import web
 
 from aspen import limits
-from aspen.base.ratelimit import Rate, RateLimiter, peer_of, retry_after
+from aspen.base.ratelimit import Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.dns.text.presentation import type_name
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import AAAA, CNAME, A
@@ -32,7 +32,7 @@ from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, Way
 from aspen.zones.edit.aliases import Aliases
 from aspen.zones.edit.author import ZoneAuthor
-from aspen.zones.edit.proposing import PlainChanges, check_editable
+from aspen.zones.edit.proposing import UnsignedChanges, check_editable
 
 log = structlog.get_logger("aspen.http")
 
@@ -74,7 +74,7 @@ _RequestedAddresses = dict[int, list[Address]]
 class DynDns:
     def __init__(
         self,
-        changes: PlainChanges,
+        changes: UnsignedChanges,
         aliases: Aliases,
         find_token: Callable[[bytes], Caller | None],
         clients: ClientAddress,
@@ -88,13 +88,13 @@ class DynDns:
 
     async def update(self, call: Call) -> web.Response:
         headers = call.request.headers
-        client = self._clients.of(call.request)
+        client = self._clients.from_request(call.request)
         if call.request.method != "GET":
             raise HttpError(405, "method_not_allowed", "only GET changes addresses", headers={"Allow": "GET"})
         # Prevent CSRF: a browser may remember the password and send it on behalf of any site.
         if "Origin" in headers or headers.get("Sec-Fetch-Site", "none") != "none":
             raise HttpError(403, "cross_origin", "this route doesn't accept requests from web pages")
-        wait_s = self._limiter.take(peer_of(client), time.monotonic())
+        wait_s = self._limiter.take(rate_limit_key(client), time.monotonic())
         if wait_s:
             reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
             raise HttpError(429, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})

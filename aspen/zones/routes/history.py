@@ -21,7 +21,7 @@ from aspen.http.server.routing import Call
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import Author, Way, ZoneBy
+from aspen.state.zones.commands import Author, Way, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.author import ZoneAuthor
@@ -76,7 +76,7 @@ class HistoryRoutes:
         self._author = author
 
     async def history(self, call: Call, apex: bytes) -> ChangeList:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         query = call.query
         views: list[ChangeView] = []
         with ZoneHistory(self._zones.store, apex) as history:
@@ -107,7 +107,7 @@ class HistoryRoutes:
         return Undone(name_to_text(apex), result.serial, result.changed, view)
 
     def _check_available(self, history: ZoneHistory) -> None:
-        if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneBy]:
+        if cluster_level(LmdbSettings(self._zones.store)) < LEVELS[ZoneAttributed]:
             raise LevelTooLow("not every member runs a version that keeps a history: upgrade all first")
         if history.zone is None and next(history.entries(), None) is None:
             raise ZoneError.NotFound(f"there is no zone {name_to_text(history.apex)}")

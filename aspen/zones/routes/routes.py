@@ -24,19 +24,19 @@ from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.record_input import NewZone, RecordChange, apex_from_text, owner_from_text, read_type
 from aspen.dns.zones.tsig_keys import TsigKeys
-from aspen.dns.zones.zone_file import write_master_file
+from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.permissions import ALL_ZONES, zone_resource
-from aspen.http.server.connection import exchange_of
-from aspen.http.server.request import bad_query, body_pieces, freshness_headers
+from aspen.http.server.connection import get_exchange
+from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import Operation, Right
 from aspen.operations import zones as declared
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, Way, ZoneResult
-from aspen.state.zones.reader import FollowedZone, LmdbZone, LmdbZones, ZoneSummary
+from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
-from aspen.zones.dnssec.admin import ZoneSecurity
+from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.aliases import TYPE as ALIAS
 from aspen.zones.edit.aliases import Aliases
@@ -48,7 +48,7 @@ from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.routes.history import HistoryRoutes
 from aspen.zones.routes.types import FollowView, RecordList, ZoneChanged, ZoneChecked, ZoneList, ZoneView
-from aspen.zones.secondary.admin import FollowedZones
+from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 
 log = structlog.get_logger("aspen.http")
@@ -64,7 +64,7 @@ class ZoneRoutes:
         zones: LmdbZones,
         keys: TsigKeys,
         transfers: TransferClient,
-        security: ZoneSecurity,
+        security: DnssecAdmin,
         aliases: Aliases,
     ) -> None:
         self._proposer = proposer
@@ -73,7 +73,7 @@ class ZoneRoutes:
         self._transfers = transfers
         self._aliases = aliases
         self._author = ZoneAuthor(security.changes)
-        self._secondary_zones = FollowedZones(proposer, zones, transfers)
+        self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
         self._security = security
 
     def add_routes(self, router: Router) -> None:
@@ -117,7 +117,7 @@ class ZoneRoutes:
         query = call.query
         limit = query["limit"]
         after = apex_from_text(query["after"]) if "after" in query else None
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         if "for" in query:
             name = apex_from_text(query["for"])
             for offset in label_offsets(name):
@@ -143,7 +143,7 @@ class ZoneRoutes:
                         summary, summary, catalog, signed=after in signed, presigned=after in presigned
                     )
                     views.append(view)
-            await pace.rest()
+            await pace.throttle()
         return ZoneList(tuple(views), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneView:
@@ -151,7 +151,7 @@ class ZoneRoutes:
         return self._zone_response(call, apex_from_text(new.name))
 
     async def show(self, call: Call, apex: bytes) -> ZoneView:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         with self._zones.existing(apex) as zone:
             return self._view_zone(zone)
 
@@ -176,7 +176,7 @@ class ZoneRoutes:
         rrtype = read_type(query["type"]) if "type" in query and not only_aliases else None
         name = _parse_owner(query["name"], apex) if "name" in query else None
         after = _parse_owner(query["after"], apex) if "after" in query else None
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         with self._zones.existing(apex) as zone:
             rrsets: list[types.RecordSetView] = []
             more = False
@@ -206,7 +206,7 @@ class ZoneRoutes:
                             size += sum(map(len, rdatas))
                         rrsets += types.record_sets(owner, node, rrtype)
                     if names % _NAMES_PER_YIELD == 0:
-                        await pace.rest()
+                        await pace.throttle()
             return RecordList(name_to_text(apex), zone.serial, tuple(rrsets), more)
 
     async def change(self, call: Call, apex: bytes, body: types.RecordChanges) -> ZoneChanged:
@@ -255,7 +255,7 @@ class ZoneRoutes:
                 )
             return _import_response(apex, result)
         aliases = list[RecordChange]()
-        chunks = body_pieces(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_PIECE_MS)
+        chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
         try:
             result = await self._author.on_behalf_of(_author(call)).import_zone(
                 apex, chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, aliases=aliases
@@ -280,17 +280,17 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def export(self, call: Call, apex: bytes) -> web.StreamResponse:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         with self._zones.existing(apex) as zone:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
-            lines = write_master_file(apex, zone.walk(), aliases)
+            lines = write_zone_file(apex, zone.walk(), aliases)
             return await send_zone(call, apex, f"{declared.MASTER_FILE}; charset=us-ascii", lines)
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query
         name = _parse_owner(query["name"], apex) if "name" in query else None
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         alias_findings = self._aliases.findings(apex, name)
         try:
             with self._zones.existing(apex) as zone:
@@ -305,7 +305,7 @@ class ZoneRoutes:
     # --- signing ------------------------------------------------------------------------------
 
     async def dnssec(self, call: Call, apex: bytes) -> SigningStatus:
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         return await self._security.status(apex)
 
     async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
@@ -326,7 +326,7 @@ class ZoneRoutes:
         private = call.query["private"]
         if private and call.caller.is_limited:
             raise HttpError(403, "no_right", "a token with limited permissions may not read private keys")
-        await call.fresh(self._proposer)
+        await call.wait_for_consistency(self._proposer)
         return types.KeyList(self._security.list_keys(apex, private=private))
 
     async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> types.KeyList:
@@ -369,7 +369,7 @@ class ZoneRoutes:
         )
 
 
-def _secondary_view(zone: FollowedZone | None) -> FollowView | None:
+def _secondary_view(zone: SecondaryZone | None) -> FollowView | None:
     if zone is None:
         return None
     state = zone.state
@@ -390,11 +390,11 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
             if not batch:
                 break
             await response.write("".join(batch).encode("ascii"))
-            await pace.rest()
+            await pace.throttle()
     except Exception as error:  # The client stopped reading, or the store failed.
         # Abort the connection, so that a partial zone can't be mistaken for a complete one.
         log.warning("zone_export_aborted", zone=name_to_text(apex), error=repr(error))
-        exchange_of(call.request).abort()
+        get_exchange(call.request).abort()
         return response
     await response.write_eof()
     return response

@@ -72,7 +72,7 @@ class ZoneSearch:
                         await self._search_zone(summary.apex, matches, hits, limit, pace)
                     if len(hits) >= limit:
                         break
-                    await pace.rest()
+                    await pace.throttle()
         except TimeoutError:
             return SearchResults(hits[:limit], True)
         return SearchResults(hits[:limit], False)
@@ -103,7 +103,7 @@ async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
         if not page:
             return readable
         after = page[-1].apex
-        await pace.rest()
+        await pace.throttle()
 
 
 def user_rrsets(

@@ -10,18 +10,18 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.import_checks import ImportReview
+from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import Author, StagedZone, ZoneFollow, ZoneResult
+from aspen.state.zones.commands import Author, StagedZone, ZoneResult, ZoneSetPrimaries
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.importing import ZoneImport
-from aspen.zones.edit.proposing import AUTOMATIC, Terms, check_result, propose_zone
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, check_result, propose_zone
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
 
 
-class FollowedZones:
+class SecondaryZoneAdmin:
     """Manages secondary zones. Every method can raise `ZoneError` or `ProposalError`."""
 
     def __init__(self, proposer: Proposer, zones: LmdbZones, transfers: TransferClient) -> None:
@@ -42,7 +42,7 @@ class FollowedZones:
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
         if zone is not None and zone.primaries:
-            return await self._propose(ZoneFollow(apex, tuple(primaries)))
+            return await self._propose(ZoneSetPrimaries(apex, tuple(primaries)))
         if zone is not None and not replace:
             raise ZoneError.Exists(
                 f"there is a zone {name_to_text(apex)} already: use --replace to overwrite its records with "
@@ -54,17 +54,17 @@ class FollowedZones:
                 async with self._transfers.transfer(apex, server) as transfer:
                     await transfer.finish()
                     async with stage_transfer(self._proposer, apex, transfer) as content:
-                        command = ZoneFollow(apex, tuple(primaries), content, replace)
-                        return await self._propose(command, Terms(by))
+                        command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
+                        return await self._propose(command, ChangeMetadata(by))
             except ZoneError.TransferFailed as error:
                 reasons.append(str(error))
         raise ZoneError.TransferFailed("; ".join(reasons))
 
     async def unfollow(self, apex: bytes) -> ZoneResult:
         """Promote a secondary zone to a primary zone, keeping its current records."""
-        return await self._propose(ZoneFollow(apex, ()))
+        return await self._propose(ZoneSetPrimaries(apex, ()))
 
-    async def _propose(self, command: ZoneFollow, metadata: Terms = AUTOMATIC) -> ZoneResult:
+    async def _propose(self, command: ZoneSetPrimaries, metadata: ChangeMetadata = AUTOMATIC) -> ZoneResult:
         return check_result(await propose_zone(self._proposer, command, metadata))
 
 
@@ -76,7 +76,7 @@ async def stage_transfer(
 
     Raises `ZoneError` or `ProposalError`.
     """
-    review = ImportReview(apex, presigned=True)
+    review = ImportValidator(apex, presigned=True)
     async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, review) as zone_import:
         await zone_import.receive(transfer.batches(), may_be_unsigned=True)
         yield zone_import.staged

@@ -33,18 +33,18 @@ import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace, Tasks
-from aspen.dns.answer.transfer import Form, may_be_newer, soa_of
+from aspen.dns.answer.transfer import TransferKind, get_soa_record, may_be_newer
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import NotifyTarget
-from aspen.dns.zones.entry_checks import SIGNED_TYPES, check_place
+from aspen.dns.zones.entry_checks import SIGNED_TYPES, check_placement
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial
 from aspen.errors import CommandTooLarge, Overloaded, ProposalError, ZoneError, ZoneRuleError
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import Author, Way, ZoneNotice, ZoneRefresh, ZoneStatus
-from aspen.state.zones.reader import FollowedZone, LmdbZones
-from aspen.zones.edit.proposing import AUTOMATIC, Terms, propose_zone
+from aspen.state.zones.commands import Author, Way, ZoneRefresh, ZoneSecondaryStatus, ZoneStatus
+from aspen.state.zones.reader import LmdbZones, SecondaryZone
+from aspen.zones.edit.proposing import AUTOMATIC, ChangeMetadata, propose_zone
 from aspen.zones.secondary.admin import stage_transfer
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 
@@ -95,16 +95,16 @@ class ZoneRefresher:
         self._progress = asyncio.Event()
         # Zones whose last refresh failed get separate slots, so that they can't starve healthy zones.
         self._refresh_slots = _semaphore_pair(limits.ZONE_REFRESHES)
-        self._start_slots = _semaphore_pair(limits.ZONE_REFRESHES_BEGUN)
+        self._start_slots = _semaphore_pair(limits.ZONE_REFRESH_START_SLOTS)
         # Likewise, large zones get separate slots for storing a full transfer.
-        self._axfr_slots = _semaphore_pair(limits.ZONE_REFRESHES_WHOLE)
+        self._axfr_slots = _semaphore_pair(limits.ZONE_REFRESH_AXFR_SLOTS)
         self._running = Tasks()
         self.close = self._running.stop
         self._term: int | None = None
         self._seen_changes = -1
         self._next_ms = 0.0
         """When the next zone is due."""
-        self._secondary_zones: list[FollowedZone] = []
+        self._secondary_zones: list[SecondaryZone] = []
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._failures: dict[bytes, _RetrySchedule] = {}
         self.results: Counter[str] = Counter()
@@ -132,8 +132,8 @@ class ZoneRefresher:
                     self._start_due_refreshes()
             except Exception:
                 log.exception("followed_zones_not_read")
-            await pace.rest(
-                limits.LOOKS_REST
+            await pace.throttle(
+                limits.ZONE_SCAN_IDLE_FACTOR
             )  # Every refresh triggers a scan of all zones, so limit the rate.
 
     # --- scheduling ---------------------------------------------------------------------------
@@ -152,7 +152,7 @@ class ZoneRefresher:
             return
         changes = self._zones.secondary_version()
         now_ms = self._wall_ms()
-        if now_ms < self._scanned_at_ms - limits.CLOCK_DIFFERENCE_MS:
+        if now_ms < self._scanned_at_ms - limits.CLOCK_TOLERANCE_MS:
             # The clock jumped backwards, so the scheduled retries are now too far in the future.
             self._seen_changes = -1
             self._failures.clear()
@@ -174,7 +174,7 @@ class ZoneRefresher:
             else:
                 self._next_ms = min(self._next_ms, due_ms)
 
-    def _due_ms(self, zone: FollowedZone) -> float:
+    def _due_ms(self, zone: SecondaryZone) -> float:
         state = zone.state
         failure = self._failures.get(zone.apex)
         if failure is not None:
@@ -190,13 +190,13 @@ class ZoneRefresher:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("refresh_failed", zone=name_to_text(apex), error=repr(error))
 
-    def _postpone(self, zone: FollowedZone, delay_ms: float, backoff_ms: float = 0.0) -> None:
+    def _postpone(self, zone: SecondaryZone, delay_ms: float, backoff_ms: float = 0.0) -> None:
         now_ms = self._wall_ms()
         self._failures[zone.apex] = _RetrySchedule(now_ms + delay_ms, zone.state.notices, now_ms + backoff_ms)
 
     # --- refreshing one zone ------------------------------------------------------------------
 
-    async def _refresh(self, zone: FollowedZone) -> None:
+    async def _refresh(self, zone: SecondaryZone) -> None:
         # Schedule a retry up front in case of an unexpected error. A successful refresh clears it.
         self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
         failed = bool(zone.state.error)
@@ -204,7 +204,7 @@ class ZoneRefresher:
             async with self._start_slots[failed]:
                 attempt = self._running.start(self._try_primaries(zone), "transfer of a zone")
                 try:
-                    await asyncio.wait({attempt}, timeout=limits.ZONE_REFRESH_BEGUN_MS / 1_000)
+                    await asyncio.wait({attempt}, timeout=limits.ZONE_REFRESH_START_MS / 1_000)
                 except asyncio.CancelledError:
                     attempt.cancel()
                     raise
@@ -214,7 +214,7 @@ class ZoneRefresher:
                 log.info("refresh_postponed", zone=name_to_text(zone.apex), reason=str(error))
                 self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
 
-    async def _try_primaries(self, zone: FollowedZone) -> None:
+    async def _try_primaries(self, zone: SecondaryZone) -> None:
         """Try the primaries in order until one succeeds. After a NOTIFY, try all: any may have sent it."""
         state = zone.state
         reasons = []
@@ -235,7 +235,7 @@ class ZoneRefresher:
         await self._propose(ZoneRefresh(zone.apex, zone.zone_id, serial, state.notices))
         self._failures.pop(zone.apex, None)
 
-    async def _all_primaries_failed(self, zone: FollowedZone, reason: str, duration_ms: float) -> None:
+    async def _all_primaries_failed(self, zone: SecondaryZone, reason: str, duration_ms: float) -> None:
         """Schedule the next attempt, and store the error and whether the zone has expired."""
         self.results["failed"] += 1
         state = zone.state
@@ -244,16 +244,18 @@ class ZoneRefresher:
         expires = remaining_ms <= 0 and not zone.expired
         backoff_ms = 0.0
         if duration_ms > limits.ZONE_REFRESH_LONG_MS:
-            backoff_ms = min(limits.ZONE_REFRESH_REST * duration_ms, limits.ZONE_REFRESH_REST_MS)
+            backoff_ms = min(
+                limits.ZONE_REFRESH_BACKOFF_FACTOR * duration_ms, limits.ZONE_REFRESH_BACKOFF_MAX_MS
+            )
         retry_ms = max(backoff_ms, 1_000 * max(state.retry_s, limits.ZONE_REFRESH_MIN_S))
         delay_ms = min(retry_ms, remaining_ms) if remaining_ms > 0 else retry_ms
         self._postpone(zone, delay_ms, min(backoff_ms, delay_ms))
         if expires or reason != state.error:
             log.warning("zone_not_refreshed", zone=name_to_text(zone.apex), reason=reason, expired=expires)
-            notice = ZoneNotice(zone.apex, zone.zone_id, expired=expires, error=reason)
+            notice = ZoneSecondaryStatus(zone.apex, zone.zone_id, expired=expires, error=reason)
             await propose_zone(self._proposer, notice)
 
-    async def _refresh_from(self, zone: FollowedZone, primary: NotifyTarget) -> int:
+    async def _refresh_from(self, zone: SecondaryZone, primary: NotifyTarget) -> int:
         """Fetch any newer version from one primary, and return the zone's resulting serial.
 
         Raises `ZoneError` or `ProposalError`.
@@ -266,20 +268,20 @@ class ZoneRefresher:
                     return serial
         except ZoneError.TransferFailed:
             # Fall back to AXFR if the primary doesn't support IXFR, lacks the history, or sent invalid diffs.
-            if not transfer.is_connected or transfer.reader.form not in (None, Form.IXFR):
+            if not transfer.is_connected or transfer.reader.form not in (None, TransferKind.IXFR):
                 raise
         async with self._transfers.transfer(zone.apex, primary) as transfer:
             serial = await self._apply_transfer(zone, primary, transfer)
         return soa_serial(self._soa(zone).rdata) if serial is None else serial
 
-    def _soa(self, zone: FollowedZone) -> ZoneRecord:
+    def _soa(self, zone: SecondaryZone) -> ZoneRecord:
         reader = self._zones.get(zone.apex)
         if reader is None:
             raise ZoneError.NotFound("the zone was deleted")
-        return soa_of(reader)
+        return get_soa_record(reader)
 
     async def _apply_transfer(
-        self, zone: FollowedZone, primary: NotifyTarget, transfer: IncomingTransfer
+        self, zone: SecondaryZone, primary: NotifyTarget, transfer: IncomingTransfer
     ) -> int | None:
         """Apply a transfer. Return the new serial, or None if a full transfer is needed instead."""
         form = transfer.reader.form
@@ -295,8 +297,8 @@ class ZoneRefresher:
             raise ZoneError.TransferFailed(f"{primary} has serial {offered}, older than {serial} here")
         await transfer.finish()
         new_serial: int | None
-        metadata = Terms(Author(str(primary), Way.TRANSFER))
-        if form is Form.IXFR:
+        metadata = ChangeMetadata(Author(str(primary), Way.TRANSFER))
+        if form is TransferKind.IXFR:
             new_serial = await self._apply_diffs(zone, serial, transfer.reader.differences, metadata)
         else:
             is_large = transfer.reader.records > limits.ZONE_DIFFERENCE_RECORDS
@@ -313,7 +315,7 @@ class ZoneRefresher:
         return new_serial
 
     async def _apply_diffs(
-        self, zone: FollowedZone, serial: int, differences: Sequence[Difference], metadata: Terms
+        self, zone: SecondaryZone, serial: int, differences: Sequence[Difference], metadata: ChangeMetadata
     ) -> int | None:
         """Apply IXFR diffs in order. Return the new serial, or None if a diff can't be applied."""
         handled = zone.state.handled
@@ -323,11 +325,11 @@ class ZoneRefresher:
                 zone.apex, zone.zone_id, serial, handled, removed=tuple(removed), added=tuple(added)
             )
             try:
-                async for batch in pace.batches(added, limits.MASTER_PIECE_RECORDS):
+                async for batch in pace.batches(added, limits.ZONE_FILE_BATCH_RECORDS):
                     for record in batch:
                         check_rdata(record.rrtype, record.rdata)
                         if record.rrtype not in SIGNED_TYPES:
-                            check_place(record, zone.apex)
+                            check_placement(record, zone.apex)
                 serial = await self._propose(command, metadata)
             except (CommandTooLarge, ZoneRuleError, ZoneError.RuleBroken) as error:
                 # A full transfer will show whether the diff or the zone itself is invalid.
@@ -335,7 +337,7 @@ class ZoneRefresher:
                 return None
         return serial
 
-    async def _propose(self, command: ZoneRefresh, metadata: Terms = AUTOMATIC) -> int:
+    async def _propose(self, command: ZoneRefresh, metadata: ChangeMetadata = AUTOMATIC) -> int:
         """Propose a refresh and return the zone's resulting serial."""
         result = await propose_zone(self._proposer, command, metadata)
         if result.status is ZoneStatus.DONE:

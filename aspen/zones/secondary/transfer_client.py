@@ -23,8 +23,18 @@ from typing import Final, NamedTuple, Self
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.transfer import Form, may_be_newer
-from aspen.dns.wire.message import AXFR, CLASS_IN, FLAG_TC, IXFR, SOA, Rcode, is_reply, rdata_of, read_records
+from aspen.dns.answer.transfer import TransferKind, may_be_newer
+from aspen.dns.wire.message import (
+    AXFR,
+    CLASS_IN,
+    FLAG_TC,
+    IXFR,
+    SOA,
+    Rcode,
+    is_reply,
+    read_records,
+    uncompressed_rdata,
+)
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner, read_tsig
@@ -98,7 +108,7 @@ class IncomingTransfer:
         self._client = client
         self._bytes = 0
         self._deadline_s = time.monotonic() + limits.DNS_TRANSFER_MS / 1_000
-        self._wait_budget_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000
+        self._wait_budget_s = limits.DNS_TRANSFER_IDLE_MS / 1_000
         """How long to wait for the next message. Waiting uses up this budget, and received bytes refill
         it."""
         self._primary = primary
@@ -106,7 +116,7 @@ class IncomingTransfer:
         self._query = _build_query(apex, soa)
         self._verifier: AnswerVerifier | None = None
         self._spool = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it.
-            limits.DNS_TRANSFER_KEPT_BYTES, dir=client.folder
+            limits.DNS_TRANSFER_SPOOL_BYTES, dir=client.folder
         )
         """The messages of a full transfer, each prefixed with its length."""
         self.is_connected = False
@@ -135,7 +145,7 @@ class IncomingTransfer:
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_CONNECT_MS / 1_000):
                 return await asyncio.open_connection(
-                    primary.host, primary.port, limit=limits.DNS_TRANSFER_AHEAD_BYTES, local_addr=self._local
+                    primary.host, primary.port, limit=limits.DNS_TRANSFER_BUFFER_BYTES, local_addr=self._local
                 )
         except TimeoutError:
             raise ZoneError.TransferFailed(
@@ -176,7 +186,7 @@ class IncomingTransfer:
                 with self._client.pace:
                     self._check_message(message)
                     self.reader.feed(message)
-                    if self.reader.form is not Form.IXFR:
+                    if self.reader.form is not TransferKind.IXFR:
                         self._write_to_spool(message)
             except DnsWireError as error:
                 raise ZoneError.TransferFailed(
@@ -184,11 +194,11 @@ class IncomingTransfer:
                 ) from None
             except OSError as error:
                 raise ZoneError.TransferFailed(f"can't store the zone on disk: {error.strerror}") from None
-            await self._client.pace.rest()
+            await self._client.pace.throttle()
 
     def _write_to_spool(self, message: bytes) -> None:
         self._spool.write(len(message).to_bytes(2, "big") + message)
-        if self._bytes > limits.DNS_TRANSFER_KEPT_BYTES:
+        if self._bytes > limits.DNS_TRANSFER_SPOOL_BYTES:
             disk = os.fstatvfs(self._spool.fileno())
             if (
                 disk.f_bavail * disk.f_frsize < self._bytes
@@ -199,7 +209,7 @@ class IncomingTransfer:
         progress = (
             f"after {self.reader.records} records" if self.reader.records else "before its first record"
         )
-        silence_s = limits.DNS_TRANSFER_SILENCE_MS / 1_000
+        silence_s = limits.DNS_TRANSFER_IDLE_MS / 1_000
         started_s = time.monotonic()
         try:
             async with asyncio.timeout(self._wait_budget_s):
@@ -290,7 +300,7 @@ class TransferReader:
         """`serial` is the serial sent in the IXFR query, or None for AXFR."""
         self._apex = apex
         self._serial = serial
-        self.form: Form | None = None
+        self.form: TransferKind | None = None
         """The form of the response, or None until the first records have determined it."""
         self.soa: ZoneRecord | None = None
         """The zone's SOA after the transfer."""
@@ -305,12 +315,12 @@ class TransferReader:
     def feed(self, message_untrusted: bytes) -> list[ZoneRecord]:
         """Parse a message and return its zone records, without the closing SOA. Raises `DnsWireError`.
 
-        The returned records are only meaningful if `form` turns out to be `Form.AXFR`.
+        The returned records are only meaningful if `form` turns out to be `TransferKind.AXFR`.
         """
         records: list[ZoneRecord] = []
         count_before = self.records
         for record in _answer_records(message_untrusted):
-            if self.form is Form.SOA:
+            if self.form is TransferKind.SOA:
                 break  # Some servers send the full zone even if the client is up to date.
             if self.is_complete:
                 raise DnsWireError("there are records after the end of the transfer")
@@ -329,15 +339,15 @@ class TransferReader:
                 raise DnsWireError("a transfer must begin with the zone's SOA")
             self.soa = record
             if self._serial is None:
-                self.form = Form.AXFR
+                self.form = TransferKind.AXFR
             elif not may_be_newer(soa_serial(record.rdata), self._serial):
-                self.form = Form.SOA
+                self.form = TransferKind.SOA
                 self.is_complete = True
             # The response to an IXFR query is a full zone unless the next record is also an SOA.
-            return self.form is not Form.SOA
+            return self.form is not TransferKind.SOA
         if self.form is None:
-            self.form = Form.IXFR if is_soa else Form.AXFR
-        if self.form is Form.IXFR:
+            self.form = TransferKind.IXFR if is_soa else TransferKind.AXFR
+        if self.form is TransferKind.IXFR:
             self._process_diff_record(record, is_soa)
             return False
         if is_soa:
@@ -376,4 +386,6 @@ def _answer_records(message_untrusted: bytes) -> Iterator[ZoneRecord]:
         if record.rrclass != CLASS_IN:
             raise DnsWireError("a record's class is not IN")
         ttl = record.ttl if record.ttl <= limits.TTL_MAX_S else 0  # RFC 2181 §8
-        yield ZoneRecord(record.owner.lower(), record.rrtype, ttl, rdata_of(message_untrusted, record))
+        yield ZoneRecord(
+            record.owner.lower(), record.rrtype, ttl, uncompressed_rdata(message_untrusted, record)
+        )

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from unittest.mock import AsyncMock, Mock, patch
 
-from aspen.base.tasks import running
+from aspen.base.tasks import start_task
 from aspen.discovery import lookups, mdns
 from aspen.dns.client import DohDns, PlainDns
 from aspen.net.probe_key import probe_key
@@ -23,14 +23,14 @@ class Discovered(dict):
     async def by_dns(self, server, origin: str) -> bool:
         """Run a DNS lookup and return True if it found anything new. Record the probed hosts in `probed`."""
         probe = AsyncMock(return_value=True)
-        is_new = await lookups.DnsDiscovery(server, [origin], list, self.learn, probe).look()
+        is_new = await lookups.DnsDiscovery(server, [origin], list, self.learn, probe).poll()
         self.probed = [call.args[0] for call in probe.await_args_list]
         return is_new
 
     async def by_bootstrap(self, *places, dial_ms: int = 60_000) -> bool:
         probe = partial(probe_key, alpn=RAFT)
         with patch("aspen.net.probe_key.NET_DIAL_MS", dial_ms):
-            return await lookups.Bootstrap(places, probe, set, b"", self.learn).look()
+            return await lookups.BootstrapHosts(places, probe, set, b"", self.learn).poll()
 
 
 def dns_server(at: str | tuple[str, int]):
@@ -39,18 +39,18 @@ def dns_server(at: str | tuple[str, int]):
 
 def remembered(folder, *known: dict) -> dict:
     """Write each of `known` to the address cache in turn, and return what a restarted node reads."""
-    before = lookups.Remembered(folder)
+    before = lookups.AddressCache(folder)
     before.read()
     for addresses in known:
         before.write(addresses.items())
-    return lookups.Remembered(folder).read()
+    return lookups.AddressCache(folder).read()
 
 
 @asynccontextmanager
 async def polling(sources, is_missing, found=lambda: None):
     """Run the lookup loop over `sources`, which are coroutine functions."""
     named = {str(number): source for number, source in enumerate(sources)}
-    stop = running(lookups.keep_looking(named, is_missing, found), "lookups")
+    stop = start_task(lookups.poll_sources(named, is_missing, found), "lookups")
     try:
         yield
     finally:
@@ -68,7 +68,7 @@ class Beacon:
         book = Mock(add=lambda *entry: self.discovered.add(entry))
         stack.enter_context(patch.object(mdns, "MDNS_REFRESH_MS", 200))
         beacon = mdns.Mdns(self.id, lambda: topics, book, lambda: self.address)
-        stack.push_async_callback(running(beacon.run(), "mdns"))
+        stack.push_async_callback(start_task(beacon.run(), "mdns"))
 
     async def wait_to_discover(self, other) -> None:
         await until(lambda: (other.id, other.address, "mdns") in self.discovered)

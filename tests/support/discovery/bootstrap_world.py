@@ -6,9 +6,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from aspen.discovery.core import bootstrap
-from aspen.discovery.core.bootstrap import Belongs, Decided, Founding, FoundingRecord, Here, Promise, TooLate
+from aspen.discovery.core.bootstrap import (
+    BootstrapCore,
+    BootstrapRecord,
+    ClusterExists,
+    Decided,
+    InCluster,
+    Presence,
+    Promise,
+)
 from aspen.discovery.core.gossip import Peer
-from aspen.limits import FOUNDING_TICK_MS
+from aspen.limits import BOOTSTRAP_TICK_MS
 
 
 def key_of(number: int) -> bytes:
@@ -21,11 +29,11 @@ class Machine:
     """One machine: its durable state, and its process if it is running."""
 
     endpoint_id: bytes
-    disk: FoundingRecord = field(default_factory=FoundingRecord)
+    disk: BootstrapRecord = field(default_factory=BootstrapRecord)
     decided: tuple | None = None
     founded: bytes = b""  # This field and `joined` are cluster IDs.
     joined: bytes = b""
-    process: Founding | None = None
+    process: BootstrapCore | None = None
 
 
 class World:
@@ -39,7 +47,7 @@ class World:
         delay_ms=5,
         spread_ms=2_000,
         dead_contacts=0,
-        core_factory=Founding,
+        core_factory=BootstrapCore,
     ):
         """`dead_contacts` is the number of nonexistent nodes at the head of every contact list."""
         self.rng = random.Random(seed)
@@ -81,19 +89,19 @@ class World:
         machine.process = None
         self.at(down_ms, lambda: self.start(machine))
 
-    def _tick(self, machine: Machine, core: Founding) -> None:
+    def _tick(self, machine: Machine, core: BootstrapCore) -> None:
         if machine.process is not core:
             return
         known = [*self.dead_contacts, *sorted(self.knows[machine.endpoint_id])]
         contacts = [Peer(key, (("10.0.0.1", 7_300),)) for key in known]
         core.tick(self.now_ms, contacts)
         self._settle(machine)
-        self.at(FOUNDING_TICK_MS, lambda: self._tick(machine, core))
+        self.at(BOOTSTRAP_TICK_MS, lambda: self._tick(machine, core))
 
     def _settle(self, machine: Machine) -> None:
         core = machine.process
-        self.knows[machine.endpoint_id] |= core.told.keys() & self.machines.keys()
-        core.told.clear()
+        self.knows[machine.endpoint_id] |= core.learned_contacts.keys() & self.machines.keys()
+        core.learned_contacts.clear()
         machine.disk = core.record
         match core.outcome:
             case Decided(seats, founds, cluster_id) if not machine.joined:
@@ -101,7 +109,7 @@ class World:
                 if founds:
                     machine.founded = cluster_id = self.rng.randbytes(16)
                 machine.joined = cluster_id
-            case TooLate(cluster_id, _) if not machine.joined:
+            case ClusterExists(cluster_id, _) if not machine.joined:
                 machine.joined = cluster_id
         for to, message in core.drain():
             self.send(machine.endpoint_id, to, message)
@@ -123,8 +131,8 @@ class World:
         if machine.joined:
             # A cluster member replies to nodes that are still waiting, as `aspen.node.join` does.
             bootstrapper = next(m for m in self.machines.values() if m.founded == machine.joined)
-            if isinstance(message, Here | Promise) and bootstrapper.decided is not None:
-                self.send(to, sender, Belongs(machine.joined, bootstrapper.decided))
+            if isinstance(message, Presence | Promise) and bootstrapper.decided is not None:
+                self.send(to, sender, InCluster(machine.joined, bootstrapper.decided))
             return
         if machine.process is not None:
             machine.process.receive(sender, message, self.now_ms)

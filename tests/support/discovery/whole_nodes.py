@@ -28,7 +28,7 @@ class Nodes:
         return self.started[-1]
 
     async def try_join_once(self, name: str, **settings) -> Node:
-        with patch("aspen.node.join.JOIN_TRY_MS", 0):
+        with patch("aspen.node.join.JOIN_TIMEOUT_MS", 0):
             return await self.start(name, **settings)
 
     async def bootstrap(self, name: str, **settings) -> Node:
@@ -57,7 +57,7 @@ async def nodes(tmp_path):
 def fast_replacement(monkeypatch):
     """Allow unreachable voters to be replaced within seconds."""
     monkeypatch.setattr("aspen.limits.REPLACE_AFTER_MIN_S", 1)
-    monkeypatch.setattr("aspen.limits.REPLACE_TELL_MS", 500)
+    monkeypatch.setattr("aspen.limits.REPLACE_ANNOUNCE_MS", 500)
     monkeypatch.setattr("aspen.cluster.replacement.VoterReplacement.interval_ms", 100)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import dns.message
 
 from aspen.base.z32 import encode_key
-from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
+from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.answer.templates import Templates
@@ -17,7 +17,7 @@ from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.zone import MemoryZone
-from aspen.dns.zones.zone_file import write_master_file
+from aspen.dns.zones.zone_file import write_zone_file
 from tests.support.dns.dns_servers import Pairs
 from tests.support.dns.dns_zones import MemoryZones, zone_from_text
 from tests.support.dns.loopback import serving
@@ -82,7 +82,7 @@ class OriginAnswerer(Answerer):
     """
 
     def __init__(self, origin: str, now_s: float, zone: str, member: bytes, **limits: int) -> None:
-        live = LiveNodes()
+        live = MemberRecords()
         zones = MemoryZones([zone_from_text(origin, zone)] if zone else [])
         live.replace([PublishedNode(1, member, (("192.0.2.7", 7300),))])
         self._apex = name_from_text(origin)
@@ -106,4 +106,4 @@ def unsigned(apex: bytes, records: Iterable[Any]) -> Answerer:
 def checked(apex: bytes, records: Iterable[Any]) -> tuple[list[Any], str]:
     """Return the check findings (None after each name) and the zone file of a possibly invalid zone."""
     zone = MemoryZone(apex, records)
-    return list(check_zone(zone)), "".join(write_master_file(apex, zone.walk()))
+    return list(check_zone(zone)), "".join(write_zone_file(apex, zone.walk()))

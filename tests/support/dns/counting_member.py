@@ -5,7 +5,7 @@ from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.state.store.memory import MemoryStore, MemoryTxn
 from aspen.state.zones.commands import ZoneCreate
-from aspen.state.zones.reader import LmdbZones, MomentZones
+from aspen.state.zones.reader import LmdbZones, SharedSnapshotZones
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.dns_zones import creation, wire
 from tests.support.dns.packets import MemoryRecords
@@ -36,7 +36,7 @@ class Member(OneMember):
 
     def __init__(self, zones=0):
         super().__init__(CountingStore())
-        self.moment = MomentZones(self.store)
+        self.moment = SharedSnapshotZones(self.store)
         self.view = View.build(MemoryRecords(), DnsSettings(), self.moment)
         self.answers = UdpAnswers(self.view)
         model = creation("z.", "www A 192.0.2.1")
@@ -49,7 +49,7 @@ class Member(OneMember):
         """Apply the commands and invalidate the caches, as a worker does when it is notified."""
         self.apply(*commands)
         self.moment.release()
-        self.answers.invalidate_zones(origins=self.view.renew())
+        self.answers.invalidate_zones(origins=self.view.reload_origins())
 
     def ask(self, query):
         """Send the query twice, and check both replies against a fresh view without caches."""

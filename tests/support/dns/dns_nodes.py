@@ -4,7 +4,7 @@ import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from aspen.base.systemd import NO_SOCKETS
-from aspen.cluster.early_start import answer_first
+from aspen.cluster.early_start import start_dns_early
 from aspen.config import HttpsConfig
 from aspen.errors import ConfigError
 from tests.support.dns.dns_servers import publication
@@ -38,4 +38,4 @@ async def encrypted_node(folder, records, host=HOST):
 async def start_early_dns(config):
     """Start the DNS workers that answer from the store before the node is up. Return None without a
     cluster."""
-    return await answer_first(config, NO_SOCKETS)
+    return await start_dns_early(config, NO_SOCKETS)

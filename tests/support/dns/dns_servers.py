@@ -17,7 +17,7 @@ import dns.rcode
 import msgspec
 
 from aspen.base.z32 import encode_key
-from aspen.dns.answer.cluster_records import LiveNodes, PublishedNode
+from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, Reply, answer
 from aspen.dns.answer.response_stats import ResponseTally
@@ -116,7 +116,7 @@ class Pairs(LmdbTexts):
         """Resolve a service name `times` times as an ALIAS would, and return the IPv4 addresses of each
         lookup.
         """
-        names = ServiceNames(self.services).without_turns()
+        names = ServiceNames(self.services).without_rotation()
         return [list(names.node(wire(name), b"\0")[1].rdatas) for _ in range(times)]
 
 
@@ -128,7 +128,7 @@ class Served:
 
     def __init__(self, records="", zones=(), members=(), store: Pairs | None = None, **settings: Any) -> None:
         self.records = MemoryRecords()
-        live = LiveNodes()
+        live = MemberRecords()
         self.client = b"\x7f\x00\x00\x01"
         if records:
             self.put(records)
@@ -205,14 +205,14 @@ class Worker:
         return reply
 
     def is_forwarded(self, query: bytes) -> bool:
-        return self.ask_wire(query) is None and self.answers.must_pass_on
+        return self.ask_wire(query) is None and self.answers.must_forward
 
     def rcode_by_template(self, query: bytes) -> int | None:
         reply = self.templates.answer(query)
         return None if reply is None else reply[1] & 15
 
     def invalidate(self, *changed_keys: bytes) -> None:
-        self.answers.cache.forget([key[:8] for key in changed_keys])
+        self.answers.cache.invalidate([key[:8] for key in changed_keys])
 
     def counted(self, metric: str) -> int:
         return self.answers.totals()[WorkerMetric[metric.upper()]]

@@ -8,7 +8,7 @@ import dns.zonefile
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import MemoryZone, ZoneReader, ZoneSettings
-from aspen.dns.zones.zone_file import MasterFileReader, MasterRecord
+from aspen.dns.zones.zone_file import ZoneFileReader, ZoneFileRecord
 from aspen.state.zones.commands import ZoneConfigure, ZoneCreate
 
 SOA_AND_NS = """
@@ -37,8 +37,8 @@ def raising(error: Exception) -> None:
     raise error
 
 
-def read_master_file(data: bytes, origin: bytes, default_ttl_s: int = 3_600) -> list[MasterRecord]:
-    reader = MasterFileReader(origin, default_ttl_s, raising)
+def read_master_file(data: bytes, origin: bytes, default_ttl_s: int = 3_600) -> list[ZoneFileRecord]:
+    reader = ZoneFileReader(origin, default_ttl_s, raising)
     return [*reader.feed(data), *reader.finish()]
 
 

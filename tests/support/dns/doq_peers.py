@@ -67,9 +67,9 @@ class Client(QuicConnectionProtocol):
 
 
 class Doq:
-    connections = property(lambda self: len(self.server.held))
+    connections = property(lambda self: len(self.server.tracked))
     answered = property(lambda self: sum(len(client.ended) for client in self.clients))
-    refused = property(lambda self: self.server.held.refused)
+    refused = property(lambda self: self.server.tracked.refused)
     closing_codes = property(lambda self: Counter(each.quic.closing.error_code for each in self.closed))
 
     def __init__(self, served, folder, host="127.0.0.1", defer=None):

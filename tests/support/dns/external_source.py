@@ -6,8 +6,8 @@ from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.server import external_source as source
 from aspen.dns.server.answers import MessageAnswers, Padding
-from aspen.dns.server.dht_answers import WaitingAnswers, waiting_stream
-from aspen.dns.server.external_source import answering, is_foreign
+from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
+from aspen.dns.server.external_source import answer_with_lookups, uses_external_data
 from tests.support.dns.dns_zones import MemoryZones
 from tests.support.dns.packets import MemoryRecords
 
@@ -27,7 +27,7 @@ class FakePacketSource:
         self.open = asyncio.Event()
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
-        self.records = source.FallbackRecords(self.ours, self)
+        self.records = source.FallbackPacketSource(self.ours, self)
         self.view = View.build(self.records, DnsSettings(), MemoryZones())
 
     def served(self, public_key):
@@ -46,21 +46,21 @@ class FakePacketSource:
         """Read the keys as one response would. Return their answers and whether any came from the source."""
 
         async def once():
-            return [self.records.packet_answers(key) for key in keys], is_foreign()
+            return [self.records.packet_answers(key) for key in keys], uses_external_data()
 
-        return await answering(once, CLIENT, wait_ms)
+        return await answer_with_lookups(once, CLIENT, wait_ms)
 
     def deferred(self):
         async def stream(message, client, send):
             await send(answer(message, self.view, DnsTransport.TCP).message)
 
-        return waiting_stream(stream)
+        return with_dht_lookups(stream)
 
     async def ask(self, query, transport):
         if transport == "datagram":
-            return await WaitingAnswers(self.view, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
+            return await DhtAnswers(self.view, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
         answers = MessageAnswers(self.view, Padding.ASKED, defer=self.deferred())
-        return await answers.answer_in_time(query, b"", CLIENT)
+        return await answers.answer_with_wait(query, b"", CLIENT)
 
     def read_without_waiting(self, key, due=None):
         """Return the key's answers without blocking, or WAIT.
@@ -68,9 +68,11 @@ class FakePacketSource:
         If `due` is given, read as a UDP worker does. `due` holds the keys that are due for a check.
         """
         try:
-            records = self.records if due is None else source.RaisingRecords(self.ours, due.__contains__)
+            records = (
+                self.records if due is None else source.ForwardingPacketSource(self.ours, due.__contains__)
+            )
             return records.packet_answers(key)
         except source.UnknownKey as unknown:
-            details = unknown.public_key, unknown.source, is_foreign()
+            details = unknown.public_key, unknown.source, uses_external_data()
         assert details == (key, self if due is None else None, False)
         return WAIT

@@ -9,7 +9,7 @@ import dns.name
 import dns.rrset
 
 from aspen.base.z32 import encode_key
-from aspen.dns.answer.packet_zone import build_ready_answers
+from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.wire.message import validate_message
 
 KEY = bytes(range(32))
@@ -49,7 +49,7 @@ class MemoryRecords:
 
     def put(self, message: bytes, key: bytes = KEY) -> None:
         validate_message(message)
-        self.packets[key] = build_ready_answers(message, encode_key(key).encode())
+        self.packets[key] = build_answer_block(message, encode_key(key).encode())
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         return self.packets.get(public_key)

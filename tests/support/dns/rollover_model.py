@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from aspen.dns.dnssec.keys import key_tag, refers_to
-from aspen.dns.dnssec.records import CDS, DNSKEY, KEY_TYPES, RRSIG, covered, signing_tag
+from aspen.dns.dnssec.keys import ds_matches_key, key_tag
+from aspen.dns.dnssec.records import CDS, DNSKEY, KEY_TYPES, RRSIG, rrsig_key_tag, type_covered
 from aspen.dns.dnssec.rollover import UNCHANGED, PolicyChange, Stage
 from aspen.errors import OutcomeUnknown
 from aspen.state.commands import Command, Result
-from aspen.state.zones.commands import ZoneStep
+from aspen.state.zones.commands import ZoneSignedDiff
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, IxfrSecondary, SignedWorld, hosts
 
 Answer = tuple[str, frozenset[bytes], frozenset[int]]
@@ -60,7 +60,9 @@ class Caches:
         for (ds, _), (keys, signers) in itertools.product(ds_sets, key_sets):
             for algorithm in {each[2] for each in ds}:  # a strict validator requires every algorithm
                 mine = {key_tag(key): key for key in keys if key[3] == algorithm}
-                anchors = {tag for tag in mine if any(refers_to(each, self._apex, mine[tag]) for each in ds)}
+                anchors = {
+                    tag for tag in mine if any(ds_matches_key(each, self._apex, mine[tag]) for each in ds)
+                }
                 assert anchors & signers, "no chain to the DNSKEY RRset"
                 assert all(mine.keys() & tags for _, tags in data), "no signature by a known key"
 
@@ -84,7 +86,7 @@ class RolloverWorld(SignedWorld):
     async def propose(self, command: Command) -> Result:
         is_committed = True
         is_answered = True
-        if self.crashes_at_each_step and isinstance(command, ZoneStep) and command.keys:
+        if self.crashes_at_each_step and isinstance(command, ZoneSignedDiff) and command.keys:
             is_committed = self.under_way() == self._died_at
             is_answered = False
             self._died_at = self.under_way()
@@ -108,7 +110,7 @@ class RolloverWorld(SignedWorld):
         signers = defaultdict[tuple[bytes, int], set[int]](set)
         for owner, rrtype, _, rdata in served:
             if rrtype == RRSIG:
-                signers[owner, covered(rdata)].add(signing_tag(rdata))
+                signers[owner, type_covered(rdata)].add(rrsig_key_tag(rdata))
         keys = {rdata: ttl_s for _, rrtype, ttl_s, rdata in served if rrtype == DNSKEY}
         answers = {
             ("keys", frozenset(keys), frozenset(signers[APEX, DNSKEY])): max(keys.values(), default=300)

@@ -34,20 +34,20 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
-from aspen.identity.key_encryption import Box
-from aspen.limits import DNSSEC_CLOCKS_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
+from aspen.identity.key_encryption import KeyEncryptor
+from aspen.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
 from aspen.node.tls import AcmeRecords
 from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
-from aspen.zones.dnssec.admin import ZoneSecurity
-from aspen.zones.dnssec.parent_checks import ServerAnswer, ServersByDns
+from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.changes import ZoneChanges
-from aspen.zones.edit.signed_changes import Drafts, new_keys
-from aspen.zones.primary.handler import Primary
+from aspen.zones.edit.signed_changes import ChangeSigner, new_keys
+from aspen.zones.primary.handler import PrimaryHandler
 from tests.support.dns.answerer import Answerer
 from tests.support.state.one_member import OneMember
 
@@ -56,7 +56,7 @@ APEX = name_from_text(ZONE)
 HOUR_S = 3_600
 DAY_S = 86_400
 COOKIE = "a cookie for signing zones, long enough"
-SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCKS_S
+SPREAD_S = sum(SOA_TIMES[:2]) + DNSSEC_CLOCK_SKEW_S
 """The time until a change has reached secondaries that missed the NOTIFY."""
 PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
 FILE_HEAD = "@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
@@ -65,7 +65,7 @@ LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
 
 
 class ParentZone:
-    """A fake `ServersByDns`: the parent zone's servers with their DS records, and the zone's own servers."""
+    """A fake `ServerChecker`: the parent zone's servers with their DS records, and the zone's own servers."""
 
     def __init__(self) -> None:
         self.servers: dict[str, set[bytes]] = {"ns1.parent.": set(), "ns2.parent.": set()}
@@ -111,7 +111,7 @@ class SignedWorld(OneMember):
     def restart(self, *origins: str, cookies: Sequence[str] = (COOKIE,)) -> None:
         compiled = compile_origins(DnsSettings(origins=origins)) if origins else {}
         self._origins = origins
-        self._seal = Box(ClusterSecrets.of(cookies))
+        self._seal = KeyEncryptor(ClusterSecrets.of(cookies))
         self._made = {name: each.zone for name, each in compiled.items()}
         self._security = self._node()
         self._nodes = [self._security.changes, self._node().changes]
@@ -121,15 +121,15 @@ class SignedWorld(OneMember):
         self._online = Answerer(0).view.online
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
 
-    def _node(self) -> ZoneSecurity:
+    def _node(self) -> DnssecAdmin:
         changes = ZoneChanges(self, self.zones, self._seal, lambda: self.now_s)
-        return ZoneSecurity(changes, self._made, self.parent)
+        return DnssecAdmin(changes, self._made, self.parent)
 
     def change_leader(self) -> None:
         """Simulate a leader change. The new leader knows only the replicated state."""
         self._lead(self._node())
 
-    def _lead(self, security: ZoneSecurity) -> None:
+    def _lead(self, security: DnssecAdmin) -> None:
         self._duties = security.renewal, security.rollovers, security.sealing
 
     def apply(self, *commands: Command) -> Any:
@@ -148,7 +148,7 @@ class SignedWorld(OneMember):
 
     def signed_step(self, edit: Command) -> Any:
         """Return the signed command that a node would propose for `edit`."""
-        return Drafts(self.store, self._keys, lambda: self.now_s).update(edit).command
+        return ChangeSigner(self.store, self._keys, lambda: self.now_s).update(edit).command
 
     async def renew(self, after_s: float = 0, times: int = 1, *, seal: bool = False) -> None:
         """Advance the clock and run the periodic leader tasks.
@@ -245,7 +245,7 @@ class SignedWorld(OneMember):
 
     def worker_key_messages(self) -> tuple[bytes, ...] | None:
         """Reload the origins' keys. Return the messages for UDP workers, or None if nothing changed."""
-        return self._origin_keys.messages if self._origin_keys.look() else None
+        return self._origin_keys.messages if self._origin_keys.reload() else None
 
     def under_way(self) -> Any:
         return self.keys().ring.rollovers if self.is_signed() else ()
@@ -304,7 +304,7 @@ class SignedWorld(OneMember):
     def server(self, now_s: float | None = None) -> Answerer:
         at_s = self.now_s if now_s is None else now_s
         server = Answerer(at_s, self.zones, online=self._online, origins=self._origins or ("aspen.test",))
-        server.primary = Primary({}, self._nodes[0], lambda: server.view, time.time)
+        server.primary = PrimaryHandler({}, self._nodes[0], lambda: server.view, time.time)
         return server
 
     def findings(self, now_s: float) -> list[Any]:
@@ -337,7 +337,7 @@ class ServerProbe:
     """Queries other servers about `zone` as a leader does. The servers and the resolver listen on `port`."""
 
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
-        self._servers = ServersByDns(PlainDns([("127.0.0.1", port)]), port)
+        self._servers = ServerChecker(PlainDns([("127.0.0.1", port)]), port)
         self._apex = name_from_text(zone)
         self.has = partial(self._servers.has, self._apex)
         self.keys = partial(self._servers.keys, self._apex)

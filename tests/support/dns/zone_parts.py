@@ -12,14 +12,14 @@ from unittest.mock import Mock, patch
 
 from aspen import limits
 from aspen.dns.answer.respond import DnsTransport
-from aspen.dns.answer.transfer import plan_transfer, transfer_steps
+from aspen.dns.answer.transfer import plan_transfer, transfer_messages
 from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
-from aspen.node.zones import check_followed
+from aspen.node.zones import check_secondary_zones
 from aspen.state.zones.commands import Author, Way
-from aspen.zones.primary.notify import Notices, Notifier
-from aspen.zones.secondary.admin import FollowedZones
+from aspen.zones.primary.notify import Notifier, NotifyRecorder
+from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.refresh import ZoneRefresher
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 from tests.support.state.zone_world import World
@@ -42,7 +42,7 @@ def transfer_of(records: list[Any], query: bytes, room: int) -> list[bytes]:
     zone = MemoryZone(APEX, records)
     zone.walk_served = zone.walk
     _, planned = plan_transfer(zone, None, DnsTransport.TCP)
-    return [*filter(None, transfer_steps(query, parse_query(query), planned, room))]
+    return [*filter(None, transfer_messages(query, parse_query(query), planned, room))]
 
 
 class Leader(World):
@@ -96,11 +96,11 @@ class RefreshingLeader(Leader):
         super().__init__()
         self.refuses: list[type] = []  # command types that fail once with NoLeader
         transfers = Mock(wraps=TransferClient({}, time.time))
-        followed = FollowedZones(self, self.zones, transfers)
+        followed = SecondaryZoneAdmin(self, self.zones, transfers)
         self.follow = partial(followed.follow, by=Author("a test", Way.PYTHON))
         self.unfollow = followed.unfollow
         self.asked = transfers.transfer
-        self.notified = Notices(self, self.zones).notified
+        self.notified = NotifyRecorder(self, self.zones).notified
         refresher = ZoneRefresher(
             self.zones,
             self,
@@ -123,7 +123,7 @@ class RefreshingLeader(Leader):
 
     def health_reason(self, later_ms: int = 0) -> str | None:
         """Return the reason why the health check is degraded, if it is."""
-        check = check_followed(self.zones, self.time_ms + later_ms)
+        check = check_secondary_zones(self.zones, self.time_ms + later_ms)
         assert (check.name, check.status.name == "DEGRADED") == ("followed", bool(check.reason))
         return check.reason
 

@@ -15,7 +15,7 @@ def verdict(name: str, **facts) -> str:
     """`status: reason` of that check. What the facts don't mention is well."""
     fact, pulses = facts.get, WorkerHeartbeats()
     for look in fact("pulses", ()):
-        pulses.look(*look)
+        pulses.observe(*look)
     shell = Part(failure=fact("failure"), writer=Part(alive=fact("alive", True), busy_ms=fact("busy_ms", 0)))
     raw = Part(commit_index=10 + fact("behind", 0))
     driver = Part(applied_index=10, raw=raw, leader_id=fact("leader", 1))
@@ -33,7 +33,7 @@ def verdict(name: str, **facts) -> str:
         "workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
         "membership": lambda: health.check_membership(member),
         "leader": lambda: health.check_leader(member),
-        "members": lambda: status.check_members(status.reach_of(changing, fact("heard"))),
+        "members": lambda: status.check_members(status.compute_reachability(changing, fact("heard"))),
         "replica": lambda: health.check_replica(member, fact("for_ms", 0), fact("max_stale_ms", 60_000)),
         "disk": lambda: health.check_disk(None, driver),
         "map": lambda: health.check_map(fact("store")),

@@ -14,15 +14,15 @@ from types import SimpleNamespace
 
 import msgspec
 
-from aspen.base.tasks import running
-from aspen.cluster.duties import Housekeeper
+from aspen.base.tasks import start_task
+from aspen.cluster.duties import LeaderTaskRunner
 from aspen.cluster.hash_check import ClusterCheck, Hashes
-from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, process_of
+from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, ClusterLevel, member_process
 from aspen.cluster.proposer import ClusterProposer
 from aspen.cluster.replacement import VoterReplacement
 from aspen.config import ClusterBootstrapConfig
 from aspen.identity import Identity
-from aspen.node.bootstrap import joins_anew
+from aspen.node.bootstrap import should_rejoin
 from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
@@ -152,7 +152,7 @@ class Member:
         self.control, self.driver = self.consensus.control, self.consensus.driver
         self.proposer = ClusterProposer(self.consensus)
         check = ClusterCheck(hashes, self.proposer, self._reaches)
-        self.compare_states, self._stop_reports = check.check, running(check.keep_reporting(), "reports")
+        self.compare_states, self._stop_reports = check.check, start_task(check.keep_reporting(), "reports")
         network.members[node_id] = self
 
     def _failed(self, error: Exception) -> None:
@@ -181,17 +181,17 @@ class Member:
     async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
         """Tell the others about itself, once, as a version of that level does. A leader draws conclusions."""
         told = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
-        await ClusterLevel(self.proposer, level, process and told).look()
+        await ClusterLevel(self.proposer, level, process and told).update()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:
         """Name and version."""
-        process = process_of(self.settings, node_id)
+        process = member_process(self.settings, node_id)
         return process.name, process.version
 
     @asynccontextmanager
     async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
         """Periodic work for a leader, due every millisecond."""
-        keeper = Housekeeper(self.consensus.leading_term, Clock(now_ms, CLOCK.wall_ms))
+        keeper = LeaderTaskRunner(self.consensus.leading_term, Clock(now_ms, CLOCK.wall_ms))
         keeper.start([SimpleNamespace(name="sweep", interval_ms=1, run=run)])
         try:
             yield
@@ -203,8 +203,8 @@ class Member:
         waiting = lambda: self.consensus.roster.conf_state.learners  # noqa: E731
         return VoterReplacement(self.proposer, waiting, after_ms).run
 
-    def joins_anew(self, config: ClusterBootstrapConfig) -> bool:
-        return joins_anew(config, self.consensus)
+    def should_rejoin(self, config: ClusterBootstrapConfig) -> bool:
+        return should_rejoin(config, self.consensus)
 
     async def stop(self) -> None:
         del self.network.members[self.node_id]

@@ -5,7 +5,7 @@ import json
 from typer.testing import CliRunner
 
 from aspen.cli.main import app
-from aspen.cluster.offline import apply_again
+from aspen.cluster.offline import replay_committed
 from aspen.state.kv.reader import LmdbKv
 from tests.support.state.stores import opened
 
@@ -27,5 +27,5 @@ def recover(data_dir) -> dict:
 def keys_at_start(data_dir) -> list[int]:
     """Of the keys k1 to k10, those that a node has after a power cut, before its Raft core runs."""
     with opened(data_dir) as store:
-        apply_again(store)
+        replay_committed(store)
         return [n for n in range(1, 11) if LmdbKv(store).get(b"k%d" % n) is not None]

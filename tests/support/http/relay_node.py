@@ -93,14 +93,14 @@ async def relays(tmp_path, monkeypatch):
     monkeypatch.setattr(
         time, "time_ns", lambda: 1_000 * NOW_US + sum(10**6 * r.later_ms for r in started[-1:])
     )
-    set_limit(monkeypatch, "CLUSTER_LEVEL_RISE_MS", 1)
+    set_limit(monkeypatch, "CLUSTER_LEVEL_FAST_CHECK_MS", 1)
     # Treat `later_ms` as elapsed time, not as a clock jump.
-    set_limit(monkeypatch, "CLOCK_DIFFERENCE_MS", 10**15)
+    set_limit(monkeypatch, "CLOCK_TOLERANCE_MS", 10**15)
 
     async def start(dns=None, proxies=(), **pkarr) -> RelayNode:
         settings = {"dns": dns, "trusted_proxies": list(proxies), "pkarr": PkarrConfig(**pkarr)}
         node = await stack.enter_async_context(real_node(tmp_path / str(len(started)), **settings))
-        await node.housekeeper.stop()
+        await node.leader_task_runner.stop()
         started.append(relay := RelayNode(node))
         await level_raised(node)
         node.proposer.propose = relay.propose

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from aspen import limits
-from aspen.base.systemd import GivenSockets
+from aspen.base.systemd import ActivatedSockets
 from aspen.base.tasks import Pace
 from aspen.config import HttpsConfig
 from aspen.http.admin.cluster import CheckReport, MemberCheck
@@ -28,7 +28,7 @@ from aspen.telemetry.tracing import CURRENT
 from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, within
 from tests.support.state.real_node import COOKIE, config_of, real_node, set_limit
 
-_LIMITED_AS = Clients.limited_as
+_LIMITED_AS = Clients.limit_key
 
 
 def get(target: str, fields: str = "") -> bytes:
@@ -144,7 +144,7 @@ class ServedNode(RawClient):
 
     def leave_store(self) -> None:
         """Abort all read transactions, as happens before a snapshot replaces the store."""
-        for give_up in self.inside.consensus.store.before_leaving:
+        for give_up in self.inside.consensus.store.before_close:
             give_up()
 
     def record_changes(self) -> list[tuple[Any, ...]]:
@@ -162,7 +162,7 @@ class ServedNode(RawClient):
 
         for name in ("add_learner", "promote", "remove", "change_membership", "transfer_leader"):
             setattr(self.inside.control, name, partial(note, name.replace("_", "-")))
-        self.inside.control.found = partial(note, "init")
+        self.inside.control.bootstrap = partial(note, "init")
         self.inside.check = check
         return changes
 
@@ -193,7 +193,9 @@ class Nodes:
     async def start_with_admin_socket(self, bound: socket.socket) -> None:
         """Start a node with an admin socket passed in as by systemd socket activation."""
         config = config_of(self._folder / "given", node_id=1, cookie=COOKIE)
-        await self._stack.enter_async_context(await bootstrap_node(config, GivenSockets([("admin", bound)])))
+        await self._stack.enter_async_context(
+            await bootstrap_node(config, ActivatedSockets([("admin", bound)]))
+        )
 
     def limit(self, **overrides: float) -> None:
         """Change constants of `aspen.limits`, also in the modules that have imported them."""
@@ -207,7 +209,7 @@ class Nodes:
 
     def clients_come_from(self, address: str) -> None:
         """Treat all clients as coming from `address`, since loopback clients have no per-client limit."""
-        self._patch.setattr(Clients, "limited_as", lambda clients, _: _LIMITED_AS(clients, address))
+        self._patch.setattr(Clients, "limit_key", lambda clients, _: _LIMITED_AS(clients, address))
 
     def fake_health(self, *checks: tuple[str, str, str], **flags: bool) -> None:
         """Fake the health of nodes started after the first call. Each check is (name, status, reason)."""

@@ -20,7 +20,7 @@ COOKIE = "a cookie for tests of relays"
 
 def macs(*cookies: str):
     """Return the authenticators for these cluster secrets, of which the first is the current one."""
-    return ClusterSecrets.of(cookies).authenticators(core.COOKIE_CONTEXT)
+    return ClusterSecrets.of(cookies).authenticators(core.MAC_CONTEXT)
 
 
 def limited(**limits) -> core.RelayLimits:

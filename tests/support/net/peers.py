@@ -95,7 +95,7 @@ class Peer:
     """An endpoint that records everything it receives."""
 
     def __init__(self, node_id: int, *, cookie=COOKIE, cluster_id=CLUSTER_ID, version=1, **options) -> None:
-        """`options` accepts `identity`, `relay`, `idle_ms`, `datagram_bytes` and `tcp_silence_ms`.
+        """`options` accepts `identity`, `relay`, `idle_ms`, `datagram_bytes` and `tcp_timeout_ms`.
 
         Any other option is passed to `Service`.
         """
@@ -120,7 +120,7 @@ class Peer:
             "on_stream": self._hold,
             "on_refused": lambda *refusal: self.refused_by.append(refusal),
         }
-        silence_ms = options.pop("tcp_silence_ms", 0)
+        silence_ms = options.pop("tcp_timeout_ms", 0)
         service = Service(
             hello=lambda: self.hello, uses_tcp=True, needs_secret=bool(cookie), **defaults | options
         )
@@ -130,7 +130,7 @@ class Peer:
                 cookies=cookie and ClusterSecrets.of([cookie]),
                 address_book=self.book,
                 relays=relay and relay.serve(self),
-                tcp_silence_ms=silence_ms,
+                tcp_timeout_ms=silence_ms,
             )
         self.channel = self.endpoint.serve(service)
 
@@ -196,7 +196,7 @@ class Peer:
 
     def resource_counts(self) -> SimpleNamespace:
         """Count the resources that must not leak, including unauthenticated connections."""
-        connections = self.endpoint.held
+        connections = self.endpoint.tracked
         tcp = self.endpoint._tcp
         return SimpleNamespace(
             connections=len(connections),
@@ -210,7 +210,7 @@ class Peer:
     @property
     def connection(self):
         """The endpoint's only connection."""
-        (connection,) = self.endpoint.held
+        (connection,) = self.endpoint.tracked
         return connection
 
     def sending_key(self) -> bytes:
@@ -250,7 +250,7 @@ class Peer:
 
     async def request_tcp_offer(self) -> Offer:
         """Request a TCP offer as a member would, and return it unused."""
-        dialled = next(connection for connection in self.endpoint.held if connection.dialled)
+        dialled = next(connection for connection in self.endpoint.tracked if connection.dialled)
         with closing(dialled.streams.open(b"\x02")) as stream:
             return Offer.decode(await soon(stream.receive()))
 
@@ -272,7 +272,7 @@ class InMemoryRelay:
         self.carried = []
         self.works = True
         self.peers = {}
-        self.ways_to = Mock(side_effect=lambda _: [self.URL] if self.works else [])
+        self.candidate_relays = Mock(side_effect=lambda _: [self.URL] if self.works else [])
 
     def serve(self, peer: Peer, as_id: bytes = b""):
         sender = as_id or peer.id
@@ -285,7 +285,7 @@ class InMemoryRelay:
                 deliver = self.peers[to].endpoint.relayed
                 asyncio.get_running_loop().call_soon(deliver, relay, sender, datagram)
 
-        return SimpleNamespace(send=send, ways_to=self.ways_to)
+        return SimpleNamespace(send=send, candidate_relays=self.candidate_relays)
 
 
 class RawQuicClient:

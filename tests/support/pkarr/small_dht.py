@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 from aspen import limits
 from aspen.identity import Identity
 from aspen.net.local_addresses import reachable_addresses
-from aspen.node.pkarr import numeric
+from aspen.node.pkarr import ip_addresses_only
 from aspen.pkarr.core.krpc import decode, encode
 from aspen.pkarr.dht import DhtClient
 from aspen.pkarr.dht_publisher import DhtPublisher
@@ -119,4 +119,4 @@ def advertised_and_published(host: str) -> tuple[list[str], list[str]]:
     """Return the hosts that a node bound to `host` advertises to members, and those that it publishes."""
     advertised = reachable_addresses((host, 7300))
     assert {port for _, port in advertised} == {7300}
-    return [host for host, _ in advertised], [host for host, _ in numeric(advertised)]
+    return [host for host, _ in advertised], [host for host, _ in ip_addresses_only(advertised)]

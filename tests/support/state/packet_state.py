@@ -10,7 +10,7 @@ from aspen.state.commands import Command
 from aspen.state.packets.commands import PacketOutcome, PacketResult
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
-from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, PacketLife, SnapshotRecords
+from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, PacketRetention, SnapshotRecords
 from tests.support.state.one_member import OneMember
 from tests.support.state.signed_packets import KEY
 
@@ -33,7 +33,7 @@ class State(OneMember):
         return max(0, self.now_ms - lifetime_ms)
 
     def _clock(self, **life: Any) -> PacketClock:
-        return PacketClock(lambda: self.now_ms, lambda: self._cutoff_ms(PacketLife(**life).retention_ms))
+        return PacketClock(lambda: self.now_ms, lambda: self._cutoff_ms(PacketRetention(**life).retention_ms))
 
     def do(self, command: Command, time_ms: int = 0) -> Any:
         self.time_ms = time_ms
@@ -47,9 +47,11 @@ class State(OneMember):
     def answers(self, **life: Any) -> bytes | None:
         """What DNS has for the key. The relay must agree on whether it is over."""
         clock = self._clock(**life)
-        answers = LmdbRecords(self.store, clock, strict_ttl=PacketLife(**life).strict_ttl).packet_answers(KEY)
+        answers = LmdbRecords(
+            self.store, clock, strict_ttl=PacketRetention(**life).strict_ttl
+        ).packet_answers(KEY)
         if (stored := self.packets.get(KEY)) is not None and not stored.tombstone:
-            assert PacketLife(**life).is_over(stored, clock) is (answers is None)
+            assert PacketRetention(**life).is_expired(stored, clock) is (answers is None)
         return answers
 
     def has_address(self, name: str, **life: Any) -> bool:
@@ -61,7 +63,7 @@ class State(OneMember):
         return SnapshotRecords(self.store, self._clock(**life))
 
     def renewed_after_ms(self, **life: Any) -> int:
-        return PacketLife(**life).renew_ms(self.packets.get(KEY))
+        return PacketRetention(**life).renew_ms(self.packets.get(KEY))
 
     def expiry(self, packets_ms: int, tombstones_ms: int) -> Any:
         """The leader's duty."""

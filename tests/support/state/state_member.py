@@ -45,7 +45,9 @@ class Member(OneMember):
         return results
 
     def page(self, prefix=b"", after=None, limit=10_000, max_bytes=10**6, descending=False):
-        return self._kv.scan(reader.under(prefix, after=after, descending=descending), limit, max_bytes)
+        return self._kv.scan(
+            reader.prefix_range(prefix, after=after, descending=descending), limit, max_bytes
+        )
 
     def pairs(self, start=b"", end=None, descending=False, revision=None):
         page = self._kv.scan(reader.KvRange(start, end, descending), 10_000, 10**6, revision=revision)
@@ -71,5 +73,5 @@ class Member(OneMember):
     def set_back(self):
         """As by a restore. Returns the gaps that it remembers."""
         with self.store.write() as txn:
-            self.index = revisions.move_on(txn, self.store.tables, self.index)
+            self.index = revisions.skip_lost_revisions(txn, self.store.tables, self.index)
             return revisions.gaps(self.store, txn)

@@ -296,8 +296,10 @@ def presign(log: Log, records: list[ZoneRecord]) -> None:
     log.apply(zones.ZonePresigned(APEX, stage(log, ZONE, records), signatures))
 
 
-def step(zone_id: int, serial: int, added: list[ZoneRecord], keys: bytes = b"") -> zones.ZoneStep:
-    return zones.ZoneStep(APEX, zone_id, serial, (soa(ZONE, serial),), (soa(ZONE, serial + 1), *added), keys)
+def step(zone_id: int, serial: int, added: list[ZoneRecord], keys: bytes = b"") -> zones.ZoneSignedDiff:
+    return zones.ZoneSignedDiff(
+        APEX, zone_id, serial, (soa(ZONE, serial),), (soa(ZONE, serial + 1), *added), keys
+    )
 
 
 @golden
@@ -315,7 +317,7 @@ def signed_sizes(log: Log) -> None:
     for size in reversed(around(262_144)):
         log.apply(step(zone_id, 4, [], keys=bytes(size)))
     for size in around(400):
-        log.apply(zones.ZoneNotice(APEX, zone_id, error="e" * size))
+        log.apply(zones.ZoneSecondaryStatus(APEX, zone_id, error="e" * size))
 
 
 @golden
@@ -337,11 +339,11 @@ def history_sizes(log: Log) -> None:
     create(log)
     for size in around(2_048):
         edit = zones.ZoneEdit(APEX, additions([a(f"www.{ZONE}", ttl=size)]))
-        log.apply(zones.ZoneBy(edit, zones.Author("a" * size, zones.Way.UPDATE)))
+        log.apply(zones.ZoneAttributed(edit, zones.Author("a" * size, zones.Way.UPDATE)))
     for size in reversed(around(3 * MIB)):
-        log.apply(zones.ZoneBy(zones.ZoneEdit(APEX, additions(filler(size))), AUTHOR))
+        log.apply(zones.ZoneAttributed(zones.ZoneEdit(APEX, additions(filler(size))), AUTHOR))
     for count in (2_600, 2_601):  # too large for a diff, so the history keeps the replaced content
         staged = stage(log, ZONE, basics(ZONE) + hosts(count))
-        log.apply(zones.ZoneBy(zones.ZoneActivate(staged.stage_id, staged.chunks), AUTHOR))
+        log.apply(zones.ZoneAttributed(zones.ZoneActivate(staged.stage_id, staged.chunks), AUTHOR))
     log.apply(zones.ZoneRestore(APEX, 4))
     log.apply(zones.ZoneCollect())

@@ -17,7 +17,9 @@ def write_timestamps(log: Log, apex: str, numbers: range) -> None:
         log.apply(PacketPut(b"%032d" % number, payload(1, records)))
         log.apply(kv.KvOnce(b"%d" % number, kv.KvIncrement(b"counter", 1)))
     log.apply(PacketPut(b"%032d" % -numbers.stop, payload(1, [])))
-    log.apply(zones.ZoneFollow(n(apex), ("192.0.2.53",), zones.StagedZone(stage(log, apex, basics(apex)))))
+    log.apply(
+        zones.ZoneSetPrimaries(n(apex), ("192.0.2.53",), zones.StagedZone(stage(log, apex, basics(apex))))
+    )
     stage(log, apex, records)
 
 

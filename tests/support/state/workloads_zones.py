@@ -257,7 +257,7 @@ class ZoneWorkload:
     def edit(self, zone: Zone) -> zones.ZoneEdit:
         wanted = list(changes(self.dice, zone.apex))[: self.dice.below(4)]
         if self.dice.one_in(2):
-            wanted = [replace(each, ttl=zones.OPEN_TTL) for each in wanted]
+            wanted = [replace(each, ttl=zones.UNSPECIFIED_TTL) for each in wanted]
         return zones.ZoneEdit(n(zone.apex), tuple(wanted))
 
     def update(self, zone: Zone) -> zones.ZoneUpdate:
@@ -274,13 +274,13 @@ class ZoneWorkload:
         version = self.version(zone)
         return zones.ZoneSign(*version, signatures, removed, added, self.keys(), content, self.settings())
 
-    def step(self, zone: Zone) -> zones.ZoneStep:
+    def step(self, zone: Zone) -> zones.ZoneSignedDiff:
         records = self.next_records(zone)
         dnssec = self.signatures(zone, records, zone.uses_nsec3)
         removed, added = self.difference([*zone.records, *zone.dnssec], [*records, *dnssec])
-        return zones.ZoneStep(*self.version(zone), removed, added, self.keys())
+        return zones.ZoneSignedDiff(*self.version(zone), removed, added, self.keys())
 
-    def step_with_child(self, zone: Zone) -> zones.ZoneStep:
+    def step_with_child(self, zone: Zone) -> zones.ZoneSignedDiff:
         child = read_zone(self.log, "child." + zone.apex)
         make = self.dice.one_of((self.create, self.activate, self.delete))
         return replace(self.step(zone), child=make(child))
@@ -293,12 +293,14 @@ class ZoneWorkload:
         contents = (sent.records, sent.signatures, sent.expires_s, sent.nsec3, sent.nsec3param)
         return zones.ZonePresigned(n(zone.apex), *contents, self.settings(), not self.dice.one_in(6))
 
-    def follow(self, zone: Zone) -> zones.ZoneFollow:
+    def follow(self, zone: Zone) -> zones.ZoneSetPrimaries:
         content = self.stage_from_primary(zone, signed=self.dice.one_in(2))
-        return zones.ZoneFollow(n(zone.apex), ("192.0.2.53#key",), content, not self.dice.one_in(3))
+        return zones.ZoneSetPrimaries(n(zone.apex), ("192.0.2.53#key",), content, not self.dice.one_in(3))
 
-    def set_primaries(self, zone: Zone) -> zones.ZoneFollow:
-        return zones.ZoneFollow(n(zone.apex), ("192.0.2.54", "192.0.2.55")[: self.dice.one_of((0, 0, 1, 2))])
+    def set_primaries(self, zone: Zone) -> zones.ZoneSetPrimaries:
+        return zones.ZoneSetPrimaries(
+            n(zone.apex), ("192.0.2.54", "192.0.2.55")[: self.dice.one_of((0, 0, 1, 2))]
+        )
 
     def refresh(self, zone: Zone) -> zones.ZoneRefresh:
         unchanged = zones.ZoneRefresh(*self.version(zone), notices=self.dice.below(3))
@@ -313,10 +315,10 @@ class ZoneWorkload:
         removed, added = self.difference([*zone.records, *zone.dnssec], [*records, *dnssec])
         return replace(unchanged, removed=removed, added=added)
 
-    def notice(self, zone: Zone) -> zones.ZoneNotice:
+    def notice(self, zone: Zone) -> zones.ZoneSecondaryStatus:
         apex, zone_id, _ = self.version(zone)
         error = self.dice.one_of(("", "the primary refused"))
-        return zones.ZoneNotice(apex, zone_id, self.dice.one_in(2), self.dice.one_in(2), error)
+        return zones.ZoneSecondaryStatus(apex, zone_id, self.dice.one_in(2), self.dice.one_in(2), error)
 
 
 class HistoryWorkload(ZoneWorkload):
@@ -324,10 +326,10 @@ class HistoryWorkload(ZoneWorkload):
 
     def submit(self, zone: Zone, command: Any) -> None:
         dice = self.dice
-        if isinstance(command, zones.AuthoredCommand) and not dice.one_in(8):
+        if isinstance(command, zones.AttributableCommand) and not dice.one_in(8):
             author = zones.Author(f"token {dice.below(3)}", dice.one_of(WAYS))
             serial = zone.serial + dice.one_in(3) if dice.one_in(5) else None
-            command = zones.ZoneBy(command, author, serial, *self.aliases(zone))
+            command = zones.ZoneAttributed(command, author, serial, *self.aliases(zone))
         self.log.apply(command)
 
     def choices(self, zone: Zone) -> list[Any]:
@@ -356,10 +358,12 @@ class HistoryWorkload(ZoneWorkload):
         back = self.dice.one_of((1, 1, 1, 2, 3))
         return zones.ZoneRestore(n(zone.apex), self.next_number(zone) - back)
 
-    def forget(self, zone: Zone) -> zones.ZoneForget:
+    def forget(self, zone: Zone) -> zones.ZoneTrimHistory:
         end = self.next_number(zone)
         apex = n(self.dice.one_of(("", "", "", "child.")) + zone.apex)
-        return zones.ZoneForget(apex, max(0, end - self.dice.below(12)), max(0, end - self.dice.below(6)))
+        return zones.ZoneTrimHistory(
+            apex, max(0, end - self.dice.below(12)), max(0, end - self.dice.below(6))
+        )
 
 
 @golden

@@ -20,12 +20,12 @@ from aspen.errors import LevelTooLow
 from aspen.node import Node
 from aspen.state.level import LEVEL, LEVELS
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.commands import Author, Way, ZoneBy
+from aspen.state.zones.commands import Author, Way, ZoneAttributed
 from aspen.state.zones.history import ZoneHistory
-from aspen.zones.edit.aliases import AliasDuty, Aliases
+from aspen.zones.edit.aliases import Aliases, AliasTask
 from aspen.zones.edit.author import ZoneAuthor
 from aspen.zones.edit.history_expiry import HistoryExpiry
-from aspen.zones.primary.catalog import CatalogDuty
+from aspen.zones.primary.catalog import CatalogTask
 from tests.support.http.http_fakes import Answer, Client
 from tests.support.state.real_node import level_raised, real_node
 
@@ -51,7 +51,7 @@ class ZoneNode:
         node.proposer.barrier = self.barrier = AsyncMock(wraps=node.proposer.barrier)
         aliases = Aliases(LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.view)
         self.author = ZoneAuthor(node.zone_changes, Author("a test", Way.PYTHON))
-        self.aliases = AliasDuty(aliases, ZoneAuthor(node.zone_changes))
+        self.aliases = AliasTask(aliases, ZoneAuthor(node.zone_changes))
 
     async def _watched(self, command: Any) -> Any:
         if not type(command).__name__.startswith("Zone"):
@@ -59,7 +59,7 @@ class ZoneNode:
         if LEVELS.get(type(command), 1) > self.level:
             raise LevelTooLow(f"the cluster is at {self.level}")
         result = await (self.instead or self.propose)(command)
-        self.commands.append(command.command if isinstance(command, ZoneBy) else command)
+        self.commands.append(command.command if isinstance(command, ZoneAttributed) else command)
         return result
 
     def before_next(self, kind: type, *changes: dict[str, Any]) -> None:
@@ -137,11 +137,11 @@ class ZoneNode:
         await duty.run(now_ms, 0)
 
     async def update_catalog(self) -> None:
-        await CatalogDuty(self.node.zone_changes, lambda: ()).run(0, 0)
+        await CatalogTask(self.node.zone_changes, lambda: ()).run(0, 0)
 
 
 async def watched(node: Node) -> ZoneNode:
-    await node.housekeeper.stop()
+    await node.leader_task_runner.stop()
     await level_raised(node)
     return ZoneNode(node)
 
@@ -176,4 +176,4 @@ def break_exports(monkeypatch: Any) -> None:
         yield from ["x 300 IN A 192.0.2.1\n"] * 1_000
         raise RuntimeError("the disk is gone")
 
-    monkeypatch.setattr("aspen.zones.routes.routes.write_master_file", breaks)
+    monkeypatch.setattr("aspen.zones.routes.routes.write_zone_file", breaks)

@@ -10,12 +10,12 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import canonical_rdata
 from aspen.state.commands import Command
-from aspen.state.zone_cost import check_work
+from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneSettings
 from aspen.state.zones.content import Content
-from aspen.state.zones.reader import LmdbZone, MomentZones
-from aspen.zones.edit.author import as_update
+from aspen.state.zones.reader import LmdbZone, SharedSnapshotZones
+from aspen.zones.edit.author import to_strict_update
 from aspen.zones.edit.staging import with_lowest_ttls
 from tests.support.state.one_member import OneMember
 
@@ -85,7 +85,7 @@ class World(OneMember):
 
     def edit_at_level_1(self, *changes: RecordUpdate) -> Any:
         """Of `ZONE`. None if that level has no command for it."""
-        command = as_update(c.ZoneEdit(n(ZONE), changes), self.zone(ZONE))
+        command = to_strict_update(c.ZoneEdit(n(ZONE), changes), self.zone(ZONE))
         return command and self.do(command)
 
     def import_at_level_1(self, *records: ZoneRecord) -> tuple[int, ...]:
@@ -96,15 +96,15 @@ class World(OneMember):
 
     def admit(self, command: Command) -> None:
         """Raises what a node does before it proposes."""
-        check_work(self.store, command)
+        check_zone_cost(self.store, command)
 
     async def tidy_up(self) -> bool:
         """What a leader does every second. Whether there is more to do."""
         return await ZoneCollection(self, self.zones).run(self.time_ms, 0)
 
-    def moment(self) -> MomentZones:
+    def moment(self) -> SharedSnapshotZones:
         """The zones as a worker reads them."""
-        return MomentZones(self.store)
+        return SharedSnapshotZones(self.store)
 
     def zone(self, apex: str) -> LmdbZone:
         zone = self.zones.get(n(apex))

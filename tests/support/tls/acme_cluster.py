@@ -8,11 +8,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from aspen.config import HttpsConfig
 from aspen.errors import NoRoom
 from aspen.identity import ClusterSecret, ClusterSecrets
-from aspen.identity.key_encryption import Box
+from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.settings import LmdbSettings, SettingPut
-from aspen.tls.acme import AcmeDuty
+from aspen.tls.acme import AcmeRenewalTask
 from aspen.tls.certificates import Bundle, decrypt_certificate, make_self_signed
-from aspen.tls.order_selection import wanted_by
+from aspen.tls.order_selection import requested_certificate
 from tests.support.state.one_member import OneMember
 from tests.support.state.real_node import COOKIE
 
@@ -29,7 +29,7 @@ class Cluster(OneMember):
         super().__init__()
         self.settings = LmdbSettings(self.store)
         self.cookies = ClusterSecrets(ClusterSecret(cookie))
-        self.box = Box(self.cookies)
+        self.box = KeyEncryptor(self.cookies)
         self.under = self.settings.under
         self.seal = self.box.seal
         self.unseal = self.box.open
@@ -59,13 +59,13 @@ class Cluster(OneMember):
         return decrypt_certificate(self.box, self.get(CERTIFICATE))
 
 
-def acme_task(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeDuty:
+def acme_task(cluster: Cluster, authority, *domains: str, others=(), **settings) -> AcmeRenewalTask:
     """Build the leader's ACME task. `others` are the HTTPS settings of the other members."""
     ca_file = getattr(authority, "ca_file", None)
     settings |= {"acme_directory": authority.url, "acme_ca_file": ca_file and str(ca_file)}
     https = HttpsConfig(cert_mode="lets_encrypt", domains=list(domains) or ["localhost"], **settings)
-    requests = [wanted_by(config) for config in (https, *others)]
-    return AcmeDuty(https, cluster, cluster, cluster.box, cluster, lambda: requests)
+    requests = [requested_certificate(config) for config in (https, *others)]
+    return AcmeRenewalTask(https, cluster, cluster, cluster.box, cluster, lambda: requests)
 
 
 def make_bundle(*names: str, key=None) -> Bundle:
