@@ -5,7 +5,13 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from aspen.limits import MASTER_PIECE_BYTES, PACE_REST_MS, PACE_SLICE_MS, ZONE_CHECK_NAMES, ZONE_EXPORT_LINES
+from aspen.limits import (
+    PACE_MAX_SLEEP_MS,
+    PACE_SLICE_MS,
+    ZONE_CHECK_NAMES,
+    ZONE_EXPORT_LINES,
+    ZONE_FILE_BATCH_BYTES,
+)
 from tests.support.http.http_fakes import within
 
 ZONE = "/v1/zones/example.com"
@@ -16,13 +22,13 @@ async def test_pause_matches_work_time_within_limits(nodes):
     await node.post(ZONE + "/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\na TXT x\nb TXT x\nc TXT x\nd TXT x\n")
     pauses = nodes.record_pauses(0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0, PACE_SLICE_MS / 1_000)
     await node.get(ZONE + "/export")
-    assert pauses == pytest.approx([0.0012, 0.005, PACE_REST_MS / 1_000, PACE_SLICE_MS / 1_000])
+    assert pauses == pytest.approx([0.0012, 0.005, PACE_MAX_SLEEP_MS / 1_000, PACE_SLICE_MS / 1_000])
 
 
 @pytest.mark.parametrize("filler", [b"; a comment that says nothing\n", b"\n", b" \t \n"])
 async def test_import_yields_even_without_records(nodes, node, filler):
     pauses = nodes.record_pauses()
-    await node.post(ZONE + "/import", filler * (20 * MASTER_PIECE_BYTES // len(filler)))
+    await node.post(ZONE + "/import", filler * (20 * ZONE_FILE_BATCH_BYTES // len(filler)))
     assert len(pauses) >= 20
 
 
@@ -44,7 +50,7 @@ async def open_watches(node, key: str, count: int):
 
 async def test_watchers_wake_in_ordered_batches_without_missing_events(nodes):
     """An unrelated change must not advance a watch past a relevant change that it has yet to receive."""
-    node = await nodes.start(WATCHERS_WOKEN=3)
+    node = await nodes.start(WATCHER_WAKE_BATCH=3)
     resume = asyncio.Event()
     watches = await open_watches(node, "a", 9) + await open_watches(node, "b", 3)
     received = []
@@ -67,7 +73,7 @@ async def test_watchers_wake_in_ordered_batches_without_missing_events(nodes):
 
 async def test_events_create_no_tasks_or_timers(nodes):
     """The writes themselves create a few."""
-    node = await nodes.start(WATCHERS_WOKEN=100)
+    node = await nodes.start(WATCHER_WAKE_BATCH=100)
     loop = asyncio.get_running_loop()
     watches = await open_watches(node, "k", 100)
     tasks = Mock(wraps=loop.create_task)

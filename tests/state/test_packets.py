@@ -128,11 +128,11 @@ def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state):
 
 
 def test_packets_and_tombstones_are_due_each_by_their_own_limit(state):
-    assert state.packets.due(ALL, ALL) is False
+    assert state.packets.has_expired(ALL, ALL) is False
     state.do(put(1, A), 100)
-    assert (state.packets.due(100, ALL), state.packets.due(101, 0)) == (False, True)
+    assert (state.packets.has_expired(100, ALL), state.packets.due(101, 0)) == (False, True)
     state.do(put(2), 100)
-    assert (state.packets.due(ALL, 100), state.packets.due(0, 101)) == (False, True)
+    assert (state.packets.has_expired(ALL, 100), state.packets.due(0, 101)) == (False, True)
 
 
 async def test_the_leader_expires_what_is_due_in_batches_is_silent_otherwise_and_looks_often_enough():

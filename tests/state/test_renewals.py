@@ -320,7 +320,7 @@ def test_renewal_during_a_clock_rewind_shortens_the_life(store):
 def test_expiry_spares_a_renewed_packet(store):
     state = renewed_once(store)
     assert state.do(PacketsExpire(100_000, 0, 10)).removed == 0
-    assert not state.packets.due(100_000, 0)
+    assert not state.packets.has_expired(100_000, 0)
     assert state.do(PacketsExpire(100_001, 0, 10)).removed == 1
 
 
