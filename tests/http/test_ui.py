@@ -15,16 +15,20 @@ async def test_files_are_served_with_security_and_cache_headers(node):
     policy = (await node.get("/ui/")).headers["content-security-policy"]
     types = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
     for name in NAMES:
-        answer = await node.get(f"/ui/{name}")
-        assert (answer.status, answer.body) == (200, (FOLDER / name).read_bytes())
-        assert answer.headers["content-type"].startswith(types[name.rpartition(".")[2]])
-        assert answer.headers["content-security-policy"] == policy
-        assert answer.headers["x-content-type-options"] == "nosniff"
-        assert answer.headers["referrer-policy"] == "no-referrer"
-        assert answer.headers["cache-control"] == "no-cache"
-        assert "access-control-allow-origin" not in answer.headers
-        again = await node.get(f"/ui/{name}", If_None_Match=f'W/"other", {answer.headers["etag"]}')
-        assert (again.status, again.body, again.headers["etag"]) == (304, b"", answer.headers["etag"])
+        response = await node.get(f"/ui/{name}")
+        assert (response.status, response.body) == (200, (FOLDER / name).read_bytes())
+        assert response.headers["content-type"].startswith(types[name.rpartition(".")[2]])
+        assert response.headers["content-security-policy"] == policy
+        assert response.headers["x-content-type-options"] == "nosniff"
+        assert response.headers["referrer-policy"] == "no-referrer"
+        assert response.headers["cache-control"] == "no-cache"
+        assert "access-control-allow-origin" not in response.headers
+        revalidated = await node.get(f"/ui/{name}", If_None_Match=f'W/"other", {response.headers["etag"]}')
+        assert (revalidated.status, revalidated.body, revalidated.headers["etag"]) == (
+            304,
+            b"",
+            response.headers["etag"],
+        )
 
 
 async def test_only_dashboard_files_are_served(node):
@@ -70,22 +74,23 @@ async def test_page_needs_no_token_but_its_data_does(nodes):
 
 async def test_dashboard_is_loopback_only_without_a_token(nodes, node):
     public = await nodes.start(http_addr="0.0.0.0:0", admin_addr="127.0.0.1:0")
-    admin, beside_admin = Client(public.admin_address), await nodes.start(admin_addr="127.0.0.1:0")
+    admin = Client(public.admin_address)
+    non_admin = await nodes.start(admin_addr="127.0.0.1:0")
     for client, host, error in (
         (node, "localhost", None),
         (node, "aspen.example", (403, "forbidden_host")),
         (admin, "localhost", None),
         (admin, "aspen.example", (403, "forbidden_host")),
         (public, "localhost", (404, "not_found")),
-        (beside_admin, "localhost", (404, "not_found")),
+        (non_admin, "localhost", (404, "not_found")),
     ):
         page = await client.get("/ui/", Host=host)
         assert page.error == error if error else page.status == 200
         moved = await client.get("/", Host=host, Accept="text/html,*/*;q=0.8")
         assert (moved.status, moved.headers.get("location")) == ((200, None) if error else (302, "ui/"))
-        line = await client.get("/", Host=host)
-        assert (line.status, line.headers["content-type"]) == (200, "text/plain; charset=utf-8")
-        assert line.body.startswith(b"This is Aspen")
+        banner = await client.get("/", Host=host)
+        assert (banner.status, banner.headers["content-type"]) == (200, "text/plain; charset=utf-8")
+        assert banner.body.startswith(b"This is Aspen")
 
 
 def test_dashboard_reads_only_documented_metrics():
