@@ -16,22 +16,22 @@ def _running_node():
 
 @pytest.fixture
 def node(_running_node):
-    """A node's HTTP interface, empty and in good health."""
+    """Return a fake node with an empty store and no injected failures."""
     _running_node.reset()
     return _running_node
 
 
 @pytest.fixture
 def closed():
-    """An address where nobody answers, and nobody will for the while."""
+    """Return an address that refuses connections for the duration of the test."""
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))  # bound, and never listening
+        taken.bind(("127.0.0.1", 0))  # bound but never listening
         yield f"127.0.0.1:{taken.getsockname()[1]}"
 
 
 @pytest.fixture
 def fill_disk(monkeypatch):
-    """Makes every disk seem this many percent full."""
+    """Return a function that sets the reported usage of every disk, in percent."""
     usage = SimpleNamespace(total=100, used=0, free=100)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     return lambda percent: vars(usage).update(used=percent, free=100 - percent)

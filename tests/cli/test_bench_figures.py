@@ -1,4 +1,4 @@
-"""What the benchmarks make of measurements, and what scripts/plots.py and the pages make of their figures."""
+"""Tests for the benchmarks' statistics, and for the plots and tables that scripts/plots.py generates."""
 
 import json
 import math
@@ -26,19 +26,19 @@ SMALL = Measured(0.06, 2.0, 1.0, (Wait(2.0, 20.0), Wait(3.0, 30.0)))
 LARGE = Measured(0.4, 12.0, 3.0, (Wait(4.0, 400.0), Wait(25.0, 410.0)))
 
 
-def told(name: str, unit: str, large: Measured) -> list[dict]:
+def size_figures(name: str, unit: str, large: Measured) -> list[dict]:
     lines = size.lines(f"size_{name}", unit, 390, SMALL, large, (Wait(1.0, 2.0), Wait(2.0, 3.0)))
     return [{"bench": "size", **each} for each in map(figure, lines) if each is not None]
 
 
-def test_figures_are_read_from_what_benchmarks_print():
+def test_figures_are_parsed_from_benchmark_output():
     compared = {"name": "put_3", "aspen": 3000.0, "peer": 1500.5, "peer_name": "etcd"}
     assert figure("bench: put_3 aspen=3000 peer=1500.5 (etcd) ratio=2.00") == compared
     assert figure("bench: snapshot_mb_s aspen=81.5 (900 MB)") == {"name": "snapshot_mb_s", "aspen": 81.5}
     assert figure("# skipped: knot is not installed") is None
 
 
-def test_what_was_under_way_or_is_unanswered_counts_as_waiting():
+def test_in_flight_and_unanswered_requests_count_as_waiting():
     gets = [size.read_sample(f"get {each}") for each in ("1 0.002", "2 0.5", "3 0.004", "4 0.006")]
     assert size.waited(gets, "get", 2.4, 3.5) == pytest.approx((252, 500))
     assert size.waited(gets, "get", 3.2, 3.3) == pytest.approx((6, 6)), "the next one"
@@ -50,29 +50,29 @@ def test_what_was_under_way_or_is_unanswered_counts_as_waiting():
     assert not size.answered_since(both_kinds, 2.7), "this write was sent before"
 
 
-def test_memory_is_compared_with_what_it_was_before():
+def test_memory_growth_is_relative_to_the_baseline():
     samples = [Sample("node", at, mib * 1024.0) for at, mib in enumerate((1, 2, 8, 3), 1)]
     assert size.grown([*samples, Sample("worker", 3.5, 99_999.0)], "node", 2.5) == (6.0, 1.0)
     assert size.grown(samples, "node", 3.5) == size.grown(samples, "worker", 2.5) == (0.0, 0.0)
 
 
-def test_every_operation_is_done_at_ten_times_its_size_and_has_a_row():
+def test_every_operation_has_two_sizes_and_a_table_row():
     operations = [operation for stage in stages(500_000) for operation in stage.operations]
     assert sorted(operation.name for operation in operations) == sorted(plots.SIZE_LABELS)
     assert all(operation.counts[1] == 10 * operation.counts[0] for operation in operations)
-    *_, row = plots.size_table(told("update_add", "s", LARGE))
+    *_, row = plots.size_table(size_figures("update_add", "s", LARGE))
     assert row.startswith("| Add N A records to a name in one DNS UPDATE | 390 |")
     assert row.endswith("| 390 | 60 ms | 400 ms | 2 → 12 (3) | 1.0 → 4.0 | 2.0 → 25 | 410 ms |")
-    *_, row = plots.size_table(told("update_add", "s", LARGE._replace(took=None)))
+    *_, row = plots.size_table(size_figures("update_add", "s", LARGE._replace(took=None)))
     assert "| 60 ms | failed | 2 → 12 (3) |" in row
-    *_, row = plots.size_table(told("zones_udp", "rate", size.FAILED))
+    *_, row = plots.size_table(size_figures("zones_udp", "rate", size.FAILED))
     assert row.endswith("| 0 | failed | 2 → 0 (0) | 1.0 → none | 2.0 → none | failed |")
 
 
-def test_figures_of_some_benchmarks_leave_those_of_others():
-    kept = {"machine": "two", "figures": [{"bench": "put", "name": "put_1node_rps", "aspen": 1.0}]}
-    both = plots.merged({"machine": "four", "figures": told("update_add", "s", LARGE)}, kept)
-    assert (both["machine"], both["figures"][0]) == ("two", kept["figures"][0])
+def test_partial_results_are_merged_with_earlier_ones():
+    previous = {"machine": "two", "figures": [{"bench": "put", "name": "put_1node_rps", "aspen": 1.0}]}
+    both = plots.merged({"machine": "four", "figures": size_figures("update_add", "s", LARGE)}, previous)
+    assert (both["machine"], both["figures"][0]) == ("two", previous["figures"][0])
     assert {each["machine"] for each in both["figures"][1:]} == {"four"}
     assert "Measured on four." in plots.table(both)
     assert plots.merged(both, both) == both
@@ -85,9 +85,9 @@ def test_every_relay_workload_has_rows():
 
 def test_zero_has_no_ratio():
     line = "bench: relay_renewal_resumed_percent aspen=100 peer=0 (iroh-dns-server) ratio=-"
-    said = {"machine": "two", "figures": [{"bench": "relay", **figure(line)}]}
-    assert "resumed sessions (%) | 100 | 0 (iroh-dns-server) | |" in plots.table(said)
-    assert plots.compared(said) == []
+    report = {"machine": "two", "figures": [{"bench": "relay", **figure(line)}]}
+    assert "resumed sessions (%) | 100 | 0 (iroh-dns-server) | |" in plots.table(report)
+    assert plots.compared(report) == []
 
 
 def test_storm_table_has_a_column_per_target():
@@ -118,7 +118,7 @@ def test_shipped_proxy_configuration_moves_to_loopback(tmp_path, name):
     assert re.findall(r"^ *(?:listen|bind) (\S+)", text, re.MULTILINE) == ["127.0.0.1:1001"]
 
 
-def test_the_plot_shows_who_is_better():
+def test_plot_bars_show_the_ratio_to_the_peer():
     figures = [
         {"bench": "put", "name": "put_3node_rps", "aspen": 3000.0, "peer": 1500.0, "peer_name": "etcd"},
         {"bench": "dns", "name": "dns_million_start_ms", "aspen": 50.0, "peer": 100.0, "peer_name": "knot"},
@@ -126,22 +126,24 @@ def test_the_plot_shows_who_is_better():
         {"bench": "dns", "name": "dns_writes_p99_ms", "aspen": 1.0, "peer": 2.0, "peer_name": "target"},
         {"bench": "snapshot", "name": "snapshot_1m_s", "aspen": 9.5},
     ]
-    said = {"machine": "2 shared cores", "figures": figures}
-    assert [plots.factor(each) for each in plots.compared(said)] == [2.0, 0.25, 2.0]
-    bars = [float(bar.get("x")) for bar in ElementTree.fromstring(plots.svg(said)).findall(".//{*}rect[@x]")]
-    assert bars[0] == bars[2] > bars[1]  # the second begins left of the middle
-    page = plots.update_page(plots.PAGE.read_text("utf-8"), said)
+    report = {"machine": "2 shared cores", "figures": figures}
+    assert [plots.factor(each) for each in plots.compared(report)] == [2.0, 0.25, 2.0]
+    bars = [
+        float(bar.get("x")) for bar in ElementTree.fromstring(plots.svg(report)).findall(".//{*}rect[@x]")
+    ]
+    assert bars[0] == bars[2] > bars[1]  # the second bar starts left of the axis
+    page = plots.update_page(plots.PAGE.read_text("utf-8"), report)
     assert "| Time until the snapshot is installed and durable (s) | 9.50 |" in page
-    assert plots.update_page(page, said) == page
+    assert plots.update_page(page, report) == page
 
 
-def test_the_performance_page_and_the_readme_show_the_figures_there_are():
-    said, page = json.loads(plots.FIGURES.read_text("utf-8")), plots.PAGE.read_text("utf-8")
-    assert plots.update_page(page, said) == page, (
+def test_performance_page_and_readme_match_the_recorded_figures():
+    report, page = json.loads(plots.FIGURES.read_text("utf-8")), plots.PAGE.read_text("utf-8")
+    assert plots.update_page(page, report) == page, (
         "run python scripts/plots.py docs/explanation/performance.json"
     )
-    assert plots.PLOT.read_text("utf-8") == plots.svg(said)
-    named = {each["name"]: [each["aspen"], each.get("peer")] for each in said["figures"]}
+    assert plots.PLOT.read_text("utf-8") == plots.svg(report)
+    named = {each["name"]: [each["aspen"], each.get("peer")] for each in report["figures"]}
     readme = (ROOT / "README.md").read_text("utf-8")
     shown = re.findall(r"\| (\d[\d,]{2,})(?:, durable)? \([\w-]+: ([\d,]+\d)", readme)
     names = ("relay_tls_rps", "relay_put_rps", "dns_million_qps", "put_3node_rps")

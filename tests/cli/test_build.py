@@ -1,4 +1,4 @@
-"""Each build has a version of its own, and installs of the package repeat."""
+"""Tests for build versions and pinned dependencies."""
 
 import re
 import shutil
@@ -17,13 +17,13 @@ RELEASE = re.search(r'^RELEASE\b.* = "(.+)"', SCRIPT, re.MULTILINE)[1]
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git")
-def test_a_version_has_the_commits_since_the_release_and_the_commit(tmp_path):
+def test_version_includes_commit_count_and_hash(tmp_path):
     def git(words: str) -> str:
         command = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words.split()]
         return subprocess.check_output(command, cwd=tmp_path, text=True).strip()
 
     def version_of(checkout: Path, **environment: str) -> str:
-        """What hatchling gets."""
+        """Return the version that hatchling would read in this checkout."""
         (script := checkout / "aspen" / "build.py").parent.mkdir(exist_ok=True)
         script.write_text(re.sub(r"(RELEASE_COMMITS\b.* = )\d+", r"\g<1>1", SCRIPT))
         (checkout / "pyproject.toml").touch()
@@ -41,7 +41,7 @@ def test_a_version_has_the_commits_since_the_release_and_the_commit(tmp_path):
     assert version_of(tmp_path / "shallow") == f"{RELEASE}+g{commit}"
 
 
-def test_every_dependency_is_pinned_and_its_lowest_version_is_tried():
+def test_dependencies_and_their_lowest_versions_are_pinned():
     def pinned(file: str) -> dict[str, str]:
         return dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / file).read_text().lower(), re.MULTILINE))
 
@@ -55,6 +55,6 @@ def test_every_dependency_is_pinned_and_its_lowest_version_is_tried():
 
 
 def test_modules_stay_small():
-    """But for `limits.py`, which is one list of all bounds."""
+    """No module has more than 800 lines. A module named `limits.py` is exempt."""
     large = [file.name for file in (ROOT / "aspen").rglob("*.py") if file.read_bytes().count(b"\n") > 800]
     assert large in ([], ["limits.py"])

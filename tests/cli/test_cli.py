@@ -1,4 +1,7 @@
-"""What all commands share, against a stand-in for a node: results, JSON, exit codes, addresses, help."""
+"""Tests for behaviour that all commands share: output, JSON, exit codes, addresses and help.
+
+The commands run against a fake node.
+"""
 
 import errno
 import json
@@ -20,27 +23,27 @@ from aspen.pkarr.core.packet import SignedPacket
 from tests.support.cli.runner import aspen
 
 KEY = Identity.from_seed(b"\3" * 32).z32
-NO_TEXT = "a\udcffb"
-"""As Python has an argument with the octet 255 in it."""
+INVALID_UTF8 = "a\udcffb"
+"""A command-line argument that contains the byte 255, as Python decodes it."""
 
 
 @pytest.fixture(autouse=True)
-def _beside_the_node(node, monkeypatch):
+def _use_fake_node(node, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", node.url)
 
 
 def run(line: str, code: int = 0):
-    """Type a line, which must end with this exit code. What it printed: results, or else the complaint."""
-    done = aspen(*shlex.split(line), code=code)
-    assert not isinstance(done.exception, Exception), done.exception
-    said = done.stderr if code else done.stdout
-    return json.loads(said) if "--json" in line else said
+    """Run a command line and check its exit code. Return stdout on success and stderr on failure."""
+    completed = aspen(*shlex.split(line), code=code)
+    assert not isinstance(completed.exception, Exception), completed.exception
+    output = completed.stderr if code else completed.stdout
+    return json.loads(output) if "--json" in line else output
 
 
 # --- results ----------------------------------------------------------------------------------
 
 
-def test_kv_as_people_and_programs_use_it():
+def test_kv_text_and_json_output():
     assert run("kv put greeting hello") == "stored at revision 1\n"
     assert run("kv get greeting") == "hello\n"
     assert {"greeting", "hello"} <= set(run("kv scan --prefix g").split())
@@ -54,7 +57,7 @@ def test_kv_as_people_and_programs_use_it():
     assert aspen("kv", "get", "greeting", "--json", code=3).stdout == ""
 
 
-def test_kv_carries_any_bytes_and_they_cannot_drive_the_terminal():
+def test_kv_accepts_binary_values_and_escapes_control_characters():
     data = bytes(range(256))
     aspen("kv", "put", "bin", "-", stdin=data)
     run("kv get bin -o value")
@@ -66,14 +69,14 @@ def test_kv_carries_any_bytes_and_they_cannot_drive_the_terminal():
 
 
 @pytest.mark.parametrize("key", ["a/b c?d#e&f=g%2Fh+i", "..", ".", "ключ", "\udcff\udc80"])
-def test_kv_keys_of_every_kind(key, node):
+def test_kv_accepts_special_characters_in_keys(key, node):
     run(f"kv put -- '{key}' v")
     assert list(node.kv) == [os.fsencode(key)]
     assert run(f"kv get -- '{key}'") == "v\n"
     run(f"kv scan --prefix '{key}'")
 
 
-def test_a_scan_goes_on_until_there_is_no_more(node):
+def test_scan_pagination(node):
     node.kv.update(dict.fromkeys([b"a1", b"a2", b"b", b"c", b"d"], b""))
     node.page_size = 2
     for words, keys, more in (
@@ -82,8 +85,8 @@ def test_a_scan_goes_on_until_there_is_no_more(node):
         ("scan --after c", "d", False),
         *((words, "a1 a2", False) for words in ("scan a", "scan --prefix a", "ls a")),
     ):
-        told = run(f"kv {words} --json")
-        assert ([entry["key"] for entry in told["entries"]], told["more"]) == (keys.split(), more), words
+        result = run(f"kv {words} --json")
+        assert ([entry["key"] for entry in result["entries"]], result["more"]) == (keys.split(), more), words
     assert "There are more" in run("kv scan")
 
 
@@ -93,8 +96,8 @@ def test_cluster_status():
     assert "voter, leader" in text
     rows = {row[0]: row[1:] for line in text.splitlines() if len(row := line.split()) > 4}
     assert rows["2"] == ["voter", "y" * 52, "192.0.2.2:7300", "heard", "db-2", "0.2"]  # new columns go last
-    told = run("cluster status --json")
-    assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= told.keys()
+    result = run("cluster status --json")
+    assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= result.keys()
 
 
 def test_publish_and_resolve(node):
@@ -119,14 +122,14 @@ def test_publish_and_resolve(node):
 
 def test_keys_and_packets_in_files():
     run("pkarr publish --key k.key 'this is no record'", 2)
-    run("pkarr show k.key", 2)  # it has made none
-    made = run("pkarr keygen k.key --json")["public_key"]
+    run("pkarr show k.key", 2)  # the failed command created no key file
+    public_key = run("pkarr keygen k.key --json")["public_key"]
     run("pkarr keygen k.key", 1)
     key = Identity.load(Path("k.key"))
-    assert key.z32 == made
+    assert key.z32 == public_key
     assert "--data-binary @packet" in run("pkarr publish --key k.key '@ A 192.0.2.1' --out packet")
-    told = run("pkarr publish --key k.key '@ 60 IN A 192.0.2.1' --out packet --json")
-    assert told["dig"] == f"dig @127.0.0.1 -p 5300 {made}.{DEFAULT_ORIGIN} A"
+    result = run("pkarr publish --key k.key '@ 60 IN A 192.0.2.1' --out packet --json")
+    assert result["dig"] == f"dig @127.0.0.1 -p 5300 {public_key}.{DEFAULT_ORIGIN} A"
     SignedPacket.parse(key.endpoint_id, Path("packet").read_bytes())
 
 
@@ -144,18 +147,18 @@ def test_keys_and_packets_in_files():
         (0, "", 4, 5),
         (400, {"error": "key_too_large", "reason": "too large"}, 1, 1),
         (404, {"error": "not_found", "reason": "there is no such key"}, 3, 3),
-        (404, "<html>", 4, 4),  # of another server, which knows no keys
+        (404, "<html>", 4, 4),  # a 404 from a server other than Aspen
         (200, "not json", 1, 1),
         (301, "", 1, 1),
     ],
 )
-def test_exit_codes_say_what_became_of_it(status, body, read_code, write_code, node):
+def test_exit_code_reflects_the_outcome(status, body, read_code, write_code, node):
     node.problem = (status, body)
     assert run("kv get k", read_code).startswith("aspen: ")
     assert "Traceback" not in run("kv put k v", write_code)
 
 
-def test_the_next_node_is_asked_when_one_is_not_there(node, closed, monkeypatch):
+def test_unreachable_node_fails_over_to_the_next(node, closed, monkeypatch):
     monkeypatch.setenv("ASPEN_ADDR", f"http://{closed}, {node.url}")
     for line in (
         *("cluster status", "cluster promote 2", "cluster remove 2", "cluster transfer-leader 2"),
@@ -166,7 +169,7 @@ def test_the_next_node_is_asked_when_one_is_not_there(node, closed, monkeypatch)
             run(f"{line} {addresses}")
 
 
-def test_when_nobody_answers_all_of_them_are_named(closed):
+def test_error_lists_all_unreachable_addresses(closed):
     assert "aspen dev" in run(f"kv put k v --addr {closed}", 4)
     with socket.socket() as second:
         second.bind(("127.0.0.1", 0))
@@ -180,13 +183,13 @@ def test_when_nobody_answers_all_of_them_are_named(closed):
     ("status", "error", "code", "asked"),
     [(503, "no_leader", 4, 2), (503, "outcome_unknown", 5, 1), (404, "unknown_node", 3, 1)],
 )
-def test_the_next_node_is_asked_only_for_what_was_certainly_not_done(status, error, code, asked, node):
+def test_failover_happens_only_after_a_definite_failure(status, error, code, request_count, node):
     node.problem = (status, {"error": error, "reason": "the node's words"})
     assert "the node's words" in run(f"cluster promote 2 --addr {node.url},{node.url}", code)
-    assert [request.method for request in node.requests].count("POST") == asked
+    assert [request.method for request in node.requests].count("POST") == request_count
 
 
-def test_the_token_is_sent_and_asked_for(node, monkeypatch):
+def test_token_is_required_and_sent(node, monkeypatch):
     node.token = "let-me-in-please"
     assert "--token" in run("cluster status", 1)
     run(f"cluster status --token {node.token}")
@@ -195,7 +198,7 @@ def test_the_token_is_sent_and_asked_for(node, monkeypatch):
     assert node.token not in run("cluster status --help")
 
 
-# --- whatever is typed, a line says what is wrong ---------------------------------------------
+# --- invalid input ------------------------------------------------------------------------------
 
 MISTYPED = {
     "cluster backup ''": "not a file name",
@@ -203,26 +206,26 @@ MISTYPED = {
     "dig x --server 127.0.0.1:99999": "127.0.0.1:99999",
     "dig x --server ''": "not a host",
     f"dig x --server {'a' * 64}.test": "not a valid host name",
-    f"zone create {NO_TEXT} --ns ns1": "UTF-8",
-    f"zone create a.test --ns {NO_TEXT}": "UTF-8",
-    f"zone create a.test --ns ns1 --record '{NO_TEXT} A 192.0.2.1'": "UTF-8",
-    f"zone show {NO_TEXT}": "UTF-8",
-    f"zone key remove {NO_TEXT}": "UTF-8",
-    f"record get {NO_TEXT}": "UTF-8",
-    f"record set www TXT {NO_TEXT} --zone a.test": "UTF-8",
+    f"zone create {INVALID_UTF8} --ns ns1": "UTF-8",
+    f"zone create a.test --ns {INVALID_UTF8}": "UTF-8",
+    f"zone create a.test --ns ns1 --record '{INVALID_UTF8} A 192.0.2.1'": "UTF-8",
+    f"zone show {INVALID_UTF8}": "UTF-8",
+    f"zone key remove {INVALID_UTF8}": "UTF-8",
+    f"record get {INVALID_UTF8}": "UTF-8",
+    f"record set www TXT {INVALID_UTF8} --zone a.test": "UTF-8",
     f"kv get k --addr {'a' * 10_000}.test": "invalid node address",
     "kv get k --token 'a\nb'": "the token",
-    f"kv get k --token {NO_TEXT}": "the token",
+    f"kv get k --token {INVALID_UTF8}": "the token",
     "kv put k v --once 'a\nb'": "Idempotency-Key",
 }
 
 
 @pytest.mark.parametrize("line", MISTYPED, ids=MISTYPED.values())
-def test_input_that_cannot_be_meant(line):
-    told = aspen(*shlex.split(line), code=None, says=MISTYPED[line])
-    assert isinstance(told.exception, SystemExit)
-    assert told.exit_code in (2, 4)
-    assert told.stderr.startswith(("aspen: ", "Usage: "))
+def test_invalid_input_gives_a_short_error(line):
+    result = aspen(*shlex.split(line), code=None, says=MISTYPED[line])
+    assert isinstance(result.exception, SystemExit)
+    assert result.exit_code in (2, 4)
+    assert result.stderr.startswith(("aspen: ", "Usage: "))
 
 
 def test_usage_errors(closed):
@@ -232,10 +235,10 @@ def test_usage_errors(closed):
         run(f"cluster status --addr {addr}", 2)
 
 
-def test_what_nobody_has_foreseen_is_said_in_a_line(node, monkeypatch, capsys):
-    def said_after(failing: str, error: Exception) -> str:
+def test_unexpected_exception_is_reported_without_a_traceback(node, monkeypatch, capsys):
+    def stderr_after(failing: str, error: Exception) -> str:
         with monkeypatch.context() as patched:
-            patched.setattr("sys.stdout", sys.stdout)  # the command replaces one that it can't write to
+            patched.setattr("sys.stdout", sys.stdout)  # the command replaces an unwritable stdout
             patched.setattr(failing, Mock(side_effect=error))
             with pytest.raises(SystemExit, match="1"):
                 main.main()
@@ -243,17 +246,17 @@ def test_what_nobody_has_foreseen_is_said_in_a_line(node, monkeypatch, capsys):
 
     monkeypatch.setattr("sys.argv", ["aspen", "peers"])
     node.documents["/v1/peers"] = {}
-    said = said_after("socket.getaddrinfo", ZeroDivisionError("token=abcdef"))
-    assert "unexpected ZeroDivisionError" in said
-    assert "Traceback" not in said
-    assert "abcdef" not in said
+    output = stderr_after("socket.getaddrinfo", ZeroDivisionError("token=abcdef"))
+    assert "unexpected ZeroDivisionError" in output
+    assert "Traceback" not in output
+    assert "abcdef" not in output
     full = "sys.stdout.write", OSError(errno.ENOSPC, "No space left")
-    assert "unless the server is not an Aspen node" in said_after(*full)
+    assert "unless the server is not an Aspen node" in stderr_after(*full)
     sys.argv.append("--json")
-    assert said_after(*full) == "aspen: input or output: No space left\n"
+    assert stderr_after(*full) == "aspen: input or output: No space left\n"
     monkeypatch.setenv("ASPEN_TRACEBACK", "1")
     with pytest.raises(ZeroDivisionError):
-        said_after("socket.getaddrinfo", ZeroDivisionError())
+        stderr_after("socket.getaddrinfo", ZeroDivisionError())
 
 
 # --- help, and the process --------------------------------------------------------------------
@@ -266,15 +269,15 @@ def test_every_command_has_help():
         "pkarr": "keygen show publish resolve",
         "config": "check",
     }.items():
-        wanted = {"--json", "--addr", "--token"} if group in ("kv", "cluster") else {"--json"}
+        options = {"--json", "--addr", "--token"} if group in ("kv", "cluster") else {"--json"}
         for name in names.split():
-            assert wanted <= set(run(f"{group} {name} --help").split()), name
+            assert options <= set(run(f"{group} {name} --help").split()), name
     for command in ("", "kv", "node run", "dev"):
         assert "5 a write was sent" in " ".join(run(f"{command} --help").split())
     assert run("version").startswith("aspen ")
 
 
-def test_aspen_node_has_every_flag_of_the_documents():
+def test_aspen_node_has_all_documented_flags():
     flags = (
         "--config --node-id --data-dir --host --cluster-secret --dns-port --http-addr --admin-addr "
         "--admin-token "
@@ -287,7 +290,7 @@ def test_aspen_node_has_every_flag_of_the_documents():
     assert [flag for flag in flags.split() if flag not in shown] == []
 
 
-def test_short_commands_load_nothing_heavy(node):
+def test_short_commands_import_no_heavy_modules(node):
     script = f"""
 import sys
 from aspen.cli.main import main
@@ -303,11 +306,11 @@ print(sys.modules.keys() & "asyncio aiohttp pydantic rich structlog yarl aspen.c
 
 
 @pytest.mark.parametrize("line", ["--help", "version", "config show"])
-def test_nothing_is_said_when_nobody_reads_the_results(line):
-    """As after `| head -1`."""
+def test_broken_pipe_exits_silently(line):
+    """This happens when the output is piped into `head -1`."""
     reader, writer = os.pipe()
     os.close(reader)
     command = [sys.executable, "-m", "aspen.cli.main", *line.split()]
-    done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, check=False)
+    completed = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, check=False)
     os.close(writer)
-    assert (done.returncode, done.stderr) == (1, b"")
+    assert (completed.returncode, completed.stderr) == (1, b"")

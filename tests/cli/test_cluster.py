@@ -1,4 +1,4 @@
-"""`aspen cluster …`: what it asks of a node, what it shows, and its exit codes."""
+"""Tests for the requests, output and exit codes of `aspen cluster`."""
 
 import io
 import json
@@ -22,7 +22,7 @@ V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_PROGRESS_MS}
 
 @pytest.fixture
 def at_terminal(monkeypatch, capsys):
-    """The exit code and the output of a command that a person runs."""
+    """Return a function that runs a command on a simulated terminal and returns its exit code and output."""
 
     def run(arguments, typed=""):
         monkeypatch.setattr("sys.stdin", type("Keyboard", (io.StringIO,), {})(typed))
@@ -48,7 +48,7 @@ def at_terminal(monkeypatch, capsys):
         ("transfer-leader db-2", {"node_id": 2} | LOOK),
     ],
 )
-def test_changes_reach_the_node_and_its_status_is_shown(line, body, node):
+def test_membership_commands_send_the_request_and_print_the_status(line, body, node):
     arguments = line.split()
     result = aspen("cluster", *arguments, "--addr", node.url)
     assert node.changes == [(arguments[0], body)]
@@ -67,23 +67,23 @@ def test_changes_reach_the_node_and_its_status_is_shown(line, body, node):
         ("y" * 52, 2, "use the node ID; node 3 (db-3, 192.0.2.3:7300) is unreachable"),
     ],
 )
-def test_an_argument_that_names_no_single_member_is_refused(text, exit_code, says, node):
+def test_unknown_or_ambiguous_member_is_rejected(text, exit_code, says, node):
     node.silent = {3}
     aspen("cluster", "remove", text, "--yes", "--addr", node.url, code=exit_code, says=says)
     assert node.changes == []
 
 
 @pytest.mark.parametrize("arguments", [["remove", "db-1"], ["change-membership", "2", "3"]])
-def test_a_healthy_member_is_not_removed_by_mistake_for_a_silent_one(arguments, node, at_terminal):
+def test_removing_a_healthy_member_asks_if_another_is_unreachable(arguments, node, at_terminal):
     command = ["cluster", *arguments, "--addr", node.url]
     node.silent = {2}
-    told = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is unreachable."
-    refused = aspen(*command, code=1, says=told)
+    warning = "node 1 (db-1, 192.0.2.1:7300) is healthy, node 2 (db-2, 192.0.2.2:7300) is unreachable."
+    refused = aspen(*command, code=1, says=warning)
     assert node.changes == []
     assert "--yes" in refused.stderr
     assert (at_terminal(command, "\n")[0], node.changes) == (1, [])
-    code, asked = at_terminal(command, "y\n")
-    assert (code, len(node.changes), told in asked) == (0, 1, True)
+    code, prompt = at_terminal(command, "y\n")
+    assert (code, len(node.changes), warning in prompt) == (0, 1, True)
     for node.silent in ({1, 2}, {1}):
         aspen(*command)
 
@@ -93,7 +93,7 @@ def test_status_shows_a_disk_fault(node):
     assert "disk-full" in aspen("cluster", "status", "--addr", node.url).stdout
 
 
-def test_removing_a_healthy_member_beside_a_disk_fault_asks(node):
+def test_removing_a_healthy_member_asks_if_another_has_a_disk_fault(node):
     node.disk_faults = {2: "stalled"}
     aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is unable to write to disk.")
     aspen("cluster", "remove", "2", "--addr", node.url)
@@ -104,13 +104,13 @@ def test_status_shows_a_diverged_member(node):
     assert "diverged" in aspen("cluster", "status", "--addr", node.url).stdout
 
 
-def test_removing_a_healthy_member_beside_a_diverged_one_asks(node):
+def test_removing_a_healthy_member_asks_if_another_has_diverged(node):
     node.diverged = {2}
     aspen("cluster", "remove", "1", "--addr", node.url, code=1, says="is damaged.")
     aspen("cluster", "remove", "2", "--addr", node.url)
 
 
-def test_a_change_tells_what_it_waits_for(node):
+def test_blocked_change_reports_the_reason(node):
     node.refusals = ["the members are unchanged: node 2 is silent"]
     result = aspen("cluster", "remove", "3", "--addr", node.url)
     assert (result.exit_code, result.stderr) == (0, "waiting up to 29 s: node 2 (db-2) is silent\n")
@@ -138,7 +138,7 @@ def test_wrong_usage_changes_nothing(node):
         (5, [(503, "outcome_unknown"), (500, "internal"), (0, "")]),
     ],
 )
-def test_exit_codes_say_whether_it_was_changed(exit_code, problems, node):
+def test_exit_code_shows_whether_the_change_was_applied(exit_code, problems, node):
     for status, code in problems:
         node.problem = (status, {"error": code, "reason": "so it is"} if status else "")
         assert aspen("cluster", "promote", "4", "--addr", node.url, code=exit_code).stdout == "", code
@@ -149,12 +149,12 @@ def test_snapshot(node):
     assert json.loads(aspen("cluster", "snapshot", "--json", "--addr", node.url).stdout)["first_index"] == 39
 
 
-def test_an_empty_ticket_is_told_to_be_one():
+def test_empty_ticket_is_reported():
     aspen("cluster", "join", "", code=2, says="the ticket is empty")
 
 
 @pytest.mark.parametrize("columns", [40, 80, 120])
-def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, at_terminal, node):
+def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, node):
     monkeypatch.setenv("COLUMNS", str(columns))
     assert at_terminal(["cluster", "status", "--addr", node.url])[1].count("y" * 52) == 3
 
@@ -163,7 +163,7 @@ def test_an_endpoint_id_is_whole_in_any_terminal(columns, monkeypatch, at_termin
     ("states", "exit_code"),
     [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
 )
-def test_check_tells_who_differs(states, exit_code, node, monkeypatch):
+def test_check_reports_diverged_members(states, exit_code, node, monkeypatch):
     monkeypatch.setattr("aspen.limits.HASH_CHECK_PROGRESS_MS", 50)
     monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
     members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
@@ -178,7 +178,7 @@ def test_check_tells_who_differs(states, exit_code, node, monkeypatch):
     assert json.loads(as_json.stdout) == node.check
     bodies = [body for _, body in node.changes]
     assert max(body["timeout_ms"] for body in bodies) == 50
-    if "silent" in states:  # it is asked for again for a moment, and who has answered is told
+    if "silent" in states:  # the command polls briefly and reports progress
         assert {name: body[name] for body in bodies for name in body if name != "timeout_ms"} == {"index": 77}
         assert "node 1 (db-1) has hashed its state" in result.stderr
         assert f"waiting for node {len(states)} (db-{len(states)}), not reached" in result.stderr
@@ -186,7 +186,7 @@ def test_check_tells_who_differs(states, exit_code, node, monkeypatch):
         assert (len(bodies), result.stderr) == (2, "")
 
 
-def test_a_node_that_is_not_let_in_ends_with_a_code(closed, monkeypatch):
+def test_join_errors_map_to_exit_codes(closed, monkeypatch):
     refusals = ("forged", "expired", "not_yet", "foreign", "node_id_taken", "removed", "wrong_cookie", "full")
     expected = {"malformed": 2, "unreachable": 4} | dict.fromkeys(refusals, 1)
     monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[JoinError(code, "") for code in expected]))
@@ -204,7 +204,7 @@ def test_a_node_that_is_not_let_in_ends_with_a_code(closed, monkeypatch):
         ((409, {"error": "not_initialized", "reason": "no cluster"}), 1, "no cluster"),
     ],
 )
-def test_a_backup_that_is_not_whole_does_not_replace_the_last(node, tmp_path, answer, code, reason):
+def test_incomplete_backup_keeps_the_previous_file(node, tmp_path, answer, code, reason):
     node.problem = answer
     (file := tmp_path / "aspen.backup").write_bytes(b"yesterday's")
     aspen("cluster", "backup", file, "--addr", node.url, code=code, says=reason)

@@ -1,4 +1,7 @@
-"""Configuration: defaults < environment < TOML < flags; each mistake, and the words it is answered with."""
+"""Tests for configuration loading, validation and error messages.
+
+In increasing precedence, the sources are defaults, environment variables, the TOML file and flags.
+"""
 
 # ruff: noqa: E501  a row of a table is one line: an input and its answer
 
@@ -25,38 +28,49 @@ from aspen.identity import Identity
 from tests.support.cli.runner import aspen
 
 PEER, OTHER = (Identity.from_seed(bytes([n]) * 32) for n in (7, 8))
-COOKIE, TOKEN = "correct horse battery", "a-token-of-sixteen-and-more"
+CLUSTER_SECRET, TOKEN = "correct horse battery", "a-token-of-sixteen-and-more"
 HTTPS = "[dns_server.https_config]\n"
 FILE = Path("aspen.toml")
 
 
 @pytest.fixture(autouse=True)
 def _with_room_on_the_disk(fill_disk):
-    fill_disk(80)  # as full as it may be without a warning
+    fill_disk(80)  # the highest usage that causes no warning
 
 
-def spelt_out(text: str) -> str:
-    for name, meant in {"KEY2": OTHER.z32, "KEY": PEER.z32, "LONG": "x" * 256, "DIR": os.getcwd()}.items():
-        text = text.replace(name, meant)
+def expand_placeholders(text: str) -> str:
+    for name, replacement in {
+        "KEY2": OTHER.z32,
+        "KEY": PEER.z32,
+        "LONG": "x" * 256,
+        "DIR": os.getcwd(),
+    }.items():
+        text = text.replace(name, replacement)
     return text
 
 
 def load(toml: str | bytes = "", environment: dict[str, str] | None = None, **flags: object) -> LoadedConfig:
-    """What a node needs is in the environment already."""
-    FILE.write_bytes(spelt_out(toml).encode() if isinstance(toml, str) else toml)
-    needed = {"ASPEN_NODE_ID": "1", "ASPEN_CLUSTER_SECRET": COOKIE, "ASPEN_DATA_DIR": os.path.abspath("n")}
+    """Load a configuration. The required settings are supplied through the environment."""
+    FILE.write_bytes(expand_placeholders(toml).encode() if isinstance(toml, str) else toml)
+    needed = {
+        "ASPEN_NODE_ID": "1",
+        "ASPEN_CLUSTER_SECRET": CLUSTER_SECRET,
+        "ASPEN_DATA_DIR": os.path.abspath("n"),
+    }
     return load_config(config_file=FILE, environment=needed | (environment or {}), flags=flags)
 
 
-def refused(toml: str | bytes = "", environment: dict[str, str] | None = None, **flags) -> ConfigError:
+def load_error(toml: str | bytes = "", environment: dict[str, str] | None = None, **flags) -> ConfigError:
     with pytest.raises(ConfigError) as caught:
         load(toml, environment, **flags).validate()
     return caught.value
 
 
-def made(**changes: object) -> ClusterBootstrapConfig:
-    """As a program with a node inside makes one."""
-    return ClusterBootstrapConfig(**{"node_id": 1, "cookie": COOKIE, "data_dir": Path("n"), **changes})
+def make_config(**changes: object) -> ClusterBootstrapConfig:
+    """Build a configuration in code, as a program that embeds a node would."""
+    return ClusterBootstrapConfig(
+        **{"node_id": 1, "cookie": CLUSTER_SECRET, "data_dir": Path("n"), **changes}
+    )
 
 
 # --- sources ----------------------------------------------------------------------------------
@@ -75,7 +89,7 @@ def test_defaults_are_the_documented_ones():
     assert load().validate() == []
 
 
-def test_a_later_source_wins_and_each_value_tells_its_origin():
+def test_source_precedence_and_origin():
     toml = 'quic_port = 2\nnode_id = 3\nprofile = "lan"\nelection_timeout_max_ms = 3000\n'
     loaded = load(toml + "dns_server.port = 5301", {"ASPEN_QUIC_PORT": "1", "ASPEN_HOST": "::1"}, node_id=4)
     for name, value, origin in (
@@ -91,20 +105,20 @@ def test_a_later_source_wins_and_each_value_tells_its_origin():
     assert loaded.origin("iroh.enable_mdns") == "default"
     by_variable = load_config(config_file=None, environment={"ASPEN_CONFIG": str(FILE)}, flags={})
     assert by_variable.config.node_id == 3
-    config = made(profile="lan", election_timeout_max_ms=3000)
+    config = make_config(profile="lan", election_timeout_max_ms=3000)
     assert (config.heartbeat_interval_ms, config.election_timeout_max_ms, config.validate()) == (50, 3000, [])
 
 
-def test_one_setting_under_several_names():
+def test_setting_aliases():
     assert load("dns_server.dns_port = 5399", dns_port=5300).config.dns_port == 5300
     assert load("dns_port = 5301", {"ASPEN_DNS_SERVER_DNS_PORT": "5302"}).config.dns_port == 5301
     both = '[dns_server]\norigin = "a.example."\norigins = [".", "B.example"]'
     assert load(both).config.dns_server.all_origins == ("a.example", ".", "b.example")
     with pytest.raises(ConfigError, match="same setting"):
-        made(dns_port=1, dns_server=DnsServerConfig(port=2))
+        make_config(dns_port=1, dns_server=DnsServerConfig(port=2))
 
 
-def test_environment_of_every_kind():
+def test_environment_variables_of_every_type():
     environment = {
         "ASPEN_IROH_ENABLE_MDNS": "false",
         "ASPEN_DNS_SERVER_ORIGINS": "a.example, b.example",
@@ -125,7 +139,7 @@ def test_environment_of_every_kind():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_editors_on_windows_save_it(encoding):
+def test_windows_encodings_are_accepted(encoding):
     config = load('node_id = 7\r\n[dns_server]\r\nnsid = "Büro"\r\n'.encode(encoding)).config
     assert (config.node_id, config.dns_server.nsid) == (7, "Büro")
 
@@ -135,7 +149,7 @@ def test_peers_are_read():
     peer = parse_peer(text)
     assert (peer.node_id, peer.endpoint_id, peer.address) == (2, PEER.endpoint_id, ("::1", 7301))
     assert parse_peer(f"3@{PEER.endpoint_id.hex()}").address is None
-    assert [len(made(node_id=own, peers=[text]).manual_peers) for own in (1, 2)] == [1, 0]
+    assert [len(make_config(node_id=own, peers=[text]).manual_peers) for own in (1, 2)] == [1, 0]
     for bad in ("", "x@y", f"2@{PEER.z32}@h:1@x"):
         with pytest.raises(ConfigError):
             parse_peer(bad)
@@ -151,7 +165,7 @@ def test_addresses_are_read():
     assert [*filter(settings.is_loopback, hosts)] == hosts[:2]
 
 
-def test_cert_mode_has_many_spellings_or_follows_from_the_files():
+def test_cert_mode_spellings_and_inference():
     for mode, spellings in {
         "manual": ['cert_mode = "manual"', 'cert_file = "a.pem"\nkey_file = "a.key"'],
         "lets_encrypt": ['cert_mode = "lets_encrypt"', 'cert_mode = "LetsEncrypt"', 'cert_mode = "acme"'],
@@ -162,7 +176,7 @@ def test_cert_mode_has_many_spellings_or_follows_from_the_files():
             assert (https.mode, https.dot_port, https.doq_port) == (mode, 8853, 8853), lines
 
 
-# --- mistakes ---------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------
 
 UNREADABLE = {
     "auto_cluster = 17": "auto_cluster: 17 is not an integer from 0 to 16",
@@ -260,16 +274,16 @@ WARNINGS = {
 }
 KEY_PARTS = "a." * limits.CONFIG_KEY_PARTS + "a"
 LONGEST = "x" * limits.CONFIG_TEXT_CHARS
-IN_FEW_WORDS = {
+SHORT_ERRORS = {
     '[iroh]\nrelay_mode = "custom"': "relay_urls",
     HTTPS + 'cert_mode = "lets_encrypt"\ndomains = ["*.example.com"]': "wildcard domains require",
     "node_id = 7\n".encode("utf-16-le"): "may be UTF-16: save it as UTF-8",
-    # Files of other programs
+    # Configuration files of other programs
     '[dependencies]\niroh-dns-server = { version = "0.x" }': "aspen.toml: no such setting: dependencies; this looks like a",
     "[features]\ndefault = []": "aspen.toml: no such setting: features; this looks like a Cargo.toml",
     "[mainline]\nenabled = true": "aspen.toml: no such setting: mainline; write [dns_server] with enable_dht",
     "[https]\nport = 8443": "aspen.toml: no such setting: https; write [dns_server.https_config]",
-    # Larger than anybody's
+    # Oversized input
     "#" * (limits.CONFIG_FILE_BYTES + 1): f"it is longer than {limits.CONFIG_FILE_BYTES} bytes",
     "a = " + "[" * 5_000: "nested too deeply",
     "a = " + "{a=" * 5_000: "nested too deeply",
@@ -285,28 +299,28 @@ IN_FEW_WORDS = {
 
 
 @pytest.mark.parametrize("toml", UNREADABLE)
-def test_what_can_not_be_read_is_told_with_its_file(toml):
-    assert str(refused(toml)) == f"aspen.toml: {spelt_out(UNREADABLE[toml])}"
+def test_parse_errors_name_the_file(toml):
+    assert str(load_error(toml)) == f"aspen.toml: {expand_placeholders(UNREADABLE[toml])}"
 
 
 @pytest.mark.parametrize("toml", INVALID)
-def test_what_no_node_can_run_with(toml):
-    assert str(refused(toml)) == spelt_out(INVALID[toml])
+def test_invalid_settings_are_rejected(toml):
+    assert str(load_error(toml)) == expand_placeholders(INVALID[toml])
 
 
 @pytest.mark.parametrize("toml", WARNINGS)
-def test_what_is_warned_of(toml):
+def test_warnings(toml):
     assert load(toml).validate() == [WARNINGS[toml]]
 
 
-@pytest.mark.parametrize("toml", IN_FEW_WORDS, ids=IN_FEW_WORDS.values())
-def test_the_cause_is_named_in_few_words(toml):
-    error = refused(toml)
-    assert IN_FEW_WORDS[toml] in str(error)
+@pytest.mark.parametrize("toml", SHORT_ERRORS, ids=SHORT_ERRORS.values())
+def test_error_messages_stay_short(toml):
+    error = load_error(toml)
+    assert SHORT_ERRORS[toml] in str(error)
     assert len(str(error)) < len(error.problems) * 3 * limits.CONFIG_SHOWN_CHARS
 
 
-def test_mistakes_in_variables_and_flags_are_told_with_their_names():
+def test_errors_name_the_variable_or_flag():
     modes = "default, custom, disabled"
     for name, text, says in (
         ("ASPEN_NODE_ID", "one", ": node_id: 'one' is not an integer from 0 to 9007199254740991"),
@@ -314,70 +328,70 @@ def test_mistakes_in_variables_and_flags_are_told_with_their_names():
         ("ASPEN_INIT", "perhaps", ": init: 'perhaps' is not true or false"),
         ("ASPEN_IROH_RELAY_MODE", "never", f": iroh.relay_mode: 'never' is not one of {modes}"),
     ):
-        assert str(refused("", {name: text})) == f"environment variable {name}{says}"
-    assert str(refused(node_id=0)) == INVALID["node_id = 0"]
-    too_high = refused(dns_port=70000)
+        assert str(load_error("", {name: text})) == f"environment variable {name}{says}"
+    assert str(load_error(node_id=0)) == INVALID["node_id = 0"]
+    too_high = load_error(dns_port=70000)
     assert str(too_high) == "flag --dns-port: dns_port: 70000 is not an integer from 0 to 65535"
-    assert str(refused(profile="wan")) == "flag --profile: profile: 'wan' is not one of default, lan"
+    assert str(load_error(profile="wan")) == "flag --profile: profile: 'wan' is not one of default, lan"
     with pytest.raises(ConfigError, match=r"absent\.toml"):
         load_config(config_file=Path("absent.toml"), environment={}, flags={})
 
 
-def test_what_a_program_makes_is_checked_too():
+def test_config_built_in_code_is_validated():
     all_three = "(?=.*node_id)(?=.*cluster_secret)(?=.*heartbeat_interval_ms)"
     for config, says in (
-        (made(node_id="1"), "node_id"),
-        (made(control_backend="deterministic"), "control_backend"),
-        (made(data_dir="/no/such/parent/node"), "/no/such/parent"),
-        (made(dns_server=DnsServerConfig(workers=65)), "workers"),
+        (make_config(node_id="1"), "node_id"),
+        (make_config(control_backend="deterministic"), "control_backend"),
+        (make_config(data_dir="/no/such/parent/node"), "/no/such/parent"),
+        (make_config(dns_server=DnsServerConfig(workers=65)), "workers"),
         (ClusterBootstrapConfig(heartbeat_interval_ms=0), all_three),
     ):
         with pytest.raises(ConfigError, match=says):
             config.validate()
-    (warning,) = made(iroh=IrohConfig(dns_discovery_url="dns://127.0.0.1")).validate()
+    (warning,) = make_config(iroh=IrohConfig(dns_discovery_url="dns://127.0.0.1")).validate()
     assert "no effect" in warning
 
 
-def test_real_certificates_are_not_warned_of_and_a_full_disk_is(fill_disk):
+def test_full_disk_warns_but_production_certificates_do_not(fill_disk):
     fill_disk(81)
     loaded = load(HTTPS + 'cert_mode = "acme"\ndomains = ["a.example"]\nletsencrypt_prod = true')
     assert loaded.validate() == ["data_dir: its disk is 81 % full"]
 
 
-def test_of_many_like_mistakes_the_first_are_named(monkeypatch):
+def test_repeated_errors_are_truncated(monkeypatch):
     named = limits.CONFIG_PROBLEMS_LISTED
     monkeypatch.setattr(difflib, "get_close_matches", searches := Mock(wraps=difflib.get_close_matches))
-    unknown = refused("".join(f"nod_id{n} = 1\n" for n in range(5_000))).problems
+    unknown = load_error("".join(f"nod_id{n} = 1\n" for n in range(5_000))).problems
     assert "no such setting: nod_id0 (did you mean node_id?)" in unknown[0]
     assert unknown[-1].endswith(f"{5_000 - named} more unknown settings")
-    variables = refused("", {f"ASPEN_X{n}": "1" for n in range(5_000)}).problems
+    variables = load_error("", {f"ASPEN_X{n}": "1" for n in range(5_000)}).problems
     assert searches.call_count == 2 * named
-    entries = refused(f"peers = {['x'] * 5_000}").problems
+    entries = load_error(f"peers = {['x'] * 5_000}").problems
     assert entries[-1] == f"peers: {5_000 - named} more problems like these"
     assert len(unknown) == len(variables) == len(entries) == named + 1
     assert max(map(len, unknown + variables + entries)) < 3 * limits.CONFIG_SHOWN_CHARS
 
 
-def test_files_have_bounds(tmp_path):
+def test_file_size_is_limited(tmp_path):
     assert load("node_id = 7\n".ljust(limits.CONFIG_FILE_BYTES, "#")).config.node_id == 7
     FILE.write_text("0" * (limits.SECRET_FILE_BYTES + 1))
     with pytest.raises(IdentityError, match=f"longer than {limits.SECRET_FILE_BYTES} bytes"):
         Identity.load(FILE)
     for text in ("#" * (limits.CONFIG_FILE_BYTES + 1), "a = " + "[" * 5_000):
         Path(JOINED_FILE).write_text(text)
-        with pytest.raises(ConfigError, match=IN_FEW_WORDS[text].removeprefix("it is ")):
+        with pytest.raises(ConfigError, match=SHORT_ERRORS[text].removeprefix("it is ")):
             read_joined(tmp_path)
 
 
 # --- security ---------------------------------------------------------------------------------
 
 
-def test_authentication_can_not_be_switched_off():
+def test_authentication_cannot_be_disabled():
     for enable_pkarr, why in (
         (False, "nodes always authenticate each other"),
         (True, "nodes discovered through a public directory (iroh.enable_pkarr) must be authenticated"),
     ):
-        config = made(iroh=IrohConfig(enable_raft_auth=False, enable_pkarr=enable_pkarr))
+        config = make_config(iroh=IrohConfig(enable_raft_auth=False, enable_pkarr=enable_pkarr))
         text = f"iroh.enable_raft_auth = false is overruled: {why}"
         assert apply_security_defaults(config) == {"iroh.enable_raft_auth": text}
         assert config.iroh.enable_raft_auth
@@ -405,16 +419,16 @@ def test_authentication_can_not_be_switched_off():
         ("[dns_server.https_config]\nport = 8443", {}, "encrypted", "HTTPS, DoT, DoQ; certificate self_signed"),
     ],
 )  # fmt: skip
-def test_the_report_says_who_may_do_what(toml, environment, topic, says):
+def test_security_report(toml, environment, topic, says):
     Path("cookie").touch(0o600)
     Path("cookie").write_text("the new one of all\nthe old one of all\n")
     loaded = load(toml, environment)
     report = security_report(loaded.config, loaded.origin)
-    assert report[topic] == spelt_out(says)
-    assert not any(secret in str(report) for secret in (TOKEN, "one of all", COOKIE))
+    assert report[topic] == expand_placeholders(says)
+    assert not any(secret in str(report) for secret in (TOKEN, "one of all", CLUSTER_SECRET))
 
 
-def test_a_cookie_on_the_command_line_replaces_a_file_and_is_told_of():
+def test_cluster_secret_flag_overrides_the_file_and_is_reported():
     loaded = load('cluster_secret_file = "/no/such/file"', cluster_secret="of the command line")
     assert loaded.config.all_cluster_secrets == ("of the command line",)
     assert "every process on this machine can see" in security_report(loaded.config, loaded.origin)["trust"]
@@ -422,15 +436,15 @@ def test_a_cookie_on_the_command_line_replaces_a_file_and_is_told_of():
 
 def test_no_secret_is_shown():
     loaded = load(f'admin_token = "{TOKEN}"\niroh.secret_key = "{"ab" * 32}"')
-    assert not any(secret in f"{loaded!r} {loaded.config}" for secret in (COOKIE, TOKEN, "abab"))
+    assert not any(secret in f"{loaded!r} {loaded.config}" for secret in (CLUSTER_SECRET, TOKEN, "abab"))
 
 
-def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
+def test_secret_file_lists_current_and_accepted_secrets():
     for name in ("cookie", "token"):
         Path(name).touch(0o600)
         Path(name).write_text(f"  the {name} of now  \n\nthe {name} of old\n")
     toml = 'cluster_secret_file = "DIR/cookie"\nadmin_token_file = "DIR/token"'
-    loaded, file = load(toml), Path("cookie").absolute()  # the file's cookie, not the environment's
+    loaded, file = load(toml), Path("cookie").absolute()  # the file overrides the environment
     assert loaded.config.all_cluster_secrets == ("the cookie of now", "the cookie of old")
     assert loaded.config.admin_tokens == ("the token of now", "the token of old")
     assert (loaded.origin("cookie"), loaded.validate()) == (f"cluster_secret_file {file}", [])
@@ -445,11 +459,11 @@ def test_a_secret_file_has_the_secret_and_those_accepted_beside_it():
             load(toml)
 
 
-def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_node(monkeypatch):
+def test_suggested_permissions_keep_the_secret_readable_by_the_node(monkeypatch):
     monkeypatch.setattr(os, "getgroups", list)
     for user, group, mode, command in (
         (7, 7, 0o640, "chmod 600 FILE"),
-        (8, 7, 0o640, None),  # as of /etc/aspen/aspen.env
+        (8, 7, 0o640, None),  # like /etc/aspen/aspen.env
         (8, 7, 0o644, "chgrp 7 FILE && chmod 640 FILE"),
         (8, 8, 0o640, "chgrp 8 FILE && chmod 640 FILE"),
         (0, 0, 0o640, None),
@@ -466,39 +480,44 @@ def test_what_keeps_others_from_a_secret_of_user_and_group_7_leaves_it_to_the_no
 
 
 def check(toml: str, *options: str, code: int = 0):
-    """`aspen config check` of a file with this text."""
+    """Run `aspen config check` on a file with this content."""
     FILE.write_text(toml)
     return aspen("config", "check", FILE, *options, code=code)
 
 
-def test_a_check_shows_settings_warnings_and_what_is_still_needed():
-    shown = check(f'quic_port = 7311\ncookie = "{COOKIE}"\niroh.dns_discovery_url = "dns://127.0.0.1"')
-    assert COOKIE not in shown.stdout
+def test_check_shows_settings_warnings_and_missing_values():
+    shown = check(
+        f'quic_port = 7311\ncookie = "{CLUSTER_SECRET}"\niroh.dns_discovery_url = "dns://127.0.0.1"'
+    )
+    assert CLUSTER_SECRET not in shown.stdout
     for part in ("7311", "still needed to start a node: node_id", "iroh.dns_discovery_url has no effect"):
         assert part in shown.stdout
-    told = json.loads(aspen("config", "check", "--config", str(FILE), "--json").stdout)
-    assert (told["settings"]["quic_port"]["value"], told["still_needed"]) == (7311, ["node_id"])
-    assert json.loads(check(f'auto_cluster = 3\ncookie = "{COOKIE}"', "--json").stdout)["still_needed"] == []
+    result = json.loads(aspen("config", "check", "--config", str(FILE), "--json").stdout)
+    assert (result["settings"]["quic_port"]["value"], result["still_needed"]) == (7311, ["node_id"])
+    assert (
+        json.loads(check(f'auto_cluster = 3\ncookie = "{CLUSTER_SECRET}"', "--json").stdout)["still_needed"]
+        == []
+    )
     Path("a.pem").write_text("-----BEGIN CERTIFICATE-----\nMII\n")
     damaged = check(HTTPS + 'cert_file = "a.pem"\nkey_file = "a.pem"', "--json")
     assert "is not PEM, or damaged" in damaged.stdout
 
 
-def test_a_check_says_all_that_is_wrong_at_once(monkeypatch):
+def test_check_reports_all_errors_together(monkeypatch):
     toml = 'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\nhttp_addr = "nonsense"\n'
     toml += 'election_timeout_min_ms = 5000\nelection_timeout_max_ms = "a"\ndns_server.origins = ["a..b"]'
     monkeypatch.setenv("ASPEN_COLOUR", "blue")
-    told, shown = check(toml, "--json", code=2), check(toml, code=2)
-    problems = json.loads(told.stderr)["problems"]
+    result, shown = check(toml, "--json", code=2), check(toml, code=2)
+    problems = json.loads(result.stderr)["problems"]
     names = "COLOUR", "nod_id", "quic_port", "heartbeat", "http_addr", "timeout_max", "origins", "ticket"
     for name in names:
         assert sum(name in text for text in problems) == 1, name
-    assert len(problems) == 8  # and nothing of what 5000 ms would be beside the default
+    assert len(problems) == 8  # no follow-on error from comparing 5000 ms with the default
     assert shown.stderr == "\n  ".join(["aspen: 8 problems with the configuration:", *problems]) + "\n"
-    assert len(refused(toml).problems) == 3  # what can't be read; a node looks no further
+    assert len(load_error(toml).problems) == 3  # a starting node stops at the parse errors
 
 
-def test_a_long_list_is_shown_in_part_and_told_whole():
+def test_long_list_is_truncated_except_in_json():
     networks = [f"10.{n // 256}.{n % 256}.0/24" for n in range(2_000)]
     toml = f"dns_server.query_acl = {networks}"
     shown = check(toml)
@@ -507,49 +526,49 @@ def test_a_long_list_is_shown_in_part_and_told_whole():
     assert json.loads(check(toml, "--json").stdout)["settings"]["dns_server.query_acl"]["value"] == networks
 
 
-def test_json_is_json_where_the_locale_has_ascii_alone():
+def test_json_output_is_valid_in_an_ascii_locale():
     FILE.write_text('dns_server.nsid = "Büro 🗄"', "utf-8")
     command = [sys.executable, "-m", "aspen.cli.main", "config", "check", "--json", FILE]
     ascii_alone = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
-    told = subprocess.check_output(command, env=ascii_alone)
-    assert told.isascii()
-    assert json.loads(told)["settings"]["dns_server.nsid"]["value"] == "Büro 🗄"
+    result = subprocess.check_output(command, env=ascii_alone)
+    assert result.isascii()
+    assert json.loads(result)["settings"]["dns_server.nsid"]["value"] == "Büro 🗄"
 
 
-def test_a_node_that_cannot_be_configured_does_not_start():
-    told = aspen("node", "run", "--data-dir", "n", code=2, says="node_id")
-    assert "cluster_secret" in told.stderr
+def test_node_with_invalid_config_does_not_start():
+    result = aspen("node", "run", "--data-dir", "n", code=2, says="node_id")
+    assert "cluster_secret" in result.stderr
     assert not Path("n").exists()
 
 
-# --- a file that a systemd unit starts a node with --------------------------------------------
+# --- configuration files of systemd units -------------------------------------------------------
 
 
 @pytest.fixture
 def unit_file(tmp_path, monkeypatch):
-    """Of a node whose unit, as systemctl shows it, gives it a cookie and a data directory."""
+    """Return the configuration file of a systemd unit that supplies a cluster secret and a data directory."""
     file, secrets, systemctl = tmp_path / "two.toml", tmp_path / "two.env", tmp_path / "systemctl"
     file.write_text("node_id = 2\n")
     secrets.write_text("# the cluster's secret\nASPEN_CLUSTER_SECRET='0123456789abcdef0123456789abcdef'\n\n")
     argv = f"/bin/aspen node run --config {file} --data-dir {tmp_path}/state --dns-port 53 --disable-mdns"
-    told = (
+    result = (
         f"ExecStart={{ path=/usr/local/bin/aspen ; argv[]={argv} ; ignore_errors=no ; pid=0 }}\n"
         'Environment=ASPEN_HOST=127.0.0.1 "OTHER=two words"\n'
         f"EnvironmentFiles={secrets} (ignore_errors=yes)\n"
         f"EnvironmentFiles={tmp_path}/absent.env (ignore_errors=yes)"
     )
     systemctl.touch(0o755)
-    systemctl.write_text(f"#!/bin/sh\n[ \"$4\" != aspen@two.service ] || cat <<'END'\n{told}\nEND\n")
+    systemctl.write_text(f"#!/bin/sh\n[ \"$4\" != aspen@two.service ] || cat <<'END'\n{result}\nEND\n")
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
-    monkeypatch.setenv("ASPEN_HTTP_ADDR", "127.0.0.1:1")  # of this shell, and not of the unit
+    monkeypatch.setenv("ASPEN_HTTP_ADDR", "127.0.0.1:1")  # set in this shell, but not in the unit
     return file
 
 
-def test_a_unit_s_environment_and_flags_count(unit_file, monkeypatch):
-    told = json.loads(aspen("config", "check", str(unit_file), "--json").stdout)
-    assert (told["unit"], told["still_needed"]) == ("aspen@two.service", [])
+def test_check_uses_the_environment_and_flags_of_the_unit(unit_file, monkeypatch):
+    result = json.loads(aspen("config", "check", str(unit_file), "--json").stdout)
+    assert (result["unit"], result["still_needed"]) == ("aspen@two.service", [])
     of_flags = {"data_dir": os.path.abspath("state"), "dns_port": 53, "iroh.enable_mdns": False}
-    values = {name: each["value"] for name, each in told["settings"].items()}
+    values = {name: each["value"] for name, each in result["settings"].items()}
     assert values == {
         "node_id": 2,
         "cluster_secret": "(secret)",
@@ -566,7 +585,7 @@ def test_a_unit_s_environment_and_flags_count(unit_file, monkeypatch):
         assert json.loads(aspen("config", "check", str(file), "--json").stdout)["unit"] is None
 
 
-def test_an_environment_file_is_read_as_systemd_does(unit_file):
+def test_environment_file_is_parsed_like_systemd(unit_file):
     for lines, value in {
         "ASPEN_NODE_NAME=with#hash and blanks ": "with#hash and blanks",
         "  ASPEN_NODE_NAME = don't": "don't",

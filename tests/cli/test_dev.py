@@ -1,4 +1,4 @@
-"""`aspen dev`: what it lays out, and how it minds its processes (here, stand-ins for nodes)."""
+"""Tests for the directory layout and process supervision of `aspen dev`. Shell scripts replace the nodes."""
 
 import fcntl
 import io
@@ -22,7 +22,7 @@ from tests.support.e2e.processes import wait_until
 
 @pytest.fixture(autouse=True)
 def stand_in(tmp_path, monkeypatch):
-    """The script that runs in place of a node. Signals get their handlers back."""
+    """Return the script that runs instead of a node, and restore the signal handlers afterwards."""
     (script := tmp_path / "stand-in").write_text('#!/bin/sh\necho "last words: $*"; exit 7')
     script.chmod(0o755)
     monkeypatch.setattr("sys.executable", str(script))
@@ -38,7 +38,7 @@ def dev(folder: Path, nodes: int, **ports: int) -> list[str]:
 
 
 @pytest.mark.usefixtures("fill_disk")
-def test_the_layout_is_a_cluster_that_ends_with_its_nodes_and_a_second_start_finds_it(tmp_path):
+def test_cluster_layout_is_created_and_reused(tmp_path):
     folder, ports = tmp_path / 'odd "characters" \\ é', own_ports()
     aspen(*dev(folder, 3), code=Exit.FAILED)
     keys = {n: Identity.load(folder / f"node-{n}" / "identity.key").endpoint_id for n in (1, 2, 3)}
@@ -65,11 +65,11 @@ def test_the_layout_is_a_cluster_that_ends_with_its_nodes_and_a_second_start_fin
 
 
 @pytest.mark.parametrize(("use", "protocol"), [("dns", "UDP"), ("dns", "TCP"), ("http", "TCP")])
-def test_a_taken_port_is_answered_with_what_to_type(use, protocol, tmp_path, monkeypatch, turn_clock):
+def test_port_conflict_suggests_a_command(use, protocol, tmp_path, monkeypatch, turn_clock):
     def refused() -> str:
-        said = aspen(*dev(tmp_path / "dev", 2, **{use: port}), code=Exit.FAILED).stderr
+        stderr = aspen(*dev(tmp_path / "dev", 2, **{use: port}), code=Exit.FAILED).stderr
         assert not (tmp_path / "dev").exists()
-        return said.removeprefix("aspen: ")
+        return stderr.removeprefix("aspen: ")
 
     monkeypatch.setattr("time.sleep", turn_clock)
     monkeypatch.delenv("ARGS", raising=False)
@@ -85,7 +85,7 @@ def test_a_taken_port_is_answered_with_what_to_type(use, protocol, tmp_path, mon
         assert re.search(rf": run make cluster ARGS='--profile lan --{use}-port \d+'$", refused())
 
 
-def test_ports_that_meet_are_named(tmp_path):
+def test_overlapping_ports_are_reported(tmp_path):
     overlapping = dev(tmp_path, 3, dns=8081, http=8080)
     for says, command in {
         "8081 would be both the dns port of node 1 and the http port of node 2": overlapping,
@@ -97,12 +97,12 @@ def test_ports_that_meet_are_named(tmp_path):
 
 
 @pytest.mark.parametrize(("number", "one_dies"), [(signal.SIGINT, False), (signal.SIGTERM, True)])
-def test_a_dead_node_is_reported_and_a_signal_ends_all(number, one_dies, stand_in, tmp_path, monkeypatch):
+def test_dead_node_is_reported_and_a_signal_stops_all(number, one_dies, stand_in, tmp_path, monkeypatch):
     def shown_with(*texts: str) -> str:
         wait_until(lambda: all(text in shown.getvalue() for text in texts), f"it shows {texts}", 60)
         return shown.getvalue()
 
-    def meddle() -> list[int]:
+    def send_signals() -> list[int]:
         try:
             shown_with("node-1 | a line of log", "node-2 | a line of log")
             pids = [int(file.read_text()) for file in files]
@@ -118,8 +118,10 @@ def test_a_dead_node_is_reported_and_a_signal_ends_all(number, one_dies, stand_i
     stand_in.write_text("#!/bin/sh\necho a line of log; read until_the_parent_ends")
     files = [tmp_path / f"node-{n}" / "node.pid" for n in (1, 2)]
     monkeypatch.setattr("sys.stdout", shown := io.StringIO())
-    signal.signal(number, lambda *_: None)  # if the command has failed
+    signal.signal(number, lambda *_: None)  # survive the signal if the command has already failed
     with ThreadPoolExecutor() as pool:
-        meddling = pool.submit(meddle)
+        signalling = pool.submit(send_signals)
         assert app(dev(tmp_path, 2), standalone_mode=False) is None
-    assert not any(os.path.exists(path) for path in (*files, *(f"/proc/{pid}" for pid in meddling.result())))
+    assert not any(
+        os.path.exists(path) for path in (*files, *(f"/proc/{pid}" for pid in signalling.result()))
+    )

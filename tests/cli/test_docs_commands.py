@@ -1,13 +1,13 @@
-"""Every block of code in README and docs is run or read by a test.
+"""Checks that every code block in the README and the manual is run or parsed by a test.
 
-`sh` blocks of a page are run in their order beside a cluster of three nodes, as they stand but for the ports.
-Those that want something else (a machine of their own, a file, another server) have a test of their own. A
-line above the block names it, invisible to who reads the page:
+The `sh` blocks of a page run in order against a three-node cluster, with only the ports replaced. A block
+that needs more, such as its own machine or another server, has a dedicated test. An HTML comment above the
+block names that test:
 
-    <!-- run by: tests/…::test_… -->     that test is given the block by `blocks_for(request)`
-    <!-- run by: .ci/run -->             the suite is part of what the block does
+    <!-- run by: tests/…::test_… -->     the test gets the block from `blocks_for(request)`
+    <!-- run by: .ci/run -->             CI runs the block, which includes the test suite
 
-Blocks in other languages must parse. What is none of that is `text`, or has no language.
+Blocks in other languages must parse. Blocks marked `text`, or without a language, are not checked.
 """
 
 import ast
@@ -31,8 +31,8 @@ TO_RUN = [block for block in ALL if block.language == "sh" and not block.how]
 
 
 @pytest.fixture(scope="module")
-def beside_a_cluster(tmp_path_factory):
-    """Runs a block. One cluster serves all pages: three nodes take a while to start."""
+def run_with_cluster(tmp_path_factory):
+    """Return a function that runs a block. All pages share one cluster, because it is slow to start."""
     if not (shutil.which("dig") and shutil.which("curl")):
         pytest.skip("needs dig and curl")
     directory, ports = tmp_path_factory.mktemp("documented"), own_ports()
@@ -42,19 +42,19 @@ def beside_a_cluster(tmp_path_factory):
 
 @pytest.mark.long
 @pytest.mark.parametrize("page", sorted({block.name for block in TO_RUN}))
-def test_commands_of_a_page_work_one_after_the_other(page, beside_a_cluster):
+def test_page_commands_run_in_order(page, run_with_cluster):
     for block in TO_RUN:
         if block.name == page:
-            beside_a_cluster(block.code)
+            run_with_cluster(block.code)
 
 
-def test_every_block_is_seen_and_none_is_exempt():
+def test_every_block_is_found_and_none_is_exempt():
     fences = sum(len(re.findall(r"^\s*```", page.read_text("utf-8"), re.MULTILINE)) for page in PAGES)
     assert 2 * len(ALL) == fences > 60
     assert [f"{block.name}: {block.what}" for block in ALL if block.how == "not run"] == []
 
 
-def test_a_block_that_another_test_runs_is_asked_for_there():
+def test_run_by_marks_name_a_test_that_uses_the_block():
     for block in (block for block in ALL if block.how == "run by"):
         file, _, name = block.what.partition("::")
         text = (ROOT / file).read_text("utf-8")
@@ -85,8 +85,8 @@ def test_other_blocks_parse():
             readers[block.language](block.code)
 
 
-def test_the_commands_of_the_pages_exist_with_their_options():
-    """Also where the tests that run them are skipped."""
+def test_documented_commands_and_options_exist():
+    """This also covers blocks whose own tests are skipped on this machine."""
     pages = (
         "reference/configuration.md",
         "reference/data-directory.md",
@@ -109,6 +109,6 @@ def test_the_commands_of_the_pages_exist_with_their_options():
         command, words = root, shlex.split(re.sub(r"<[^>]*>|…", "x", line).replace("|", " "))
         while words and hasattr(command, "commands"):
             command = command.commands[words.pop(0)]
-        known = {"--help", *(option for parameter in command.params for option in parameter.opts)}
-        given = {word.partition("=")[0] for word in words if word.startswith("--")}
-        assert given <= known or command.context_settings.get("ignore_unknown_options"), line
+        valid_options = {"--help", *(option for parameter in command.params for option in parameter.opts)}
+        used_options = {word.partition("=")[0] for word in words if word.startswith("--")}
+        assert used_options <= valid_options or command.context_settings.get("ignore_unknown_options"), line

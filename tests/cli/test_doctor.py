@@ -1,4 +1,4 @@
-"""`aspen doctor`: each check, and the fault that makes it speak."""
+"""Tests each check of `aspen doctor` with the fault that triggers it."""
 
 import errno
 import fcntl
@@ -18,36 +18,36 @@ from aspen.limits import GOSSIP_MAX_SKEW_MS
 from tests.support.cli.runner import aspen, running_relay
 from tests.support.e2e.ports import free_port
 
-COOKIE = "correct horse battery"
-OWN = f'node_id = 1\ncookie = "{COOKIE}"\ndata_dir = "node"\n'
+CLUSTER_SECRET = "correct horse battery"
+BASE_CONFIG = f'node_id = 1\ncookie = "{CLUSTER_SECRET}"\ndata_dir = "node"\n'
 
 
-def worded(findings) -> str:
-    """A line for each: `level topic: says → do`. Whatever is wrong comes with a remedy."""
+def format_findings(findings) -> str:
+    """Format one line per finding, and check that every problem and warning has a hint."""
     assert all(f["do"] for f in findings if f["level"] in ("problem", "warning"))
     return "".join("{level} {topic}: {says} → {do}\n".format(**f) for f in findings)
 
 
-def wrong(found: str) -> list[str]:
-    return [line for line in found.splitlines() if line.startswith(("problem", "warning"))]
+def failures(report: str) -> list[str]:
+    return [line for line in report.splitlines() if line.startswith(("problem", "warning"))]
 
 
-def assert_only(found: str, pattern: str) -> None:
-    """One thing is wrong, and it begins like this."""
-    (line,) = wrong(found)
+def assert_only(report: str, pattern: str) -> None:
+    """Assert that there is exactly one problem or warning, and that it matches the pattern."""
+    (line,) = failures(report)
     assert re.match(pattern, line), line
 
 
 @pytest.fixture
 def doctor(monkeypatch, fill_disk):
-    """What the command finds with these settings, on a good machine where no node runs."""
+    """Return a function that runs the doctor with the given settings on a healthy machine without a node."""
 
-    def run(toml: str | None = OWN, *options: str) -> str:
+    def run(toml: str | None = BASE_CONFIG, *options: str) -> str:
         Path("aspen.toml").write_text(toml or "")
-        done = aspen("doctor", *["aspen.toml"] * bool(toml), "--json", *options, code=None)
-        found = worded(json.loads(done.stdout)["findings"])
-        assert done.exit_code == any(line.startswith("problem") for line in wrong(found))
-        return found
+        result = aspen("doctor", *["aspen.toml"] * bool(toml), "--json", *options, code=None)
+        report = format_findings(json.loads(result.stdout)["findings"])
+        assert result.exit_code == any(line.startswith("problem") for line in failures(report))
+        return report
 
     settings = {"HOST": "127.0.0.1", "DNS_PORT": "0", "QUIC_PORT": "0", "IROH_ENABLE_MDNS": "false"}
     for name, value in {**settings, "HTTP_ADDR": f"127.0.0.1:{free_port()}"}.items():
@@ -58,22 +58,25 @@ def doctor(monkeypatch, fill_disk):
 # --- this machine -----------------------------------------------------------------------------
 
 
-def test_a_new_node_on_a_good_machine(doctor):
-    found = doctor()
-    assert wrong(found) == []
-    assert {"data directory", "identity", "disk", "ports"} <= set(re.findall("^ok (.+?):", found, re.M))
-    assert "skipped multicast: iroh.enable_mdns is off → None\n" in found
-    assert re.findall(r"ok ports: (\w+)", doctor(f"{OWN}dns_server.enable = false")) == ["QUIC", "HTTP"]
+def test_new_node_on_a_healthy_machine(doctor):
+    report = doctor()
+    assert failures(report) == []
+    assert {"data directory", "identity", "disk", "ports"} <= set(re.findall("^ok (.+?):", report, re.M))
+    assert "skipped multicast: iroh.enable_mdns is off → None\n" in report
+    assert re.findall(r"ok ports: (\w+)", doctor(f"{BASE_CONFIG}dns_server.enable = false")) == [
+        "QUIC",
+        "HTTP",
+    ]
 
 
-def test_a_wrong_configuration(doctor, closed):
+def test_invalid_configuration(doctor, closed):
     assert doctor('cookie = "secret"\nheartbeat_interval_ms = 0').count(" configuration: ") == 2
     assert_only(doctor("nod_id = 1", "--addr", closed).partition("\n")[2], "problem node: ")
     shown = aspen("doctor", "aspen.toml", "--addr", closed, code=1)
     assert re.search(r"✗ configuration.*did you mean node_id\?.*2 problems", shown.stdout, re.S)
 
 
-def test_what_a_node_learnt_by_joining_counts(doctor, tmp_path):
+def test_settings_from_joining_are_used(doctor, tmp_path):
     (tmp_path / "node").mkdir()
     (joined := tmp_path / "node" / "joined.toml").write_text('node_id = 4\ncookie = "told by the ticket"\n')
     assert "problem configuration" not in doctor(f'data_dir = "{joined.parent}"')
@@ -84,42 +87,42 @@ def test_what_a_node_learnt_by_joining_counts(doctor, tmp_path):
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
-def test_a_port_that_is_taken_names_who_has_it(kind, doctor):
+def test_port_conflict_names_the_process(kind, doctor):
     with socket.socket(type=kind) as taken:
         taken.bind(("127.0.0.1", port := free_port()))
         if kind == socket.SOCK_STREAM:
             taken.listen()
-        found = doctor(f"{OWN}dns_port = {port}")
-    assert_only(found, rf"problem ports: .*in use by process {os.getpid()} \(.* → .*dns_port")
+        report = doctor(f"{BASE_CONFIG}dns_port = {port}")
+    assert_only(report, rf"problem ports: .*in use by process {os.getpid()} \(.* → .*dns_port")
 
 
 @pytest.mark.parametrize(
     ("code", "do"), [(errno.EACCES, "CAP_NET_BIND_SERVICE"), (errno.EADDRNOTAVAIL, "ip address")]
 )
-def test_a_port_that_needs_privileges_or_is_of_another_machine(code, do, doctor, monkeypatch):
+def test_privileged_port_or_non_local_address(code, do, doctor, monkeypatch):
     monkeypatch.setattr(socket.socket, "bind", Mock(side_effect=OSError(code, os.strerror(code))))
-    assert re.search(f"problem ports: DNS, UDP .* → .*{do}", doctor(f"{OWN}dns_port = 53"))
+    assert re.search(f"problem ports: DNS, UDP .* → .*{do}", doctor(f"{BASE_CONFIG}dns_port = 53"))
 
 
-def test_a_data_directory_that_can_not_be_used(doctor, monkeypatch):
+def test_unusable_data_directory(doctor, monkeypatch):
     monkeypatch.setattr(os, "access", lambda *_: False)
     assert re.search("problem data directory: .* → create", doctor())
     Path("node").mkdir()
     assert re.search("problem data directory: .* → .*chown", doctor())
 
 
-def test_a_data_directory_that_another_process_has(doctor, node):
+def test_locked_data_directory(doctor, node):
     Path("node").mkdir()
     Path("node/lock").write_text("4711\n")
     with open("node/lock") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         assert_only(doctor(), "problem data directory: .*process 4711")
         describe(node)
-        assert "ok data directory" in doctor(OWN, "--addr", node.url)
+        assert "ok data directory" in doctor(BASE_CONFIG, "--addr", node.url)
     assert "ok data directory" in doctor()
 
 
-def test_an_identity_that_others_may_read_or_that_is_none(doctor):
+def test_world_readable_or_invalid_identity(doctor):
     file = Path("node/identity.key")
     identity = Identity.load_or_create(file)
     assert f"ok identity: endpoint ID {identity.z32} → None" in doctor()
@@ -129,40 +132,42 @@ def test_an_identity_that_others_may_read_or_that_is_none(doctor):
     assert re.search("problem identity: .*hexadecimal", doctor())
 
 
-def test_a_disk_that_fills(doctor, fill_disk):
+def test_disk_usage_thresholds(doctor, fill_disk):
     for percent, level in ((79, "ok"), (80, "warning"), (94, "warning"), (95, "problem")):
         fill_disk(percent)
         assert f"{level} disk: " in doctor()
 
 
-def test_a_machine_with_and_without_multicast(doctor, monkeypatch):
+def test_multicast_availability(doctor, monkeypatch):
     monkeypatch.setattr(socket.socket, "sendto", Mock(side_effect=[0, OSError(errno.ENODEV, "No device")]))
-    assert "ok multicast: " in doctor(f"{OWN}iroh.enable_mdns = true")
-    assert_only(doctor(f"{OWN}iroh.enable_mdns = true"), "warning multicast: .* → .*5353")
+    assert "ok multicast: " in doctor(f"{BASE_CONFIG}iroh.enable_mdns = true")
+    assert_only(doctor(f"{BASE_CONFIG}iroh.enable_mdns = true"), "warning multicast: .* → .*5353")
 
 
-# --- services outside -------------------------------------------------------------------------
+# --- external services --------------------------------------------------------------------------
 
 
 @pytest.fixture
 def outside(doctor):
-    """What is found of the services that these settings of `iroh` name."""
+    """Return a function that returns the findings about the external services in these `iroh` settings."""
 
     def run(**iroh: object) -> str:
-        found = doctor(OWN + "".join(f"iroh.{name} = {json.dumps(value)}\n" for name, value in iroh.items()))
-        of_services = r"^(?!skipped)\w+ (?:.{0,6}relay|names|clock|DNS discovery): .*\n"
-        return "".join(re.findall(of_services, found, re.M))
+        report = doctor(
+            BASE_CONFIG + "".join(f"iroh.{name} = {json.dumps(value)}\n" for name, value in iroh.items())
+        )
+        service_pattern = r"^(?!skipped)\w+ (?:.{0,6}relay|names|clock|DNS discovery): .*\n"
+        return "".join(re.findall(service_pattern, report, re.M))
 
     return run
 
 
-def test_services_that_answer(outside, node, host_name):
+def test_reachable_services(outside, node, host_name):
     node.problem = (400, "")
-    found = outside(enable_pkarr=True, pkarr_relay_url=f"{node.url}/pkarr", bootstrap_nodes=[host_name])
-    assert re.fullmatch("ok pkarr relay: .*\nok names: .*\n", found)
+    report = outside(enable_pkarr=True, pkarr_relay_url=f"{node.url}/pkarr", bootstrap_nodes=[host_name])
+    assert re.fullmatch("ok pkarr relay: .*\nok names: .*\n", report)
 
 
-def test_services_that_do_not(outside, closed, monkeypatch):
+def test_unreachable_services(outside, closed, monkeypatch):
     monkeypatch.setattr("aspen.limits.DNS_QUERY_TIMEOUT_MS", 200)
     assert_only(outside(enable_pkarr=True, pkarr_relay_url=f"http://{closed}"), "problem pkarr relay:")
     assert_only(outside(relay_url=f"http://{closed}"), "problem relay:")
@@ -172,7 +177,7 @@ def test_services_that_do_not(outside, closed, monkeypatch):
     assert_only(outside(bootstrap_nodes=["no-such-host.invalid"]), "warning names:")
 
 
-def test_services_that_answer_wrongly(outside, node, monkeypatch):
+def test_services_with_bad_responses(outside, node, monkeypatch):
     assert_only(outside(relay_url=node.url), "problem relay: .*is not a relay")
     monkeypatch.setattr("time.time", lambda: 86_400.0)
     date_of, most_s = partial(formatdate, usegmt=True), GOSSIP_MAX_SKEW_MS // 1_000
@@ -187,9 +192,9 @@ def test_services_that_answer_wrongly(outside, node, monkeypatch):
         assert_only(outside(enable_pkarr=True, pkarr_relay_url=node.url), says)
 
 
-def test_a_relay_is_asked_whether_it_knows_the_cookie(doctor, tmp_path):
-    with running_relay(tmp_path / "log", ASPEN_COOKIE=COOKIE) as port:
-        toml = f'{OWN}iroh.relay_url = "http://127.0.0.1:{port}"'
+def test_nat_relay_must_accept_the_cluster_secret(doctor, tmp_path):
+    with running_relay(tmp_path / "log", ASPEN_COOKIE=CLUSTER_SECRET) as port:
+        toml = f'{BASE_CONFIG}iroh.relay_url = "http://127.0.0.1:{port}"'
         assert re.search("ok relay: .*accepts the cluster secret", doctor(toml))
         assert re.search(
             "problem relay: .*has no valid cluster secret", doctor(toml.replace("horse", "mule"))
@@ -203,43 +208,43 @@ TWO = {"endpoint_id": "2", "path": "direct", "connections": [{"rtt_ms": 1.5}], "
 
 
 def describe(node, status=(), peers=(), **health: str) -> None:
-    """The node says that it is well but for this."""
+    """Make the fake node report a healthy state, apart from the given overrides."""
     status = {"node_id": 1, "endpoint_id": "1", "members": MEMBERS, "refusals": {}, **dict(status)}
     peers = {"neighbours": 1, "refused": {}, "peers": [TWO], **dict(peers)}
     checks = [{"name": name, "status": state, "reason": "its reason"} for name, state in health.items()]
     node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}
 
 
-def test_what_is_wrong_with_a_node(doctor, node):
-    def of_node(*told, **more) -> str:
-        describe(node, *told, **more)
+def test_node_problems_are_reported(doctor, node):
+    def node_report(*overrides, **more) -> str:
+        describe(node, *overrides, **more)
         return doctor(None, "--addr", node.url).rpartition(" configuration: ")[2].partition("\n")[2]
 
-    well = of_node(disk="healthy")
-    assert all(line.startswith("ok ") for line in well.splitlines())
-    assert "ok peers: node 2 is reachable: direct, QUIC, 1.5 ms →" in well
-    refused = {"refusals": {"removed": 7}, "role": "removed"}  # it hears that, and no riddles
-    removed = of_node(refused, {"peers": []}, membership="unhealthy", replica="unhealthy")
-    for says, found in {
-        "problem peers: node 2 is unreachable at 192.0.2.2:7300": of_node(peers={"peers": []}),
-        "problem peers: .*no address is known": of_node(peers={"peers": [{**TWO, "path": "none"}]}),
-        "warning gossip: .*has no gossip neighbours": of_node(peers={"neighbours": 0}),
-        "problem refused: .*a different cluster secret": of_node({"refusals": {"wrong_cookie": 2}}),
-        "problem refused: .*use the same node ID": of_node({"refusals": {"node_id_claimed": 2}}),
-        "warning refused: .*a different protocol version": of_node({"refusals": {"version": 1}}),
-        "warning refused: .*of another cluster": of_node({"refusals": {"foreign_cluster": 1}}),
-        "warning gossip: .*a clock is ahead": of_node(peers={"refused": {"future": 3}}),
-        "warning gossip: .*a clock is behind": of_node(peers={"refused": {"stale": 3}}),
-        "warning clock: its reason": of_node(clock="degraded"),
-        "problem disk: its reason": of_node(disk="unhealthy"),
-        "warning leader: its reason": of_node(leader="degraded"),
+    healthy = node_report(disk="healthy")
+    assert all(line.startswith("ok ") for line in healthy.splitlines())
+    assert "ok peers: node 2 is reachable: direct, QUIC, 1.5 ms →" in healthy
+    refused = {"refusals": {"removed": 7}, "role": "removed"}  # follow-on errors must not be listed
+    removed = node_report(refused, {"peers": []}, membership="unhealthy", replica="unhealthy")
+    for says, report in {
+        "problem peers: node 2 is unreachable at 192.0.2.2:7300": node_report(peers={"peers": []}),
+        "problem peers: .*no address is known": node_report(peers={"peers": [{**TWO, "path": "none"}]}),
+        "warning gossip: .*has no gossip neighbours": node_report(peers={"neighbours": 0}),
+        "problem refused: .*a different cluster secret": node_report({"refusals": {"wrong_cookie": 2}}),
+        "problem refused: .*use the same node ID": node_report({"refusals": {"node_id_claimed": 2}}),
+        "warning refused: .*a different protocol version": node_report({"refusals": {"version": 1}}),
+        "warning refused: .*of another cluster": node_report({"refusals": {"foreign_cluster": 1}}),
+        "warning gossip: .*a clock is ahead": node_report(peers={"refused": {"future": 3}}),
+        "warning gossip: .*a clock is behind": node_report(peers={"refused": {"stale": 3}}),
+        "warning clock: its reason": node_report(clock="degraded"),
+        "problem disk: its reason": node_report(disk="unhealthy"),
+        "warning leader: its reason": node_report(leader="degraded"),
         "problem membership: .*was removed from its cluster.* → .*aspen cluster join": removed,
     }.items():
-        assert_only(found, says)
+        assert_only(report, says)
 
 
-def test_a_node_that_runs_is_blamed_for_its_ports_only_if_another_is_meant(doctor, node, monkeypatch):
-    own = Identity.load_or_create(Path("node/identity.key"))
+def test_ports_of_a_running_node_conflict_only_with_another_identity(doctor, node, monkeypatch):
+    identity = Identity.load_or_create(Path("node/identity.key"))
     describe(node)
     monkeypatch.setenv("ASPEN_HTTP_ADDR", node.url.removeprefix("http://"))
     unnamed = doctor(None)
@@ -247,5 +252,5 @@ def test_a_node_that_runs_is_blamed_for_its_ports_only_if_another_is_meant(docto
     assert "problem" not in unnamed
     monkeypatch.setenv("ASPEN_DATA_DIR", "node")
     assert {"node", "ports"} <= set(re.findall("^problem (.+?):", doctor(None), re.M))
-    describe(node, {"endpoint_id": own.z32, "members": []})
-    assert wrong(doctor()) == []
+    describe(node, {"endpoint_id": identity.z32, "members": []})
+    assert failures(doctor()) == []

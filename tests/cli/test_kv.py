@@ -1,4 +1,4 @@
-"""`aspen kv` against a real node: every command, streams, exit codes, completion in shells."""
+"""Tests `aspen kv` against a real node: commands, streams, exit codes and shell completion."""
 
 import json
 import subprocess
@@ -23,7 +23,7 @@ def addr(tmp_path_factory):
 
 @pytest.fixture
 def kv(addr, monkeypatch):
-    """`aspen kv …` against an empty store."""
+    """Return a function that runs `aspen kv` against an empty store."""
     monkeypatch.setenv("ASPEN_ADDR", addr)
     aspen("kv", "delete", "--prefix", "--all", "", "--addr", addr)
     run = partial(aspen, "kv")
@@ -48,7 +48,7 @@ def test_compare_and_swap_and_its_exit_code(kv):
     assert kv("get", "k", "-o", "-").stdout_bytes == b"\x00\xff"
 
 
-def test_counting_up_and_once(kv):
+def test_increment_with_idempotency_key(kv):
     assert kv("incr", "n").stdout == "1\n"
     assert kv("incr", "n", "--json", "--", "-5").exit_code == 0
     assert kv("incr", "n", "10", "--once", "cli-1").stdout == "6\n"
@@ -57,7 +57,7 @@ def test_counting_up_and_once(kv):
     assert "not a decimal" in kv("incr", "t", code=Exit.FAILED).stderr
 
 
-def test_what_can_not_be_meant_is_refused(kv, tmp_path):
+def test_invalid_input_is_rejected(kv, tmp_path):
     kv("put", "k", "v")
     assert "--all" in kv("delete", "--prefix", "", code=Exit.USAGE).stderr
     kv("put", "k", "v", "--ttl", "inf", code=Exit.USAGE)
@@ -70,7 +70,7 @@ def test_what_can_not_be_meant_is_refused(kv, tmp_path):
     assert kv("get", "k").stdout == "v\n"
 
 
-def test_of_several_nodes_the_next_is_asked_for_what_was_not_done(kv, addr, node):
+def test_failover_after_a_definite_failure(kv, addr, node):
     one_dead = ("--addr", "http://127.0.0.1:1", "--addr", addr)
     assert kv("put", "k", "1", *one_dead).output.startswith("stored at revision ")
     assert kv("get", "k", "--addr", f"http://127.0.0.1:1, {addr}").output == "1\n"
@@ -84,20 +84,20 @@ def test_of_several_nodes_the_next_is_asked_for_what_was_not_done(kv, addr, node
     kv("get", "k", "--addr", node.url, code=Exit.UNAVAILABLE)
 
 
-def test_of_several_nodes_none_is_sent_what_another_may_have_done(kv, addr, node):
+def test_no_failover_after_an_unknown_outcome(kv, addr, node):
     both = ("--addr", node.url, "--addr", addr)
-    node.problem = (0, "")  # it closes the connection, and what it did is anyone's guess
+    node.problem = (0, "")  # the node closes the connection, so the outcome is unknown
     for write in (("put", "k", "1"), ("incr", "k"), ("delete", "k"), ("delete", "--prefix", "k")):
         kv(*write, *both, code=Exit.OUTCOME_UNKNOWN)
     kv("lease", "grant", "60", *both, code=Exit.OUTCOME_UNKNOWN)
-    kv("get", "k", *both, code=Exit.NOT_FOUND)  # a read is harmless
+    kv("get", "k", *both, code=Exit.NOT_FOUND)  # reads are safe to retry
     assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
     assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
     kv("delete", "k", "--once", "several-2", *both)
     kv("delete", "--prefix", "k", "--once", "several-3", *both, code=Exit.USAGE)
 
 
-def test_scans_of_all_shapes(kv, monkeypatch):
+def test_scan_options(kv, monkeypatch):
     for name in ("a", "b", "c", "d"):
         kv("put", name, name.upper())
     shown = kv.json("scan", "--start", "b", "--end", "d")
@@ -109,7 +109,7 @@ def test_scans_of_all_shapes(kv, monkeypatch):
     assert [entry["key"] for entry in every["entries"]] == ["d", "c", "b", "a"]
     kv("delete", "a")
     assert kv("get", "a", "--revision", str(every["revision"])).stdout == "A\n"
-    monkeypatch.setattr("aspen.limits.TABLE_BATCH_ROWS", 2)  # a long table is shown as it comes
+    monkeypatch.setattr("aspen.limits.TABLE_BATCH_ROWS", 2)  # long tables are printed in slices
     rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
     assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "key", "d"]
     assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout
@@ -143,7 +143,7 @@ def test_export_and_import_keep_every_byte(kv, tmp_path):
     ]
 
 
-def test_exports_of_earlier_versions_and_other_commands_are_read(kv):
+def test_import_accepts_old_exports_and_get_output(kv):
     line = {"key": "a", "key_base64": "YQ==", "value": "1", "value_base64": "MQ=="}
     octets = {"key": "b", "key_base64": "Yg==", "value": None, "value_base64": "/w=="}
     kv("import", "-", stdin=f"\ufeff{json.dumps(line)}\r\n{json.dumps(octets)}\r\n".encode())
@@ -153,7 +153,7 @@ def test_exports_of_earlier_versions_and_other_commands_are_read(kv):
     assert kv("get", "a").stdout == "1\n"
 
 
-def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv):
+def test_export_and_import_keep_the_remaining_ttl(kv):
     kv("put", "for-ever", "1")
     kv("put", "session", "2", "--ttl", "1000")
     exported = kv("export").stdout
@@ -167,7 +167,7 @@ def test_a_key_that_ends_is_exported_and_imported_with_the_time_it_has(kv):
     assert kv.json("lease", "show", str(lease))["ttl_ms"] == session["ttl"] * 1_000
 
 
-def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv):
+def test_invalid_import_line_is_reported_by_number(kv):
     for line, says in (
         ({"key": "a"}, ""),
         ({"key": "a", "value": None}, "is not text"),
@@ -191,7 +191,7 @@ def test_a_line_that_says_what_import_can_not_do_is_refused_by_its_number(kv):
     assert kv("scan", "--count").stdout == "0\n"
 
 
-def test_a_watch_prints_changes_as_they_come(kv):
+def test_watch_streams_changes(kv):
     first = kv.json("put", "w/a", "1")["revision"]
     kv("put", "other", "x")
     kv("delete", "w/a")
@@ -201,13 +201,13 @@ def test_a_watch_prints_changes_as_they_come(kv):
     assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
 
 
-def test_a_prefix_is_not_deleted_without_its_condition(kv):
+def test_prefix_delete_rejects_a_precondition(kv):
     kv("put", "a", "1")
     kv("delete", "a", "--prefix", "--if-revision", "999", code=Exit.USAGE)
     kv("get", "a")
 
 
-def test_keys_of_leases_and_values_of_transactions_cannot_drive_the_terminal(kv, tmp_path):
+def test_lease_and_txn_output_escapes_control_characters(kv, tmp_path):
     lease = kv("lease", "grant", "30").stdout.strip()
     kv("put", "a\a", "b\a", "--lease", lease)
     assert "a\\x07" in kv("lease", "show", lease).stdout
@@ -216,7 +216,7 @@ def test_keys_of_leases_and_values_of_transactions_cannot_drive_the_terminal(kv,
     kv("lease", "revoke", lease)
 
 
-def test_the_life_of_a_lease(kv):
+def test_lease_lifecycle(kv):
     lease = kv("lease", "grant", "30").stdout.strip()
     kv("put", "held", "", "--lease", lease)
     assert "1 keys" in kv("lease", "show", lease).stdout
@@ -241,10 +241,11 @@ def test_shells_complete_commands():
     typed = {"_ASPEN_COMPLETE": "complete_bash", "COMP_WORDS": "aspen kv le", "COMP_CWORD": "2"}
     assert run(sys.executable, "-c", script, **typed).split() == ["lease"]
     show = f"{sys.executable} -m aspen.cli.main --show-completion bash; exit $?"
-    assert "_ASPEN_COMPLETE" in run("bash", "-c", show, SHELL="/bin/bash")  # told by the processes above it
+    # The shell is detected from the parent processes.
+    assert "_ASPEN_COMPLETE" in run("bash", "-c", show, SHELL="/bin/bash")
 
 
-def test_a_program_without_an_event_loop(addr):
+def test_sync_client(addr):
     with SyncClient([addr], monotonic=True) as client:
         first = client.put(b"sync/k", b"1").revision
         assert client.get(b"sync/k", "stale").value == b"1"
@@ -268,7 +269,7 @@ def test_a_program_without_an_event_loop(addr):
     assert not ending.is_alive(), "closing the client ends its watches"
 
 
-def test_a_script_that_forks_and_never_closes_its_client(addr):
+def test_sync_client_handles_fork_and_exit_without_close(addr):
     script = f"""
 import os
 from aspen.client.sync import SyncClient

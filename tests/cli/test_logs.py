@@ -1,4 +1,4 @@
-"""Logs: JSON for programs, lines for people, secrets for nobody."""
+"""Tests for the JSON and console log formats, and for the redaction of secrets."""
 
 import json
 import logging
@@ -15,7 +15,10 @@ REDACTED = "[redacted]"
 
 @pytest.fixture
 def logged_as(monkeypatch, capsys, closed):
-    """A logger of a process in which a node has started with these settings, and found its port taken."""
+    """Return a function that configures logging with the given settings and returns a logger.
+
+    It does so by starting a node, which then fails because its port is in use.
+    """
 
     def logger(**settings: str):
         for name, value in ({"node_id": "1", "cookie": "cookie of the tests"} | settings).items():
@@ -42,7 +45,7 @@ def events(capsys):
     return lambda: [json.loads(line) for line in capsys.readouterr().err.splitlines()]
 
 
-def test_json_when_not_on_a_terminal_also_of_the_standard_library(logged_as, events):
+def test_json_format_includes_standard_library_logs(logged_as, events):
     logged_as().info("node_started", node_id=3)
     logging.getLogger("aiohttp.server").error("it %s", "broke", extra={"token": "abc"})
     logging.getLogger("aiohttp.access").info("not worth a line")
@@ -52,7 +55,7 @@ def test_json_when_not_on_a_terminal_also_of_the_standard_library(logged_as, eve
     assert (other["event"], other["logger"], other["token"]) == ("it broke", "aiohttp.server", REDACTED)
 
 
-def test_lines_for_people_from_a_level_on(logged_as, capsys):
+def test_console_format_respects_the_log_level(logged_as, capsys):
     log = logged_as(log_format="console", log_level="warning")
     log.info("quiet")
     log.warning("loud", node_id=3)
@@ -60,7 +63,7 @@ def test_lines_for_people_from_a_level_on(logged_as, capsys):
     assert {"loud", "node_id=3"} <= set(line.split())
 
 
-def test_which_names_are_those_of_secrets(logged_as, events):
+def test_secret_field_names_are_redacted(logged_as, events):
     secret = ["cookie", "adminToken", "X-Api-Token", "SECRET_KEY", "tsig_key", "password"]
     secret += [path.rpartition(".")[2] for path in SECRET_SETTINGS]
     others = ["key", "tokens_per_minute", "node_id", "cookies_seen", "endpoint_id"]
@@ -68,7 +71,7 @@ def test_which_names_are_those_of_secrets(logged_as, events):
     assert {name for name, value in events()[0].items() if value == REDACTED} == set(secret)
 
 
-def test_what_follows_the_name_of_a_secret_is_one_unless_it_is_a_sentence(logged_as, events):
+def test_values_after_secret_names_are_redacted_but_prose_is_not(logged_as, events):
     log = logged_as()
     for text in (
         *("token: hunter22", "token: hunter22 for node 2", "token: hunter,and more", "secret:hunter"),
@@ -86,27 +89,27 @@ def test_what_follows_the_name_of_a_secret_is_one_unless_it_is_a_sentence(logged
         assert events()[0]["event"] == text
 
 
-def test_the_secrets_of_this_node_are_not_shown_wherever_they_stand(logged_as, events):
+def test_configured_secrets_are_redacted_anywhere(logged_as, events):
     secrets = {"admin_token": "a-correct-horse-is", "admin_token_accepted": "a-correct-horse-is-a-battery"}
-    log = logged_as(ticket="node", **secrets)  # so short a one may be an ordinary word
+    log = logged_as(ticket="node", **secrets)  # a secret this short could be an ordinary word
     log.info("a", said={"node": ["found a-correct-horse-is-a-battery on the node"], "token": "cookie: x"})
     assert events()[0]["said"] == {"node": [f"found {REDACTED} on the node"], "token": REDACTED}
 
 
 @pytest.mark.parametrize("secret", ['it\'s "my" c:\\pass wörd', "tab\there/and+there"])
-def test_the_secrets_of_this_node_are_not_shown_as_others_write_them(logged_as, events, secret):
+def test_escaped_secrets_are_redacted(logged_as, events, secret):
     log = logged_as(cookie=secret)
     for written in (repr(secret), json.dumps(secret), quote(secret, safe=""), repr(secret.encode())):
         log.info("a", error=ValueError(f"not good: {written}"))
     log.info("b", by_name={secret: 1})
     log.error("broken", exc_info=ValueError({"given": secret}))
-    told = events()
-    assert all(event["error"] for event in told[:4])
-    assert [str(event).count(REDACTED) for event in told] == [1] * 6
+    output = events()
+    assert all(event["error"] for event in output[:4])
+    assert [str(event).count(REDACTED) for event in output] == [1] * 6
 
 
 @pytest.mark.parametrize("log_format", ["json", "console"])
-def test_no_secret_gets_out(logged_as, capsys, log_format):
+def test_no_secret_is_logged(logged_as, capsys, log_format):
     log = logged_as(log_format=log_format)
     log.info("a", cookie="hunter22", nested={"admin_token": "hunter22", "list": [{"secret_key": "hunter22"}]})
     log.info("b", header="Authorization: Bearer hunter22", url="http://x/?token=hunter22&a=1")
@@ -116,6 +119,6 @@ def test_no_secret_gets_out(logged_as, capsys, log_format):
     except ValueError:
         log.exception("broken")
     log.info("c", deep=json.loads('{"x":' * 20 + '{"cookie": "hunter22"}' + "}" * 20))
-    told = capsys.readouterr().err
-    assert "hunter22" not in told
-    assert "broken" in told
+    output = capsys.readouterr().err
+    assert "hunter22" not in output
+    assert "broken" in output

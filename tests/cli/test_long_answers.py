@@ -1,4 +1,4 @@
-"""Lists of any length are written as they are read; what a command reads has a bound."""
+"""Tests that long listings are streamed, and that the size of a command's input is limited."""
 
 import json
 import subprocess
@@ -19,7 +19,7 @@ LISTS = (("kv", "scan", "--all"), ("zone", "list"), ("record", "list", "a.test")
 
 @pytest.fixture
 def full(node):
-    """A node with ten keys, and ten names where a zone or a record is asked for; two fit into a page."""
+    """Return a node with ten keys, ten zones and ten records, which it serves two to a page."""
     node.kv.update({b"k%d" % n: b"v%d" % n for n in range(10)})
     node.zones.extend(f"z{n}.test." for n in range(10))
     node.page_size = 2
@@ -29,56 +29,56 @@ def full(node):
 def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
     for client in (NodeClient, BlockingNodeClient):
 
-        async def asked(self: Any, *arguments: Any, ask: Any = client.ask, **options: Any) -> Any:
+        async def request(self: Any, *arguments: Any, ask: Any = client.ask, **options: Any) -> Any:
             action()
             return await ask(self, *arguments, **options)
 
-        monkeypatch.setattr(client, "request", asked)
+        monkeypatch.setattr(client, "request", request)
 
 
 @pytest.mark.parametrize("command", LISTS)
-def test_a_list_is_written_as_it_is_read_and_left_open_if_the_node_is_lost(command, full, monkeypatch):
-    written = []  # how much there was on standard output each time that the node was asked
+def test_listing_is_streamed_and_left_incomplete_if_the_node_fails(command, full, monkeypatch):
+    written = []  # size of stdout at each request
     before_each_request(lambda: written.append(sys.stdout.flush() or sys.stdout.buffer.tell()), monkeypatch)
-    told = aspen(*command, "--json", "--addr", full.url)
-    document = json.loads(told.stdout)
-    assert (told.exit_code, told.stdout) == (0, json.dumps(document, ensure_ascii=False) + "\n")
+    result = aspen(*command, "--json", "--addr", full.url)
+    document = json.loads(result.stdout)
+    assert (result.exit_code, result.stdout) == (0, json.dumps(document, ensure_ascii=False) + "\n")
     assert (len(next(iter(document.values()))), len(written), written[0]) == (10, 5, 0)
     assert written == sorted(set(written))
     lose_after(full, 3, monkeypatch)
-    told = aspen(*command, "--json", "--addr", full.url, code=Exit.UNAVAILABLE)
-    assert json.loads(told.stderr)["error"] == "no_leader"
+    result = aspen(*command, "--json", "--addr", full.url, code=Exit.UNAVAILABLE)
+    assert json.loads(result.stderr)["error"] == "no_leader"
     with pytest.raises(json.JSONDecodeError):
-        json.loads(told.stdout)
+        json.loads(result.stdout)
     full.reset()
     assert next(iter(json.loads(aspen(*command, "--json", "--addr", full.url).stdout).values())) == []
 
 
 @pytest.mark.parametrize("command", LISTS[1:])
 @pytest.mark.parametrize("form", [(), ("--json",)])
-def test_the_next_node_goes_on_where_one_was_lost(command, form, full, monkeypatch):
-    whole = aspen(*command, *form, "--addr", full.url).stdout
+def test_listing_resumes_at_the_next_node(command, form, full, monkeypatch):
+    expected = aspen(*command, *form, "--addr", full.url).stdout
     lose_after(full, 3, monkeypatch)
     with type(full)() as other:
         other.zones.extend(full.zones)
-        assert aspen(*command, *form, "--addr", full.url, "--addr", other.url).stdout == whole
+        assert aspen(*command, *form, "--addr", full.url, "--addr", other.url).stdout == expected
         assert len(other.requests) == 1
 
 
 def lose_after(node: Any, requests: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So many more requests are answered."""
-    begun = len(node.requests)
+    """Make the node fail after this many more requests."""
+    initial_count = len(node.requests)
 
     def lose() -> None:
-        if len(node.requests) == begun + requests:
+        if len(node.requests) == initial_count + requests:
             node.problem = NO_LEADER
 
     before_each_request(lose, monkeypatch)
 
 
 @pytest.mark.parametrize("words", ["kv scan --all --json", "kv scan", "kv export -"])
-def test_a_reader_that_has_gone_ends_the_command_without_a_word(words, node):
-    node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than a pipe holds
+def test_broken_pipe_exits_silently(words, node):
+    node.kv.update({b"k%d" % n: b"v" * 1_000 for n in range(1_000)})  # more than the pipe buffer
     command = [sys.executable, "-m", "aspen.cli.main", *words.split(), "--addr", node.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         process.stdout.read(1)
@@ -86,7 +86,7 @@ def test_a_reader_that_has_gone_ends_the_command_without_a_word(words, node):
         assert (process.stderr.read(), process.wait()) == (b"", Exit.FAILED)
 
 
-def test_what_nobody_writes_is_refused_in_a_line(node):
+def test_oversized_input_gives_a_short_error(node):
     too_long, longer = b" " * KV_JSON_BYTES + b"{}", f"longer than {KV_JSON_BYTES} bytes"
     for command, stdin, says in (
         ("kv import -", b"\n" + too_long, f"line 2: {longer}"),

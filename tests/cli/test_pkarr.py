@@ -1,4 +1,4 @@
-"""`aspen pkarr`: deleting, other relays than the node's, DNS, and packets explained field by field."""
+"""Tests for `aspen pkarr`: deletion, external pkarr relays, DNS lookups and packet inspection."""
 
 import json
 import os
@@ -26,7 +26,7 @@ Z32 = ALICE.z32
 
 
 def pkarr(command: str, *arguments: str, **expected):
-    """Runs a subcommand. Alice signs."""
+    """Run a subcommand, signing with Alice's key where one is needed."""
     key = ("--key", "alice") if command in ("publish", "delete") else ()
     if not os.path.exists("alice"):
         ALICE.save(Path("alice"))
@@ -37,25 +37,25 @@ def stored(node) -> SignedPacket:
     return SignedPacket.parse(KEY, node.packets[Z32])
 
 
-def test_names_are_read_as_in_other_commands_and_delete_publishes_no_records(node):
+def test_publish_normalizes_names_and_delete_publishes_no_records(node):
     records = ("bücher A 192.0.2.1", "www 1h IN CNAME shop.example.org", "a.b CNAME bücher")
-    done = pkarr("publish", *records, "--ttl", "5m", "--addr", node.url)
-    assert f" xn--bcher-kva.{Z32}.example.test A" in done.stdout
-    assert "shop.example.org is read as shop.example.org." in done.stderr
+    result = pkarr("publish", *records, "--ttl", "5m", "--addr", node.url)
+    assert f" xn--bcher-kva.{Z32}.example.test A" in result.stdout
+    assert "shop.example.org is read as shop.example.org." in result.stderr
     before = stored(node)
     assert format_message(before.message) == [
         f"xn--bcher-kva.{Z32}.\t300\tIN\tA\t192.0.2.1",
         f"www.{Z32}.\t3600\tIN\tCNAME\tshop.example.org.",
         f"a.b.{Z32}.\t300\tIN\tCNAME\txn--bcher-kva.{Z32}.",
     ]
-    pkarr("resolve", KEY.hex(), "--addr", node.url)  # a key in hexadecimal is one too
+    pkarr("resolve", KEY.hex(), "--addr", node.url)  # hexadecimal keys are accepted too
     pkarr("resolve", "f" * 63, "--addr", node.url, code=2)
     assert pkarr("delete", "--addr", node.url).stdout == f"deleted all records of {Z32}\n"
     assert (stored(node).message, stored(node).more_recent_than(before)) == (build_message(KEY, []), True)
     assert json.loads(pkarr("delete", "--addr", node.url, "--json").stdout)["deleted"] is True
 
 
-def test_a_key_file_is_for_its_owner_alone_whatever_the_umask_and_delete_makes_none(node, tmp_path):
+def test_key_file_is_private_and_delete_creates_none(node, tmp_path):
     before = os.umask(0)
     try:
         aspen("pkarr", "keygen", str(tmp_path / "a.key"))
@@ -69,44 +69,46 @@ def test_a_key_file_is_for_its_owner_alone_whatever_the_umask_and_delete_makes_n
 
 @pytest.mark.parametrize(("at_relay", "drops_older"), [(False, False), (True, False), (True, True)])
 @pytest.mark.parametrize("command", [("publish", "@ A 192.0.2.9"), ("delete",)])
-def test_a_packet_from_the_future_is_signed_over(node, command, at_relay, drops_older):
+def test_packet_with_a_future_timestamp_is_superseded(node, command, at_relay, drops_older):
     ahead = packet(later_us=time.time_ns() // 1_000 + 240_000_000 - NOW_US)
     node.drops_older, node.packets[Z32] = drops_older, ahead.payload
     where = ("--relay", f"{node.url}/pkarr") if at_relay else ("--addr", node.url)
-    said = json.loads(pkarr(*command, *where, "--json").stdout)
+    output = json.loads(pkarr(*command, *where, "--json").stdout)
     assert stored(node).message == build_message(KEY, command[1:])
-    assert said["timestamp_us"] == stored(node).timestamp_us == ahead.timestamp_us + 1
+    assert output["timestamp_us"] == stored(node).timestamp_us == ahead.timestamp_us + 1
 
 
-def test_who_must_wait_for_it_is_told_how_long(node):
+def test_far_future_timestamp_reports_the_wait(node):
     now_us = time.time_ns() // 1_000
     node.packets[Z32] = packet(later_us=now_us + 3_600_000_000 - NOW_US).payload
     node.latest_us = now_us + 300_000_000
-    said = pkarr("publish", RECORD, "--addr", node.url, code=1).stderr
+    output = pkarr("publish", RECORD, "--addr", node.url, code=1).stderr
     assert (
         3_000
-        < int(re.search(r"dated (\d+) seconds in the future: try again after that time", said)[1])
+        < int(re.search(r"dated (\d+) seconds in the future: try again after that time", output)[1])
         <= 3_601
     )
 
 
-def test_publish_and_resolve_by_relays_of_which_one_is_away_or_lies(node, closed):
+def test_unreachable_or_dishonest_pkarr_relay(node, closed):
     url = f"{node.url}/pkarr"
     pkarr("resolve", Z32, "--relay", url, code=3)
     assert pkarr("publish", RECORD, "--relay", url).stdout == f"{Z32}\n{url}: published\n"
     source, *records = pkarr("resolve", f"https://www.{Z32.upper()}/", "--relay", url).stdout.splitlines()
     assert (f"from {url}" in source, records) == (True, [f'_iroh.{Z32}. 30 IN TXT "addr=192.0.2.1:7300"'])
-    away = ("--relay", f"http://{closed}/pkarr")
-    places = json.loads(pkarr("publish", RECORD, "--relay", url, *away, "--json", code=1).stdout)["places"]
+    unreachable = ("--relay", f"http://{closed}/pkarr")
+    places = json.loads(pkarr("publish", RECORD, "--relay", url, *unreachable, "--json", code=1).stdout)[
+        "places"
+    ]
     assert [each["published"] for each in places] == [True, False]
     assert "didn't respond" in places[1]["reason"]
-    pkarr("resolve", Z32, "--relay", url, *away, says="didn't respond")
-    pkarr("resolve", Z32, *away, code=4)
+    pkarr("resolve", Z32, "--relay", url, *unreachable, says="didn't respond")
+    pkarr("resolve", Z32, *unreachable, code=4)
     node.packets[Z32] = packet(by=BOB).payload
     assert "signature" in pkarr("resolve", Z32, "--relay", url, code=4).stderr
 
 
-def test_what_is_no_relay_or_no_dns_server_is_said():
+def test_invalid_relay_url_or_dns_server_is_rejected():
     for url in ("ftp://example.com", "nonsense", "https://example.com/?a=b", ""):
         assert "invalid pkarr relay URL" in pkarr("publish", RECORD, "--relay", url, code=2).stderr
     for server in ("", ":53", "host:0", "host:70000", "host:x", "host:" + "9" * 5_000):
@@ -115,21 +117,21 @@ def test_what_is_no_relay_or_no_dns_server_is_said():
 
 @pytest.fixture
 def names():
-    """A name server that has `texts` for Alice; with `truncate`, by TCP only."""
+    """Run a name server that serves `texts` for Alice. With `truncate` set, it answers only over TCP."""
 
     def answer(query_bytes: bytes, truncate: bool) -> bytes:
         response = dns.message.make_response(dns.message.from_wire(query_bytes))
         name = response.question[0].name
         if truncate:
             response.flags |= dns.flags.TC
-        elif name.to_text() == f"_iroh.{Z32}.keys.test." and known.texts:
-            response.answer.append(dns.rrset.from_text(name, 30, "IN", "TXT", *known.texts))
+        elif name.to_text() == f"_iroh.{Z32}.keys.test." and server_state.texts:
+            response.answer.append(dns.rrset.from_text(name, 30, "IN", "TXT", *server_state.texts))
         return response.to_wire()
 
     def by_udp(request, client, _server) -> None:
         query, end = request
-        end.sendto(b"xx" + query[2:], client)  # not the answer: another id
-        end.sendto(answer(query, known.truncate), client)
+        end.sendto(b"xx" + query[2:], client)  # a decoy with the wrong ID
+        end.sendto(answer(query, server_state.truncate), client)
 
     def by_tcp(connection, _client, _server) -> None:
         reply = answer(connection.recv(int.from_bytes(connection.recv(2))), False)
@@ -137,38 +139,38 @@ def names():
 
     with ExitStack() as stack:
         tcp = None
-        while tcp is None:  # a port that is free for the one, somebody may have for the other
+        while tcp is None:  # a free UDP port may be in use for TCP
             udp = stack.enter_context(UDPServer(("127.0.0.1", 0), by_udp))
             with suppress(OSError):
                 tcp = stack.enter_context(TCPServer(udp.server_address, by_tcp))
-        known = SimpleNamespace(texts=[], truncate=False, address="{}:{}".format(*udp.server_address))
+        server_state = SimpleNamespace(texts=[], truncate=False, address="{}:{}".format(*udp.server_address))
         for server in (udp, tcp):
             threading.Thread(target=server.serve_forever, args=(0.01,)).start()
             stack.callback(server.shutdown)
-        yield known
+        yield server_state
 
 
-def test_what_dns_says_is_marked_as_unverified_and_a_signed_packet_goes_before_it(node, names):
+def test_dns_result_is_unverified_and_a_signed_packet_takes_precedence(node, names):
     resolve = ("resolve", Z32, "--dns", names.address, "--origin")
     pkarr(*resolve, "keys.test", code=3)
     names.texts = ["addr=192.0.2.1:7300", "relay=https://relay.example./", "unknown=1", "addr=nonsense"]
     for names.truncate in (False, True):
         source, *records = pkarr(*resolve, "keys.test.").stdout.splitlines()
         assert ("not verified" in source, records) == (True, [f'_iroh TXT "{names.texts[1]}"', RECORD])
-    said = json.loads(pkarr(*resolve, "keys.test", "--json").stdout)
-    assert (said["verified"], said["source"]) == (False, "dns:keys.test")
+    output = json.loads(pkarr(*resolve, "keys.test", "--json").stdout)
+    assert (output["verified"], output["source"]) == (False, "dns:keys.test")
     node.packets[Z32] = packet('_iroh TXT "addr=192.0.2.99:1"').payload
-    said = json.loads(pkarr(*resolve, "keys.test", "--relay", f"{node.url}/pkarr", "--json").stdout)
-    assert (said["verified"], "192.0.2.99" in said["records"][0]) == (True, True)
+    output = json.loads(pkarr(*resolve, "keys.test", "--relay", f"{node.url}/pkarr", "--json").stdout)
+    assert (output["verified"], "192.0.2.99" in output["records"][0]) == (True, True)
 
 
 # --- show -------------------------------------------------------------------------------------
 
 
 def fields_of(payload: bytes, *options: str, valid: bool) -> list[dict]:
-    said = json.loads(pkarr("show", "-", "--json", *options, stdin=payload, code=0 if valid else 1).stdout)
-    assert said["valid"] is valid
-    return said["fields"]
+    output = json.loads(pkarr("show", "-", "--json", *options, stdin=payload, code=0 if valid else 1).stdout)
+    assert output["valid"] is valid
+    return output["fields"]
 
 
 def test_show_explains_a_packet_field_by_field(tmp_path):
@@ -185,7 +187,7 @@ def test_show_explains_a_packet_field_by_field(tmp_path):
     assert pkarr("show", "-", stdin=payload).stdout == words
 
 
-def test_show_says_what_is_wrong_and_where():
+def test_show_locates_errors():
     for payload, name, offset, problem in (
         (b"x" * 65, "payload", 0, "truncated at octet 65, inside the timestamp"),
         (b"x" * 71, "payload", 0, "truncated at octet 71, inside the timestamp"),
@@ -205,7 +207,7 @@ def test_show_says_what_is_wrong_and_where():
         assert (field["offset"], problem in field.get("problem", "")) == (offset, True), field
 
 
-def test_show_verifies_by_the_key_given_which_a_packet_without_records_needs():
+def test_show_verifies_with_the_given_key():
     empty = signed(build_message(KEY, []))
     assert "no key was given" in fields_of(empty, valid=False)[0]["problem"]
     problem = fields_of(PAYLOAD, "--key", BOB.z32, valid=False)[0]["problem"]
@@ -214,13 +216,13 @@ def test_show_verifies_by_the_key_given_which_a_packet_without_records_needs():
         fields_of(payload, "--key", Z32, valid=True)
 
 
-def test_explaining_bears_any_octets():
-    chance = random.Random(7)
+def test_explain_handles_corrupted_packets():
+    rng = random.Random(7)
     for _ in range(300):
         payload = bytearray(PAYLOAD)
-        for _ in range(chance.randrange(1, 6)):
-            payload[chance.randrange(len(payload))] = chance.randrange(256)
-        fields = explain(bytes(payload[: chance.randrange(len(payload) + 1)]))
+        for _ in range(rng.randrange(1, 6)):
+            payload[rng.randrange(len(payload))] = rng.randrange(256)
+        fields = explain(bytes(payload[: rng.randrange(len(payload) + 1)]))
         assert fields
         assert any(field.problem for field in fields) or bytes(payload) == PAYLOAD
         assert all(0 <= field.offset <= len(payload) for field in fields)

@@ -1,4 +1,4 @@
-"""Profiles: a thread that works is found, one that waits isn't; what is shown, and the flame graph."""
+"""Tests for the sampling profiler and its flame graph."""
 
 import asyncio
 import threading
@@ -16,34 +16,36 @@ def burn(stop: threading.Event) -> None:
         sum(range(1_000))
 
 
-def lie_in_wait(stop: threading.Event) -> None:
+def sleep_until(stop: threading.Event) -> None:
     stop.wait()
 
 
-async def test_who_works_is_found_and_who_waits_is_not(tmp_path):
+async def test_profile_samples_busy_threads_only(tmp_path):
     stop = threading.Event()
-    threads = [threading.Thread(target=act, args=(stop,)) for act in (burn, lie_in_wait)]
+    threads = [threading.Thread(target=act, args=(stop,)) for act in (burn, sleep_until)]
     async with real_node(tmp_path) as node:
         at_once = await Client(node.http.address).post(PROFILE, {"seconds": 1e-9}, Connection="close")
         assert at_once.json["looks"] == 0
         for thread in threads:
             thread.start()
         try:
-            told = (await Client(node.http.address).post(PROFILE, {"seconds": 0.5}, Connection="close")).json
+            profile = (
+                await Client(node.http.address).post(PROFILE, {"seconds": 0.5}, Connection="close")
+            ).json
         finally:
             stop.set()
             for thread in threads:
                 thread.join()
-    assert 0.5 <= told["seconds"] < 60
-    assert told["samples"] == sum(told["stacks"].values()) == sum(told["parts"].values()) > 0
-    names = {each["name"].rpartition(":")[2]: each for each in told["functions"]}
-    assert names["burn"]["total"] >= names["burn"]["own"] > 0.25 * told["looks"]
+    assert 0.5 <= profile["seconds"] < 60
+    assert profile["samples"] == sum(profile["stacks"].values()) == sum(profile["parts"].values()) > 0
+    names = {each["name"].rpartition(":")[2]: each for each in profile["functions"]}
+    assert names["burn"]["total"] >= names["burn"]["own"] > 0.25 * profile["looks"]
     assert names["burn"]["place"].endswith(f"test_profile.py:{burn.__code__.co_firstlineno}")
-    assert "lie_in_wait" not in names
-    assert any(stack.endswith(":burn") for stack in told["stacks"])
+    assert "sleep_until" not in names
+    assert any(stack.endswith(":burn") for stack in profile["stacks"])
 
 
-async def test_a_profile_ends_with_its_node(tmp_path, monkeypatch):
+async def test_profile_stops_with_the_node(tmp_path, monkeypatch):
     set_limit(monkeypatch, "SHUTDOWN_MS", 100)
     async with real_node(tmp_path) as node:
         clients = [Client(node.http.address) for _ in range(2)]
@@ -53,7 +55,7 @@ async def test_a_profile_ends_with_its_node(tmp_path, monkeypatch):
     await asyncio.wait_for(asyncio.get_running_loop().shutdown_default_executor(), 30)
 
 
-def test_bars_are_as_wide_as_their_share_and_stand_on_their_callers(node, tmp_path):
+def test_flame_graph_geometry(node, tmp_path):
     stacks = {"a:run;b:<left>": 3, "a:run;c:right": 1}
     node.documents[PROFILE] = {"stacks": stacks, "samples": 4, "seconds": 1}
     aspen("cluster", "profile", "--flame", f"{tmp_path}/a.svg", "--json", "--addr", node.url)

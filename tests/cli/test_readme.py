@@ -1,4 +1,4 @@
-"""The commands of the tutorial, run as they stand (on other ports)."""
+"""Runs the commands of the getting-started tutorial, with only the ports replaced."""
 
 import shutil
 
@@ -10,22 +10,22 @@ from tests.support.cli.runner import aspen
 
 @pytest.mark.long
 @pytest.mark.skipif(not (shutil.which("dig") and shutil.which("curl")), reason="needs dig and curl")
-def test_five_minutes_to_a_working_cluster(request, tmp_path):
+def test_getting_started_tutorial(request, tmp_path):
     with running_cluster(tmp_path, ports := own_ports()):
         shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]
-    look, zone, publish, plain_http, kv, kill = shown
-    assert "2 peers" in look
+    status, zone, publish, plain_http, kv, kill = shown
+    assert "2 peers" in status
     assert zone.count("192.0.2.2") == 1
     assert "IN SOA ns1.example.com." in zone
-    assert publish.count('"relay=https://relay.example./"') == 2  # resolve, dig
+    assert publish.count('"relay=https://relay.example./"') == 2  # once from resolve and once from dig
     assert '"data":"192.0.2.1"' in plain_http
     assert "hello" in kv
     assert "goodbye" in kv
-    assert kill.count("addresses") == 2  # two tables of members, before and after
+    assert kill.count("addresses") == 2  # the member table, before and after the kill
 
 
 @pytest.mark.usefixtures("fill_disk")
-def test_the_configuration_file_is_one(request, tmp_path, monkeypatch):
+def test_documented_configuration_is_valid(request, tmp_path, monkeypatch):
     (settings,) = blocks_for(request)["how-to/install.md"]
     (tmp_path / "FILE").write_text(settings, "utf-8")
     monkeypatch.setenv("ASPEN_COOKIE", "a secret of the README's own")

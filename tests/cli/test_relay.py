@@ -1,4 +1,4 @@
-"""`aspen relay`: who must be told what."""
+"""Tests for the options of `aspen relay`."""
 
 import asyncio
 import sys
@@ -26,11 +26,12 @@ from tests.support.net.peers import until
 )
 def test_usage(monkeypatch, cookie, arguments, says):
     monkeypatch.setenv("ASPEN_COOKIE", cookie)
-    monkeypatch.setattr("aspen.telemetry.logs.configure", lambda *_: None)  # would last beyond this test
+    # Logging configuration would outlive the test.
+    monkeypatch.setattr("aspen.telemetry.logs.configure", lambda *_: None)
     aspen("relay", *arguments.split(), code=2, says=says)
 
 
-async def test_an_endpoint_id_is_allowed_in_either_spelling():
+async def test_allow_accepts_z32_and_hex_endpoint_ids():
     one, two, address = Identity.generate(), Identity.generate(), f"127.0.0.1:{free_port()}"
     command = f"relay --listen {address} --allow {one.z32} --allow {two.endpoint_id.hex()}"
     relay = await asyncio.create_subprocess_exec(sys.executable, "-m", "aspen.cli.main", *command.split())

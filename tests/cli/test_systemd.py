@@ -1,4 +1,7 @@
-"""What a service manager and a node say to each other. These tests play systemd; tests/packaging boots it."""
+"""Tests the protocol between a node and its service manager.
+
+These tests simulate systemd. The tests in tests/packaging boot a real one.
+"""
 
 import ctypes
 import fcntl
@@ -29,12 +32,12 @@ for at, descriptor in enumerate(sys.argv[1].split(",")):
 os.environ["LISTEN_PID"] = str(os.getpid())
 os.execv(sys.argv[2], sys.argv[2:])
 """
-"""The sockets are descriptors 3, 4, …, and LISTEN_PID is the process that is executed."""
+"""A launcher that moves the sockets to descriptors 3, 4, …, sets LISTEN_PID and executes the node."""
 
 
 @pytest.fixture
 def bound(request):
-    """Makes a socket on the loopback interface, well above the descriptors that a service is handed."""
+    """Return a function that binds a loopback socket, with a descriptor above those that systemd uses."""
 
     def make(kind: socket.SocketKind, port: int = 0, host: str = "127.0.0.1") -> socket.socket:
         with socket.socket(type=kind) as low:
@@ -49,39 +52,39 @@ def bound(request):
     return make
 
 
-def test_descriptors_have_names_and_are_meant_for_one_process():
-    """sd_listen_fds(3)"""
+def test_passed_descriptors_are_named_and_bound_to_a_pid():
+    """See sd_listen_fds(3)."""
     listening = {"LISTEN_PID": "42", "LISTEN_FDS": "2", "LISTEN_FDNAMES": "dns:http"}
     assert passed_descriptors(listening, 42) == [(3, "dns"), (4, "http")]
     assert passed_descriptors(listening, 43) == passed_descriptors({}, 43) == []
-    for name, nonsense in (("FDS", "two"), ("FDS", "3"), ("FDNAMES", ""), ("FDNAMES", "dns")):
+    for name, invalid in (("FDS", "two"), ("FDS", "3"), ("FDNAMES", ""), ("FDNAMES", "dns")):
         with pytest.raises(ConfigError):
-            passed_descriptors(listening | {f"LISTEN_{name}": nonsense}, 42)
+            passed_descriptors(listening | {f"LISTEN_{name}": invalid}, 42)
 
 
-def test_the_watchdog_s_patience_is_not_left_for_children():
-    """sd_watchdog_enabled(3)"""
+def test_watchdog_variables_are_not_inherited():
+    """See sd_watchdog_enabled(3)."""
     watched = {"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": "42"}
     assert watchdog_ms(watched, 42) == 3_000
     assert watchdog_ms(watched, 43) is watchdog_ms({"WATCHDOG_USEC": "0"}, 42) is watchdog_ms({}, 42) is None
     environment = {"WATCHDOG_USEC": "3000000", "NOTIFY_SOCKET": "/nowhere", "HOME": "/"}
     manager = Manager.from_environment(environment, 42)
     assert (environment, manager.is_connected, manager.watchdog_ms) == ({"HOME": "/"}, True, 3_000)
-    manager.ready()  # nobody is there: no harm
+    manager.ready()  # a missing notification socket is harmless
 
 
-def test_sockets_by_name_and_kind(bound):
+def test_sockets_are_selected_by_name_and_type(bound):
     udp, tcp, doq = bound(SOCK_DGRAM), bound(SOCK_STREAM), bound(SOCK_DGRAM)
-    given = ActivatedSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
-    assert (given.count("dns"), given.address("dns")) == (1, tcp.getsockname())
-    assert (given.stream("dns"), given.datagram("dns")) == (tcp, [udp])
+    inherited = ActivatedSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
+    assert (inherited.count("dns"), inherited.address("dns")) == (1, tcp.getsockname())
+    assert (inherited.stream("dns"), inherited.datagram("dns")) == (tcp, [udp])
     with pytest.raises(ConfigError, match="doq, which this node's settings don't enable"):
-        given.check_all_taken()
-    assert given.datagram("doq") == [doq]
-    given.check_all_taken()
+        inherited.check_all_taken()
+    assert inherited.datagram("doq") == [doq]
+    inherited.check_all_taken()
 
 
-def test_sockets_that_nobody_could_serve(bound):
+def test_unusable_sockets_are_rejected(bound):
     for name, kinds, says in (
         ("aspen.socket", [SOCK_STREAM], "is one of dns, http, admin, https, dot, doq"),
         ("doq", [SOCK_STREAM], "wrong kind"),
@@ -96,7 +99,10 @@ def test_sockets_that_nobody_could_serve(bound):
 
 @pytest.fixture
 def service(request, tmp_path):
-    """Starts a node as a service manager does: its process, and a way to wait for what it tells."""
+    """Return a function that starts a node as a service manager would.
+
+    That function returns the process and a function that waits for a notification.
+    """
 
     def start(sockets: list[tuple[str, socket.socket]], *options: str):
         environment = os.environ | {
@@ -113,9 +119,9 @@ def service(request, tmp_path):
         process = subprocess.Popen([*manager, *node.split(), *options], env=environment, pass_fds=descriptors)
         request.addfinalizer(process.wait)
         request.addfinalizer(process.kill)
-        return process, told
+        return process, wait_notified
 
-    def told(pattern: str) -> None:
+    def wait_notified(pattern: str) -> None:
         deadline = time.monotonic() + 60
         while not re.search(pattern, notify.recv(65_536).decode()):
             assert time.monotonic() < deadline, f"{pattern} was not told"
@@ -127,42 +133,43 @@ def service(request, tmp_path):
 
 
 @pytest.mark.long
-def test_a_node_serves_the_sockets_it_is_handed_and_says_how_it_is(service, bound):
+def test_socket_activation_and_status_notifications(service, bound):
     port, query = free_port(), dns.message.make_query("version.bind", "TXT", "CH")
     early, http = bound(SOCK_DGRAM), bound(SOCK_STREAM, host="0.0.0.0")
     sockets = [("dns", bound(SOCK_DGRAM, port)), ("dns", bound(SOCK_STREAM, port)), ("http", http)]
     early.settimeout(60)
-    early.sendto(query.to_wire(), ("127.0.0.1", port))  # nobody is there yet
-    node, told = service(sockets, "--workers", "2", "--dns-port", "1", "--http-addr", "127.0.0.1:1")
-    told(r"EXTEND_TIMEOUT_USEC=\d+")
-    told(r"^READY=1$")
-    # Ready is ready: one datagram, no second try. Two workers share the one socket.
+    early.sendto(query.to_wire(), ("127.0.0.1", port))  # queued before the node starts
+    node, wait_notified = service(sockets, "--workers", "2", "--dns-port", "1", "--http-addr", "127.0.0.1:1")
+    wait_notified(r"EXTEND_TIMEOUT_USEC=\d+")
+    wait_notified(r"^READY=1$")
+    # After READY=1, every query must succeed without a retry. The two workers share one socket.
     for ask in [dns.query.udp] * 8 + [dns.query.tcp]:
         assert ask(query, "127.0.0.1", port=port, timeout=30).answer
     assert dns.message.from_wire(early.recv(4_096)).id == query.id
-    # The address that counts is the socket's: one that is open to the network has no admin routes.
+    # The socket's address overrides the setting, so this public listener has no admin routes.
     for path, status in (("/healthz", 200), ("/v1/cluster/status", 404)):
         assert http_request(http.getsockname()[1], "GET", path).status == status
     for _ in range(3):
-        told(r"^WATCHDOG=1$")
+        wait_notified(r"^WATCHDOG=1$")
     workers = children(node.pid)
     assert len(workers) == 2
     for worker in workers:
         os.kill(worker, signal.SIGSTOP)
-    told(r"^STATUS=.*UDP workers .*respond")
+    wait_notified(r"^STATUS=.*UDP workers .*respond")
     for worker in workers:
         os.kill(worker, signal.SIGCONT)
-    told(r"^STATUS=node 1, leader, leader is node 1, term \d+, applied \d+")  # told once, so first
-    told(r"^WATCHDOG=1$")
+    # Sent only once, so wait for it first.
+    wait_notified(r"^STATUS=node 1, leader, leader is node 1, term \d+, applied \d+")
+    wait_notified(r"^WATCHDOG=1$")
     node.send_signal(signal.SIGHUP)
-    told(r"^RELOADING=1\nMONOTONIC_USEC=\d+$")
-    told(r"^READY=1$")
+    wait_notified(r"^RELOADING=1\nMONOTONIC_USEC=\d+$")
+    wait_notified(r"^READY=1$")
     node.terminate()
-    told(r"^STOPPING=1$")
+    wait_notified(r"^STOPPING=1$")
     assert node.wait(60) == 0
 
 
-def test_a_socket_for_what_is_switched_off_is_a_wrong_configuration(service, bound, capfd):
+def test_socket_for_a_disabled_listener_is_a_configuration_error(service, bound, capfd):
     node, _ = service([("https", bound(SOCK_STREAM))], "--dns-port", "0", "--http-addr", "127.0.0.1:0")
     assert node.wait(60) == 2
     assert "https, which this node's settings don't enable" in "".join(capfd.readouterr())
@@ -191,10 +198,10 @@ def test_watchdog_follows_answers_when_probes_are_lost(service, bound, capfd):
     port = free_port()
     udp = bound(SOCK_DGRAM, port)
     sockets = [("dns", udp), ("dns", bound(SOCK_STREAM, port))]
-    _, told = service(sockets, "--workers", "0", "--http-addr", "127.0.0.1:0")
-    told(r"^READY=1$")
-    drop_short_datagrams(udp, 64)  # the node's own queries, which are for the root
+    _, wait_notified = service(sockets, "--workers", "0", "--http-addr", "127.0.0.1:0")
+    wait_notified(r"^READY=1$")
+    drop_short_datagrams(udp, 64)  # drops the node's own probes, which query the root
     wait_until(lambda: WITHHELD in "".join(capfd.readouterr()), "a node that answers nothing is stalled")
     for _ in range(8):  # more than can be left over from before the stall
         dns.query.udp(dns.message.make_query("a" * 63, "A"), "127.0.0.1", 30, port)
-        told(r"^WATCHDOG=1$")
+        wait_notified(r"^WATCHDOG=1$")

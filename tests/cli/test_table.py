@@ -1,4 +1,4 @@
-"""Tables have the look that rich gives them, and writing one takes little work for each row."""
+"""Tests that tables look exactly like those of rich, at a much lower cost per row."""
 
 import io
 from unittest.mock import patch
@@ -21,7 +21,7 @@ CELLS = st.sampled_from(("", "a", "bb ccc", *LONG, "日本語のテキスト", "
 
 
 def printed(*arguments: str, width: int, encoding="utf-8", is_terminal=True, table=None) -> str:
-    """By a command, or what rich makes of a table."""
+    """Return the output of a command or, if `table` is given, rich's rendering of it."""
     output = type("Output", (io.StringIO,), {"encoding": encoding, "isatty": lambda _: is_terminal})()
     with patch.dict("os.environ", COLUMNS=str(width), TERM="xterm"), patch("sys.stdout", output):
         if table is None:
@@ -47,7 +47,7 @@ def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
     encoding=st.sampled_from(("utf-8", "ascii")),
     is_terminal=st.booleans(),
 )
-def test_the_look_is_that_of_rich(node, title, rows, **output):
+def test_output_matches_rich(node, title, rows, **output):
     if title is None:
         arguments, columns = list_zones(node, rows), ("zone", "serial", "records", "")
     else:
@@ -63,13 +63,13 @@ def test_the_look_is_that_of_rich(node, title, rows, **output):
     assert printed(*arguments, **output) == printed(table=table, **output)
 
 
-def test_a_column_without_room_is_left_empty(node):
+def test_column_without_room_is_empty(node):
     zone = {"name": "", "serial": "", "records": "", "settings": {"enabled": False}}
     node.documents["/v1/zones"] = {"zones": [zone], "more": False}
     assert printed("zone", "list", "--addr", node.url, width=10).split()[-8:] == [*"disabled"]
 
 
-def test_rich_is_not_asked_for_each_row(node, monkeypatch):
+def test_rich_is_not_called_per_row(node, monkeypatch):
     set_limit(monkeypatch, "TABLE_BATCH_ROWS", 7)
     rows = [(f"z{n}.example.", str(n), "v" * 250) for n in range(1_000)]
     with patch.object(Text, "__init__", autospec=True, side_effect=Text.__init__) as made:

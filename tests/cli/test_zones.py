@@ -1,4 +1,4 @@
-"""`aspen zone`, `aspen record` and `aspen dig`, against a node."""
+"""Tests `aspen zone`, `aspen record` and `aspen dig` against a real node."""
 
 import json
 import re
@@ -36,7 +36,7 @@ SHARED = Path(__file__).parents[3] / "shared" / "inputs"
 
 
 class Shell:
-    """Runs what follows `aspen` in a line, which must end with `code`, and have `says` among its errors."""
+    """Runs `aspen` command lines, and checks the exit code (`code`) and the text on stderr (`says`)."""
 
     def __call__(self, line: str, code: int = 0, says: str = "", stdin: str = "") -> Result:
         return aspen(*shlex.split(line), code=code, says=says, stdin=stdin.encode())
@@ -49,24 +49,24 @@ class Shell:
         return [f"{each['name']} {data}" for each in listed for data in each["data"]]
 
     def bring(self, text: str, code: int = 0, says: str = "", to: str = "example") -> Result:
-        """Import a text; `to` is the zone, and options."""
+        """Import the text as a zone file. `to` is the zone name, optionally followed by options."""
         Path("a.zone").write_text(text)
         return self(f"zone import {to} a.zone", code, says)
 
 
 @pytest.fixture
-def one(tmp_path_factory):
-    """The node. Its log is kept out of the output of commands, which run in the same process."""
-    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as beside:
-        one = beside.run(watched(beside.node))
-        one.dns = "{}:{}".format(*one.address)
-        yield one
+def server(tmp_path_factory):
+    """Run a node in this process, with its log captured so that it doesn't mix with command output."""
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as node_thread:
+        server = node_thread.run(watched(node_thread.node))
+        server.dns = "{}:{}".format(*server.address)
+        yield server
 
 
 @pytest.fixture
-def sh(one, monkeypatch):
-    monkeypatch.setenv("ASPEN_ADDR", url_of(one.node))
-    set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # the secondaries of examples aren't there
+def sh(server, monkeypatch):
+    monkeypatch.setenv("ASPEN_ADDR", url_of(server.node))
+    set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # the secondaries in the examples don't exist
     return Shell()
 
 
@@ -81,7 +81,7 @@ def test_documented_commands_succeed(request, sh, page):
 # --- zones ----------------------------------------------------------------------------------------
 
 
-def test_a_zone_is_created_configured_and_deleted(sh):
+def test_zone_lifecycle(sh):
     created = sh(f"{CREATE} --transfer-acl 192.0.2.0/24")
     assert ("created example.com." in created.stdout, "TSIG" in created.stderr) == (True, False)
     sh(CREATE, 1, "there is a zone of this name already")
@@ -96,40 +96,42 @@ def test_a_zone_is_created_configured_and_deleted(sh):
     assert "example.com. changed" in sh("record set ns1.example.com A 192.0.2.54").stdout
     assert sh(f"record set example.com DS 1 13 2 {'ab' * 32}").stdout.startswith("com. changed")
     sh("zone delete com")
-    refused = sh("zone configure example.com --update-acl nonsense --json", 1)
-    assert json.loads(refused.stderr)["error"] == "rule_broken"
+    failure = sh("zone configure example.com --update-acl nonsense --json", 1)
+    assert json.loads(failure.stderr)["error"] == "rule_broken"
     assert "deleted example.com. and its 3 records" in sh("zone delete example.com").stdout
     for command in ("zone show", "zone delete", "zone export", "zone check", "zone unfollow", "record list"):
         sh(f"{command} example.com", 3)
     assert sh.json("zone list") == {"zones": []}
 
 
-def test_a_followed_zone_says_how_it_stands(one, sh, closed):
+def test_secondary_zone_shows_its_status(server, sh, closed):
     sh(f"zone follow example.com --primary {closed}", 1, f"no server answers at {closed}")
     sh(CREATE)
     sh(f"zone follow example.com --primary {closed}", 1, "use --replace to overwrite its records")
     sh("zone unfollow example.com", 1, "follows no other server")
-    one.run(one.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
+    server.run(server.propose(ZoneChunk(STAGE, apex := n("example.com."), 0, tuple(basics("example.com.")))))
     follow = ZoneSetPrimaries(apex, (closed,), StagedZone(StagedContent(STAGE, 1)), True)
-    assert one.run(one.propose(follow)).serial == 1
-    one.run(one.propose(ZoneSecondaryStatus(apex, one.node.zones.get(apex).zone_id, error="no answer")))
+    assert server.run(server.propose(follow)).serial == 1
+    server.run(
+        server.propose(ZoneSecondaryStatus(apex, server.node.zones.get(apex).zone_id, error="no answer"))
+    )
     (row,) = (line for line in sh("zone list").stdout.splitlines() if "example.com." in line)
     assert all(each in row for each in (f"follows {closed}, refreshed", "last error no answer")), row
     shown = sh("zone show example.com").stdout
     assert all(each in shown for each in (closed, " s ago", "no answer")), shown
-    refused = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
-    assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == refused.stderr
+    failure = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
+    assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == failure.stderr
     assert "is now a primary zone" in sh("zone unfollow example.com").stdout
     sh("record set example.com TXT x")
 
 
-def test_the_catalog_lists_the_enabled_zones_and_its_settings_hold_for_those_without(one, sh):
+def test_catalog_lists_enabled_zones_and_supplies_default_settings(server, sh):
     def members() -> dict[str, str]:
-        one.run(one.update_catalog())
+        server.run(server.update_catalog())
         return dict(record.split() for record in sh.records("catalog.example", "PTR"))
 
     def may_transfer(zone: str) -> tuple[str, ...]:
-        query, (host, port) = dns.message.make_query(zone, "AXFR"), one.address
+        query, (host, port) = dns.message.make_query(zone, "AXFR"), server.address
         sources = ("127.0.0.7", "127.0.0.8")
         return tuple(each for each in sources if dns.query.tcp(query, host, 30, port, each).answer)
 
@@ -151,15 +153,15 @@ def test_the_catalog_lists_the_enabled_zones_and_its_settings_hold_for_those_wit
     acls = {name: may_transfer(name) for name in after.values()}
     shared = ("127.0.0.8",)
     assert acls == {"example.com.": shared, "own.example.": ("127.0.0.7",), "off.example.": shared}
-    notified = {name_to_text(zone.apex): zone.targets for zone in one.node.zones.announced()}
+    notified = {name_to_text(zone.apex): zone.targets for zone in server.node.zones.announced()}
     assert notified == {**acls, "catalog.example.": shared}
     sh("zone delete catalog.example")
-    one.run(one.update_catalog())
+    server.run(server.update_catalog())
     assert may_transfer("example.com.") == ()
-    assert one.node.zones.catalog(existing=False) is None
+    assert server.node.zones.catalog(existing=False) is None
 
 
-def test_a_check_lists_what_is_wrong_and_exits_by_it(sh):
+def test_check_lists_findings_and_sets_the_exit_code(sh):
     sh(CREATE)
     assert sh("zone check example.com").stdout == "0 problems, 0 warnings\n"
     sh("record set --zone example.com @ MX '10 mail.example.com.example.com.'")
@@ -167,14 +169,14 @@ def test_a_check_lists_what_is_wrong_and_exits_by_it(sh):
     assert "mail.example.com.example.com.: it ends in the zone's name twice" in warned
     assert warned.endswith("0 problems, 2 warnings\n")
     sh("record set --zone example.com @ NS ns2")
-    found = sh.json("zone check example.com", 1)
-    assert (found["problems"], found["warnings"], found["more"]) == (1, 2, 0)
+    report = sh.json("zone check example.com", 1)
+    assert (report["problems"], report["warnings"], report["more"]) == (1, 2, 0)
     first = {"level": "problem", "name": "example.com.", "type": "NS", "rule": "no-address"}
     reason = "ns2.example.com.: the name is in this zone and has no A or AAAA"
-    assert found["findings"][0] == {**first, "reason": reason}
+    assert report["findings"][0] == {**first, "reason": reason}
 
 
-def test_names_of_zones_are_read_as_meant_or_refused(sh):
+def test_zone_names_are_normalized_or_rejected(sh):
     options = "--ns ns1.example.net. --responsible jane.doe@a.example"
     for typed, zone in {
         "192.0.2.0/24": "2.0.192.in-addr.arpa.",
@@ -183,8 +185,8 @@ def test_names_of_zones_are_read_as_meant_or_refused(sh):
         "d.example ": "d.example.",
         "0/26.2.0.192.in-addr.arpa": "0/26.2.0.192.in-addr.arpa.",
     }.items():
-        done = sh(f"zone create '{typed}' {options}")
-        assert (f"created {zone}" in done.stdout, typed in done.stderr) == (True, typed != zone[:-1])
+        result = sh(f"zone create '{typed}' {options}")
+        assert (f"created {zone}" in result.stdout, typed in result.stderr) == (True, typed != zone[:-1])
         assert r" jane\.doe.a.example. " in sh(f"record get {zone} SOA").stdout
     wrong = {"192.0.2.0/26": "(RFC 2317)", "192.0.2.1/24": "has host bits set", "192.0.2.1": "'192.0.2.1'"}
     wrong |= {"a.example,b.example": "','", "me@a.example": "'@'", "my zone.example": "' '"}
@@ -200,8 +202,8 @@ def test_names_of_zones_are_read_as_meant_or_refused(sh):
 
 def test_records_are_set_got_listed_and_deleted(sh):
     sh(CREATE)
-    done = sh.json("record set www.example.com A 192.0.2.1 192.0.2.2 --ttl 5400")
-    assert done == {"zone": "example.com.", "serial": 2, "changed": 2}
+    result = sh.json("record set www.example.com A 192.0.2.1 192.0.2.2 --ttl 5400")
+    assert result == {"zone": "example.com.", "serial": 2, "changed": 2}
     sh("record set --add www.example.com A 192.0.2.3 --ttl 1h30m")
     sh("record set --zone example.com @ MX '10 mail'")
     got = sh("record get www.example.com A").stdout
@@ -212,16 +214,16 @@ def test_records_are_set_got_listed_and_deleted(sh):
         sh(f"record delete www.example.com {what}", code)
     sh("record get www.example.com", 3)
     sh("record get www.example.org", 3)
-    refused = sh("record set example.com CNAME www", 1, "the apex has SOA and NS")
-    assert "`example.com. 3600 IN CNAME www.example.com.`" in refused.stderr
+    failure = sh("record set example.com CNAME www", 1, "the apex has SOA and NS")
+    assert "`example.com. 3600 IN CNAME www.example.com.`" in failure.stderr
     sh("record set example.com TXT a --tll 5m", 2, "No such option: --tll")
     sh("record set example.com TXT a --ttl soon", 2)
     sh("record set example.com TXT 'a – b'", says="en dash")
 
 
-def test_international_names_become_a_labels(one, sh):
-    told = "Bücher.test is written xn--bcher-kva.test in DNS"
-    created = sh("zone create Bücher.test --ns ns1 --record 'größe 60 CNAME ns1.bücher.test.'", says=told)
+def test_international_names_become_a_labels(server, sh):
+    output = "Bücher.test is written xn--bcher-kva.test in DNS"
+    created = sh("zone create Bücher.test --ns ns1 --record 'größe 60 CNAME ns1.bücher.test.'", says=output)
     assert "created xn--bcher-kva.test." in created.stdout
     sh("record set *.bücher.test MX '10 post。bücher.test.'")
     listed = sh("record list bücher.test").stdout
@@ -229,16 +231,18 @@ def test_international_names_become_a_labels(one, sh):
     assert "*.xn--bcher-kva.test. 3600 IN MX 10 post.xn--bcher-kva.test." in listed
     sh("""record set t.bücher.test TXT '"ü"'""")
     assert '"\\195\\188"' in sh("record get t.bücher.test TXT").stdout
-    assert sh(f"dig größe.bücher.test CNAME --short --server {one.dns}").stdout == "ns1.xn--bcher-kva.test.\n"
+    assert (
+        sh(f"dig größe.bücher.test CNAME --short --server {server.dns}").stdout == "ns1.xn--bcher-kva.test.\n"
+    )
 
 
-def test_names_without_final_dot_are_what_people_mean(sh):
+def test_names_without_a_trailing_dot_are_inferred(sh):
     addresses = "ns1 A 192.0.2.1", "ns2.dc A 192.0.2.2", "*.apps A 192.0.2.3"
     records = *addresses, "web.x.test 1h IN CNAME h.a.com"
     options = "--ns ns1,ns.example.net --ns ns2.dc" + "".join(f" --record '{each}'" for each in records)
     sh(f"zone create x.test {options}", says="ns.example.net is read as ns.example.net.\n")
-    told = sh("record set x.test MX '10 mail.example.net' '20 mail' '30 ns2.dc' '40 a.apps'")
-    assert told.stderr.splitlines() == [
+    output = sh("record set x.test MX '10 mail.example.net' '20 mail' '30 ns2.dc' '40 a.apps'")
+    assert output.stderr.splitlines() == [
         "mail.example.net is read as mail.example.net.",
         *(f"{name} is read as {name}.x.test." for name in ("mail", "ns2.dc", "a.apps")),
         "warning: `x.test. MX`: 20 mail.x.test.: the name is in this zone and has no A or AAAA",
@@ -268,16 +272,16 @@ def test_names_without_final_dot_are_what_people_mean(sh):
         assert sh.records("x.test", rrtype) == [stored]
 
 
-def test_an_address_stands_for_its_reverse_name(one, sh):
+def test_address_is_converted_to_its_reverse_name(server, sh):
     sh("zone create 192.0.2.0/24 --ns ns1.example.net.")
     sh("record set 192.0.2.5 PTR host.example.com", says="192.0.2.5 is read as 5.2.0.192.in-addr.arpa")
     assert sh.records("192.0.2.0/24", "PTR") == ["5.2.0.192.in-addr.arpa. host.example.com."]
-    assert sh(f"dig 192.0.2.5 PTR --short --server {one.dns}").stdout == "host.example.com.\n"
-    sh("record set 2.0.0.127 A 127.0.0.2 --zone 192.0.2.0/24")  # as blocklists have it
+    assert sh(f"dig 192.0.2.5 PTR --short --server {server.dns}").stdout == "host.example.com.\n"
+    sh("record set 2.0.0.127 A 127.0.0.2 --zone 192.0.2.0/24")  # the form used by DNS blocklists
     assert sh.records("192.0.2.0/24", "A") == ["2.0.0.127.2.0.192.in-addr.arpa. 127.0.0.2"]
 
 
-def test_arguments_without_quotes_are_one_record(sh):
+def test_unquoted_arguments_form_one_record(sh):
     sh(CREATE)
     for typed, stored in {
         "TXT v=spf1 include:_spf.example.net ~all": ['"v=spf1 include:_spf.example.net ~all"'],
@@ -301,10 +305,10 @@ def test_arguments_without_quotes_are_one_record(sh):
         sh(f"record delete example.com {typed.partition(' --')[0]}")
 
 
-def test_dig_asks_by_datagram_and_by_stream(one, sh):
+def test_dig_over_udp_and_tcp(server, sh):
     sh(CREATE)
     sh("record set many.example.com TXT " + " ".join(f"""'"{i:0203}"'""" for i in range(20)))
-    dig = f"dig --server {one.dns}"
+    dig = f"dig --server {server.dns}"
     plain = sh(f"{dig} ns1.example.com A").stdout
     assert ";; status: NOERROR, flags: qr aa" in plain
     assert "ns1.example.com. 300 IN A 192.0.2.53" in plain
@@ -316,12 +320,12 @@ def test_dig_asks_by_datagram_and_by_stream(one, sh):
     sh(f"{dig} example.com NOPE", 2)
 
 
-# --- master files ---------------------------------------------------------------------------------
+# --- zone files ---------------------------------------------------------------------------------
 
 
-def test_a_master_file_goes_in_and_comes_out_whole_or_not_at_all(sh, monkeypatch):
-    done = sh.bring(HEAD + "".join(f"h{i} A 192.0.2.1\n" for i in range(1_100)))
-    assert done.stdout == "imported 1103 records into example., serial 1\n"
+def test_import_and_export_are_atomic(sh, monkeypatch):
+    result = sh.bring(HEAD + "".join(f"h{i} A 192.0.2.1\n" for i in range(1_100)))
+    assert result.stdout == "imported 1103 records into example., serial 1\n"
     sh("zone import example a.zone --no-replace", 1)
     sh("zone export example out.db")
     assert sh("zone import example out.db").stdout.endswith("serial 2\n")
@@ -336,7 +340,7 @@ def test_a_master_file_goes_in_and_comes_out_whole_or_not_at_all(sh, monkeypatch
     sh("zone delete .")
 
 
-def test_included_files_are_read_in_their_place_as_by_bind(sh):
+def test_includes_are_expanded_like_bind(sh):
     def bring(network: str, code: int = 0, encoding: str = "utf-16") -> Result:
         Path("more/deep").write_text(f"x A {network}.7\r\n", encoding)
         Path("sub").write_text(f"@ A {network}.3\nb A {network}.4\n$ORIGIN c\n@ A {network}.5")
@@ -344,8 +348,8 @@ def test_included_files_are_read_in_their_place_as_by_bind(sh):
         return sh.bring(f"{HEAD}{text}last A {network}.8\n", code)
 
     Path("more").mkdir()
-    _, *mistakes = bring("300.0.2", 1).stderr.replace(f"{Path.cwd()}/", "").splitlines()
-    places = [line.split(": ")[0].strip() for line in mistakes]
+    _, *errors = bring("300.0.2", 1).stderr.replace(f"{Path.cwd()}/", "").splitlines()
+    places = [line.split(": ")[0].strip() for line in errors]
     assert places == ["a.zone:5", "sub:1", "sub:2", "sub:4", "a.zone:7", "more/deep:1", "a.zone:9"]
     bring("192.0.2")
     hosts = [("a", 2), ("a", 6), ("last", 8), ("ns1", 1), ("s", 3), ("b.s", 4), ("c.s", 5), ("x", 7)]
@@ -356,7 +360,7 @@ def test_included_files_are_read_in_their_place_as_by_bind(sh):
         assert sh.records("example", "A") == read
 
 
-def test_an_include_that_cannot_be_read_is_one_mistake_among_others_unless_it_has_no_end(sh):
+def test_unreadable_include_is_an_error_and_recursion_is_fatal(sh):
     for name in (".secret", "other/secret.zone", "zones/first"):
         (first := Path(name)).parent.mkdir(exist_ok=True)
         first.write_text("x A 192.0.2.1\n")
@@ -393,21 +397,21 @@ def test_aliases_are_exported_and_imported(sh):
         )
 
 
-def test_all_mistakes_are_named_at_once_with_file_and_line(sh):
+def test_all_errors_are_reported_with_file_and_line(sh):
     Path("more.zone").write_text("\nx NOPE 1\n")
     text = HEAD + "a A 192.0.2\n$INCLUDE none.zone\nc CNAME ns1\nc A 192.0.2.1\n$INCLUDE more.zone\nd TXT x\n"
-    done = sh.bring(text, 1, "none.zone: No such file or directory")
-    first, *lines = done.stderr.splitlines()
-    assert (done.stdout, first) == ("", "aspen: nothing was imported: 4 errors")
+    result = sh.bring(text, 1, "none.zone: No such file or directory")
+    first, *lines = result.stderr.splitlines()
+    assert (result.stdout, first) == ("", "aspen: nothing was imported: 4 errors")
     places = [Path(line.split(": ")[0].strip()).name for line in lines]
     assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
     assert "a.zone:5: '192.0.2' is not valid A data" in lines[0]
     assert "c.example. is an alias, which has no other data" in lines[3]
-    told = json.loads(sh.bring(text, 1, to="example --json").stderr)
-    assert [mistake["line"] for mistake in told["mistakes"]] == [5, 6, 2, 8]
+    output = json.loads(sh.bring(text, 1, to="example --json").stderr)
+    assert [mistake["line"] for mistake in output["mistakes"]] == [5, 6, 2, 8]
 
 
-def test_what_cannot_be_imported_says_why(sh, closed):
+def test_import_errors_explain_the_cause(sh, closed):
     other_soa = "$ORIGIN .\n@ 300 SOA ns1 host 1 2 3 4 5\n"
     for text, says in {
         HEAD + "a A x\n" * 60: "aspen: nothing was imported: 50 errors\n",
@@ -419,8 +423,8 @@ def test_what_cannot_be_imported_says_why(sh, closed):
         "@ 60 NS ns1\nns1 60 A 192.0.2.1\n": "add `@ SOA ns1.",
     }.items():
         sh.bring(text, 1, says)
-    refused = sh.bring(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
-    assert "this SOA record is for ., and there is none for example." in refused.stderr
+    failure = sh.bring(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
+    assert "this SOA record is for ., and there is none for example." in failure.stderr
     sh.bring(HEAD + other_soa)
     Path("b.zone").write_bytes(HEAD.encode("utf-16-le"))
     for source, code, says in (
@@ -434,7 +438,7 @@ def test_what_cannot_be_imported_says_why(sh, closed):
         sh(f"zone import example {source}", code, says)
 
 
-def test_includes_are_read_beside_the_file_s_folder_and_in_those_that_are_named(sh, tmp_path):
+def test_includes_are_limited_to_allowed_directories(sh, tmp_path):
     for name in ("common.inc", "shared/common.inc", "zones/a.zone"):
         (file := tmp_path / name).parent.mkdir(exist_ok=True)
         file.write_text("@ MX 10 mail.example.net.\n")
@@ -445,11 +449,11 @@ def test_includes_are_read_beside_the_file_s_folder_and_in_those_that_are_named(
     assert "imported 4 records" in sh(f"zone import example {file} --include {tmp_path}/shared").stdout
 
 
-def test_what_others_load_is_loaded_with_a_warning(sh):
+def test_tolerated_errors_are_imported_with_a_warning(sh):
     text = "www 60 A 192.0.2.2\nwww 30 A 192.0.2.3\nns9.example.net. A 192.0.2.9\n@ MX 10 mail.example\n"
-    done = sh.bring(HEAD + text + "bücher A 192.0.2.4\n")
-    assert done.stdout == "imported 7 records into example., serial 1\n"
-    assert done.stderr.splitlines() == [
+    result = sh.bring(HEAD + text + "bücher A 192.0.2.4\n")
+    assert result.stdout == "imported 7 records into example., serial 1\n"
+    assert result.stderr.splitlines() == [
         "warning: a.zone:6: "
         "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)",
         "warning: a.zone:7: `ns9.example.net. 300 IN A 192.0.2.9`: "
@@ -466,7 +470,7 @@ def test_what_others_load_is_loaded_with_a_warning(sh):
     assert warning.endswith("`: the host name ends in 2.0.192.in-addr.arpa.: is its trailing dot missing?")
 
 
-def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
+def test_lint_warnings(sh):
     for line, reason in {
         "@ TXT v=spf1 mx include:a.test -all": "join the strings without spaces, as `v=spf1mx…`",
         "k._domainkey TXT v=DKIM1; k=rsa; p=MII": "the text seems to be cut off at a `;`",
@@ -481,23 +485,23 @@ def test_what_readers_will_not_see_as_meant_is_warned_of(sh):
         assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
     fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'
     assert sh.bring(HEAD + fine).stderr == ""
-    told = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
-    assert [each["rule"] for each in told["warnings"]] == ["no-address"]
+    output = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
+    assert [each["rule"] for each in output["warnings"]] == ["no-address"]
 
 
-def test_a_signed_zone_comes_in_without_its_signatures_or_not_at_all(sh):
+def test_signed_zone_import_requires_a_dnssec_option(sh):
     text = f"{HEAD}@ DNSKEY 257 3 13 {'ab12' * 22}\n@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
     assert sh.bring(text, 1).stderr.count("Import the zone with --presigned to keep its signatures") == 1
-    done = sh.bring(text, says="warning: 4 DNSSEC records were skipped", to="example --drop-dnssec")
-    assert done.stdout == "imported 3 records into example., serial 1\n"
-    assert "reject the zone until `aspen zone secure` has signed it with the same key" in done.stderr
+    result = sh.bring(text, says="warning: 4 DNSSEC records were skipped", to="example --drop-dnssec")
+    assert result.stdout == "imported 3 records into example., serial 1\n"
+    assert "reject the zone until `aspen zone secure` has signed it with the same key" in result.stderr
 
 
-def test_names_of_providers_that_can_mean_one_thing_are_taken(sh):
+def test_unambiguous_provider_exports_are_accepted(sh):
     text = "$TTL 300\nexample IN SOA ns1.example. jane.doe@mail.example. 1 7200 900 1209600 300\n"
     text += "example NS ns1.example\nns1.example A 192.0.2.1\nwww A 192.0.2.2\n"
-    done = sh.bring(text, says="names that end in example. twice are treated as if they had a trailing dot")
-    assert done.stderr.count("warning: a.zone:2: ") == 2
+    result = sh.bring(text, says="names that end in example. twice are treated as if they had a trailing dot")
+    assert result.stderr.count("warning: a.zone:2: ") == 2
     listed = sh("record list example").stdout
     assert r"IN SOA ns1.example. jane\.doe.mail.example. 1 " in listed
     for line in ("example. 300 IN NS ns1.example.", "ns1.example. 300 IN A", "www.example. 300 IN A"):
@@ -505,12 +509,12 @@ def test_names_of_providers_that_can_mean_one_thing_are_taken(sh):
 
 
 @pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
-def test_files_that_people_brought(sh):
-    refused, warned = ("ds-apex", "many-mistakes", "mnemonics"), ("cloudflare", "missing-dot", "rrset-ttls")
-    for name in (*refused, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
+def test_real_world_zone_files(sh):
+    failure, warned = ("ds-apex", "many-mistakes", "mnemonics"), ("cloudflare", "missing-dot", "rrset-ttls")
+    for name in (*failure, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
         zone = "dot.example" if name == "missing-dot" else "example"
-        done = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in refused))
-        assert ("warning" in done.stderr) == (name in warned), name
+        result = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in failure))
+        assert ("warning" in result.stderr) == (name in warned), name
 
 
 # --- dry runs -----------------------------------------------------------------------------------------
@@ -543,14 +547,14 @@ STEPS = [
 ]
 
 
-def authored(text):
-    """Lines of records, without the serial and the addresses of ALIAS, which the leader writes later."""
+def stable_records(text):
+    """Return the record lines, without the serial and the ALIAS addresses that the leader writes later."""
     text = re.sub(r"(?m)^(same|new)\S* \d+ IN A .*\n", "", text)
     return set(re.sub(r"(SOA \S+ \S+) \d+", r"\1", text).splitlines())
 
 
 @pytest.mark.parametrize("signed", [False, True])
-def test_a_dry_run_says_what_the_command_then_does(sh, signed):
+def test_dry_run_matches_the_real_command(sh, signed):
     for name, text in FILES.items():
         Path(name).write_text(text)
     sh.bring(HEAD + HOSTS)
@@ -558,23 +562,23 @@ def test_a_dry_run_says_what_the_command_then_does(sh, signed):
         sh("zone secure example")
     for line, code in STEPS:
         listing = "record", "list", "sub.example" if "sub." in line else "example"
-        before = authored(aspen(*listing, code=None).stdout)
+        before = stable_records(aspen(*listing, code=None).stdout)
         dry = sh(f"{line} --dry-run", code)
-        assert authored(aspen(*listing, code=None).stdout) == before, line
+        assert stable_records(aspen(*listing, code=None).stdout) == before, line
         assert sh(line, code).stderr == dry.stderr, line
-        after = authored(aspen(*listing, code=None).stdout)
-        made = {f"-{each}" for each in before - after} | {f"+{each}" for each in after - before}
-        assert authored(dry.stdout.partition("dry run")[0]) == made, line
+        after = stable_records(aspen(*listing, code=None).stdout)
+        diff = {f"-{each}" for each in before - after} | {f"+{each}" for each in after - before}
+        assert stable_records(dry.stdout.partition("dry run")[0]) == diff, line
 
 
-def test_an_import_asks_before_it_takes_away_more_than_a_third(sh):
+def test_import_requires_replace_to_remove_over_a_third(sh):
     sh.bring(HEAD + HOSTS)
     sh.bring(HEAD + HOSTS.replace("192.0.2", "10.0.0"))
     two, three = ("".join(HOSTS.splitlines(keepends=True)[:count]) for count in (2, 3))
-    refused = sh.bring(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
-    assert "removes 4 of the 9 records" in refused.stderr
-    found = sh.json("zone import example a.zone --dry-run")["dry_run"]
-    assert [found[key] for key in ("records", "lost", "removed", "added")] == [9, 4, 6, 8]
+    failure = sh.bring(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
+    assert "removes 4 of the 9 records" in failure.stderr
+    report = sh.json("zone import example a.zone --dry-run")["dry_run"]
+    assert [report[key] for key in ("records", "lost", "removed", "added")] == [9, 4, 6, 8]
     assert len(sh.records("example", "A")) == 7
     sh.bring(HEAD + three)
     sh.bring(HEAD, 1, "3 of the 6")
@@ -587,7 +591,7 @@ def older(monkeypatch):
     without_dry_runs(monkeypatch)
 
 
-def test_a_node_without_dry_runs_imports_and_the_old_zone_is_saved(older, sh, monkeypatch, tmp_path):
+def test_import_saves_the_old_zone_if_the_node_lacks_dry_runs(older, sh, monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     sh.bring(HEAD + HOSTS)
     sh("record delete h0.example --dry-run", 1, "has no dry runs")
@@ -603,9 +607,9 @@ SECRET = b64encode(bytes(range(32))).decode()
 ADD = "zone key add k --replace"
 
 
-def test_a_key_is_printed_once_as_isc_s_and_knot_s_tools_and_programs_read_it(one, sh):
+def test_key_is_printed_once_in_bind_knot_or_json_format(server, sh):
     def knows(*key: str) -> bool:
-        return one.run(one.knows("k.", *key))
+        return server.run(server.knows("k.", *key))
 
     for_isc = sh("zone key add k --algorithm hmac-sha512").stdout
     secret = for_isc.split('"')[3]
@@ -626,7 +630,7 @@ def test_a_key_is_printed_once_as_isc_s_and_knot_s_tools_and_programs_read_it(on
     sh("zone key remove k", 3)
 
 
-def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
+def test_key_files_are_parsed_and_invalid_input_is_not_echoed(server, sh):
     for wrong in ("", "not base64!\n"):
         assert "not base64!" not in sh(f"{ADD} --secret-stdin", 2, stdin=wrong).stderr
     for file in (
@@ -639,7 +643,7 @@ def test_a_secret_comes_in_a_key_file_and_what_is_none_is_not_repeated(one, sh):
     ):
         sh(f"{ADD} --secret-stdin", 2, "contains 2 keys", stdin=2 * f"{file}\n")
         assert sh("zone key add k --secret-stdin", stdin=file).stdout == "added k. (hmac-sha512)\n"
-        assert one.run(one.knows("k.", SECRET, "hmac-sha512"))
+        assert server.run(server.knows("k.", SECRET, "hmac-sha512"))
         sh("zone key remove k")
 
 

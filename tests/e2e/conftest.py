@@ -7,7 +7,7 @@ from tests.support.e2e.cluster import LOG_TAIL_BYTES, RUNNING, running
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport():
-    """A failure shows the end of each node's log."""
+    """Attach the tail of each node's log to the report of a failed test."""
     report = yield
     if report.failed:
         for cluster in RUNNING:
@@ -24,7 +24,9 @@ def _three(tmp_path_factory):
 
 @pytest.fixture
 def cluster(_three):
-    """Three nodes, shared by the tests of a file; whatever a test kills is started again after it."""
+    """Yield a three-node cluster that is shared within a module. Killed nodes are restarted after
+    each test.
+    """
     _three.restore()
     yield _three
     _three.restore()
@@ -38,7 +40,7 @@ def _one(tmp_path_factory):
 
 @pytest.fixture
 def single(_one):
-    """One node that is a cluster of its own, shared likewise."""
+    """Yield a single-node cluster that is shared within a module."""
     _one.restore()
     yield _one
     _one.restore()
@@ -46,7 +48,7 @@ def single(_one):
 
 @pytest.fixture(scope="module")
 def browser():
-    """Not for the session: while Playwright runs, no other event loop can."""
+    """Yield a browser. The scope is a module because no other event loop can run while Playwright does."""
     from tests.support.e2e.browser import chromium  # only the dashboard's tests need Playwright
 
     with chromium() as one:
@@ -60,8 +62,10 @@ def node(single):
 
 @pytest.fixture(params=[1400, 390])
 def page(browser, node, request):
-    """The dashboard of `node`, on a desk and on a phone. Both runs share the node, so names of what a test
-    makes should have `page.viewport_size["width"]` in them."""
+    """Yield the dashboard of `node`, once at desktop width and once at phone width.
+
+    Both runs share the node, so a test should include `page.viewport_size["width"]` in the names it creates.
+    """
     from tests.support.e2e.browser import opened, ui
 
     with opened(browser, ui(node), request.param) as one:

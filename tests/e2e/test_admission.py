@@ -1,4 +1,4 @@
-"""Strangers stay outside: a wrong cookie, a node id claimed by another key. Said once a minute, counted."""
+"""Tests that peers with a wrong cluster secret or a taken node ID are rejected, logged once and counted."""
 
 import shutil
 
@@ -16,16 +16,16 @@ def refusals(node: NodeProcess, code: str) -> int:
 
 
 @pytest.mark.parametrize("code", ["wrong_cookie", "node_id_claimed"])
-def test_a_stranger_is_refused_logged_once_and_counted(request, cluster, tmp_path, code):
+def test_unauthorized_peer_is_rejected_logged_once_and_counted(request, cluster, tmp_path, code):
     victim = cluster.followers()[0]
-    victim.kill()  # its place is free: only what it knows, and its key, keep the stranger out
+    victim.kill()  # only the secret and the key now distinguish the stranger from the member
     others = cluster.living
     term = others[0].status()["term"]
     options = {"cookie": "e2e-another-cookie-entirely", "identity": victim.identity}
     stranger = NodeProcess(victim.node_id, tmp_path / "other", **(options if code == "wrong_cookie" else {}))
     stranger.peers = victim.peers
     request.addfinalizer(stranger.end_whatever_is_left)
-    for _ in range(2):  # it is counted again, but not logged: a stranger must not fill the log
+    for _ in range(2):  # the second attempt is counted but not logged, to prevent log flooding
         stranger.end_whatever_is_left()
         before = {node: refusals(node, code) for node in others}
         stranger.start()
@@ -37,14 +37,14 @@ def test_a_stranger_is_refused_logged_once_and_counted(request, cluster, tmp_pat
     packet = sign("while=knocking")
     assert others[0].put(packet).status == 204
     assert stranger.request("GET", packet.path).status == 503
-    if code == "wrong_cookie":  # gossip is for all who have the cluster's secret
+    if code == "wrong_cookie":  # gossip requires the cluster secret
         peers = stranger.request("GET", "/v1/peers").json["peers"]
         assert all(peer["announced_ms_ago"] < 0 for peer in peers)
     assert others[0].status()["term"] == term
 
 
 def restart_without_disk(node: NodeProcess, *, init: bool) -> None:
-    """It loses everything but the key."""
+    """Restart the node with only its identity key left on disk."""
     node.kill()
     (node.data_dir / "current").unlink()
     for folder in node.data_dir.glob("state-*"):
@@ -53,10 +53,11 @@ def restart_without_disk(node: NodeProcess, *, init: bool) -> None:
     node.start()
 
 
-def test_a_member_that_lost_its_disk_founds_no_second_cluster(cluster):
-    """Told to `--init`, it does; but the others belong to the old cluster, and alone it decides nothing."""
+def test_member_with_a_lost_disk_cannot_fork_the_cluster(cluster):
+    """With `--init` it bootstraps a new cluster, but the others reject it and it has no quorum alone."""
     first, *others = cluster.nodes
-    # The next leader knows nothing of what it had. One that stays leader would hold it to its word.
+    # Make it the leader first. Its successor then has no record of its log position, whereas a continuing
+    # leader would expect it to have the entries it acknowledged.
     if cluster.leader() is not first:
         assert first.request("POST", "/v1/cluster/transfer-leader", {"node_id": first.node_id}).status == 200
     wait_until(lambda: cluster.leader() is first, "the first node leads", timeout_s=30)
@@ -69,7 +70,7 @@ def test_a_member_that_lost_its_disk_founds_no_second_cluster(cluster):
     first.wait_answers()
     assert (first.put(sign("into=nothing")).status, first.ready()) == (503, False)
     wait_until(lambda: others[0].put(written).status == 204, "the others take writes", timeout_s=30)
-    # Its disk is new, its key is the old one: as a mere member it is let in, and gets everything again.
+    # Without `--init`, it rejoins under its old key and catches up from the others.
     restart_without_disk(first, init=False)
     cluster.wait_ready()
     cluster.wait_stored([packet, written])

@@ -1,4 +1,4 @@
-"""One wrong clock does no lasting harm: not in a cluster, not on a single node, and not in a backup."""
+"""Tests that one wrong clock does no lasting damage to a cluster, a single node or a backup."""
 
 import time
 from contextlib import suppress
@@ -33,7 +33,7 @@ def add_record(node, name):
 
 
 def validates(node, name):
-    """Whether the name's address has a signature that is valid at the true time."""
+    """Return True if the name's A record has a signature that is valid at the true time."""
 
     def ask(owner, rrtype):
         query = dns.message.make_query(owner, rrtype, want_dnssec=True)
@@ -69,7 +69,7 @@ def _clocked(tmp_path_factory):
 
 @pytest.fixture
 def three(_clocked):
-    """Three nodes, shared by the tests. After each, all clocks are corrected and must be found right."""
+    """Yield three shared nodes. After each test, correct all clocks and wait until they are healthy."""
     cluster, clocks = _clocked
     yield cluster, clocks
     for clock in clocks.values():
@@ -88,7 +88,7 @@ def alone(tmp_path):
 
 
 def step(node, clock, error_s):
-    """Step the clock of a single node, and write once under it."""
+    """Step the clock of a single node, and make one write at the new time."""
     steps = node.log().count("clock_stepped")
     clock.set_error(error_s)
     wait_until(lambda: node.log().count("clock_stepped") > steps, "the node notices the step")
@@ -111,7 +111,7 @@ def restart(node):
 
 @pytest.mark.long
 @pytest.mark.parametrize("error_s", [MONTH_S, -MONTH_S])
-def test_a_leader_with_a_wrong_clock_hands_over(three, error_s):
+def test_leader_with_a_wrong_clock_transfers_leadership(three, error_s):
     cluster, clocks = three
     packet = published(cluster.leader())
     wrong = cluster.leader()
@@ -126,7 +126,7 @@ def test_a_leader_with_a_wrong_clock_hands_over(three, error_s):
 
 
 @pytest.mark.long
-def test_a_member_that_starts_with_a_wrong_clock_takes_the_majoritys_time(three):
+def test_member_starting_with_a_wrong_clock_uses_the_majority_time(three):
     cluster, clocks = three
     packet = published(cluster.leader())
     cluster.wait_stored([packet])

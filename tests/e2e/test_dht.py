@@ -1,4 +1,4 @@
-"""Nodes and a DHT of ten libtorrent nodes on loopback: what is put there resolves here, and ours there."""
+"""Tests lookups in, and publication to, a DHT of ten libtorrent nodes on loopback."""
 
 import dns.message
 import dns.query
@@ -29,7 +29,7 @@ def settings_for(dht, *more: str) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def cluster(dht, tmp_path_factory):
-    """Two nodes that look unknown keys up there, and publish there what they accept."""
+    """Yield two nodes that look up unknown keys in the DHT and publish accepted packets to it."""
     with running(tmp_path_factory.mktemp("dht"), 2, settings=settings_for(dht)) as started:
         yield started
 
@@ -41,15 +41,15 @@ def put_by_libtorrent(node: dht_nodes.Node, *records: str) -> Identity:
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-def test_what_is_put_there_resolves_by_dns_is_not_replicated_and_says_so(cluster, dht, tcp):
+def test_dht_packet_resolves_over_dns_without_replication(cluster, dht, tcp):
     owner = put_by_libtorrent(dht[3], '_iroh 77 TXT "addr=192.0.2.3:3"', "foo.bar AAAA 2001:db8::1")
-    base, nobody = f"{owner.z32}.aspen.local", f"_iroh.{Identity.generate().z32}.aspen.local"
+    base, unknown_name = f"{owner.z32}.aspen.local", f"_iroh.{Identity.generate().z32}.aspen.local"
     for node in cluster:
         for name in (f"_iroh.{base}", f"_iroh.{owner.z32}.example.test"):
             reply = node.dig(name, tcp=tcp)
             assert (texts(reply), reply.answer[0].ttl) == (['"addr=192.0.2.3:3"'], 77)
         assert texts(node.dig(f"foo.bar.{base}", "AAAA", tcp=tcp), "AAAA") == ["2001:db8::1"]
-        for name in (f"nothing.{base}", nobody, nobody, "no-key.aspen.local"):
+        for name in (f"nothing.{base}", unknown_name, unknown_name, "no-key.aspen.local"):
             missing = node.dig(name, tcp=tcp)
             assert (missing.rcode(), len(missing.authority)) == (ABSENT, 1)
         with_edns = dns.message.make_query(f"_iroh.{base}", "TXT", use_edns=0)
@@ -58,7 +58,7 @@ def test_what_is_put_there_resolves_by_dns_is_not_replicated_and_says_so(cluster
         assert owner.endpoint_id not in node.tables()["packets"]
 
 
-def test_what_is_put_there_resolves_by_http_unless_its_key_is_denied(cluster, dht):
+def test_dht_packet_resolves_over_http_unless_denied(cluster, dht):
     good, denied = (put_by_libtorrent(each, "@ A 192.0.2.5").z32 for each in dht[5:7])
     node = cluster.nodes[1]
     assert node.request("GET", f"/pkarr/{good}?policy=CacheOnly").status == 404
@@ -70,7 +70,7 @@ def test_what_is_put_there_resolves_by_http_unless_its_key_is_denied(cluster, dh
     assert node.request("GET", f"/pkarr/{denied}").status == 404
 
 
-def test_what_is_published_here_is_read_by_libtorrent_and_once_deleted_does_not_come_back(cluster, dht):
+def test_published_packet_reaches_the_dht_and_stays_deleted(cluster, dht):
     packet, node = sign("addr=192.0.2.7:7"), cluster.followers()[0]
     answer = node.request("PUT", f"/{packet.z32}", packet.payload)
     assert (answer.status, int(answer.headers["pkarr-dht-stored-nodes"]) > 0) == (204, True)
@@ -82,7 +82,7 @@ def test_what_is_published_here_is_read_by_libtorrent_and_once_deleted_does_not_
         assert (each.dig(packet.name()).rcode(), each.request("GET", packet.path).status) == (ABSENT, 404)
 
 
-def test_what_was_found_is_replicated_if_so_configured(dht, tmp_path):
+def test_dht_results_are_replicated_if_configured(dht, tmp_path):
     found = put_by_libtorrent(dht[1], "@ A 192.0.2.1")
     with running(tmp_path, 1, workers=0, settings=settings_for(dht, "STORE_DHT_RESULTS")) as (node,):
         assert texts(node.dig(f"{found.z32}.aspen.local", "A"), "A") == ["192.0.2.1"]

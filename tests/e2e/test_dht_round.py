@@ -1,4 +1,4 @@
-"""The leader's round of republications to the DHT survives the leader."""
+"""Tests that a round of DHT republication continues after a leader failover."""
 
 import asyncio
 import json

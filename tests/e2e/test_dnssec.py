@@ -1,4 +1,4 @@
-"""DNSSEC on real nodes: origins that are signed while answering, and a rollover whose leaders are killed."""
+"""Tests online signing of pkarr origins, and a key rollover across leader failures, on real nodes."""
 
 import asyncio
 import itertools
@@ -41,7 +41,7 @@ def query_of(name: str, rrtype: str) -> dns.message.Message:
 
 
 def ask(node: NodeProcess, name: str, rrtype: str = "TXT") -> dns.message.Message:
-    """By UDP, until the worker has the key."""
+    """Query over UDP, retrying while the worker truncates because it has not received the key yet."""
 
     def answered() -> dns.message.Message | None:
         reply = dns.query.udp(query_of(name, rrtype), HOST, timeout=20, port=node.dns_port)
@@ -50,7 +50,7 @@ def ask(node: NodeProcess, name: str, rrtype: str = "TXT") -> dns.message.Messag
     return wait_until(answered, f"{node} signs by UDP")
 
 
-def test_every_node_and_transport_sends_the_same(tmp_path):
+def test_all_nodes_and_transports_give_the_same_signed_answer(tmp_path):
     cluster = Cluster(tmp_path, 3, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"})
     first, packet = cluster.nodes[0], sign("relay=https://relay.example./")
     ports, context = https_settings(first), ssl.create_default_context()
@@ -80,7 +80,7 @@ def test_every_node_and_transport_sends_the_same(tmp_path):
 
 
 @pytest.mark.long
-def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path):
+def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
     file = give_file(node, "cookie_file", COOKIE)
@@ -110,7 +110,7 @@ def test_keys_outlive_a_worker_a_new_cluster_secret_and_a_restart(tmp_path):
         assert not any(text in node.log() for text in (COOKIE, NEW_COOKIE))
 
 
-def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
+def test_online_signing_is_enabled_and_disabled(single):
     node, www = single.leader(), {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"]}
     new = {"name": ORIGIN, "nameservers": ["ns1"], "records": [www], "settings": {"transfer_acl": [HOST]}}
 
@@ -135,8 +135,8 @@ def test_a_zone_becomes_signed_while_answering_and_unsigned_again(single):
 
 
 @pytest.mark.long
-def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
-    """The leader is killed at every stage. Clocks are turned."""
+def test_rollover_survives_leader_failures(tmp_path):
+    """The leader is killed at every stage, and the clocks are shifted to skip the waiting periods."""
 
     def ask(method: str, body: Any = None, path: str = f"/{ZONE}/dnssec") -> Any:
         answer = cluster.leader().request(method, f"/v1/zones{path}", body, timeout_s=60)
@@ -144,43 +144,45 @@ def test_whoever_leads_goes_on_with_a_rollover(tmp_path):
         return answer.json
 
     def wait(sentence: str, *valid_for: str) -> None:
-        """Until this happens next. Each node's answers are valid for these DS records then."""
+        """Wait until this is the next rollover step, then validate every node's answers with these DS
+        records.
+        """
         wait_until(lambda: sentence in ask("GET")["next"], sentence, 60)
         cluster.wait_caught_up()
         for ds, node in itertools.product(valid_for, cluster):
-            said = delv(tmp_path, node.dns_port, ZONE, [f"DS {ds}"], f"ns1.{ZONE}", "A")
-            assert "fully validated" in asyncio.run(said)
+            validation = delv(tmp_path, node.dns_port, ZONE, [f"DS {ds}"], f"ns1.{ZONE}", "A")
+            assert "fully validated" in asyncio.run(validation)
 
     def kill_the_leader() -> None:
         cluster.leader().kill()
         cluster.restore()
 
-    def turn_clocks(hours: int) -> None:
-        """Kill all nodes. They start again at so many hours from now."""
+    def shift_clocks(hours: int) -> None:
+        """Restart all nodes with their clocks offset by this many hours from real time."""
         for node in cluster:
             node.kill()
             node.enter = partial(shift_clock, hours * HOUR_S)
         cluster.restore()
 
     with NameServer({}, "example.") as parent, running(tmp_path, 3, workers=0) as cluster:
-        turn_clocks(-14)  # validators go by the real time
+        shift_clocks(-14)  # start in the past, because validators use real time
         address = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
         ask("POST", {"name": ZONE, "nameservers": ["ns1"], "records": [address]}, "")
         old = ask("POST", {"policy": {"parents": [parent.address]}})["ds"]
         parent.records[f"{ZONE}.", "DS"] = (old,)
-        turn_clocks(-10)
+        shift_clocks(-10)
         wait("no action is needed", old)
         ask("POST", {"step": "rollover"})
-        turn_clocks(-6)
+        shift_clocks(-6)
         wait("doesn't have it")
         parent.records[f"{ZONE}.", "DS"] = (new := ask("GET")["ds"],)
-        kill_the_leader()  # the next one asks at once
+        kill_the_leader()  # a new leader checks the parent immediately
         wait("when the TTL of the old DS has passed", old, new)
-        turn_clocks(-4)
+        shift_clocks(-4)
         wait("The leader is re-signing the zone with the new key")
         kill_the_leader()
         wait("when its signatures have left caches", old, new)
-        turn_clocks(0)
+        shift_clocks(0)
         wait_until(lambda: len(ask("GET")["keys"]) == 1, "the old key is removed", 60)
         wait("no action is needed", new)
         cluster.wait_same_state()

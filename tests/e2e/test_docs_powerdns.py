@@ -1,4 +1,4 @@
-"""What docs/how-to/migrate.md tells users of PowerDNS."""
+"""Runs the PowerDNS migration steps of docs/how-to/migrate.md."""
 
 import sqlite3
 from contextlib import closing
@@ -16,7 +16,7 @@ pdnsutil generate-tsig-key transfer hmac-sha256
 
 @pytest.mark.long
 @pytest.mark.skipif(not CatalogPowerDns.schema.exists(), reason="needs PowerDNS with SQLite")
-def test_zones_and_keys_come_from_powerdns(request, single, tmp_path):
+def test_zones_and_keys_migrate_from_powerdns(request, single, tmp_path):
     (tmp_path / "pdns.conf").write_text("launch=gsqlite3\ngsqlite3-database=db\ngsqlite3-dnssec=yes\n")
     with closing(sqlite3.connect(tmp_path / "db")) as database:
         database.executescript(CatalogPowerDns.schema.read_text())

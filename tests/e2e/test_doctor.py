@@ -1,4 +1,4 @@
-"""`aspen doctor` at real nodes: one that is well, and a cluster with a stranger and a member that is down."""
+"""Tests `aspen doctor` against a real cluster: healthy, with a dead member and with an unauthorized peer."""
 
 import json
 import os
@@ -12,12 +12,12 @@ from tests.support.e2e.processes import wait_until
 
 
 def doctor(node: NodeProcess, level: str) -> dict[str, str]:
-    """Topic → what is said, and what to do."""
+    """Return the message and hint of each finding at this level, by topic."""
     environment = {
         "PATH": os.environ["PATH"],
         "ASPEN_DATA_DIR": str(node.data_dir),
         "ASPEN_IROH_ENABLE_MDNS": "false",
-        # It is its own relay and discovery service.
+        # The node acts as its own pkarr relay and DNS discovery server.
         "ASPEN_IROH_ENABLE_PKARR": "true",
         "ASPEN_IROH_PKARR_RELAY_URL": f"{node.addr}/pkarr",
         "ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true",
@@ -30,19 +30,19 @@ def doctor(node: NodeProcess, level: str) -> dict[str, str]:
 
 
 @pytest.mark.long
-def test_faults_show(cluster, tmp_path, request):
-    asked = cluster.nodes[0]
-    well = doctor(asked, "ok")
-    assert {"DNS", "pkarr relay", "DNS discovery"} <= well.keys()
-    assert well["node"].startswith(f"node 1 ({socket.gethostname()}) answers")
-    wait_until(lambda: "peers" not in doctor(asked, "problem"), "all members are reached", 60, 0.5)
+def test_cluster_faults_are_reported(cluster, tmp_path, request):
+    node = cluster.nodes[0]
+    healthy = doctor(node, "ok")
+    assert {"DNS", "pkarr relay", "DNS discovery"} <= healthy.keys()
+    assert healthy["node"].startswith(f"node 1 ({socket.gethostname()}) answers")
+    wait_until(lambda: "peers" not in doctor(node, "problem"), "all members are reached", 60, 0.5)
 
     cluster.nodes[2].kill()
     stranger = NodeProcess(7, tmp_path / "stranger", cookie="another cookie than theirs")
-    stranger.peers = [asked.as_peer]
+    stranger.peers = [node.as_peer]
     stranger.start()
     request.addfinalizer(stranger.end_whatever_is_left)
-    missed = wait_until(lambda: doctor(asked, "problem").get("peers"), "the dead member is missed", 60, 1)
-    assert missed.startswith(f"node 3 ({socket.gethostname()}) is unreachable at ")
-    assert "firewall" in missed.partition("→")[2]
-    wait_until(lambda: "refused" in doctor(asked, "problem"), "the stranger shows", 60, 0.5)
+    finding = wait_until(lambda: doctor(node, "problem").get("peers"), "the dead member is missed", 60, 1)
+    assert finding.startswith(f"node 3 ({socket.gethostname()}) is unreachable at ")
+    assert "firewall" in finding.partition("→")[2]
+    wait_until(lambda: "refused" in doctor(node, "problem"), "the stranger shows", 60, 0.5)

@@ -1,4 +1,4 @@
-"""A node inside a Python program, and the examples that show how."""
+"""Tests a node embedded in a Python program, and runs the examples."""
 
 import asyncio
 import os
@@ -26,15 +26,15 @@ def config_for(data_dir: Path) -> ClusterBootstrapConfig:
     return ClusterBootstrapConfig(node_id=1, data_dir=data_dir, cookie=COOKIE, profile="lan", **ports)
 
 
-async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path):
+async def test_embedded_node_serves_http_and_dns(tmp_path):
     config = config_for(tmp_path / "node")
     before = children(os.getpid())
     async with await bootstrap_node(config) as node:
         await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"{HOST}:{config.quic_port}")]))
         await KvClient(node).write(WriteCommand.Set("greeting", "hello"))
-        with pytest.raises(AspenError, match=str(os.getpid())):  # the data directory is taken
+        with pytest.raises(AspenError, match=str(os.getpid())):  # the data directory is locked
             await bootstrap_node(config_for(tmp_path / "node"))
-        # The same node answers HTTP and DNS, UDP too, in this very process.
+        # The node serves HTTP and DNS, including UDP, from this process.
         packet = sign("embedded=yes")
         http_port = config.http_listen[1]
         stored = await asyncio.to_thread(http_request, http_port, "PUT", packet.path, packet.payload)
@@ -45,7 +45,7 @@ async def test_a_node_inside_a_program_does_what_a_process_does(tmp_path):
         assert not dns_workers(os.getpid())
         assert children(os.getpid()) == before
 
-    async with await bootstrap_node(config) as node:  # the same ports and folder are free again
+    async with await bootstrap_node(config) as node:  # the ports and the directory were released
         await RaftControlClient(node).current_state()
         assert (await KvClient(node).read("greeting")).value == b"hello"
 
@@ -66,6 +66,6 @@ def test_example(example):
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["pkarr_dns.py", "iroh_discovery.py"])
 def test_example_of_the_first_release(name, tmp_path):
-    """These two import modules that have moved since."""
+    """These two examples import modules that have moved since the first release."""
     tree_of(tmp_path, released, "examples")
     run_example(tmp_path / "examples" / name)

@@ -1,4 +1,6 @@
-"""Three real nodes evict a flood alike, whichever node took it and whichever leads."""
+"""Tests that three nodes evict a flood of packets identically, regardless of the leader and the
+entry node.
+"""
 
 import pytest
 
@@ -7,9 +9,9 @@ from tests.support.e2e.clients import Published, sign
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.processes import wait_until
 
-BOUND = 40
+MAX_PACKETS = 40
 SETTINGS = {
-    "ASPEN_PKARR_MAX_PACKETS": str(BOUND),
+    "ASPEN_PKARR_MAX_PACKETS": str(MAX_PACKETS),
     "ASPEN_PKARR_PUTS_PER_ADDRESS": "0",
     "ASPEN_TRUSTED_PROXIES": "127.0.0.1",
 }
@@ -32,13 +34,13 @@ def test_new_leader_evicts_an_earlier_flood(tmp_path):
         cluster.wait_each(has_level, "has the current level")
         leader = cluster.leader()
         users = [publish(leader, f"10.0.{number}.1") for number in range(10)]
-        flood = [publish(leader, f"2001:db8:f:{number:x}::1") for number in range(BOUND)]
+        flood = [publish(leader, f"2001:db8:f:{number:x}::1") for number in range(MAX_PACKETS)]
         leader.kill()
         cluster.leader()
         cluster.restore()
         for node in cluster:
             users += [publish(node, f"10.{node.node_id}.{number}.1") for number in range(4)]
-        cluster.wait_each(lambda node: len(node.tables()["packets"]) == BOUND, "is at the bound")
+        cluster.wait_each(lambda node: len(node.tables()["packets"]) == MAX_PACKETS, "is at the bound")
         cluster.wait_stored(users)
         wait_until(lambda: not leader.resolves(flood[-1]), "DNS has dropped the evicted packet")
         cluster.wait_same_state()

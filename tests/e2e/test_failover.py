@@ -1,4 +1,6 @@
-"""Nodes are killed with -9; what was acknowledged stays, and what wasn't is never claimed."""
+"""Kills nodes with SIGKILL and checks that acknowledged writes survive and that no other write is
+acknowledged.
+"""
 
 import os
 import random
@@ -28,7 +30,7 @@ def is_refused(answer):
     return answer.status == 503
 
 
-def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster):
+def test_survivors_serve_reads_immediately_and_writes_after_failover(cluster):
     before, after = sign("written=before"), sign("written=after")
     leader, survivors = cluster.leader(), cluster.followers()
     assert leader.put(before).status == 204
@@ -51,8 +53,8 @@ def test_survivors_of_a_leaders_death_read_at_once_and_soon_write(cluster):
     assert leader.resolves(after)
 
 
-def test_a_leader_that_slept_does_not_answer_from_the_past(cluster):
-    """Resumed, it still believes in itself: a read that reached it asleep must be linearizable still."""
+def test_paused_leader_serves_no_stale_read(cluster):
+    """A resumed leader still believes that it leads. Reads queued during the pause must be linearizable."""
     leader, other = cluster.leader(), cluster.followers()[0]
     assert leader.request("PUT", "/v1/kv/slept", b"old").status == 200
     waiting = {each: HTTPConnection(HOST, leader.http_port, timeout=30) for each in ("consistent", "leader")}
@@ -68,7 +70,7 @@ def test_a_leader_that_slept_does_not_answer_from_the_past(cluster):
     assert leader.read("slept") == (200, b"new")
 
 
-async def test_a_node_that_stops_under_load_loses_nothing(single):
+async def test_graceful_stop_under_load_loses_nothing(single):
     (node,), packets = single, [sign(f"put={i}") for i in range(BURST)]
     outcome = await put_all(packets, [node], kill_after=BURST // 3, kill=node.process.terminate)
     assert node.process.wait(30) == 0
@@ -78,7 +80,9 @@ async def test_a_node_that_stops_under_load_loses_nothing(single):
 
 
 async def burst(cluster, kill_after, kill):
-    """PUTs are in flight at a kill. Returns those that were acknowledged, which every node has afterwards."""
+    """Kill nodes during a burst of PUTs. Check that all nodes have the acknowledged packets, and
+    return them.
+    """
     packets = [sign(f"put={i}") for i in range(BURST)]
     outcome = await put_all(packets, cluster.nodes, kill_after=kill_after, kill=kill)
     assert all(status == 503 and reason for status, reason in outcome.refused), outcome.refused
@@ -92,7 +96,7 @@ async def burst(cluster, kill_after, kill):
 
 
 @pytest.mark.long
-async def test_puts_in_flight_while_the_leader_dies_again_and_again(cluster):
+async def test_acknowledged_puts_survive_repeated_leader_kills(cluster):
     rng, acknowledged = random.Random(2), []
     for _ in range(ROUNDS):
         acknowledged += await burst(cluster, rng.randrange(1, BURST // 2), cluster.leader().kill)
@@ -102,12 +106,12 @@ async def test_puts_in_flight_while_the_leader_dies_again_and_again(cluster):
 
 
 @pytest.mark.parametrize("kill_after", [31, pytest.param(1, marks=pytest.mark.long)])
-async def test_puts_in_flight_while_all_three_die(cluster, kill_after):
-    """The disk is all that is left of them: what was acknowledged was on it."""
+async def test_acknowledged_puts_survive_killing_all_nodes(cluster, kill_after):
+    """Only the disks survive, so every acknowledged write must have been durable."""
 
     def kill_all():
         for node in cluster:
-            node.process.kill()  # all of them, before anyone is waited for
+            node.process.kill()  # signal all nodes before waiting for any
         for node in cluster:
             node.kill()
 
@@ -120,10 +124,10 @@ async def test_puts_in_flight_while_all_three_die(cluster, kill_after):
     cluster.wait_same_state()
 
 
-def test_a_minority_never_acknowledges_goes_on_answering_and_says_what_is_wrong(tmp_path):
+def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
     with running(tmp_path, 3, enter=with_limits(LEADERLESS_MS=2_000)) as cluster:
-        known, last, others = sign("known=yes"), cluster.leader(), cluster.followers()
-        assert last.put(known).status == 204
+        packet, last, others = sign("known=yes"), cluster.leader(), cluster.followers()
+        assert last.put(packet).status == 204
         wait_until(lambda: all(each.get("name") for each in last.status()["members"]), "all have told names")
         cluster.wait_caught_up()
         for node in others:
@@ -134,26 +138,26 @@ def test_a_minority_never_acknowledges_goes_on_answering_and_says_what_is_wrong(
             partial(last.request, "GET", "/v1/kv/minority"),  # linearizable by default
         ]
         with ThreadPoolExecutor() as threads:
-            # It believes in itself for another election timeout: that is when a false 204 could slip out.
+            # The node remains leader for one more election timeout, when a false 204 is most likely.
             pending = [threads.submit(request) for request in requests[:2]]
             wait_until(lambda: not last.says("leader_id", 1), "it has stepped down")
             pending += [threads.submit(request) for request in requests]
 
             def all_answered():
-                assert last.resolves(known)  # all the while
+                assert last.resolves(packet)  # DNS keeps working throughout
                 return all(future.done() for future in pending)
 
             wait_until(all_answered, "each request is answered")
         assert all(is_refused(future.result()) for future in pending)
         assert last.read("minority", "stale")[0] == 404
-        assert texts(last.dig(known.name(), tcp=True)) == list(known.texts)
-        assert last.stored(known)
+        assert texts(last.dig(packet.name(), tcp=True)) == list(packet.texts)
+        assert last.stored(packet)
 
         paths = {"/readyz": 503, "/healthz": 200, "/readyz?for=dns": 200}
         assert {path: last.request("GET", path).status for path in paths} == paths
         assert "no leader is known" in last.request("GET", "/health").json["reasons"]
-        silent = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
-        named = f"nodes {silent} are unreachable".encode()
+        unreachable = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
+        named = f"nodes {unreachable} are unreachable".encode()
         wait_until(lambda: named in last.probe("/health").body, "it names them")
         wait_until(lambda: last.probe("/health").status == 503, "it is no election")
         checks = {check["name"]: check["status"] for check in last.told("health", code=1)["checks"]}

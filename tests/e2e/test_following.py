@@ -1,4 +1,4 @@
-"""Zones that come from BIND, Knot and NSD, and secondaries that learn of zones from a catalog."""
+"""Tests secondary zones with BIND, Knot and NSD as primaries, and secondaries that consume a catalog zone."""
 
 import json
 import random
@@ -31,8 +31,8 @@ def allow_transfers(node: NodeProcess) -> None:
     assert call(node, "PATCH", "", {"settings": {"transfer_acl": [HOST]}}).status == 200
 
 
-def forms(*nodes: NodeProcess) -> list[str]:
-    """Of the refreshes that they have logged."""
+def transfer_types(*nodes: NodeProcess) -> list[str]:
+    """Return the transfer type of each zone refresh that the nodes have logged."""
     lines = (line for node in nodes for line in node.log().splitlines())
     return [json.loads(line)["form"] for line in lines if '"zone_refreshed"' in line]
 
@@ -46,20 +46,20 @@ def node(single):
 
 
 @pytest.mark.parametrize(("kind", "hosts"), [(Bind, 2_000), (Knot, 20_000), (Nsd, 2_000)])
-def test_a_large_zone_is_imported_from_another_server(kind, hosts, node, tmp_path):
-    def bring_over(address: str) -> Answer:
+def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path):
+    def import_from(address: str) -> Answer:
         return call(node, "POST", f"/import?from={address.replace('#', '%23')}")
 
-    with kind(tmp_path) as primary:
-        refused = bring_over(primary.address)
+    with server_class(tmp_path) as primary:
+        refused = import_from(primary.address)
         assert (refused.status, refused.json["error"]) == (424, "transfer_failed")
         assert "no server answers" in refused.json["reason"]
         primary.publish(7, (f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(hosts)))
         primary.wait_serial(7)
-        refused = bring_over(f"{HOST}:{primary.port}")
+        refused = import_from(f"{HOST}:{primary.port}")
         assert (refused.status, "allow this node's address" in refused.json["reason"]) == (424, True), refused
-        done = bring_over(primary.address)
-        assert (done.status, done.json) == (200, {"zone": ZONE, "serial": 7, "changed": hosts + 3})
+        response = import_from(primary.address)
+        assert (response.status, response.json) == (200, {"zone": ZONE, "serial": 7, "changed": hosts + 3})
         allow_transfers(node)
         assert contents_at(node.dns_port) == contents_at(primary.port, signed=True)
         assert call(node, "DELETE").status == 200
@@ -67,19 +67,19 @@ def test_a_large_zone_is_imported_from_another_server(kind, hosts, node, tmp_pat
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Bind, Knot, Nsd])
-def test_all_nodes_follow_a_zone_through_changes_and_a_dead_leader(cluster, kind, tmp_path):
+def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, tmp_path):
     def wait_for(serial: int) -> None:
         wait_until(lambda: {serial_at(each.dns_port) for each in cluster.living} == {serial}, "all have it")
 
-    rng, node, earlier = random.Random(1), cluster.followers()[0], forms(*cluster).count("IXFR")
+    rng, node, earlier = random.Random(1), cluster.followers()[0], transfer_types(*cluster).count("IXFR")
     records = {f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(1_000)}
     set_key(node)
-    with kind(tmp_path, notified=[each.dns_port for each in cluster]) as primary:
+    with server_class(tmp_path, notified=[each.dns_port for each in cluster]) as primary:
         primary.publish(1, records)
         primary.wait_serial(1)
-        done = call(node, "POST", "/primaries", {"primaries": [primary.address], "replace": True})
-        assert (done.status, done.json.get("serial")) == (200, 1), done
-        assert done.json["follows"]["primaries"] == [primary.address]
+        response = call(node, "POST", "/primaries", {"primaries": [primary.address], "replace": True})
+        assert (response.status, response.json.get("serial")) == (200, 1), response
+        assert response.json["follows"]["primaries"] == [primary.address]
         allow_transfers(node)
         for serial in range(2, 21):
             records -= set(rng.sample(sorted(records), rng.randrange(5)))
@@ -101,13 +101,15 @@ def test_all_nodes_follow_a_zone_through_changes_and_a_dead_leader(cluster, kind
     assert f"a copy of that at {HOST}:{primary.port}" in refused.json["reason"]
     metrics = cluster.leader().request("GET", "/metrics").body.decode()
     assert f'aspen_zones_followed_age_seconds{{primaries="{primary.address}",zone="{ZONE}"}} ' in metrics
-    assert forms(*cluster).count("IXFR") > max(earlier, 3 * forms(*cluster).count("AXFR")), forms(*cluster)
+    assert transfer_types(*cluster).count("IXFR") > max(
+        earlier, 3 * transfer_types(*cluster).count("AXFR")
+    ), transfer_types(*cluster)
     assert call(node, "DELETE", "/primaries").json["follows"] is None
     cluster.wait_same_state()
 
 
 def denial(port: int, name: str) -> set[str]:
-    """What proves that a name doesn't exist."""
+    """Return the records that prove that the name doesn't exist."""
     answer = dns.query.tcp(dns.message.make_query(name, "A", want_dnssec=True), HOST, 20, port)
     assert answer.rcode() == dns.rcode.NXDOMAIN
     return {line.lower() for rrset in answer.authority for line in rrset.to_text().splitlines()}
@@ -115,20 +117,20 @@ def denial(port: int, name: str) -> set[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [others.SigningBind, others.SigningKnot, others.HashingKnot])
-def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(kind, node, tmp_path):
-    """The primary counts its serial itself."""
+def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path):
+    """A signing primary manages its own serial, so the test compares contents instead."""
 
     def is_signed() -> bool:
-        """BIND serves a zone that it is still signing. It counts when the apex is in the chain."""
+        """Return True once the apex is in the NSEC chain. BIND serves a zone while still signing it."""
         rows = map(str.split, contents_at(primary.port, signed=True))
         return any(row[0] == ZONE and row[3] in ("nsec", "nsec3param") for row in rows)
 
-    records, differences = [f"h{i} A 192.0.2.{i}" for i in range(100)], forms(node).count("IXFR")
-    with kind(tmp_path, notified=[node.dns_port]) as primary:
+    records, ixfr_count = [f"h{i} A 192.0.2.{i}" for i in range(100)], transfer_types(node).count("IXFR")
+    with server_class(tmp_path, notified=[node.dns_port]) as primary:
         primary.publish(1, records)
         wait_until(lambda: primary.serial() and is_signed(), "the zone is signed", 60)
-        followed = call(node, "POST", "/primaries", {"primaries": [primary.address]})
-        assert (followed.status, followed.json.get("signed")) == (200, True), followed
+        response = call(node, "POST", "/primaries", {"primaries": [primary.address]})
+        assert (response.status, response.json.get("signed")) == (200, True), response
         allow_transfers(node)
         for step in range(2, 6):
             records = [*records[3:], f"x{step} TXT {step}", f"y{step}.sub A 192.0.2.1"]
@@ -137,28 +139,28 @@ def test_a_zone_that_its_primary_signs_is_followed_with_its_signatures(kind, nod
         wait_until(lambda: contents_at(node.dns_port) == contents_at(primary.port, signed=True), "equal")
         for name in (f"a.{ZONE}", f"zz.x3.{ZONE}", f"m.sub.{ZONE}"):
             wait_until(lambda name=name: denial(node.dns_port, name) == denial(primary.port, name), name)
-    assert forms(node).count("IXFR") > differences
+    assert transfer_types(node).count("IXFR") > ixfr_count
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns])
-def test_a_secondary_learns_from_the_catalog_which_zones_there_are(kind, node, tmp_path):
+def test_secondary_discovers_zones_from_the_catalog(server_class, node, tmp_path):
     def create(name: str, text: str) -> None:
         records = [{"name": "www", "type": "TXT", "ttl": 60, "data": [text]}]
         new = {"name": name, "nameservers": ["ns1.other.example."], "records": records}
         assert call(node, "POST", "", new, zone="").status == 201
 
     def wait_for(name: str, text: str) -> None:
-        def has_it() -> bool:
-            with suppress(dns.exception.Timeout):  # it still starts
+        def is_served() -> bool:
+            with suppress(dns.exception.Timeout):  # the secondary is still starting
                 return texts(dns_query(secondary.port, f"www.{name}", "TXT")) == [f'"{text}"']
             return False
 
-        wait_until(has_it, f"{name} is {text} at the secondary", 60)
+        wait_until(is_served, f"{name} is {text} at the secondary", 60)
 
     names = changed, deleted, replaced, kept = [f"member{number}.example." for number in range(4)]
-    with kind(tmp_path, node.dns_port, zone=CATALOG) as secondary:
-        addresses = [HOST] if kind is others.CatalogPowerDns else []
+    with server_class(tmp_path, node.dns_port, zone=CATALOG) as secondary:
+        addresses = [HOST] if server_class is others.CatalogPowerDns else []
         settings = {"transfer_keys": [KEY_NAME], "transfer_acl": addresses, "notify": [secondary.address]}
         create(changed, "first")
         assert call(node, "POST", "/catalog", {"settings": settings}, CATALOG).status == 201

@@ -1,4 +1,4 @@
-"""Ten thousand pieces of garbage at each door: nothing crashes, nothing leaks, and the node still serves."""
+"""Sends thousands of malformed messages to each listener. The node must not crash, leak or stop serving."""
 
 import asyncio
 import socket
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 COUNT = 10_000
 GROWTH_KIB = 16 * 1_024
 BURST = 50
-# What must not stand in a log: garbage from outside is no reason for a stack trace.
+# Strings that must not appear in the log: malformed input never justifies a stack trace.
 ALARMS = ("Traceback", "InvariantViolation", "Segmentation")
 PACKET = sign("garbage=survived")
 QUERIES = dns_queries([PACKET.name(), f"{PACKET.z32}.aspen.local.", "aspen.local.", "other.example."])
@@ -25,7 +25,7 @@ QUERIES = dns_queries([PACKET.name(), f"{PACKET.z32}.aspen.local.", "aspen.local
 
 @pytest.fixture
 def node(single):
-    """The single node; afterwards the same processes must still serve, and have complained of nothing."""
+    """Yield the node. Afterwards, check that the same processes still serve and have logged no crash."""
     (node,) = single
     pid, workers = node.pid, node.workers_alive()
     files = open_files(pid)
@@ -38,8 +38,8 @@ def node(single):
     assert node.put(sign("after=garbage")).status == 204
     assert (node.alive, node.pid, node.workers_alive()) == (True, pid, workers)
     wait_until(lambda: open_files(pid) <= files + 2, "no connection was left open", timeout_s=30)
-    said = node.log()[log_before:]
-    assert not [alarm for alarm in ALARMS if alarm in said], said[-4_000:]
+    new_log = node.log()[log_before:]
+    assert not [alarm for alarm in ALARMS if alarm in new_log], new_log[-4_000:]
 
 
 @contextmanager
@@ -50,18 +50,18 @@ def without_growth(node):
 
 
 def send(port, payloads, pace):
-    """Send datagrams; after every few, `pace` waits for an answer, so that no queue overflows."""
+    """Send datagrams, calling `pace` after each burst to wait for a response so that no queue overflows."""
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
         sender.setblocking(False)
         for number, payload in enumerate(payloads, 1):
-            with suppress(OSError):  # larger than a datagram, or the answer to an earlier one was refused
+            with suppress(OSError):  # too large for a datagram, or an earlier one caused an ICMP error
                 sender.sendto(payload, (HOST, port))
             if number % BURST == 0:
                 assert pace()
 
 
 def send_and_wait(port, octets):
-    """The node must answer or hang up."""
+    """Send the bytes over TCP. The node must respond or close the connection."""
     with socket.create_connection((HOST, port), timeout=30) as connection:
         try:
             connection.sendall(octets)
@@ -70,7 +70,7 @@ def send_and_wait(port, octets):
         except TimeoutError:
             pytest.fail(f"neither answered nor hung up: {octets!r}")
         except OSError:
-            pass  # it hung up: its right
+            pass  # closing the connection is acceptable
 
 
 def test_dns_garbage_over_udp(node):
@@ -89,7 +89,7 @@ def test_dns_garbage_over_udp(node):
 def test_dns_garbage_over_tcp(node):
     with without_growth(node):
         for i, garbage in enumerate(datagrams(3, 1_000, QUERIES)):
-            # Half of them framed rightly, half not.
+            # Half of the messages have a correct length prefix.
             send_and_wait(node.dns_port, (struct.pack("!H", len(garbage)) if i % 2 else b"") + garbage)
 
 
@@ -109,13 +109,13 @@ async def test_garbage_bodies(node):
                 assert response.content_type == "application/json"
                 assert set(await response.json()) >= {"error", "reason"}
 
-    async def throw(queue):
+    async def send_all(queue):
         async with aiohttp.ClientSession() as session:
             await asyncio.gather(*(put(session, queue) for _ in range(16)))
 
-    await throw(bodies(6, COUNT // 5, PACKET.payload))
+    await send_all(bodies(6, COUNT // 5, PACKET.payload))
     with without_growth(node):
-        await throw(bodies(7, COUNT, PACKET.payload))
+        await send_all(bodies(7, COUNT, PACKET.payload))
 
 
 def test_garbage_requests(node):
@@ -126,8 +126,8 @@ def test_garbage_requests(node):
             send_and_wait(node.http_port, request)
 
 
-def test_a_huge_body_is_refused_before_it_is_sent(node):
-    """413 from the announced length alone: the body is never read whole."""
+def test_oversized_body_is_rejected_early(node):
+    """The node returns 413 based on Content-Length, without reading the body."""
     with socket.create_connection((HOST, node.http_port), timeout=30) as connection:
         head = f"PUT {PACKET.path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 1073741824\r\n\r\n"
         connection.sendall(head.encode())

@@ -1,4 +1,4 @@
-"""What a real node says of its health, to those who ask and to a watchdog, while something real is wrong."""
+"""Tests the health endpoints and watchdog notifications of a real node under real faults."""
 
 import select
 import socket
@@ -16,10 +16,10 @@ from tests.support.e2e.processes import wait_until
 
 ZONE = "updates.example."
 RECORDS = 3_900
-"""As many A records as one name can have; with them a message is nearly full."""
+"""The number of A records to add to one name. They nearly fill a DNS message."""
 
 
-def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(tmp_path):
+def test_stuck_worker_fails_the_liveness_probe(tmp_path):
     with running(tmp_path, 1, enter=with_limits(DNS_WORKER_STUCK_MS=1_500)) as (node,):
         wait_until(lambda: node.probe("/healthz").status == 200, "it is alive")
         with node.paused(*node.workers_alive()):
@@ -27,14 +27,14 @@ def test_a_stuck_worker_is_seen_and_the_process_is_not_worth_keeping(tmp_path):
             answer = node.request("GET", "/health")
             assert answer.status == node.request("GET", "/readyz?for=dns").status == 503
             assert "not responding: 0 (of 1)" in answer.json["reason"]
-            told = run_aspen("health", "--addr", node.addr)
-            assert told.returncode == 1
-            assert "not responding" in told.stdout
+            result = run_aspen("health", "--addr", node.addr)
+            assert result.returncode == 1
+            assert "not responding" in result.stdout
         wait_until(lambda: node.probe("/healthz").status == 200, "it is alive again")
 
 
 def fill(node, name):
-    """Add all those records to a name, by one UPDATE (RFC 2136). A busy machine may say SERVFAIL at first."""
+    """Add `RECORDS` records to a name in one UPDATE (RFC 2136), retrying if a busy node returns SERVFAIL."""
     message = dns.update.UpdateMessage(ZONE)
     for number in range(RECORDS):
         message.add(name, 300, "A", f"10.0.{number >> 8}.{number & 255}")
@@ -42,7 +42,7 @@ def fill(node, name):
 
 
 @pytest.mark.long
-def test_full_updates_at_once_leave_a_node_its_signs_of_life(tmp_path):
+def test_concurrent_large_updates_do_not_starve_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "3000000"}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(settings["NOTIFY_SOCKET"])

@@ -1,9 +1,9 @@
-"""Two real iroh endpoints find each other through Aspen's DNS, knowing nothing but the endpoint id.
+"""Tests that two real iroh endpoints find each other through Aspen's DNS, given only an endpoint ID.
 
-iroh's packages look ids up at `_iroh.<z32>.dns.iroh.link.` through the system's resolver. So all of this
-runs in a network namespace, in which port 53 and `/etc/resolv.conf` are ours: a node whose origin is
-`dns.iroh.link.`, and two endpoints without relays, from PyPI (`iroh`) and npm (`@number0/iroh`).
-What the one that listens is reachable at, `aspen pkarr publish` publishes.
+iroh looks up `_iroh.<z32>.dns.iroh.link.` through the system resolver, so the tests run in a network
+namespace where they control port 53 and `/etc/resolv.conf`. It contains a node with the pkarr origin
+`dns.iroh.link.` and two endpoints without NAT relays, from PyPI (`iroh`) and npm (`@number0/iroh`). The
+listening endpoint's address is published with `aspen pkarr publish`.
 """
 
 import json
@@ -28,7 +28,7 @@ INSIDE = 'ip link set lo up && mount --bind "$0" /etc/resolv.conf && echo ready 
 
 @pytest.fixture(scope="module")
 def enter(tmp_path_factory):
-    """How a command begins that is to run in our namespaces, which a waiting process holds open."""
+    """Yield the command prefix that enters the test's namespaces, which an idle process keeps alive."""
     resolv_conf = tmp_path_factory.mktemp("iroh") / "resolv.conf"
     resolv_conf.write_text("nameserver 127.0.0.1\noptions timeout:2 attempts:2\n")
     for new, same in (([], []), (["--user", "--map-root-user"], ["--user", "--preserve-credentials"])):
@@ -42,7 +42,7 @@ def enter(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def node(enter, tmp_path_factory):
-    """In the namespace, on DNS's own port."""
+    """Yield a node that serves DNS on port 53 inside the namespace."""
     node = NodeProcess(1, tmp_path_factory.mktemp("inside") / "node")
     node.init, node.dns_port, node.settings = True, 53, {"ASPEN_DNS_SERVER_ORIGINS": "dns.iroh.link."}
     command, ready = [*enter, *node.command()], [*enter, "curl", "-sf", f"{node.addr}/readyz"]
@@ -54,7 +54,7 @@ def node(enter, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def endpoints(enter):
-    """How the endpoint programs are started, by the package registry that they are from."""
+    """Return the command of each endpoint program, keyed by its package registry."""
     pytest.importorskip("iroh")
     return {
         "PyPI": [*enter, sys.executable, HERE / "iroh_endpoint.py"],
@@ -79,13 +79,13 @@ def test_two_iroh_endpoints_connect_by_endpoint_id_alone(enter, node, endpoints,
         assert up["id"] == identity.endpoint_id.hex()
         publish = [*enter, *ASPEN, "pkarr", "publish", "--key", key_file, "--addr", node.addr]
         subprocess.run([*publish, f"_iroh TXT addr={up['bound']}"], check=True, timeout=60)
-        said = connect(endpoints[dialler], up["id"])
-        assert (said.get("answer"), said.get("remote")) == ("heard: by id alone", up["id"]), said
-        assert said["paths"]  # not always the address published: once connected, they tell each other of more
-        assert json.loads(endpoint.stdout.readline()) == {"heard": "by id alone", "remote": said["id"]}
+        report = connect(endpoints[dialler], up["id"])
+        assert (report.get("answer"), report.get("remote")) == ("heard: by id alone", up["id"]), report
+        assert report["paths"]  # may differ from the published address, as connected endpoints exchange more
+        assert json.loads(endpoint.stdout.readline()) == {"heard": "by id alone", "remote": report["id"]}
 
 
 @pytest.mark.parametrize("dialler", ["PyPI", "npm"])
-def test_an_id_that_published_nothing_is_not_found(node, endpoints, dialler):
-    """So the connections above are Aspen's doing, and not some other way that endpoints find each other."""
+def test_unpublished_endpoint_id_is_not_found(node, endpoints, dialler):
+    """This control shows that the endpoints above connect through Aspen and not by another mechanism."""
     assert [*connect(endpoints[dialler], Identity.generate().endpoint_id.hex())] == ["error"]

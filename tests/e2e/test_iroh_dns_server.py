@@ -1,5 +1,4 @@
-"""Packets move from the real iroh-dns-server by the command in docs/how-to/migrate.md, and are answered
-alike."""
+"""Migrates packets from a real iroh-dns-server as in docs/how-to/migrate.md, and compares the answers."""
 
 import os
 import re

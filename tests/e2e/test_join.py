@@ -1,4 +1,4 @@
-"""`aspen cluster join`: one command on a new machine, killed at will, turned away with a code."""
+"""Tests `aspen cluster join`, including crashes during the join and rejected tickets."""
 
 import socket
 from pathlib import Path
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.long
 
 
 class Newcomer(NodeProcess):
-    """A machine that is told a ticket and nothing else; its log is what the command prints."""
+    """A node that is configured with only a ticket. Its log is the output of the command."""
 
     def __init__(self, data_dir: Path, ticket: str, *arguments: str) -> None:
         super().__init__(0, data_dir)
@@ -31,8 +31,10 @@ class Newcomer(NodeProcess):
         return {k: v for k, v in super().environment().items() if k not in ("ASPEN_COOKIE", "ASPEN_PEERS")}
 
     def gives_up(self, says: str) -> None:
-        done = run_aspen(*self.command()[len(ASPEN) :], environment=self.environment())
-        assert (done.returncode, says in done.stderr, "Traceback" in done.stderr) == (2, True, False), done
+        result = run_aspen(*self.command()[len(ASPEN) :], environment=self.environment())
+        assert (result.returncode, says in result.stderr, "Traceback" in result.stderr) == (2, True, False), (
+            result
+        )
 
     def says(self, line: str, since: int = 0) -> None:
         wait_until(lambda: line in self.log()[since:] or not self.alive, f"it says {line!r}", 60)
@@ -41,7 +43,7 @@ class Newcomer(NodeProcess):
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory):
-    """A node with some state that its log doesn't have any more, so that newcomers need a snapshot."""
+    """Yield a single node with a compacted log, so that joining nodes need a snapshot."""
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "1", "ASPEN_IROH_ENABLE_MDNS": "false"}
     with running(tmp_path_factory.mktemp("home"), 1, settings=settings) as cluster:
         for i in range(RAFT_COMPACT_ENTRIES + 64):
@@ -51,12 +53,12 @@ def home(tmp_path_factory):
         yield cluster
 
 
-def ticket_of(home: Cluster, query: str = "?signed=true") -> str:
+def create_ticket(home: Cluster, query: str = "?signed=true") -> str:
     return home.node(1).request("GET", f"/cluster-ticket{query}").json["ticket"]
 
 
-def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp_path):
-    newcomer = Newcomer(tmp_path / "new", ticket_of(home))
+def test_interrupted_join_resumes_as_the_same_member(home, tmp_path):
+    newcomer = Newcomer(tmp_path / "new", create_ticket(home))
     try:
         for line in ("node(s) of cluster", "admitted as node 2", "of 2 voters"):
             seen = len(newcomer.log())
@@ -69,11 +71,11 @@ def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp
         newcomer.wait_ready(60)
         newcomer.says("node 2 is one of 2 voters")
         assert newcomer.request("GET", "/v1/kv/state/99").status == 200
-        for told in (newcomer.log(), home.node(1).log()):
-            assert newcomer.ticket not in told
-            assert COOKIE not in told
+        for log in (newcomer.log(), home.node(1).log()):
+            assert newcomer.ticket not in log
+            assert COOKIE not in log
         assert newcomer.stop() == 0
-        # It has all in writing: no ticket, no cookie, no node id.
+        # The node has persisted everything, so it restarts without a ticket, cluster secret or node ID.
         newcomer.joins = False
         newcomer.start()
         newcomer.wait_ready(60)
@@ -83,7 +85,7 @@ def test_killed_anywhere_on_the_way_and_started_again_it_is_one_member(home, tmp
 
 
 def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
-    newcomer = Newcomer(tmp_path / "replica", ticket_of(home), "--learner", "--node-id", "9")
+    newcomer = Newcomer(tmp_path / "replica", create_ticket(home), "--learner", "--node-id", "9")
     newcomer.start()
     try:
         newcomer.says("caught up: node 9 is a learner in a cluster of 1 voters")
@@ -93,22 +95,22 @@ def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
         wait_until(lambda: newcomer.resolves(packet), "the replica answers", 30)
         assert home.node(1).roles()[9] == "learner"
         refusals = home.node(1).says("refusals")
-        assert "version" not in refusals, home.node(1).log()  # members dial it while it is still asking
-        assert newcomer.put(sign("written=there")).status == 204  # and takes writes to the leader
+        assert "version" not in refusals, home.node(1).log()  # members dial it while it is still joining
+        assert newcomer.put(sign("written=there")).status == 204  # writes are forwarded to the leader
     finally:
         home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 9}')
         newcomer.end_whatever_is_left()
 
 
-def test_turned_away_it_ends_with_a_message_and_a_code(home, tmp_path):
+def test_rejected_join_exits_with_a_message(home, tmp_path):
     for query in ("?ttl=5", "?signed=true&ttl=0", "?signed=yes", "?signed=true&ttl=604801"):
         assert home.node(1).request("GET", f"/cluster-ticket{query}").status == 400
-    newcomer = Newcomer(tmp_path / "new", ticket_of(home)[:-9])
+    newcomer = Newcomer(tmp_path / "new", create_ticket(home)[:-9])
     newcomer.data_dir = tmp_path / "not there yet"
     newcomer.gives_up("copied whole")
-    newcomer.ticket = ticket_of(home, "")
+    newcomer.ticket = create_ticket(home, "")
     newcomer.gives_up("a plain ticket only locates the cluster")
-    assert not newcomer.data_dir.exists()  # nothing is left lying about
+    assert not newcomer.data_dir.exists()  # no files are left behind
 
     stranger = NodeProcess(9, tmp_path / "stranger", cookie="e2e-another-cookie-entirely")
     environment = stranger.environment() | {"ASPEN_TICKET": newcomer.ticket}
@@ -118,13 +120,13 @@ def test_turned_away_it_ends_with_a_message_and_a_code(home, tmp_path):
     )
 
 
-def test_a_node_that_was_let_in_and_cannot_start_keeps_what_it_was_told(home, tmp_path):
-    newcomer = Newcomer(tmp_path / "new", ticket_of(home), "--node-id", "8", "--learner")
+def test_admitted_node_keeps_its_join_state_if_startup_fails(home, tmp_path):
+    newcomer = Newcomer(tmp_path / "new", create_ticket(home), "--node-id", "8", "--learner")
     newcomer.data_dir = tmp_path / "not there yet"
     with socket.create_server((newcomer.host, newcomer.dns_port)):
         newcomer.gives_up(f"TCP {newcomer.host}:{newcomer.dns_port}: in use by")
-        assert 8 not in home.node(1).roles()  # it has not even asked
-        newcomer.joins = False  # `node run` doesn't look first: what listens may be a moment from its end
+        assert 8 not in home.node(1).roles()  # the port check comes before the join request
+        newcomer.joins = False  # `node run` skips that check, since the port's owner may be about to exit
         newcomer.arguments += ("--ticket", newcomer.ticket)
         newcomer.gives_up(str(newcomer.dns_port))
     home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 8}')

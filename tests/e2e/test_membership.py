@@ -1,4 +1,4 @@
-"""Members come and go while real nodes serve; whoever is gone says so; a replica that lies is found."""
+"""Tests membership changes under load, removed members and the detection of a diverged replica."""
 
 import itertools
 import os
@@ -19,18 +19,18 @@ from tests.support.e2e.load import meanwhile
 from tests.support.e2e.processes import wait_until
 
 THREE_VOTERS = dict.fromkeys((1, 2, 3), "voter")
-learns_soon = with_limits(NODE_REMOVED_MS=200)
-"""The node's process doesn't wait a minute for somebody to add it again."""
+short_removal_grace = with_limits(NODE_REMOVED_MS=200)
+"""Shortens the minute that a removed node waits in case it is added again."""
 
 
 def change(node, *arguments):
-    """The members' roles after `aspen cluster …`."""
+    """Run `aspen cluster …` and return the resulting role of each member."""
     return {each["node_id"]: each["role"] for each in node.told("cluster", *map(str, arguments))["members"]}
 
 
 @pytest.fixture
 def stranger(tmp_path):
-    """Starts a node that knows the cookie, and nobody; it is configured like another one."""
+    """Yield a function that starts a node with the cluster secret, no peers and another node's settings."""
 
     def start(node_id, like):
         node = NodeProcess(node_id, tmp_path / f"stranger-{node_id}", profile=like.profile, workers=0)
@@ -44,17 +44,17 @@ def stranger(tmp_path):
 
 
 @pytest.mark.long
-def test_one_three_five_three_under_load(tmp_path, stranger):
-    """Nothing acknowledged is lost, and no write waits for an election, which would take a minute."""
+def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
+    """No acknowledged write is lost, and no write waits for an election, which would take a minute here."""
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "50000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "60000"}
     acknowledged, numbers = set(), itertools.count()
 
     def write():
-        number, began, through = next(numbers), time.monotonic(), serving
-        status = through[number % len(through)].request("PUT", f"/v1/kv/load-{number}", b"v").status
+        number, start_s, targets = next(numbers), time.monotonic(), serving
+        status = targets[number % len(targets)].request("PUT", f"/v1/kv/load-{number}", b"v").status
         if status == 200:
             acknowledged.add(b"load-%d" % number)
-        assert status == 200 or time.monotonic() - began < RAFT_PROPOSE_MS / 1_000, "a write was forgotten"
+        assert status == 200 or time.monotonic() - start_s < RAFT_PROPOSE_MS / 1_000, "a write was forgotten"
 
     def wait_written():
         goal = len(acknowledged) + 20
@@ -73,13 +73,13 @@ def test_one_three_five_three_under_load(tmp_path, stranger):
                 cluster.wait_ready()
                 wait_written()
             assert cluster.leader() is nodes[0]
-            gone, serving = nodes[:2], nodes[2:]  # no new writes go to those who leave
+            removed, serving = nodes[:2], nodes[2:]  # stop sending writes to the departing members
             assert change(nodes[3], "change-membership", 3, 4, 5) == dict.fromkeys((3, 4, 5), "voter")
             wait_written()
         assert nodes[2].told("cluster", "check")["alike"] is True
         for node in serving:
             assert acknowledged <= node.tables()["kv"].keys()
-        for node in gone:
+        for node in removed:
             node.wait_removed()
             for path in ("/readyz", "/readyz?for=dns", "/health"):
                 assert node.request("GET", path).status == 503
@@ -88,44 +88,44 @@ def test_one_three_five_three_under_load(tmp_path, stranger):
 
 
 @pytest.mark.long
-def test_a_member_whose_data_is_set_back_is_removed_told_so_and_comes_back_as_another(tmp_path, stranger):
+def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "1000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "1200"}
     with running(tmp_path, 3, workers=0, settings=settings) as cluster:
-        leader, (other, gone) = cluster.leader(), cluster.followers()
-        gone.stop()
-        shutil.copytree(gone.data_dir, tmp_path / "copy")
+        leader, (other, removed) = cluster.leader(), cluster.followers()
+        removed.stop()
+        shutil.copytree(removed.data_dir, tmp_path / "copy")
         cluster.restore()
         for _ in range(5):
-            assert gone.request("PUT", "/v1/kv/k", b"v").status == 200
-        gone.stop()
-        shutil.rmtree(gone.data_dir)
-        (tmp_path / "copy").rename(gone.data_dir)
-        gone.start()
-        assert gone.process.wait(60) == Exit.NO_MEMBER
-        assert "data was rolled back" in gone.log()
-        assert "delete its data directory" in gone.log()
-        assert "Traceback" not in gone.log()
+            assert removed.request("PUT", "/v1/kv/k", b"v").status == 200
+        removed.stop()
+        shutil.rmtree(removed.data_dir)
+        (tmp_path / "copy").rename(removed.data_dir)
+        removed.start()
+        assert removed.process.wait(60) == Exit.NO_MEMBER
+        assert "data was rolled back" in removed.log()
+        assert "delete its data directory" in removed.log()
+        assert "Traceback" not in removed.log()
 
-        assert gone.node_id not in change(other, "remove", gone.node_id)
-        gone.start()
-        gone.wait_removed()
-        assert "another member" in gone.log()
+        assert removed.node_id not in change(other, "remove", removed.node_id)
+        removed.start()
+        removed.wait_removed()
+        assert "another member" in removed.log()
         wait_until(lambda: leader.says("refusals").get("removed"), "the refusal is counted")
         term = leader.says("term")
-        gone.stop()
-        gone.enter = learns_soon
-        gone.start()
-        assert gone.process.wait(60) == Exit.NO_MEMBER
-        assert "this node was removed from its cluster. To use this machine again" in gone.log()
+        removed.stop()
+        removed.enter = short_removal_grace
+        removed.start()
+        assert removed.process.wait(60) == Exit.NO_MEMBER
+        assert "this node was removed from its cluster. To use this machine again" in removed.log()
 
-        # Its machine, wiped: another key under the same node id.
-        anew = cluster.nodes[cluster.nodes.index(gone)] = stranger(gone.node_id, leader)
-        change(other, "add-learner", anew.as_peer)
-        assert change(anew, "promote", anew.node_id) == THREE_VOTERS
-        assert anew.request("PUT", "/v1/kv/k", b"v").status == 200
+        # The machine is wiped and rejoins with a new key under the same node ID.
+        replacement = cluster.nodes[cluster.nodes.index(removed)] = stranger(removed.node_id, leader)
+        change(other, "add-learner", replacement.as_peer)
+        assert change(replacement, "promote", replacement.node_id) == THREE_VOTERS
+        assert replacement.request("PUT", "/v1/kv/k", b"v").status == 200
         assert leader.says("term") == term
 
-        # A learner never stands for election: it finds out when it knocks.
+        # A learner never campaigns, so it learns of its removal when it reconnects.
         learner = stranger(4, leader)
         change(leader, "add-learner", learner.as_peer)
         added = leader.says("commit_index")
@@ -134,12 +134,12 @@ def test_a_member_whose_data_is_set_back_is_removed_told_so_and_comes_back_as_an
         change(leader, "remove", 4)
         learner.start()
         learner.wait_removed()
-        change(other, "transfer-leader", anew.node_id)
-        assert cluster.leader() is anew
+        change(other, "transfer-leader", replacement.node_id)
+        assert cluster.leader() is replacement
         assert leader.request("PUT", "/v1/kv/k", b"w").status == 200
 
 
-def test_a_cluster_is_founded_from_the_outside_and_finds_a_replica_that_differs(tmp_path):
+def test_bootstrap_by_command_and_divergence_check(tmp_path):
     with running(tmp_path, 3, workers=0, found=False) as cluster:
         one, two, three = cluster
         assert one.told("cluster", "promote", "2", code=1)["error"] == "not_initialized"
@@ -154,22 +154,25 @@ def test_a_cluster_is_founded_from_the_outside_and_finds_a_replica_that_differs(
         assert answer["alike"] is True
         assert len({member["hash"] for member in answer["members"]}) == 1
 
-        liar = cluster.followers()[0]
-        liar.stop()
-        with closing(Store.open(liar.data_dir)) as store, store.write() as txn:  # as a broken disk might
+        corrupted = cluster.followers()[0]
+        corrupted.stop()
+        with (
+            closing(Store.open(corrupted.data_dir)) as store,
+            store.write() as txn,
+        ):  # simulate disk corruption
             value = txn.get(b"key-2", db=store.tables["kv"])
             txn.put(b"key-2", value[:-1] + bytes([value[-1] ^ 1]), db=store.tables["kv"])
         cluster.leader().told("cluster", "check", "--timeout", "1", code=4)
-        liar.start()
-        liar.wait_answers()  # it isn't ready once it knows that it has diverged
+        corrupted.start()
+        corrupted.wait_answers()  # a node that knows it has diverged is not ready
         cluster.leader()
         for node in cluster:
             members = node.told("cluster", "check", code=1)["members"]
-            assert [each["node_id"] for each in members if each["state"] == "differs"] == [liar.node_id]
+            assert [each["node_id"] for each in members if each["state"] == "differs"] == [corrupted.node_id]
 
 
-def dies_in_the_move():
-    learns_soon()
+def crash_while_archiving():
+    short_removal_grace()
     replace = os.replace
 
     def killed(source, target):
@@ -181,12 +184,12 @@ def dies_in_the_move():
 
 
 @pytest.mark.long
-def test_a_voter_that_was_removed_while_it_was_away_joins_anew(tmp_path):
+def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
     settings = {"ASPEN_AUTO_CLUSTER": "3", "ASPEN_REPLACE_AFTER_SECS": "1800"}
     with running(tmp_path, 3, workers=0, found=False, settings=settings) as cluster:
         cluster.wait_ready()
         member, _, away = cluster
-        for name, away.enter in (("killed", dies_in_the_move), ("whole", learns_soon)):
+        for name, away.enter in (("killed", crash_while_archiving), ("whole", short_removal_grace)):
             key = (away.data_dir / "identity.key").read_text()
             assert member.request("PUT", f"/v1/kv/{name}", b"v").status == 200
             cluster.wait_caught_up()
@@ -207,4 +210,4 @@ def test_a_voter_that_was_removed_while_it_was_away_joins_anew(tmp_path):
             assert (away.data_dir / "identity.key").read_text() != key
             with closing(Store.open(folder, read_only=True)) as former, former.read() as txn:
                 assert txn.get(name.encode(), db=former.tables["kv"])
-            (folder / "identity.key").unlink()  # nobody needs it, and the node starts again without it
+            (folder / "identity.key").unlink()  # the node must restart without the archived key

@@ -1,4 +1,4 @@
-"""The metrics of a whole node move by what was asked; their page, the alerts and the dashboard fit them."""
+"""Tests a node's metrics, and checks that the manual, the alerts and the Grafana dashboard match them."""
 
 import asyncio
 import json
@@ -33,7 +33,7 @@ DOCUMENTED = {name: (kind, set(re.findall(r"`(\w+)`", labels))) for name, kind, 
 
 
 class Scrape:
-    """What `/metrics` says now. Called with a sample's name and labels, it gives the value."""
+    """One scrape of `/metrics`. Call it with a sample's name and labels to get the value."""
 
     def __init__(self, http_port: int) -> None:
         answer = http_request(http_port, "GET", "/metrics")
@@ -48,10 +48,10 @@ class Scrape:
         return value
 
     def check_form(self) -> set[str]:
-        """Types and labels are the documented ones, names and help as Prometheus has them. The names."""
+        """Check the metrics against the manual and with promtool, and return their names."""
         if shutil.which("promtool"):
-            done = subprocess.run(["promtool", "check", "metrics"], input=self.page, capture_output=True)
-            assert (done.returncode, done.stdout + done.stderr) == (0, b"")
+            result = subprocess.run(["promtool", "check", "metrics"], input=self.page, capture_output=True)
+            assert (result.returncode, result.stdout + result.stderr) == (0, b"")
         named = {family.name + "_total" * (family.type == "counter"): family for family in self.families}
         for name, family in named.items():
             kind, labels = DOCUMENTED[name]
@@ -60,7 +60,7 @@ class Scrape:
         return set(named)
 
 
-def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
+def check_counters(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     wait_until(lambda: http_request(http_port, "GET", "/readyz").status == 200, "the node is ready")
     before = Scrape(http_port)
     for name in ("aspen_pkarr_rate_limited_total", "aspen_raft_proposal_failures_total"):
@@ -75,24 +75,24 @@ def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     missing = dns.message.make_query(f"absent.{name}", "TXT")
     unknown_edns = dns.message.make_query(name, "TXT", use_edns=1)
     queries = {"NOERROR": query, "NXDOMAIN": missing, "BADVERS": unknown_edns}
-    asked = {("udp", "NOERROR"): 5, ("udp", "NXDOMAIN"): 2, ("udp", "BADVERS"): 2}
-    asked |= {("tcp", "NOERROR"): 2, ("tcp", "NXDOMAIN"): 1, ("tcp", "BADVERS"): 1}
-    for (transport, rcode), count in asked.items():
+    expected = {("udp", "NOERROR"): 5, ("udp", "NXDOMAIN"): 2, ("udp", "BADVERS"): 2}
+    expected |= {("tcp", "NOERROR"): 2, ("tcp", "NXDOMAIN"): 1, ("tcp", "BADVERS"): 1}
+    for (transport, rcode), count in expected.items():
         for _ in range(count):
             answer = getattr(dns.query, transport)(queries[rcode], HOST, timeout=30, port=dns_port)
             assert texts(answer) == (list(packet.texts) if rcode == "NOERROR" else [])
     assert http_request(http_port, "GET", f"/resolve?name={name}&type=TXT").status == 200
     dns.query.tls(query, HOST, timeout=30, port=https.dot_port, verify=False)
     dns.query.quic(query, HOST, timeout=30, port=https.doq_port, verify=False)
-    asked |= {(transport, "NOERROR"): 1 for transport in ("https", "tls", "quic")}
+    expected |= {(transport, "NOERROR"): 1 for transport in ("https", "tls", "quic")}
 
     def counted() -> dict[tuple[str, str], float]:
         samples = Scrape(http_port).samples("aspen_dns_queries_total")
         return {(one.labels["transport"], one.labels["rcode"]): one.value for one in samples if one.value}
 
-    wait_until(lambda: counted() == asked, "the UDP worker has published its counters", 30, 0.2)
+    wait_until(lambda: counted() == expected, "the UDP worker has published its counters", 30, 0.2)
     after = Scrape(http_port)
-    for (transport, rcode), count in asked.items():
+    for (transport, rcode), count in expected.items():
         name, labels = "aspen_dns_response_seconds", {"transport": transport, "rcode": rcode}
         assert after(f"{name}_count", **labels) == after(f"{name}_bucket", **labels, le="+Inf") == count
         assert 0 < after(f"{name}_sum", **labels) < 5 * count
@@ -112,23 +112,23 @@ def ask_and_count(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     assert 0 <= free < used < mapped
     assert after("aspen_dns_udp_ready_replies_total") > 0
     assert after("aspen_dns_worker_open_fds", worker="0") > 0 < after("process_open_fds")
-    of_acme = {name for name in DOCUMENTED if name.startswith("aspen_acme_")}  # they need a CA
-    assert after.check_form() == DOCUMENTED.keys() - of_acme - {"aspen_relay_info"}
+    acme_names = {name for name in DOCUMENTED if name.startswith("aspen_acme_")}  # these need a CA
+    assert after.check_form() == DOCUMENTED.keys() - acme_names - {"aspen_relay_info"}
     assert len(DOCUMENTED) == len(ROWS)
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # dnspython forgets a socket
-async def test_every_transport_counts_what_it_answered(tmp_path):
-    """Of a node with all that can be switched on and needs nobody else."""
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # dnspython leaks a socket
+async def test_queries_are_counted_per_transport(tmp_path):
+    """The node has every feature enabled that needs no external service."""
     https = HttpsConfig(port=free_port(), dot_port=free_port(), doq_port=free_port())
     dht = {"enable_dht_fallback": True, "dht_bootstrap_nodes": [f"{HOST}:{free_port()}"]}
     parts = {"workers": 1, "https_config": https, "dns_port": (dns_port := free_port()), **dht}
     async with real_node(tmp_path, dns=parts) as node:
-        await asyncio.to_thread(ask_and_count, node.http.address[1], dns_port, https)
+        await asyncio.to_thread(check_counters, node.http.address[1], dns_port, https)
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
-def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
+def test_standalone_nat_relay_exports_the_documented_metrics(tmp_path):
     chain, key, port = tmp_path / "chain", tmp_path / "key", free_port()
     make = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost"
     subprocess.run([*make.split(), "-out", chain, "-keyout", key], check=True)
@@ -136,21 +136,21 @@ def test_a_relay_by_itself_tells_what_the_page_says(tmp_path):
     with running_relay(tmp_path / "log", *options):
         wait_until(lambda: is_listening(port), "it serves metrics")
         scrape = Scrape(port)
-    of_relays = {name for name in DOCUMENTED if name.startswith(("process_", "aspen_tls_", "aspen_relay_"))}
-    assert scrape.check_form() == of_relays - {"aspen_relay_connected"}
+    relay_names = {name for name in DOCUMENTED if name.startswith(("process_", "aspen_tls_", "aspen_relay_"))}
+    assert scrape.check_form() == relay_names - {"aspen_relay_connected"}
 
 
-def test_a_leader_tells_what_its_followers_have(cluster):
+def test_leader_exports_follower_progress(cluster):
     cluster.wait_caught_up()
     leader = cluster.leader()
     port = leader.http_port
     for follower in cluster.followers():
-        peer, own = str(follower.node_id), Scrape(follower.http_port)
+        peer, follower_scrape = str(follower.node_id), Scrape(follower.http_port)
         wait_until(lambda peer=peer: Scrape(port)("aspen_raft_peer_lag_entries", peer=peer) == 0, "no lag")
         assert Scrape(port)("aspen_raft_peer_match_index", peer=peer) > 0
-        assert own.samples("aspen_raft_peer_match_index") == []
-        assert own("aspen_raft_leader_id") == leader.node_id
-        assert own("aspen_quic_connections", protocol="aspen-raft/1") > 0
+        assert follower_scrape.samples("aspen_raft_peer_match_index") == []
+        assert follower_scrape("aspen_raft_leader_id") == leader.node_id
+        assert follower_scrape("aspen_quic_connections", protocol="aspen-raft/1") > 0
     assert Scrape(port).check_form()
 
 
@@ -158,7 +158,7 @@ def test_a_leader_tells_what_its_followers_have(cluster):
 
 
 def queries() -> Iterator[tuple[str, list[str]]]:
-    """Each query, with the labels that are shown of its result."""
+    """Yield each PromQL query together with the labels that its annotation or legend uses."""
     for rule in RULES:
         yield rule["expr"], re.findall(r"\$labels\.(\w+)", json.dumps(rule["annotations"]))
     board = json.loads(DASHBOARD.read_text())
@@ -166,26 +166,26 @@ def queries() -> Iterator[tuple[str, list[str]]]:
         query = target["expr"].replace("$__rate_interval", "5m")
         yield query, re.findall(r"{{(\w+)}}", target["legendFormat"])
     for variable in board["templating"]["list"]:
-        if asked := re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]):
-            yield asked[1], [asked[2]]
+        if expected := re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]):
+            yield expected[1], [expected[2]]
 
 
-def parts_of(node) -> Iterator:
+def walk(node) -> Iterator:
     yield node
     for name in ("expr", "lhs", "rhs", "args", "param", "vector_selector", "modifier", "matching"):
         found = getattr(node, name, None)
         for child in found if isinstance(found, list) else filter(None, [found]):
-            yield from parts_of(child)
+            yield from walk(child)
 
 
-def test_alerts_and_dashboard_ask_for_series_and_labels_that_there_are():
+def test_alerts_and_dashboard_use_existing_series_and_labels():
     series = {"up": set()}
     for name, (kind, labels) in DOCUMENTED.items():
         ends = {"_count": (), "_sum": (), "_bucket": ("le",)} if kind == "histogram" else {"": ()}
         series |= {name + end: {*labels, *more} for end, more in ends.items()}
     assert len(list(queries())) > 60
     for query, used in queries():
-        parts = list(parts_of(promql_parser.parse(query)))
+        parts = list(walk(promql_parser.parse(query)))
         selectors = [part for part in parts if isinstance(part, promql_parser.VectorSelector)]
         used += [label for part in parts for label in getattr(part, "labels", None) or ()]
         used += [matcher.name for selector in selectors for matcher in selector.matchers.matchers]
@@ -193,7 +193,7 @@ def test_alerts_and_dashboard_ask_for_series_and_labels_that_there_are():
         assert set(used) <= {"job", "instance"}.union(*(series[each.name] for each in selectors)), query
 
 
-def test_the_dashboard_is_what_its_script_makes_and_no_panel_lies_on_another():
+def test_dashboard_is_fresh_and_panels_do_not_overlap():
     script = runpy.run_path(str(DASHBOARD.with_name("dashboard.py")))
     assert DASHBOARD.read_text() == script["render"](), "run python deploy/grafana/dashboard.py"
     places = [panel["gridPos"] for panel in script["build_dashboard"]()["panels"]]
@@ -202,7 +202,7 @@ def test_the_dashboard_is_what_its_script_makes_and_no_panel_lies_on_another():
 
 
 @pytest.mark.long
-def test_every_alert_says_what_to_do_and_fires_when_it_should():
+def test_every_alert_is_annotated_and_fires():
     groups = yaml.safe_load(ALERT_TESTS.read_text())["tests"]
     tests = [each for group in groups for each in group["promql_expr_test"]]
     fired = {sample["labels"] for test in tests for sample in test["exp_samples"]}

@@ -1,4 +1,4 @@
-"""A store of version 0.1.0, which has the Raft log in LMDB, is taken over whole."""
+"""Tests the migration of a 0.1.0 data directory, which keeps the Raft log in LMDB."""
 
 import itertools
 import json
@@ -27,7 +27,7 @@ from tests.support.state.state_member import Member as State
 KEY, START, APPLIED, LAST = b"k" * 32, 511, 700, 720
 KEYS = {1: KEY, 2: b"l" * 32}
 
-# Programs for `run`, in the words of the version that runs them.
+# Programs for `run`. Each uses the API of the version that runs it.
 WRITE = f"""
 from aspen.raft.envelope import seal
 from aspen.raft.messages import ConfState, Entry, EntryKind, HardState
@@ -70,7 +70,7 @@ newest = log.entries(701, 721, 1 << 40)[-1]
 print(log.first_index(), log.last_index(), log.applied_index, newest.data.count(b"v"))
 assert LmdbKv(store).get(b"k700").value == b"v" * 700
 """
-WRITE_ON = """
+WRITE_MORE = """
 from aspen.state.store import Store
 
 store = Store.open(data_dir)
@@ -82,7 +82,7 @@ COMPACT = """
 from aspen.cli.main import app
 app(["node", "compact", "--data-dir", str(data_dir)])
 """
-BREAK_OFF = """
+CRASH_IN_MIGRATION = """
 from aspen.raft.node import storage
 from aspen.state.store.environment import Store
 
@@ -107,7 +107,9 @@ def run(tree, program, data_dir, code=0):
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
-    """The program of version 0.1.0; its folder `node` is a data directory that it has written."""
+    """Return the source tree of 0.1.0. Its subdirectory `node` is a data directory written by that
+    version.
+    """
     _, tree = tree_of(tmp_path_factory.mktemp("released"), released)
     run(tree, WRITE, tree / "node")
     return tree
@@ -132,7 +134,7 @@ def check(data_dir):
             assert txn.stat(store.tables["log"])["entries"] == 0
 
 
-def test_the_log_is_moved_to_files_and_can_be_given_back_to_the_released_version(release, data_dir):
+def test_log_migrates_to_files_and_back(release, data_dir):
     check(data_dir)
     check(data_dir)
     assert "has schema 3; this version reads 2" in run(release, READ, data_dir, code=1).stderr
@@ -140,21 +142,21 @@ def test_the_log_is_moved_to_files_and_can_be_given_back_to_the_released_version
     assert run(release, READ, data_dir).stdout == f"{APPLIED + 1} {LAST} {APPLIED} {LAST}\n"
 
 
-def test_a_stopped_node_that_was_never_upgraded_can_be_recovered(data_dir):
-    told = json.loads(aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", "--json").stdout)
-    assert (told["last_index"], told["applied_index"]) == (LAST, APPLIED)
+def test_unmigrated_node_can_be_recovered(data_dir):
+    report = json.loads(aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", "--json").stdout)
+    assert (report["last_index"], report["applied_index"]) == (LAST, APPLIED)
     with closing(Store.open(data_dir)) as store:
         assert State(store).get(b"k%d" % LAST) is not None
         assert RaftStorage(store).applied_index > LAST
 
 
 @pytest.mark.parametrize("newer", ["this version", pytest.param(WITH_ROOT, marks=pytest.mark.long)])
-def test_what_the_released_version_writes_after_a_return_is_kept(release, data_dir, tmp_path, newer):
-    """Twice there and back. `WITH_ROOT` leaves a file `root` that refers to pages which are then reused."""
+def test_writes_after_a_downgrade_are_kept(release, data_dir, tmp_path, newer):
+    """Upgrade and downgrade twice. `WITH_ROOT` leaves a `root` file that refers to pages reused since."""
     tree = tree_of(tmp_path / "tree", partial(released, newer))[1] if newer == WITH_ROOT else REPOSITORY
-    for leave in (BREAK_OFF, COMPACT):
+    for leave in (CRASH_IN_MIGRATION, COMPACT):
         run(tree, leave, data_dir)
-        run(release, WRITE_ON, data_dir)
+        run(release, WRITE_MORE, data_dir)
         with closing(Store.open(data_dir)) as store:
             assert RaftStorage(store).last_index() == LAST
             with store.read() as txn:
@@ -167,10 +169,10 @@ class Interrupted(Exception):
     pass
 
 
-def test_who_is_interrupted_begins_again(release, tmp_path, monkeypatch):
-    """Ended before each call that changes something."""
+def test_interrupted_migration_restarts(release, tmp_path, monkeypatch):
+    """The migration is interrupted before each of its writes in turn."""
 
-    def ending(call, *arguments, **more):
+    def interruptible(call, *arguments, **more):
         if next(calls) == step:
             raise Interrupted
         return call(*arguments, **more)
@@ -183,22 +185,22 @@ def test_who_is_interrupted_begins_again(release, tmp_path, monkeypatch):
             patch.setattr(storage, "RAFT_LOG_RECORD_BYTES", 20_000)
             for module, names in changing.items():
                 for name in names:
-                    patch.setattr(module, name, partial(ending, getattr(module, name)))
+                    patch.setattr(module, name, partial(interruptible, getattr(module, name)))
             RaftStorage(store)
         check(data_dir)
-        if next(calls) <= step:  # it came to its end
+        if next(calls) <= step:  # the migration ran to completion
             break
     assert step > 8
 
 
-def test_a_damaged_entry_stops_the_move_and_the_store_stays_as_it_was(data_dir):
+def test_corrupt_entry_aborts_the_migration_without_changes(data_dir):
     key = LAST.to_bytes(8, "big")
     with closing(Store.open(data_dir)) as store:
         with store.write() as txn:
-            whole = txn.get(key, db=store.tables["log"])
-            txn.put(key, whole[:-1] + b"x", db=store.tables["log"])
+            intact = txn.get(key, db=store.tables["log"])
+            txn.put(key, intact[:-1] + b"x", db=store.tables["log"])
         with pytest.raises(StorageError, match=f"log entry {LAST} is corrupt"):
             RaftStorage(store)
         with store.write() as txn:
-            txn.put(key, whole, db=store.tables["log"])
+            txn.put(key, intact, db=store.tables["log"])
     check(data_dir)

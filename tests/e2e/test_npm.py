@@ -1,4 +1,4 @@
-"""The real npm client of pkarr publishes to our relay, reads back what it wrote, and dig shows it."""
+"""Tests that the real npm pkarr client can publish and read packets, and that DNS serves them."""
 
 import json
 import subprocess
@@ -14,7 +14,7 @@ SCRIPT = SUPPORT / "e2e/js/publish.mjs"
 
 
 def client(relay: str, *arguments: str) -> dict:
-    """What the npm client says after one run."""
+    """Run the npm client once and return its JSON output."""
     command = ["node", SCRIPT, npm.installed("pkarr@1.3.0"), relay, *arguments]
     return json.loads(subprocess.check_output(command, timeout=60))
 
@@ -24,8 +24,8 @@ def test_the_npm_client_publishes_at_both_paths_and_reads_back(node):
     owner = Identity.generate()
     for prefix in ("", "/pkarr"):
         text = f"relay=https://npm.example.{prefix}"
-        said = client(node.addr + prefix, owner.seed.hex(), text)
-        assert (said["status"], said["identical"], said["records"]) == (204, True, [text])
+        report = client(node.addr + prefix, owner.seed.hex(), text)
+        assert (report["status"], report["identical"], report["records"]) == (204, True, [text])
         assert texts(node.dig(f"{owner.z32}.aspen.local.", "A"), "A") == ["192.0.2.7"]
         assert texts(node.dig(f"_iroh.{owner.z32}.aspen.local.")) == [f'"{text}"']
     assert client(node.addr, "--resolve", owner.endpoint_id.hex())["records"] == [text]

@@ -1,4 +1,4 @@
-"""nsupdate and dig, ISC's own tools, change and read a zone of ours (RFC 2136, RFC 8945)."""
+"""Tests dynamic updates and zone transfers with ISC's nsupdate and dig (RFC 2136, RFC 8945)."""
 
 import base64
 import shutil
@@ -37,25 +37,27 @@ def texts(port: int, name: str, rrtype: str) -> list[str]:
 
 
 def update(port: int, commands: str, *options: str, fails: str = "", key: str | None = KEY_ARGUMENT) -> int:
-    """`@` stands for the zone. How far the serial has moved."""
+    """Send an update in which `@` stands for the zone, and return the increase of the serial."""
     before = serial_of(port)
-    done = nsupdate(port, commands.replace("@", ZONE), *options, key=key)
-    assert (done.returncode, fails in done.stderr + done.stdout) == (2 if fails else 0, True), done.stderr
+    result = nsupdate(port, commands.replace("@", ZONE), *options, key=key)
+    assert (result.returncode, fails in result.stderr + result.stdout) == (2 if fails else 0, True), (
+        result.stderr
+    )
     return serial_of(port) - before
 
 
 @pytest.mark.parametrize("options", [(), ("-v",)], ids=["udp", "tcp"])
-def test_what_is_added_is_there_and_what_is_deleted_gone(port, options):
-    for commands, rrtype, left in (
+def test_add_and_delete(port, options):
+    for commands, rrtype, remaining in (
         ("add x.@ A 192.0.2.1\nadd x.@ A 192.0.2.2\nadd x.@ MX 5 www", "A", ["192.0.2.1", "192.0.2.2"]),
         ("del x.@ A 192.0.2.1", "A", ["192.0.2.2"]),
         ("del x.@ MX", "MX", []),
-        ("del x.@", "TXT", ['"wild" "card"']),  # the zone's wildcard takes over where the name is no more
+        ("del x.@", "TXT", ['"wild" "card"']),  # the wildcard matches once the name is deleted
     ):
-        assert (update(port, commands, *options), texts(port, "x", rrtype)) == (1, left)
+        assert (update(port, commands, *options), texts(port, "x", rrtype)) == (1, remaining)
 
 
-def test_an_update_passes_only_if_its_prerequisites_hold_and_all_is_in_the_zone_section_3_2(port):
+def test_prerequisites_and_zone_check_rfc2136_3_2(port):
     for line, rcode in {
         "prereq yxdomain nobody.@": "NXDOMAIN",
         "prereq nxdomain www.@": "YXDOMAIN",
@@ -71,17 +73,17 @@ def test_an_update_passes_only_if_its_prerequisites_hold_and_all_is_in_the_zone_
     assert texts(port, "new", "A") == ["192.0.2.3"]
 
 
-def test_what_rfc_2136_says_to_ignore_is_ignored_section_3_4_2(port):
+def test_ignored_updates_rfc2136_3_4_2(port):
     assert update(port, "add alias.@ A 192.0.2.1\nadd www.@ CNAME a.example.\ndel @ SOA\ndel @ NS") == 0
     assert texts(port, "alias", "CNAME") == [f"www.{ZONE}"]
 
 
-def test_an_update_as_long_as_a_message_is_one_change(port):
+def test_maximum_size_update_is_one_change(port):
     assert update(port, "\n".join(f"add many-{i}.@ A 192.0.2.1" for i in range(1_200)), "-v") == 1
     assert texts(port, "many-1199", "A") == ["192.0.2.1"]
 
 
-def test_only_the_key_changes_the_zone_and_is_answered_signed_rfc8945_5(port):
+def test_updates_require_the_key_and_responses_are_signed_rfc8945_5(port):
     wrong = base64.b64encode(b"some other secret, of 32 octets.").decode()
     keys = {"BADKEY": f"hmac-sha256:nobody.:{wrong}", "BADSIG": f"hmac-sha256:{KEY_NAME}:{wrong}"}
     keys["REFUSED"] = None
@@ -99,8 +101,8 @@ def test_dig_transfers_by_axfr_and_ixfr_with_a_key(port):
 
     serial = serial_of(port)
     update(port, "add ixfr.@ A 192.0.2.1")
-    for held, count in ((serial, 5), (serial + 1, 1)):
-        answer = dig(f"IXFR={held}", "+noall", "+answer")
+    for client_serial, count in ((serial, 5), (serial + 1, 1)):
+        answer = dig(f"IXFR={client_serial}", "+noall", "+answer")
         assert len([line for line in answer.splitlines() if line and line[0] != ";"]) == count, answer
     assert all(each in dig("AXFR") for each in ("XFR size", "TSIG"))
     assert "Transfer failed" in dig("AXFR", key=KEY_ARGUMENT[:-4] + "AAA=")
@@ -108,5 +110,5 @@ def test_dig_transfers_by_axfr_and_ixfr_with_a_key(port):
 
 @pytest.mark.long
 @pytest.mark.parametrize("port", [600], ids=["its clock is ahead"], indirect=True)
-def test_badtime_is_told_where_the_clocks_differ_rfc8945_5_2_3(port):
+def test_clock_skew_gives_badtime_rfc8945_5_2_3(port):
     assert update(port, "add late.@ A 192.0.2.1", fails="BADTIME") == 0

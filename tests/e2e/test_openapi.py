@@ -1,5 +1,7 @@
-"""A real node asked what its OpenAPI document says can be asked, and what it says can't: every answer is
-one the document describes, none is a server error, and the node is as well as before."""
+"""Fuzzes a real node with valid and invalid requests generated from its OpenAPI document.
+
+Every response must match the document, none may be a server error, and the node must stay healthy.
+"""
 
 from itertools import product
 
@@ -15,38 +17,38 @@ from schemathesis.specs.openapi import checks
 from tests.support.e2e.cluster import running
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
-EXAMPLES = 4  # of each operation, good ones and bad ones
-LEFT_OUT = r"watch|/v1/cluster/(?!status)"
-"""Streams that don't end, and what would take the node out of its cluster of one."""
+EXAMPLES = 4  # per operation, for both valid and invalid requests
+EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"
+"""Endless streams, and operations that would remove the node from its cluster."""
 
 
 @schemathesis.serializer("application/dns-message")
 def octets(_context: object, value: object) -> object:
-    """As they are: the library doesn't know the type."""
+    """Send the bytes unchanged. Schemathesis has no serializer for this media type."""
     return getattr(value, "data", value)
 
 
 @pytest.mark.long
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of what the library stands on
-def test_every_answer_is_one_the_document_describes(tmp_path):
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # raised by schemathesis's dependencies
+def test_responses_conform_to_the_document(tmp_path):
     few = settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
-    nobody_else, asked = {"ASPEN_DNS_SERVER_RESOLVERS": "127.0.0.1:9"}, []
-    with running(tmp_path, 1, settings=nobody_else) as (node,), requests.Session() as session:
-        schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=LEFT_OUT)
-        for found, mode in product(schema.get_all_operations(), GenerationMode):
+    no_resolver, cases = {"ASPEN_DNS_SERVER_RESOLVERS": "127.0.0.1:9"}, []
+    with running(tmp_path, 1, settings=no_resolver) as (node,), requests.Session() as session:
+        schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=EXCLUDED_PATHS)
+        for operation, mode in product(schema.get_all_operations(), GenerationMode):
 
             @few
-            @given(case=found.ok().as_strategy(generation_mode=mode))
+            @given(case=operation.ok().as_strategy(generation_mode=mode))
             def ask(case: schemathesis.Case) -> None:
-                asked.append(case)
+                cases.append(case)
                 if case.path.startswith("/v1/services/") and "after" in (case.query or {}):
-                    case.query["wait_ms"] = 1  # it would wait for a change for minutes
+                    case.query["wait_ms"] = 1  # otherwise the long poll blocks for minutes
                 answer = case.call(session=session, timeout=30)
                 case.validate_response(answer, checks=[not_a_server_error, *CHECKS])
 
             try:
                 ask()
-            except Unsatisfiable:  # an operation that takes nothing can't be asked wrongly
+            except Unsatisfiable:  # an operation without parameters has no invalid requests
                 assert mode is GenerationMode.NEGATIVE
-        assert len(asked) > 150
+        assert len(cases) > 150
         assert node.request("GET", "/healthz").status == 200

@@ -1,4 +1,4 @@
-"""Nodes hear of each other by gossip: members, and a newcomer that belongs to nothing yet."""
+"""Tests that members and a node outside the cluster discover each other by gossip."""
 
 import json
 
@@ -15,15 +15,15 @@ def peers_of(node: NodeProcess) -> dict:
     return {peer["endpoint_id"]: peer for peer in node.request("GET", "/v1/peers").json["peers"]}
 
 
-def hears_all(node: NodeProcess, everyone: list[NodeProcess]) -> bool:
-    heard = {
+def has_discovered_all(node: NodeProcess, everyone: list[NodeProcess]) -> bool:
+    announced = {
         key for key, peer in peers_of(node).items() if 0 <= peer["announced_ms_ago"] <= GOSSIP_NODE_TTL_MS
     }
-    return all(other.identity.z32 in heard for other in everyone if other is not node)
+    return all(other.identity.z32 in announced for other in everyone if other is not node)
 
 
 @pytest.mark.parametrize("with_released", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_members_and_a_newcomer_that_knows_one_of_them_all_hear_each_other(tmp_path, with_released):
+def test_gossip_spreads_from_one_known_peer(tmp_path, with_released):
     cluster, newcomer = Cluster(tmp_path, 3), NodeProcess(9, tmp_path / "newcomer")
     one, two, three = cluster
     newcomer.peers, everyone = [two.as_peer], [*cluster, newcomer]
@@ -31,11 +31,11 @@ def test_members_and_a_newcomer_that_knows_one_of_them_all_hear_each_other(tmp_p
         one.tree = newcomer.tree = tree_of(tmp_path / "old", released)[1]
     with newcomer, started(cluster):
         newcomer.wait_answers()
-        wait_until(lambda: all(hears_all(node, everyone) for node in everyone), "all hear all", 60)
-        known = peers_of(three)
-        assert {key for key in known if known[key]["member"]} == {one.identity.z32, two.identity.z32}
-        assert known[one.identity.z32]["path"] == known[two.identity.z32]["path"] == "direct"
-        addresses = {each["address"] for each in known[newcomer.identity.z32]["addresses"]}
+        wait_until(lambda: all(has_discovered_all(node, everyone) for node in everyone), "all hear all", 60)
+        peers = peers_of(three)
+        assert {key for key in peers if peers[key]["member"]} == {one.identity.z32, two.identity.z32}
+        assert peers[one.identity.z32]["path"] == peers[two.identity.z32]["path"] == "direct"
+        addresses = {each["address"] for each in peers[newcomer.identity.z32]["addresses"]}
         assert f"{newcomer.host}:{newcomer.quic_port}" in addresses
-        told = run_aspen("peers", "--addr", three.addr, "--json", check=True)
-        assert {peer["node_id"] for peer in json.loads(told.stdout)["peers"]} >= {1, 2}
+        result = run_aspen("peers", "--addr", three.addr, "--json", check=True)
+        assert {peer["node_id"] for peer in json.loads(result.stdout)["peers"]} >= {1, 2}

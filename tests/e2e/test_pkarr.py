@@ -1,4 +1,4 @@
-"""The relay of real nodes: what iroh's server promises, unpublishing, expiring, watching through kills."""
+"""Tests the pkarr relay of real nodes: iroh compatibility, deletion, expiry and watches across failures."""
 
 import json
 import threading
@@ -20,18 +20,18 @@ from tests.support.e2e.processes import wait_until
 
 
 def published(owner: Identity, *records: str) -> Published:
-    """Not by dnspython, which shuffles the records of a set."""
+    """Build and sign a packet without dnspython, which would shuffle the records of an RRset."""
     message = build_message(owner.endpoint_id, records)
     return Published(owner, SignedPacket.sign(owner, message, now_us()).payload, ())
 
 
-def gone(node: NodeProcess, packet: Published) -> bool:
-    """From the relay and from DNS."""
+def is_absent(node: NodeProcess, packet: Published) -> bool:
+    """Return True if neither the pkarr relay nor DNS serves the packet."""
     return node.request("GET", packet.path).status == 404 and node.dig(packet.name()).rcode() == NXDOMAIN
 
 
 def test_every_shape_of_packet_resolves_under_every_origin(tmp_path):
-    """What iroh-dns-server's own tests check."""
+    """These are the cases in iroh-dns-server's own tests."""
     sets = [("", "TXT", '"hi0"'), ("_hello.", "TXT", '"hi1"'), ("_hello.world.", "TXT", '"hi2"')]
     sets += [("_multiple.", "TXT", '"hi4"', '"hi3"'), ("", "A", "127.0.0.1"), ("foo.bar.baz.", "AAAA", "::1")]
     records = [f"{name[:-1] or '@'} {rtype} {each}" for name, rtype, *data in sets for each in data]
@@ -43,17 +43,17 @@ def test_every_shape_of_packet_resolves_under_every_origin(tmp_path):
                 reply = node.dig(name + base, rtype)
                 assert reply.flags & dns.flags.AA
                 (rrset,) = reply.answer
-                assert (str(rrset.name), [*map(str, rrset)]) == (name + base, data)  # as they were signed
-            assert node.dig(f"bar.baz.{base}", "AAAA").rcode() == NOERROR  # it exists, empty
+                assert (str(rrset.name), [*map(str, rrset)]) == (name + base, data)  # in the signed order
+            assert node.dig(f"bar.baz.{base}", "AAAA").rcode() == NOERROR  # an empty non-terminal
             assert node.dig(f"nothing.{base}", "AAAA").rcode() == NXDOMAIN
 
 
-def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(cluster):
+def test_unpublished_or_deleted_packet_cannot_be_replayed(cluster):
     (one, two, three), identity = cluster, Identity.generate()
     first = sign("first", identity=identity)
     assert (one.put(first).status, two.put(published(identity)).status) == (204, 204)
     for node in cluster:
-        wait_until(lambda node=node: gone(node, first), f"{node} has it unpublished")
+        wait_until(lambda node=node: is_absent(node, first), f"{node} has it unpublished")
         answer = node.put(first)
         assert (answer.status, answer.json["error"]) == (409, "older")
     second = sign("second", identity=identity)
@@ -61,14 +61,14 @@ def test_what_was_unpublished_or_deleted_is_gone_everywhere_and_does_not_return(
     cluster.wait_each(lambda node: node.resolves(second), "has the new one")
     assert two.request("DELETE", f"/v1/packets/{second.z32}").status == 204
     for node in cluster:
-        wait_until(lambda node=node: gone(node, second), f"{node} has it deleted")
+        wait_until(lambda node=node: is_absent(node, second), f"{node} has it deleted")
         assert node.put(second).status == 409
     assert one.put(sign("third", identity=identity)).status == 204
     cluster.wait_same_state()
 
 
 class Watcher(threading.Thread):
-    """Follows a stream of events: whenever it breaks, it goes on at the next node with the last id it saw."""
+    """Reads an event stream. If it breaks, resumes at the next node from the last event ID."""
 
     def __init__(self, nodes: list[NodeProcess], path: str) -> None:
         super().__init__(daemon=True)
@@ -98,41 +98,42 @@ class Watcher(threading.Thread):
                     self.events.append(json.loads(fields["data"]) | {"kind": fields["event"]})
             fields = fields if name else {}
 
-    def heard(self, kind: str, key: str) -> list[int | None]:
-        """Timestamps."""
+    def timestamps(self, kind: str, key: str) -> list[int | None]:
+        """Return the timestamps of the received events of this kind for the key."""
         return [one.get("timestamp_us") for one in self.events if one["kind"] == kind and key in one["keys"]]
 
     def stop(self) -> None:
         self.stopping = True
         self.join(30)
         assert (set(self.statuses), self.ids) == ({200}, sorted(self.ids))
-        told = [each["index"] for each in self.events]
-        assert told == sorted(set(told))  # none twice, in order
+        indexes = [each["index"] for each in self.events]
+        assert indexes == sorted(set(indexes))  # in order and without duplicates
 
 
 @pytest.mark.long
-def test_packets_expire_after_they_were_last_seen_and_tombstones_after_that(tmp_path):
+def test_packets_and_tombstones_expire(tmp_path):
     settings = {"ASPEN_PKARR_RETENTION_SECS": "3", "ASPEN_PKARR_TOMBSTONE_SECS": "4"}
     with running(tmp_path, 1, settings=settings) as (node,):
         watcher = Watcher([node], "/v1/packets/watch/all?from=0")
-        kept, left, deleted = sign("kept"), sign("left"), sign("deleted")
-        assert [node.put(packet).status for packet in (kept, left, deleted)] == [204] * 3
+        renewed, abandoned, deleted = sign("kept"), sign("left"), sign("deleted")
+        assert [node.put(packet).status for packet in (renewed, abandoned, deleted)] == [204] * 3
         assert node.request("DELETE", f"/v1/packets/{deleted.z32}").status == 204
 
         def removed(packet: Published) -> bool:
-            assert node.put(kept).status == 204  # over and over, the very same
+            assert node.put(renewed).status == 204  # keep republishing the same packet
             return node.request("GET", f"/v1/packets/{packet.z32}").status == 404
 
-        wait_until(lambda: removed(left) and watcher.heard("expired", left.z32), "it expires", 30)
-        assert (node.resolves(kept), gone(node, left)) == (True, True)
+        wait_until(lambda: removed(abandoned) and watcher.heard("expired", abandoned.z32), "it expires", 30)
+        assert (node.resolves(renewed), is_absent(node, abandoned)) == (True, True)
         wait_until(lambda: removed(deleted), "the tombstone goes too", 30)
-        assert watcher.heard("expired", kept.z32) == watcher.heard("expired", deleted.z32) == []
-        assert (node.put(left).status, node.resolves(left)) == (204, True)  # as a relay that has forgotten it
+        assert watcher.heard("expired", renewed.z32) == watcher.heard("expired", deleted.z32) == []
+        # An expired packet is accepted again.
+        assert (node.put(abandoned).status, node.resolves(abandoned)) == (204, True)
         watcher.stop()
 
 
 @pytest.mark.long
-def test_a_watcher_misses_nothing_and_hears_nothing_twice_while_nodes_are_killed(cluster):
+def test_watch_is_exactly_once_across_node_kills(cluster):
     mine, other = Identity.generate(), Identity.generate()
     start = cluster.wait_caught_up() + 1
     nodes = [cluster.leader(), *cluster.followers()]
@@ -149,21 +150,21 @@ def test_a_watcher_misses_nothing_and_hears_nothing_twice_while_nodes_are_killed
             nodes[0].put(sign("noise", identity=other))
         if number in (5, 20):
             nodes[number == 20].kill()
-            cluster.leader()  # the others go on without it
+            cluster.leader()  # wait until the survivors have a leader
             cluster.restore()
     acknowledged = [timestamp_us for timestamp_us, status in statuses.items() if status == 204]
     assert len(acknowledged) > 20
     for watcher in (one, every):
         wait_until(lambda w=watcher: acknowledged[-1] in w.heard("stored", mine.z32), "it heard the last", 30)
         watcher.stop()
-    heard = one.heard("stored", mine.z32)
-    assert set(acknowledged) <= set(heard) <= statuses.keys()  # none lost, none made up
-    assert (every.heard("stored", mine.z32), len(one.events)) == (heard, len(heard))
+    timestamps = one.heard("stored", mine.z32)
+    assert set(acknowledged) <= set(timestamps) <= statuses.keys()  # no event is lost or invented
+    assert (every.heard("stored", mine.z32), len(one.events)) == (timestamps, len(timestamps))
     assert len(one.statuses) > 1
     assert texts(cluster.node(1).dig(packet.name()))
 
 
-def test_nodes_that_know_only_ids_find_each_other_by_a_relay_once_it_is_back(single, tmp_path):
+def test_peers_are_discovered_once_the_pkarr_relay_is_back(single, tmp_path):
     (relay,) = single
     iroh = {"ENABLE_PKARR": "true", "ENABLE_PKARR_DHT": "false", "PKARR_REPUBLISH_DELAY_SECS": "1"}
     iroh["PKARR_RELAY_URL"] = f"{relay.addr}/pkarr"

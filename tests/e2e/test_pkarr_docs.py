@@ -20,7 +20,7 @@ def blocks(kind: str) -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-def test_the_commands_do_what_the_page_says(request, node, tmp_path):
+def test_documented_commands_work(request, node, tmp_path):
     printed = [run(block, tmp_path, node.ports) for block in blocks_for(request)["how-to/pkarr.md"]]
     assert "signature verified" in printed[0]
     assert "answer 1 of 1: " in printed[1]

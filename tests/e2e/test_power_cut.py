@@ -1,4 +1,4 @@
-"""A node on a disk whose power is cut: a file system that goes down without writing what it has in memory."""
+"""Tests durability by shutting down a node's file system without flushing it, as in a power cut."""
 
 import fcntl
 import os
@@ -32,7 +32,7 @@ class Disk:
         self.mount()
 
     def mount(self):
-        """A copy: a mount namespace that was made meanwhile keeps the file system that was shut down."""
+        """Mount a copy of the image, as another mount namespace may still hold the shut-down file system."""
         copy = self._image.with_suffix(".copy")
         tool("cp", "--sparse=always", self._image, copy)
         tool("mount", "-o", "loop", copy.replace(self._image), self.path)
@@ -59,12 +59,12 @@ def disk(tmp_path):
 
 
 @pytest.mark.long
-def test_what_was_acknowledged_is_there_after_a_power_cut(disk):
+def test_acknowledged_packets_survive_a_power_cut(disk):
     acknowledged = []
     with running(disk.path, 1) as (node,):
-        for wanted in (50, 250, 600):
+        for target in (50, 250, 600):
             with meanwhile(*[partial(publish, node, acknowledged)] * 8):
-                wait_until(lambda wanted=wanted: len(acknowledged) >= wanted, "packets are stored", 60)
+                wait_until(lambda target=target: len(acknowledged) >= target, "packets are stored", 60)
                 disk.cut_power()
                 node.kill()
             disk.unmount()
@@ -77,7 +77,7 @@ def test_what_was_acknowledged_is_there_after_a_power_cut(disk):
 
 @pytest.mark.long
 def test_renewals_survive_a_power_cut(disk):
-    """The store is synced often, so that the cuts find it in the middle of merges."""
+    """The store is synced often, so that power cuts hit it in the middle of journal merges."""
     with running(disk.path, 1, enter=with_limits(**SMALL_JOURNAL, STORE_SYNC_MS=20)) as (node,):
         renewer = Renewer(node)
         for renewals in (30, 70, 110):

@@ -1,4 +1,6 @@
-"""The same requests to Aspen and to PowerDNS: the answers are equal, field by field, but for `DIFFERENT`."""
+"""Sends the same requests to Aspen and PowerDNS. The responses must be equal except as listed in
+`DIFFERENT`.
+"""
 
 import re
 
@@ -19,11 +21,11 @@ DIFFERENT = {
     r"(signs|the DS): .*\.(id|dnskey|ds\[\d\])$": "the keys are random; PowerDNS 4.7 also has a DS of SHA-1",
     r"signs: \.privatekey": "Aspen doesn't show it",
 }
-"""Where answers differ, as an expression for `why: field` → the reason."""
+"""Expected differences: a regular expression for `<row.why>: <field>`, mapped to the reason."""
 
 
 def fields(value, path=""):
-    """Each value with its place. An RRset's place is its name and type: their order has no meaning."""
+    """Yield each leaf value with its path. RRsets are keyed by name and type, since they are unordered."""
     if isinstance(value, dict) and value:
         for name, each in value.items():
             yield from fields(each, f"{path}.{name}")
@@ -34,9 +36,9 @@ def fields(value, path=""):
         yield path, value
 
 
-def answer_of(url, row):
+def response_fields(url, row):
     answer = ask(url, TOKEN, row)
-    if answer.status_code >= 400 or not answer.content:  # errors have other words
+    if answer.status_code >= 400 or not answer.content:  # error messages differ
         return {"status": answer.status_code}
     body = answer.json() if "json" in answer.headers["Content-Type"] else {"zone": answer.text}
     if row.request.endswith("/export"):
@@ -44,18 +46,20 @@ def answer_of(url, row):
     return {"status": answer.status_code, **dict(fields(body))}
 
 
-def test_powerdns_answers_the_same(tmp_path):
+def test_responses_match_powerdns(tmp_path):
     with PowerDns(tmp_path) as real, one_node(tmp_path / "node") as aspen:
         port = free_port()
         real.more = f"api=yes\napi-key={TOKEN}\nwebserver-address={HOST}\nwebserver-port={port}"
         real.start()
         wait_until(lambda: is_listening(port), "PowerDNS listens", 60)
-        found = {}
+        differences = {}
         for row in ROWS:
-            ours, theirs = (answer_of(url, row) for url in (aspen, f"http://{HOST}:{port}"))
+            ours, theirs = (response_fields(url, row) for url in (aspen, f"http://{HOST}:{port}"))
             for field in ours.keys() | theirs.keys():
                 if ours.get(field, ...) != theirs.get(field, ...):
-                    found[f"{row.why}: {field}"] = ours.get(field, ...), theirs.get(field, ...)
-    unexplained = {at: found[at] for at in sorted(found) if not re.search("|".join(DIFFERENT), at)}
+                    differences[f"{row.why}: {field}"] = ours.get(field, ...), theirs.get(field, ...)
+    unexplained = {
+        at: differences[at] for at in sorted(differences) if not re.search("|".join(DIFFERENT), at)
+    }
     assert not unexplained, "\n".join(map(str, unexplained.items()))
-    assert all(any(re.search(each, at) for at in found) for each in DIFFERENT)
+    assert all(any(re.search(each, at) for at in differences) for each in DIFFERENT)

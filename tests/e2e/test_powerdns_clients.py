@@ -1,6 +1,6 @@
-"""Programs of others that use the PowerDNS API, run as docs/how-to/powerdns-clients.md tells their users.
+"""Runs third-party clients of the PowerDNS API as docs/how-to/powerdns-clients.md describes.
 
-Each speaks to the leader of three nodes, and after that was killed, to another node.
+Each client talks to the leader of three nodes and, once the leader has been killed, to another node.
 """
 
 import json
@@ -28,26 +28,26 @@ def shell(node: NodeProcess, folder: Path, script: str) -> str:
     return run(f"exec 2>&1\n{script}", folder, node.ports)
 
 
-def with_token(node: NodeProcess, folder: Path, creating: str, script: str) -> str:
-    """The script, after a line that gives it the token which `creating` makes."""
-    return shell(node, folder, f"{{\n{creating}}} 2>/dev/null\necho TOKEN=$TOKEN") + script
+def with_token(node: NodeProcess, folder: Path, create_token: str, script: str) -> str:
+    """Run `create_token`, and return the script prefixed with an assignment of the new token."""
+    return shell(node, folder, f"{{\n{create_token}}} 2>/dev/null\necho TOKEN=$TOKEN") + script
 
 
 def kill_leader(cluster: Cluster) -> NodeProcess:
-    """Returns the node that neither led nor leads."""
+    """Kill the leader and return the remaining follower."""
     cluster.leader().kill()
     return cluster.followers()[0]
 
 
 def answer(cluster: Cluster, name: str, kind: str) -> list[str]:
-    """What all living nodes answer."""
+    """Return the records that the running nodes serve, and check that they agree."""
     cluster.wait_caught_up()
     first, *others = (texts(node.dig(name, kind), kind) for node in cluster.living)
     assert all(other == first for other in others)
     return first
 
 
-def log_of(node: NodeProcess, zone: str) -> str:
+def zone_log(node: NodeProcess, zone: str) -> str:
     return run_aspen("zone", "log", zone, "--addr", node.addr, check=True).stdout
 
 
@@ -63,36 +63,36 @@ ACME_SETTINGS = "PDNS_POLLING_INTERVAL=0 TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS= TLD
 @needs_pebble
 @pytest.mark.parametrize("program", [pytest.param(each, marks=needs(each)) for each in ACME_OPTIONS])
 def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
-    """The authority finds the challenges by DNS: a name and its wildcard have two in one RRset."""
-    ((creating, *scripts),) = blocks_for(request).values()
+    """The CA validates by DNS. A name and its wildcard put two challenges in one RRset."""
+    ((create_token, *scripts),) = blocks_for(request).values()
     (script,) = (each for each in scripts if f"\n{program} " in each)
     zone, node = "example.com", cluster.leader()
-    node.request("DELETE", f"/v1/zones/{zone}")  # the other program's
+    node.request("DELETE", f"/v1/zones/{zone}")  # left over from the other client
     node.told("zone", "create", zone, "--ns", NS)
-    script = with_token(node, tmp_path, creating.replace("certificates", program), script)
+    script = with_token(node, tmp_path, create_token.replace("certificates", program), script)
 
     def get(node: NodeProcess, name: str) -> None:
         (folder := tmp_path / name).mkdir()
         with running_pebble(folder, 1, node.dns_port) as pebble:
             trust = f"LEGO_CA_CERTIFICATES={pebble.ca_file} REQUESTS_CA_BUNDLE={pebble.ca_file}"
             command = f"\n{trust} {ACME_SETTINGS} {program} --server {pebble.url} {ACME_OPTIONS[program]} "
-            getting = script.replace(zone, name).replace(f"\n{program} ", command)
-            shell(node, folder, getting)
+            issue_script = script.replace(zone, name).replace(f"\n{program} ", command)
+            shell(node, folder, issue_script)
             assert answer(cluster, f"_acme-challenge.{name}", "TXT") == []
             before = answer(cluster, zone, "SOA")
-            shell(node, folder, getting.replace(" run\n", " renew\n"))
+            shell(node, folder, issue_script.replace(" run\n", " renew\n"))
             assert answer(cluster, zone, "SOA") == before
 
     get(node, zone)
     get(node := kill_leader(cluster), f"www.{zone}")
-    assert log_of(node, zone).count(f"token {program}") >= 6
+    assert zone_log(node, zone).count(f"token {program}") >= 6
 
 
 @needs("octodns-sync")
 def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_path):
-    ((creating, settings, script),) = blocks_for(request).values()
+    ((create_token, settings, script),) = blocks_for(request).values()
     script = f"cat >octodns.yaml <<END\n{settings}END\n{script}"
-    script = with_token(cluster.leader(), tmp_path, creating, script)
+    script = with_token(cluster.leader(), tmp_path, create_token, script)
     cluster.leader().told("zone", "defaults", "--ns", NS)
     (tmp_path / "zones").mkdir()
     zone, https = "example.org", {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."}
@@ -123,18 +123,18 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
     sync(node)
     assert answer(cluster, f"www.{zone}", "A") == []
     assert answer(cluster, f"www.{zone}", "CNAME") == ["elsewhere.test."]
-    assert log_of(node, zone).count("token octodns") == 2
+    assert zone_log(node, zone).count("token octodns") == 2
 
 
 @needs("external-dns")
 def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
-    ((creating, script),) = blocks_for(request).values()
+    ((create_token, script),) = blocks_for(request).values()
     zone, node = "example.net", cluster.leader()
     node.told("zone", "create", zone, "--ns", NS, "--record", "own 60 A 192.0.2.1")
-    script = with_token(node, tmp_path, creating, script)
+    script = with_token(node, tmp_path, create_token, script)
 
     def sync(node: NodeProcess, below: str, policy: str = "sync") -> set[str]:
-        """Returns the names that it has given an address."""
+        """Run external-dns and return the names for which it has created A records."""
         source = f"fake --fqdn-template={below}.{zone} --once --metrics-address=127.0.0.1:0"
         shell(node, tmp_path, filled_in(script, source=source).replace("=sync", f"={policy}"))
         listed = run_aspen("record", "list", zone, "--addr", node.addr, check=True).stdout.splitlines()
@@ -144,18 +144,18 @@ def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     before = answer(cluster, first, "A"), answer(cluster, zone, "SOA")
     assert before[0]
     node = kill_leader(cluster)
-    # This source's records have a set identifier, which the API has no field for. So external-dns takes
-    # them for new in each run, and with `sync` it would then delete them as old, in PowerDNS too.
+    # The fake source gives its records a set identifier, which the API cannot store. So external-dns sees
+    # them as new on each run, and `sync` would then delete them as stale. PowerDNS behaves the same.
     sync(node, "one", "upsert-only")
     assert (answer(cluster, first, "A"), answer(cluster, zone, "SOA")) == before
     (second,) = sync(node, "two")
     assert not answer(cluster, first, "A")
     assert all(answer(cluster, name, "A") for name in (second, f"own.{zone}"))
-    assert log_of(node, zone).count("token kubernetes") == 3
+    assert zone_log(node, zone).count("token kubernetes") == 3
 
 
-def test_the_requests_of_other_programs(cluster):
-    """Each goes to another node than the one before, which must know what that has changed."""
+def test_requests_of_other_clients(cluster):
+    """Consecutive requests go to different nodes, each of which must see the previous change."""
     token = cluster.leader().told("token", "create", "others", "--write", "zone:*")["token"]
     for turn, row in enumerate(ROWS):
         if row.has == {"rrsets": [{**each, "comments": []} for each in FORMS]}:
@@ -164,4 +164,4 @@ def test_the_requests_of_other_programs(cluster):
         check(row, ask(cluster.living[turn % len(cluster.living)].addr, token, row))
     assert len(cluster.living) == 2
     assert answer(cluster, f"forms.{NAME}", "MX") == []
-    assert "token others" in log_of(cluster.leader(), NAME)
+    assert "token others" in zone_log(cluster.leader(), NAME)

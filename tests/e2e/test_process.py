@@ -1,4 +1,4 @@
-"""A node as a process: it keeps its data, guards it, minds its workers, and ends cleanly."""
+"""Tests the node process: persistence, data directory locking, worker supervision and clean shutdown."""
 
 import os
 import signal
@@ -17,7 +17,7 @@ from tests.support.e2e.processes import session_members, wait_until
 TOKEN = "e2e-token-0b1946ac92492d23"
 
 
-def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data_again(single, node):
+def test_node_locks_its_data_stops_cleanly_and_restarts(single, node):
     packet, session = sign("kept=yes"), node.pid
     with closing(StatusPage.open(node.data_dir / "status.page")) as page:
         assert page.worker_count == len(node.workers_alive()) == 1
@@ -26,10 +26,10 @@ def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data
         wait_until(lambda: page.generation > generation, "the status page tells of the change")
     assert node.request("PUT", "/v1/kv/kept", b"yes").status in (200, 201, 204)
     second = subprocess.run(node.command(), env=node.environment(), capture_output=True, timeout=60)
-    said = (second.stderr + second.stdout).decode()
+    output = (second.stderr + second.stdout).decode()
     assert second.returncode != 0
-    assert str(node.pid) in said, "a second start is told who holds the data"
-    assert "Traceback" not in said
+    assert str(node.pid) in output, "a second start is told who holds the data"
+    assert "Traceback" not in output
     assert node.ready()
     assert node.stop() == 0
     wait_until(lambda: not session_members(session), "all of the node's processes have ended", timeout_s=30)
@@ -40,15 +40,15 @@ def test_a_node_guards_its_data_stops_without_leaving_a_process_and_has_its_data
 
 
 @pytest.mark.long
-def test_a_leader_that_stops_hands_over_first(tmp_path):
-    """Otherwise the others would ask each other for votes (Raft §9.6), after an election timeout."""
-    with running(tmp_path, 3, profile="default") as cluster:  # with `lan`, a busy machine makes them ask
+def test_stopping_leader_transfers_leadership(tmp_path):
+    """Without the transfer, the others would start a pre-vote (Raft §9.6) after an election timeout."""
+    with running(tmp_path, 3, profile="default") as cluster:  # `lan` causes elections on a busy machine
         leader = cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
-        asked = [node.log().count("pre_candidate") for node in others]
+        pre_vote_counts = [node.log().count("pre_candidate") for node in others]
         assert leader.stop() == 0
         assert cluster.leader() in others
-        assert [node.log().count("pre_candidate") for node in others] == asked
+        assert [node.log().count("pre_candidate") for node in others] == pre_vote_counts
 
 
 def test_a_killed_worker_is_replaced(node):
@@ -57,14 +57,14 @@ def test_a_killed_worker_is_replaced(node):
     (worker,) = node.workers_alive()
     os.kill(worker, signal.SIGKILL)
     wait_until(lambda: node.workers_alive() - {worker}, "another worker has started", timeout_s=30)
-    # dnspython waits two seconds: the queue of the socket outlived its worker.
+    # The socket's queue outlives the worker, so a pending query is answered within the timeout.
     wait_until(lambda: node.resolves(packet), "the new worker answers", timeout_s=30)
     assert node.alive
     assert len(node.workers_alive()) == 1
 
 
 @pytest.mark.long
-def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
+def test_ctrl_c_stops_the_dev_cluster(tmp_path):
     ports, log_path, data_dir = own_ports(), tmp_path / "dev.log", tmp_path / "dev"
     command = [*ASPEN, "dev", "--nodes", "3", "--profile", "lan", "--data-dir", data_dir]
     command += [f"--{use}-port={port}" for use, port in ports.items()]
@@ -74,7 +74,7 @@ def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
         process = subprocess.Popen(command, env=environment, cwd=tmp_path, start_new_session=True, **streams)
     nodes: list[int] = []
 
-    def everything() -> set[int]:
+    def all_processes() -> set[int]:
         return set().union(*(session_members(leader) for leader in (process.pid, *nodes)))
 
     try:
@@ -83,16 +83,16 @@ def test_ctrl_c_ends_a_whole_dev_cluster(tmp_path):
             nodes.append(int((data_dir / f"node-{i + 1}" / "node.pid").read_text()))
         packet = sign("dev=yes")
         assert http_request(ports["http"], "PUT", packet.path, packet.payload).status == 204
-        # As a terminal does it: to every process of the foreground group.
+        # Like a terminal, signal the whole foreground process group.
         os.killpg(process.pid, signal.SIGINT)
         assert process.wait(60) == 0, log_path.read_text()
-        wait_until(lambda: not everything(), "no orphan is left", timeout_s=30)
+        wait_until(lambda: not all_processes(), "no orphan is left", timeout_s=30)
         assert "Traceback" not in log_path.read_text()
     except AssertionError as error:
         error.add_note(log_path.read_text()[-8_000:])
         raise
     finally:
-        for pid in everything():
+        for pid in all_processes():
             os.kill(pid, signal.SIGKILL)
         process.wait(5)
 
@@ -105,7 +105,7 @@ def _is_ready(port: int) -> bool:
 
 
 def test_no_secret_is_in_any_log(cluster, monkeypatch):
-    """The logs of everything the shared cluster went through so far, at debug level for one more start."""
+    """Check all logs of the shared cluster so far, plus one more run at debug level."""
     node = cluster.nodes[2]
     node.kill()
     debug = {"ASPEN_LOG_LEVEL": "debug", "ASPEN_ADMIN_TOKEN": TOKEN}

@@ -1,4 +1,4 @@
-"""`aspen cluster profile`: of a node that is busy, of another member, and for nobody but members."""
+"""Tests `aspen cluster profile` on the local node and on other members, and its access control."""
 
 import asyncio
 import contextlib
@@ -18,17 +18,17 @@ from tests.support.state.real_node import COOKIE, real_node
 
 
 def profile(node: NodeProcess, options: str, code: int = 0) -> str:
-    done = aspen("cluster", "profile", "--addr", node.addr, "--seconds", 0.5, *options.split(), code=code)
-    return done.stderr if code else done.stdout
+    result = aspen("cluster", "profile", "--addr", node.addr, "--seconds", 0.5, *options.split(), code=code)
+    return result.stderr if code else result.stdout
 
 
-def while_busy(busy: NodeProcess, asked: NodeProcess, options: str) -> str:
-    """The profile of an idle node may have no sample at all."""
+def while_busy(busy: NodeProcess, entry_node: NodeProcess, options: str) -> str:
+    """Take a profile under load, because the profile of an idle node may have no samples."""
     with ThreadPoolExecutor(4) as pool:
-        taken = pool.submit(profile, asked, options)
-        while not taken.done():
+        future = pool.submit(profile, entry_node, options)
+        while not future.done():
             list(pool.map(lambda _: busy.request("PUT", "/v1/kv/busy", b"x" * 10_000), range(12)))
-    return taken.result()
+    return future.result()
 
 
 def take(node: NodeProcess, **body: float) -> int:
@@ -36,12 +36,12 @@ def take(node: NodeProcess, **body: float) -> int:
 
 
 @pytest.mark.long
-def test_a_busy_node_says_what_it_does(cluster, tmp_path):
+def test_busy_node_is_profiled(cluster, tmp_path):
     node = cluster.leader()
-    told = json.loads(while_busy(node, node, f"--seconds 2 --json --flame {tmp_path}/node.svg"))
-    assert told["samples"] > 0 < told["cpu"]["node"]
-    assert told["parts"].get("lmdb", 0) + told["parts"].get("http", 0) > 0
-    assert "worker 1" in told["cpu"]
+    report = json.loads(while_busy(node, node, f"--seconds 2 --json --flame {tmp_path}/node.svg"))
+    assert report["samples"] > 0 < report["cpu"]["node"]
+    assert report["parts"].get("lmdb", 0) + report["parts"].get("http", 0) > 0
+    assert "worker 1" in report["cpu"]
     assert (tmp_path / "node.svg").read_text().startswith("<svg")
     options = f"--node {node.node_id} --seconds 1 --flame {tmp_path}/a.folded"
     assert "with callees" in while_busy(node, node, options)
@@ -50,33 +50,35 @@ def test_a_busy_node_says_what_it_does(cluster, tmp_path):
 
 
 @pytest.mark.long
-def test_any_member_is_looked_at_through_any_other(cluster):
-    asked, other, _ = cluster.nodes
+def test_member_is_profiled_through_another_member(cluster):
+    entry_node, other, _ = cluster.nodes
 
     def cpu_s() -> float:
         fields = Path(f"/proc/{other.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / 100
 
-    before_s, told = cpu_s(), json.loads(while_busy(other, asked, "--node 2 --seconds 1 --json"))
-    assert told["seconds"] >= 1
-    assert "worker 1" in told["cpu"]
-    assert told["cpu"]["node"] <= cpu_s() - before_s + 0.02  # the other's, not the own
-    assert any("aspen.node" in stack or "asyncio" in stack for stack in told["stacks"])
-    assert "node 99 is not a member" in profile(asked, "--node 99", code=3)
-    with ThreadPoolExecutor() as pool:  # one at a time, whoever asks
+    before_s, report = cpu_s(), json.loads(while_busy(other, entry_node, "--node 2 --seconds 1 --json"))
+    assert report["seconds"] >= 1
+    assert "worker 1" in report["cpu"]
+    assert report["cpu"]["node"] <= cpu_s() - before_s + 0.02  # the CPU time is the profiled node's
+    assert any("aspen.node" in stack or "asyncio" in stack for stack in report["stacks"])
+    assert "node 99 is not a member" in profile(entry_node, "--node 99", code=3)
+    with ThreadPoolExecutor() as pool:  # a node allows one profile at a time
         pool.submit(wait_until, lambda: take(other, seconds=60) == 200, "a long profile")
         wait_until(lambda: take(other, seconds=0.1) == 503, "it is busy", 30, 0.2)
-        assert take(asked, seconds=0.1, node_id=2) == 503
-        wait_until(lambda: b"aspen-profile/1" not in asked.request("GET", "/metrics").body, "it hangs up", 10)
+        assert take(entry_node, seconds=0.1, node_id=2) == 503
+        wait_until(
+            lambda: b"aspen-profile/1" not in entry_node.request("GET", "/metrics").body, "it hangs up", 10
+        )
         other.kill()
-    assert "can't profile node 2: " in profile(asked, "--node 2", code=4)
+    assert "can't profile node 2: " in profile(entry_node, "--node 2", code=4)
 
 
-async def test_who_is_no_member_or_no_longer_is_not_told(tmp_path):
+async def test_non_members_cannot_request_a_profile(tmp_path):
     async with asyncio.timeout(120), real_node(tmp_path) as node:
         key, cluster_id = node.identity.endpoint_id, node.consensus.cluster_id
         async with visitor(key, node.quic_address, "aspen-profile/1", 2, cluster_id, cookie=COOKIE) as other:
-            with pytest.raises(ConnectionError):  # although it knows the cookie
+            with pytest.raises(ConnectionError):  # the cluster secret alone is not enough
                 await other.channel.open_stream(key)
             assert other.endpoint.refusals["not_admitted"] == 1
 
@@ -84,6 +86,6 @@ async def test_who_is_no_member_or_no_longer_is_not_told(tmp_path):
             await until(lambda: other.channel.dial(key))
             stream = await other.channel.open_stream(key)
             await node.control.remove(2)
-            with contextlib.suppress(ConnectionError):  # nor by the connection that it has
+            with contextlib.suppress(ConnectionError):  # removal also applies to an open connection
                 await stream.send(msgspec.msgpack.encode([0.1]))
                 assert await stream.receive() is None

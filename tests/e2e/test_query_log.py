@@ -1,4 +1,4 @@
-"""The query log of a running node: UDP workers and TCP, JSON lines and metrics."""
+"""Tests the query log and the per-zone metrics of a running node, over UDP and TCP."""
 
 import json
 
@@ -19,9 +19,9 @@ def test_queries_are_logged_and_counted_by_zone(tmp_path, workers):
             dns_query(node.dns_port, "nothing.aspen.local", "A", tcp=True)
         wait_until(lambda: file.exists() and len(file.read_text().splitlines()) == 10, "ten lines", 30)
         lines = [json.loads(line) for line in file.read_text().splitlines()]
-        told = {(line["transport"], line["name"], line["type"], line["rcode"]) for line in lines}
+        logged = {(line["transport"], line["name"], line["type"], line["rcode"]) for line in lines}
         by_udp = ("udp", "aspen.local.", "SOA", "NOERROR")
-        assert told == {by_udp, ("tcp", "nothing.aspen.local.", "A", "NXDOMAIN")}
+        assert logged == {by_udp, ("tcp", "nothing.aspen.local.", "A", "NXDOMAIN")}
         assert {line["client"] for line in lines} == {"127.0.0.1"}
         metrics = node.request("GET", "/metrics").body.decode()
         assert 'aspen_dns_zone_queries_total{zone="aspen.local."} 20.0' in metrics

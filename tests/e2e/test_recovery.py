@@ -1,4 +1,4 @@
-"""A recovery by mistake doesn't take the cluster away from its living majority."""
+"""Tests that a mistaken `aspen cluster recover` cannot take the cluster from a surviving majority."""
 
 import pytest
 
@@ -12,7 +12,7 @@ def recover(node, **expected) -> None:
     aspen("cluster", "recover", "--data-dir", node.data_dir, "--accept-loss", **expected)
 
 
-def test_recover_refuses_beside_a_majority(tmp_path):
+def test_recover_is_rejected_while_a_majority_is_reachable(tmp_path):
     with running(tmp_path, 3, workers=0) as cluster:
         cluster.wait_caught_up()
         node = cluster.followers()[0]
@@ -24,9 +24,9 @@ def test_recover_refuses_beside_a_majority(tmp_path):
 
 @pytest.fixture
 def split(tmp_path):
-    """Two members with a write, and the third, which was recovered while it couldn't reach them."""
-    hasty = with_limits(NODE_REMOVED_MS=1, SERVICE_STATUS_MS=20)
-    with running(tmp_path, 3, workers=0, enter=hasty) as cluster:
+    """Yield two members with one write. The third was recovered while it could not reach them."""
+    short_timeouts = with_limits(NODE_REMOVED_MS=1, SERVICE_STATUS_MS=20)
+    with running(tmp_path, 3, workers=0, enter=short_timeouts) as cluster:
         cluster.wait_caught_up()
         recovered = cluster.followers()[0]
         recovered.stop()

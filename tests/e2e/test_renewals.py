@@ -1,4 +1,4 @@
-"""Real nodes that have renewals in their journals."""
+"""Tests real nodes whose renewal journals hold entries that have not been merged yet."""
 
 import time
 
@@ -22,7 +22,7 @@ def node(tmp_path_factory):
 
 
 def pending(node):
-    """A packet that is stored, and its renewal, which is only in the journal."""
+    """Return a stored packet and its renewal, which is only in the journal."""
     first = sign("state=renewed")
     second = renewed(first)
     rows = journal_rows(node)
@@ -36,7 +36,7 @@ def test_get_returns_the_renewal(node):
     assert node.stored(second)
 
 
-def test_packet_before_the_renewal_is_refused(node):
+def test_packet_older_than_the_renewal_is_rejected(node):
     first, _ = pending(node)
     assert node.put(first).status == 409
 
@@ -56,8 +56,8 @@ def test_backup_has_the_renewal(node, tmp_path):
     _, second = pending(node)
     restored = NodeProcess(7, tmp_path / "restored")
     aspen("cluster", "backup", tmp_path / "backup", "--addr", node.addr)
-    place = "--data-dir", restored.data_dir, "--node-id", "7", "--address", "127.0.0.1:7304"
-    aspen("cluster", "restore", tmp_path / "backup", *place)
+    options = "--data-dir", restored.data_dir, "--node-id", "7", "--address", "127.0.0.1:7304"
+    aspen("cluster", "restore", tmp_path / "backup", *options)
     tables = restored.tables()
     assert second.payload in tables["packets"][second.identity.endpoint_id]
     assert tables["packets_by_age"] == node.tables()["packets_by_age"]
@@ -85,14 +85,14 @@ def test_members_with_different_journals_agree(tmp_path):
     limits = with_limits(**SMALL_JOURNAL, RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, settings={"ASPEN_LOG_KEEP_ENTRIES": "20"}, enter=limits) as cluster:
         leader = cluster.leader()
-        killed, away = cluster.followers()
+        killed, lagging = cluster.followers()
         renewer = Renewer(leader)
-        assert away.stop() == 0
+        assert lagging.stop() == 0
         with renewer.running():
             behind = leader.says("commit_index") + 80
             wait_until(lambda: leader.says("commit_index") > behind, "the log has moved on", 60)
-            away.start()
-            wait_until(lambda: '"snapshot_installed"' in away.log(), "the snapshot is installed", 60)
+            lagging.start()
+            wait_until(lambda: '"snapshot_installed"' in lagging.log(), "the snapshot is installed", 60)
             killed.kill()
             renewer.wait_for(30)
             cluster.restore()

@@ -1,4 +1,4 @@
-"""A signed packet goes in at any node and comes out of every node's DNS; keys likewise."""
+"""Tests that packets and keys written at any node can be read at every node."""
 
 import shutil
 import subprocess
@@ -29,30 +29,32 @@ RECORDS = {
 
 @pytest.fixture
 def packet(cluster):
-    """One that all nodes have."""
+    """Return a packet that all nodes have stored."""
     packet = sign(RELAY.strip('"'), more=tuple(f"{key} {one}" for key in RECORDS for one in RECORDS[key]))
     assert cluster.nodes[1].put(packet).status == 204
     cluster.wait_stored([packet])
     return packet
 
 
-def test_a_put_to_any_node_is_in_every_nodes_dns_within_100_ms(cluster):
-    """What the machine does besides makes it late now and then; a fault of ours would each time."""
+def test_put_reaches_dns_on_all_nodes_within_100_ms(cluster):
+    """Retry until five rounds in a row are fast. Machine load delays some rounds, but a bug would
+    delay all.
+    """
     identity = Identity.generate()
 
-    def is_soon_everywhere(node):
+    def propagates_in_time(node):
         packet = sign(f"at={time.monotonic()}", identity=identity)
-        for asked in cluster:  # each node now remembers the answer of before
-            asked.dig(packet.name())
+        for member in cluster:  # populate each node's cache with the old answer
+            member.dig(packet.name())
         assert node.put(packet).status == 204
         acknowledged = time.monotonic()
         assert node.resolves(packet)
-        for asked in cluster:
-            wait_until(partial(asked.resolves, packet), f"{asked} answers what {node} got", poll_s=0.002)
+        for member in cluster:
+            wait_until(partial(member.resolves, packet), f"{member} answers what {node} got", poll_s=0.002)
         return time.monotonic() - acknowledged <= 0.100
 
     for node in cluster:
-        wait_until(lambda node=node: all(map(is_soon_everywhere, [node] * 5)), "five in a row are soon", 60)
+        wait_until(lambda node=node: all(map(propagates_in_time, [node] * 5)), "five in a row are soon", 60)
 
 
 def test_every_node_serves_the_most_recent_packet_over_both_relay_paths(cluster):
@@ -65,7 +67,7 @@ def test_every_node_serves_the_most_recent_packet_over_both_relay_paths(cluster)
         refused = node.put(older)
         assert refused.status == 409
         assert set(refused.json) >= {"error", "reason"}
-        assert node.put(newer).status == 204  # publishing again is no conflict
+        assert node.put(newer).status == 204  # republishing is not a conflict
         assert node.resolves(newer)
         for path, kind in kinds.items():
             answer, head = node.request("GET", path), node.request("HEAD", path)
@@ -82,7 +84,7 @@ def test_an_independent_decoder_accepts_every_answer(cluster, packet, tcp):
         assert (answer.rcode(), texts(answer, rtype)) == (dns.rcode.NOERROR, data)
         assert answer.flags & dns.flags.AA
     assert texts(dig(packet.name("example.test"))) == [RELAY]
-    # RFC 2308: no such data, an empty non-terminal, and no such name are told apart, each with the SOA.
+    # RFC 2308: NODATA, an empty non-terminal and NXDOMAIN are distinguished, and each carries the SOA.
     for name, rtype, rcode in (
         (f"_iroh.{below}", "A", dns.rcode.NOERROR),
         (f"er.still.{below}", "TXT", dns.rcode.NOERROR),
@@ -110,7 +112,7 @@ def aspen(node, *arguments, check=True):
 def test_the_command_line_reads_and_writes_keys_at_every_node(cluster):
     first, second, third = cluster
     aspen(first, "kv", "put", "greeting", "hello")
-    for node in cluster:  # linearizable: no waiting
+    for node in cluster:  # reads are linearizable, so there is no need to wait
         assert aspen(node, "kv", "get", "greeting").stdout.rstrip("\n") == "hello"
     aspen(second, "kv", "put", "grade", "ünïcode")
     scanned = aspen(third, "kv", "scan", "--prefix", "gr").stdout

@@ -1,4 +1,4 @@
-"""Secrets are changed while everything runs: the cookie, the admin token, a node's identity key."""
+"""Tests online rotation of the cluster secret, the admin token and node identity keys."""
 
 import json
 import os
@@ -13,12 +13,12 @@ from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.load import repeated
 from tests.support.e2e.processes import wait_until
 
-# Of this run alone: other clusters on this machine would be heard by multicast, and answered.
+# Unique to this run, because other clusters on this machine are reachable by multicast.
 COOKIE, NEW_COOKIE = (f"e2e-{which}-{os.urandom(8).hex()}" for which in ("old", "new"))
 
 
-def written_to(nodes: list[NodeProcess]):
-    """A light load: one key after the other, at one node after the other. Its results are the outcomes."""
+def background_writes(nodes: list[NodeProcess]):
+    """Write keys to the nodes round-robin in the background, and collect the outcomes."""
 
     def put(number: int) -> str:
         answer = nodes[number % len(nodes)].request("PUT", f"/v1/kv/rotation-{number}", b"x", timeout_s=20)
@@ -28,7 +28,7 @@ def written_to(nodes: list[NodeProcess]):
 
 
 def give_file(node: NodeProcess, setting: str, *lines: str) -> Path:
-    """The node's secret in a file, by a TOML file that outranks the environment."""
+    """Put the secret in a file, and point to it from a TOML file, which overrides the environment."""
     secret = node.data_dir / setting
     write(secret, *lines)
     toml = node.data_dir / "aspen.toml"
@@ -49,28 +49,28 @@ def reload(node: NodeProcess, says: str = "configuration_reloaded") -> None:
 
 
 @pytest.mark.long
-def test_the_cookie_is_changed_under_load_and_nobody_notices(tmp_path):
-    # Not the `lan` timings: on a busy machine they cost leaders, and that is another test's matter.
+def test_cluster_secret_is_rotated_under_load(tmp_path):
+    # Avoid the `lan` timeouts, which cause unrelated elections on a busy machine.
     cluster = Cluster(tmp_path, 3, profile="default")
     for node in cluster:
         node.cookie = COOKIE
     files = [give_file(node, "cookie_file", COOKIE) for node in cluster]
     with started(cluster):
-        with written_to(cluster.nodes) as outcomes:
+        with background_writes(cluster.nodes) as outcomes:
             for lines in ((COOKIE, NEW_COOKIE), (NEW_COOKIE, COOKIE)):
                 for node, file in zip(cluster, files, strict=True):
                     write(file, *lines)
                     reload(node)
                     outcomes.wait_for_more(3)
         assert set(outcomes) == {"written"}
-        # Half of them have taken the last step, and connections are made anew in both directions.
+        # With the last step only partly rolled out, force new connections in both directions.
         write(files[0], NEW_COOKIE)
         reload(cluster.nodes[0])
         (follower := cluster.followers()[0]).kill()
         follower.start()
         cluster.wait_ready(40)
         assert all(refusals(node, "wrong_cookie") == 0 for node in cluster)
-        # Whoever comes after the last step must know the new one.
+        # A node that connects after the last step must know the new secret.
         last = cluster.nodes[2]
         write(files[2], COOKIE)
         last.stop()
@@ -84,43 +84,45 @@ def test_the_cookie_is_changed_under_load_and_nobody_notices(tmp_path):
 
 
 def refusals(node: NodeProcess, code: str) -> int:
-    """How many peers the node has refused for that reason, by its metrics."""
+    """Return the number of peers that the node has rejected for this reason, according to its metrics."""
     for line in node.request("GET", "/metrics").body.decode().splitlines():
         if line.startswith("aspen_quic_refusals_total") and f'reason="{code}"' in line:
             return int(float(line.rpartition(" ")[2]))
     return 0
 
 
-def test_the_admin_token_is_changed_and_what_can_not_be_used_changes_nothing(tmp_path):
-    def taken() -> list[str]:
+def test_admin_token_is_reloaded_and_invalid_changes_are_ignored(tmp_path):
+    def accepted_tokens() -> list[str]:
         headers = {token: {"Authorization": f"Bearer {token}"} for token in (new, old, short)}
-        asked = {token: node.request("GET", "/v1/cluster/status", None, headers[token]) for token in headers}
-        assert {answer.status for answer in asked.values()} == {200, 401}
-        return [token for token, answer in asked.items() if answer.status == 200]
+        responses = {
+            token: node.request("GET", "/v1/cluster/status", None, headers[token]) for token in headers
+        }
+        assert {answer.status for answer in responses.values()} == {200, 401}
+        return [token for token, answer in responses.items() if answer.status == 200]
 
     node = NodeProcess(1, tmp_path / "node")
     new, old, short = "the-token-to-come-e2e", "the-token-of-old-e2e", "short"
     node.init, file, toml = True, give_file(node, "admin_token_file", old), node.data_dir / "aspen.toml"
     with node:
         node.wait_ready()
-        assert taken() == [old]
+        assert accepted_tokens() == [old]
         for lines in ([new, old], [new], [short]):
             write(file, *lines)
             reload(node)
-            assert taken() == lines
+            assert accepted_tokens() == lines
             assert ("admin_token is shorter than 16 characters" in node.log()) == (lines == [short])
 
-        toml.write_text(toml.read_text() + "log_keep_mib = 7\n")  # other settings are named
+        toml.write_text(toml.read_text() + "log_keep_mib = 7\n")  # settings that need a restart are logged
         reload(node, '"waits_for_restart": ["log_keep_mib"]')
         write(file, "")
         reload(node, "configuration_reload_failed")
-        toml.write_text("")  # without any token the admin routes would be open: no change for a running node
+        toml.write_text("")  # removing the token would open the admin routes, so it is rejected
         reload(node, "cannot be added or removed while running")
-        assert taken() == [short]
+        assert accepted_tokens() == [short]
         assert (node.request("GET", "/v1/cluster/status").status, node.ready()) == (401, True)
 
 
-def is_known_by(cluster: Cluster, node: NodeProcess, key: str) -> None:
+def wait_for_new_key(cluster: Cluster, node: NodeProcess, key: str) -> None:
     def as_seen_by(other: NodeProcess) -> list[str]:
         return [each["endpoint_id"] for each in other.says("members", ()) if each["node_id"] == node.node_id]
 
@@ -130,30 +132,31 @@ def is_known_by(cluster: Cluster, node: NodeProcess, key: str) -> None:
 
 
 @pytest.mark.long
-def test_nodes_change_their_keys_while_the_cluster_goes_on_and_the_old_ones_are_refused(cluster, tmp_path):
+def test_identity_keys_rotate_online_and_old_keys_are_rejected(cluster, tmp_path):
     (first, second), leader = cluster.followers(), cluster.leader()
     for node in (first, leader):
-        with written_to([other for other in cluster if other is not node]) as outcomes:
-            done = run_aspen("cluster", "rotate-identity", "--addr", node.addr, "--json", check=True)
+        with background_writes([other for other in cluster if other is not node]) as outcomes:
+            completed = run_aspen("cluster", "rotate-identity", "--addr", node.addr, "--json", check=True)
             outcomes.wait_for_more(2)
-        assert set(outcomes) - {"outcome_unknown"} == {"written"}  # a new leader may leave a fate open
-        told, key_file = json.loads(done.stdout), node.data_dir / "identity.key"
-        assert (told["node_id"], told["was"]) == (node.node_id, node.identity.z32)
-        assert Identity.load(key_file).z32 == told["becomes"] != told["was"]
+        # A leader change can leave an outcome unknown.
+        assert set(outcomes) - {"outcome_unknown"} == {"written"}
+        rotation, key_file = json.loads(completed.stdout), node.data_dir / "identity.key"
+        assert (rotation["node_id"], rotation["was"]) == (node.node_id, node.identity.z32)
+        assert Identity.load(key_file).z32 == rotation["becomes"] != rotation["was"]
         assert key_file.stat().st_mode & 0o777 == 0o600
         assert not (node.data_dir / "identity.key.next").exists()
-        is_known_by(cluster, node, told["becomes"])
+        wait_for_new_key(cluster, node, rotation["becomes"])
 
-    # The key is announced, the file still lies beside the old one: the next start takes it up.
+    # The new key is announced but has not replaced the old file yet. The next start must adopt it.
     node = second if second in cluster.followers() else first
     result = node.request("POST", "/v1/cluster/rotate-identity", b"{}", timeout_s=30)
     assert result.status == 200, result.body
-    node.kill()  # before it has started again, or just after: both must do
+    node.kill()  # just before or after its own restart; both must work
     node.start()
-    is_known_by(cluster, node, result.json["becomes"])
+    wait_for_new_key(cluster, node, result.json["becomes"])
 
-    thief = NodeProcess(first.node_id, tmp_path / "thief", identity=first.identity)  # of the beginning
-    thief.peers = [f"{leader.node_id}@{told['becomes']}@{leader.host}:{leader.quic_port}"]
+    thief = NodeProcess(first.node_id, tmp_path / "thief", identity=first.identity)  # uses the original key
+    thief.peers = [f"{leader.node_id}@{rotation['becomes']}@{leader.host}:{leader.quic_port}"]
     before = refusals(leader, "removed")
     with thief:
         wait_until(lambda: refusals(leader, "removed") > before, "the thief is refused", 40)

@@ -1,4 +1,4 @@
-"""Knot, NSD and BIND follow a zone of ours, signed or not: AXFR, NOTIFY, IXFR, with TSIG."""
+"""Tests Knot, NSD and BIND as secondaries of signed and unsigned zones: AXFR, NOTIFY, IXFR and TSIG."""
 
 import select
 import signal
@@ -28,7 +28,7 @@ from tests.support.e2e.secondaries import (
 )
 from tests.support.e2e.zone_primary import ZONE
 
-ODD = 29  # records beside the hosts, SOA left out
+OTHER_RECORDS = 29  # records other than the hosts and the SOA
 
 
 @pytest.fixture
@@ -48,29 +48,33 @@ def call(primary: ZonePrimary, method: str, path: str = f"/{ZONE}/dnssec") -> An
     return http_request(primary.http_port, method, f"/v1/zones{path}", timeout_s=60).json
 
 
-def follow(primary: ZonePrimary, secondaries: list[Any], serial: int, changes: list[list[str]]) -> set[str]:
-    """They get the whole zone, which is returned, and then each change by IXFR. Their refresh interval is an
-    hour: only a NOTIFY can tell them."""
-    whole = contents_at(primary.port, signed=True)
+def replicate(
+    primary: ZonePrimary, secondaries: list[Any], serial: int, changes: list[list[str]]
+) -> set[str]:
+    """Check that the secondaries get the zone by AXFR and each change by IXFR. Return the initial zone.
+
+    The refresh interval is one hour, so only a NOTIFY can trigger the incremental transfers.
+    """
+    contents = contents_at(primary.port, signed=True)
     for secondary in secondaries:
         secondary.start()
     for secondary in secondaries:
         secondary.wait_serial(serial)
-        assert contents_at(secondary.port) == whole
+        assert contents_at(secondary.port) == contents
     for new_serial, lines in enumerate(changes, serial + 1):
-        done = nsupdate(primary.port, "\n".join(f"update {line}".replace("@", ZONE) for line in lines))
-        assert done.returncode == 0, done.stderr + done.stdout
+        result = nsupdate(primary.port, "\n".join(f"update {line}".replace("@", ZONE) for line in lines))
+        assert result.returncode == 0, result.stderr + result.stdout
         for secondary in secondaries:
             secondary.wait_serial(new_serial)
     ours = contents_at(primary.port)
     assert [contents_at(secondary.port) == ours for secondary in secondaries] == [True] * len(secondaries)
     wait_until(lambda: primary.log().count("form=IXFR") == len(changes) * len(secondaries), "all by IXFR")
-    return whole
+    return contents
 
 
 @pytest.mark.parametrize("hosts", [10_000])
-def test_secondaries_follow_by_axfr_notify_and_ixfr_and_serve_the_same(primary, hosts, stack, tmp_path):
-    """One is trusted by its address alone: neither its transfers nor NOTIFY are signed."""
+def test_secondaries_sync_by_axfr_notify_and_ixfr(primary, hosts, stack, tmp_path):
+    """One secondary is authorized by address only, so its transfers and NOTIFY messages are unsigned."""
     kinds = (Knot, True), (Nsd, True), (Bind, True), (Nsd, False)
     secondaries = [stack.enter_context(kind(tmp_path, primary.port, key=key)) for kind, key in kinds]
     primary.start(*(secondary.address for secondary in secondaries))
@@ -78,12 +82,12 @@ def test_secondaries_follow_by_axfr_notify_and_ixfr_and_serve_the_same(primary, 
         [f"add new-{step}.@ A 192.0.2.1", f"delete 00000{step}.hosts.@", f"add 00500{step}.hosts.@ TXT text"]
         for step in range(3)
     ]
-    assert len(follow(primary, secondaries, 1, changes)) >= hosts + ODD
+    assert len(replicate(primary, secondaries, 1, changes)) >= hosts + OTHER_RECORDS
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("hosts", [100])
-def test_a_signed_zone_is_followed_and_renewed_at_once_after_a_month_down(primary, stack, tmp_path):
+def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(primary, stack, tmp_path):
     secondaries = [stack.enter_context(kind(tmp_path, primary.port)) for kind in (ValidatingKnot, Nsd, Bind)]
     primary.start(*(secondary.address for secondary in secondaries))
     unsigned = contents_at(primary.port, signed=True)
@@ -95,24 +99,24 @@ def test_a_signed_zone_is_followed_and_renewed_at_once_after_a_month_down(primar
         ["delete sub2.@ DS", "delete *.sub2.@", "delete new.a.b.@"],
         ["add new.a.b.@ A 192.0.2.1", "delete *.@"],
     ]
-    assert len(follow(primary, secondaries, call(primary, "POST")["serial"], changes)) > 3 * len(unsigned)
+    assert len(replicate(primary, secondaries, call(primary, "POST")["serial"], changes)) > 3 * len(unsigned)
     assert secondaries[0].log().count("incremental validation successful") == len(changes)
     assert [zone["signed"] for zone in call(primary, "GET", "")["zones"]] == [True]
-    before, away_s = call(primary, "GET"), 30 * 86_400
+    before, downtime_s = call(primary, "GET"), 30 * 86_400
     assert before["signed"]
-    assert before["expires_at_ms"] < (time.time() + away_s) * 1_000
+    assert before["expires_at_ms"] < (time.time() + downtime_s) * 1_000
     primary.stop()
-    primary.start(clock_shift_s=away_s)
-    wait_until(lambda: call(primary, "GET")["renews_at_ms"] > (time.time() + away_s) * 1_000, "renewed")
+    primary.start(clock_shift_s=downtime_s)
+    wait_until(lambda: call(primary, "GET")["renews_at_ms"] > (time.time() + downtime_s) * 1_000, "renewed")
     after = call(primary, "GET")
     assert (after["serial"] > before["serial"], after["ds"]) == (True, before["ds"])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("hosts", [20])
-def test_a_zone_signed_by_bind_moves_in(primary, stack, tmp_path):
-    """First as it is, then with its keys. Knot follows and validates all of it."""
-    follower = stack.enter_context(ValidatingKnot(tmp_path, primary.port))
+def test_zone_signed_by_bind_is_migrated(primary, stack, tmp_path):
+    """Import the zone presigned, then take over its keys. A Knot secondary validates every version."""
+    secondary = stack.enter_context(ValidatingKnot(tmp_path, primary.port))
 
     def aspen(*arguments: str) -> str:
         return run(*ASPEN, "zone", *arguments, "--addr", primary.http, cwd=tmp_path)
@@ -123,23 +127,23 @@ def test_a_zone_signed_by_bind_moves_in(primary, stack, tmp_path):
         run("dnssec-signzone", "-S", "-3", "-", "-o", ZONE, "-f", "signed", "zone", cwd=tmp_path)
         aspen("import", ZONE, "signed", "--presigned")
 
-    primary.start(follower.address)
+    primary.start(secondary.address)
     exported = aspen("export", ZONE)
     for role in (("-f", "KSK"), ()):
         run("dnssec-keygen", "-a", "13", *role, ZONE, cwd=tmp_path)
     sign(2)
-    follower.start()
-    follower.wait_serial(2)
+    secondary.start()
+    secondary.wait_serial(2)
     sign(3)
-    follower.wait_serial(3)
+    secondary.wait_serial(3)
     aspen("dnssec-key", "import", ZONE, *map(str, tmp_path.glob("K*.private")))
     aspen("secure", ZONE)
     serial = call(primary, "GET")["serial"]
     assert serial > 3
-    follower.wait_serial(serial)
-    assert contents_at(follower.port) == contents_at(primary.port, signed=True)
+    secondary.wait_serial(serial)
+    assert contents_at(secondary.port) == contents_at(primary.port, signed=True)
     wait_until(lambda: primary.log().count("form=IXFR") >= 2, "changes go out by IXFR")
-    assert "validation failed" not in follower.log()
+    assert "validation failed" not in secondary.log()
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / next(tmp_path.glob("K*.private")).name).touch(0o644)
     aspen("dnssec-key", "export", ZONE, "--to", "out")
@@ -148,7 +152,7 @@ def test_a_zone_signed_by_bind_moves_in(primary, stack, tmp_path):
 
 
 class CuttingProxy(socketserver.ThreadingTCPServer):
-    """Passes connections on to the primary, which it kills when so many octets of answers have passed."""
+    """A TCP proxy that kills the primary after forwarding `left` bytes of responses."""
 
     daemon_threads = True
 
@@ -171,13 +175,13 @@ class CuttingProxy(socketserver.ThreadingTCPServer):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "hosts"), [(Knot, 100), (Nsd, 100)])
-def test_a_primary_killed_within_a_transfer_leaves_the_secondary_whole(kind, primary, stack, tmp_path):
-    """kill -9 after a part of an IXFR: the secondary goes on with what it had, and follows later."""
+def test_interrupted_transfer_leaves_the_secondary_intact(kind, primary, stack, tmp_path):
+    """After a partial IXFR, the secondary keeps serving the old version and catches up later."""
     proxy = stack.enter_context(CuttingProxy(primary))
     stack.callback(proxy.shutdown)
     secondary = stack.enter_context(kind(tmp_path, proxy.server_address[1]))
     primary.start(secondary.address)
-    before = follow(primary, [secondary], 1, [])
+    before = replicate(primary, [secondary], 1, [])
     proxy.left = 20_000
     nsupdate(primary.port, "\n".join(f"add many-{i}.{ZONE} A 192.0.2.1" for i in range(1_200)), "-v")
     assert proxy.has_cut.wait(60)

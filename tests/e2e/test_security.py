@@ -1,4 +1,4 @@
-"""A real node and those who have no business there: every way in, tried without what it takes."""
+"""Tests that every interface of a real node rejects clients without the required credentials."""
 
 import asyncio
 import os
@@ -12,14 +12,14 @@ from tests.support.net.peers import PROTOCOLS, until, visitor
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 OPERATOR = {"Authorization": f"Bearer {TOKEN}"}
-BY_COOKIE = [f"aspen-{name}/1" for name in ("found", "gossip", "join", "profile", "raft")]
+SECRET_PROTOCOLS = [f"aspen-{name}/1" for name in ("found", "gossip", "join", "profile", "raft")]
 PUBLIC = ("/pkarr/", "/{key}", "/v1/packets/watch", "/dns-query", "/resolve", "/relay", "/.well-known/")
-PUBLIC += ("/health", "/readyz", "/openapi.json", "/ui")  # what the page shows it asks for with the token
+PUBLIC += ("/health", "/readyz", "/openapi.json", "/ui")  # the dashboard fetches its data with the token
 
 
 @contextmanager
-def alone(folder, host: str, **settings: str):
-    """A node that is a cluster of its own, with HTTP at this address."""
+def single_node(folder, host: str, **settings: str):
+    """Run a single-node cluster whose HTTP listener is bound to this host."""
     node = NodeProcess(1, folder / "node", cookie=f"e2e-security-{os.urandom(8).hex()}")
     command = [*node.command(), "--init"]
     command[command.index("--http-addr") + 1] = f"{host}:{node.http_port}"
@@ -31,23 +31,25 @@ def alone(folder, host: str, **settings: str):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with alone(tmp_path_factory.mktemp("guarded"), HOST, ASPEN_ADMIN_TOKEN=TOKEN) as one:
+    with single_node(tmp_path_factory.mktemp("guarded"), HOST, ASPEN_ADMIN_TOKEN=TOKEN) as one:
         yield one
 
 
 def peers(node: NodeProcess) -> dict[str, list]:
-    """Endpoint id → its connections."""
+    """Return the connections of each peer, by endpoint ID."""
     listed = node.request("GET", "/v1/peers", headers=OPERATOR).json["peers"]
     return {peer["endpoint_id"]: peer["connections"] for peer in listed}
 
 
-def test_every_protocol_is_known_here():
-    """A new one must be looked at: does it ask for the cookie? (The last asks for a signed ticket.)"""
-    assert {*BY_COOKIE, "aspen-ticket/1"} == PROTOCOLS
+def test_every_protocol_is_covered():
+    """A new protocol must be reviewed: does it require the cluster secret? `aspen-ticket/1` requires a signed
+    ticket instead.
+    """
+    assert {*SECRET_PROTOCOLS, "aspen-ticket/1"} == PROTOCOLS
 
 
-@pytest.mark.parametrize("alpn", BY_COOKIE)
-async def test_no_protocol_between_nodes_opens_to_another_cookie(node, alpn):
+@pytest.mark.parametrize("alpn", SECRET_PROTOCOLS)
+async def test_peer_protocols_reject_a_wrong_cluster_secret(node, alpn):
     key = node.identity.endpoint_id
     async with visitor(key, (HOST, node.quic_port), alpn, 7, cookie="not their cookie") as stranger:
         await until(lambda: stranger.channel.send(key, [b"listen"]) and stranger.refused_by)
@@ -56,8 +58,8 @@ async def test_no_protocol_between_nodes_opens_to_another_cookie(node, alpn):
     assert stranger.identity.z32 not in peers(node)
 
 
-async def test_a_captured_conversation_replayed_opens_nothing(node):
-    """All datagrams of a dial that succeeded, sent again from elsewhere."""
+async def test_replayed_handshake_is_rejected(node):
+    """All datagrams of a successful connection are replayed from another socket."""
     key, target, captured = node.identity.endpoint_id, (HOST, node.quic_port), []
 
     class Tap(asyncio.DatagramProtocol):
@@ -79,19 +81,22 @@ async def test_a_captured_conversation_replayed_opens_nothing(node):
         for _ in range(3):
             for datagram in (*captured, b"\xc0\x0a\x0a\x0a\x0a" + b"\x08unknown!" * 2 + bytes(1200)):
                 elsewhere.send(datagram)
-            while b"unknown!" not in elsewhere.recv(2_000):  # the answer to the last, of an unknown version
+            # The reply to the last datagram, which has an unknown version.
+            while b"unknown!" not in elsewhere.recv(2_000):
                 pass
             assert not peers(node).get(z32)
     assert node.request("GET", "/v1/cluster/status", headers=OPERATOR).json["role"] == "leader"
 
 
-def test_no_admin_route_answers_without_the_token_or_to_pages_of_others(node):
-    """Whatever route is added is named in `PUBLIC`, or asks for the token."""
+def test_admin_routes_require_the_token_and_reject_cross_origin_requests(node):
+    """Every route must either be listed in `PUBLIC` or require the token."""
     paths = node.request("GET", "/openapi.json").json["paths"]
     guarded = [(method, path) for path in paths if not path.startswith(PUBLIC) for method in paths[path]]
-    asked = [(method.upper(), path) for method, path in guarded if method in ("get", "put", "post", "delete")]
-    assert len(asked) > 25
-    for method, path in asked:
+    requests = [
+        (method.upper(), path) for method, path in guarded if method in ("get", "put", "post", "delete")
+    ]
+    assert len(requests) > 25
+    for method, path in requests:
         for headers in ({}, {"Authorization": "Bearer of-bad-news-this-is-none"}, {"Authorization": TOKEN}):
             answer = node.request(method, path.replace("{", "").replace("}", ""), headers=headers)
             assert answer.status == 401, (method, path, headers)
@@ -99,9 +104,9 @@ def test_no_admin_route_answers_without_the_token_or_to_pages_of_others(node):
         assert node.request("GET", "/v1/cluster/status", headers=page | OPERATOR).status == 403
 
 
-def test_a_node_open_to_the_network_serves_no_admin_route_without_a_token(tmp_path):
-    """Nor to one who comes from this machine, or says so by the Host header."""
-    with alone(tmp_path, "0.0.0.0") as open_node:
+def test_public_listener_without_a_token_has_no_admin_routes(tmp_path):
+    """This holds even for local clients and for `Host: localhost`."""
+    with single_node(tmp_path, "0.0.0.0") as open_node:
         for path in ("/v1/cluster/status", "/v1/kv", "/metrics", "/v1/peers", "/cluster-ticket"):
             assert open_node.request("GET", path, headers={"Host": "localhost"}).status == 404
         assert "not served: http_addr is open to the network" in open_node.log()

@@ -1,4 +1,4 @@
-"""Registered services: in DNS on all nodes while their checks pass, gone with their machine."""
+"""Tests service discovery: instances are in DNS while their checks pass, and expire with their process."""
 
 import json
 import os
@@ -21,15 +21,15 @@ from tests.support.e2e.forked import ForkedAspen, run_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import wait_until
 
-BELOW = "service.aspen.local."
+SERVICE_DOMAIN = "service.aspen.local."
 DEPLOYED = Path(__file__).parents[2] / "deploy" / "prometheus"
 INSTANCE = b'{"addresses":["192.0.2.1"]}'
 ONE, TWO, THREE = (f"192.0.2.{n}" for n in (1, 2, 3))
 TTL_S = 3
 
 
-class Registering(ForkedAspen):
-    """`aspen service register`."""
+class Registration(ForkedAspen):
+    """A running `aspen service register` process."""
 
     def __init__(self, cluster, arguments: str, output: Path) -> None:
         command = f"service register {arguments} --json --ttl {TTL_S}".split()
@@ -39,7 +39,7 @@ class Registering(ForkedAspen):
         self._output, self._read = output, count()
 
     def said(self) -> dict[str, object]:
-        """Its next line."""
+        """Wait for the next line of output and return it as JSON."""
         at = next(self._read)
         wait_until(lambda: self._output.read_text().count("\n") > at, "it says more")
         return json.loads(self._output.read_text().splitlines()[at])
@@ -53,8 +53,8 @@ class Registering(ForkedAspen):
 def register(tmp_path):
     started = []
 
-    def register(cluster, arguments: str) -> Registering:
-        started.append(Registering(cluster, arguments, tmp_path / f"{len(started)}.json"))
+    def register(cluster, arguments: str) -> Registration:
+        started.append(Registration(cluster, arguments, tmp_path / f"{len(started)}.json"))
         return started[-1]
 
     yield register
@@ -64,15 +64,15 @@ def register(tmp_path):
 
 
 def answer(node, name: str, rtype: str = "A") -> list[str]:
-    return texts(node.dig(f"{name}.{BELOW}", rtype), rtype)
+    return texts(node.dig(f"{name}.{SERVICE_DOMAIN}", rtype), rtype)
 
 
 def wait_for(cluster, name: str, *expected: str) -> None:
     wait_until(lambda: all(answer(node, name) == [*expected] for node in cluster), f"{name} is {expected}")
 
 
-def stays(nodes, name: str, address: str) -> None:
-    """For longer than a lease lasts."""
+def assert_stays(nodes, name: str, address: str) -> None:
+    """Assert that the nodes keep serving the address for longer than the lease TTL."""
     until = time.monotonic() + TTL_S + 1
     while time.monotonic() < until:
         assert [answer(node, name) for node in nodes] == [[address]] * len(nodes)
@@ -89,8 +89,8 @@ def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
         assert answer(node, "web", "AAAA") == ["2001:db8::1"]
         assert answer(node, "blue.web") == answer(node, "a.id.web") == [HOST]
         for name in ("_web._tcp", "web"):
-            assert answer(node, name, "SRV") == [f"1 7 {port} a.id.web.{BELOW}"]
-        assert node.dig(f"green.web.{BELOW}", "A").rcode() == dns.rcode.NXDOMAIN
+            assert answer(node, name, "SRV") == [f"1 7 {port} a.id.web.{SERVICE_DOMAIN}"]
+        assert node.dig(f"green.web.{SERVICE_DOMAIN}", "A").rcode() == dns.rcode.NXDOMAIN
     assert process.said()["passing"] is False
     wait_for(single, "web")
     shown = node.request("GET", "/v1/services/web").json["instances"]
@@ -99,11 +99,11 @@ def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
     assert "web" not in [each["name"] for each in node.request("GET", "/v1/services").json["services"]]
 
 
-def test_a_drained_instance_returns_by_one_command(single, register):
+def test_drain_and_undrain(single, register):
     def service(arguments: str, code: int = 0) -> str:
-        done = run_aspen("service", *arguments.split(), "--addr", single.nodes[0].addr)
-        assert done.returncode == code, done.stderr
-        return done.stdout
+        result = run_aspen("service", *arguments.split(), "--addr", single.nodes[0].addr)
+        assert result.returncode == code, result.stderr
+        return result.stdout
 
     first = register(single, f"pool --id a --address {ONE}")
     first.said()
@@ -125,15 +125,17 @@ def test_answers_rotate_and_are_the_same_by_tcp(node):
         body = {"addresses": [address]}
         assert node.request("PUT", f"/v1/services/many/i{address[-1]}?ttl_ms=60000", body).status == 200
     for tcp in (False, True):
-        wait_until(lambda tcp=tcp: texts(node.dig(f"many.{BELOW}", "A", tcp=tcp), "A") == addresses, "all")
-    replies = [node.dig(f"many.{BELOW}", "A", tcp=tcp) for tcp in (False, True) * 40]
+        wait_until(
+            lambda tcp=tcp: texts(node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp), "A") == addresses, "all"
+        )
+    replies = [node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp) for tcp in (False, True) * 40]
     for reply in replies:
         assert (dns.flags.AA in reply.flags, texts(reply, "A"), reply.answer[0].ttl) == (True, addresses, 5)
     assert {reply.answer[0][0].to_text() for reply in replies} == set(addresses)
 
 
 @pytest.mark.long
-def test_a_restarted_process_takes_its_instance_over_without_a_gap_and_a_dead_one_leaves(single, register):
+def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, register):
     twins = [register(single, f"twin --address {address}") for address in (ONE, TWO)]
     assert str(twins[0].pid) in twins[0].said()["id"], "without an id, each has an instance of its own"
     wait_for(single, "twin", ONE, TWO)
@@ -142,7 +144,7 @@ def test_a_restarted_process_takes_its_instance_over_without_a_gap_and_a_dead_on
     wait_for(single, "shop", ONE)
     second = register(single, f"shop --id a --address {TWO}")
     assert second.said()["registered"] is False
-    stays(single.nodes, "shop", ONE)
+    assert_stays(single.nodes, "shop", ONE)
     wait_for(single, "twin", TWO)
     twins[1].end()
     wait_for(single, "twin")
@@ -155,23 +157,23 @@ def test_a_restarted_process_takes_its_instance_over_without_a_gap_and_a_dead_on
 
 
 @pytest.mark.long
-def test_instances_stay_while_the_node_that_renews_them_is_silent_and_the_leader_changes(cluster, register):
-    leader, (silent, other) = cluster.leader(), cluster.followers()
-    register([silent, leader, other], f"api --id a --address {ONE}")
+def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register):
+    leader, (paused, other) = cluster.leader(), cluster.followers()
+    register([paused, leader, other], f"api --id a --address {ONE}")
     wait_for(cluster, "api", ONE)
-    with silent.paused():
-        stays([leader, other], "api", ONE)
+    with paused.paused():
+        assert_stays([leader, other], "api", ONE)
     leader.kill()
-    stays([silent, other], "api", ONE)
+    assert_stays([paused, other], "api", ONE)
 
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs prometheus")
 def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
-    """By the configuration in `deploy` and the part that the manual adds."""
+    """Prometheus uses the configuration in `deploy` plus the snippet from the manual."""
     first, second, third = cluster
-    rights = b'{"read":["cluster","keys:aspen/services/"]}'
-    token = first.request("PUT", "/v1/tokens/prometheus", rights).json["token"]
+    permissions = b'{"read":["cluster","keys:aspen/services/"]}'
+    token = first.request("PUT", "/v1/tokens/prometheus", permissions).json["token"]
     (tmp_path / "token").write_text(token)
     shutil.copy(DEPLOYED / "alerts.yml", tmp_path)
     [[part]] = blocks_for(request).values()
@@ -191,17 +193,19 @@ def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
     log_path = tmp_path / "log"
     with log_path.open("w") as log, subprocess.Popen(command, cwd=tmp_path, stderr=log) as process:
 
-        def found() -> list[tuple[str, str, str]]:
+        def active_targets() -> list[tuple[str, str, str]]:
             assert process.poll() is None, log_path.read_text()
             try:
                 targets = http_request(port, "GET", "/api/v1/targets").json["data"]["activeTargets"]
-            except (OSError, ValueError):  # it is starting
+            except (OSError, ValueError):  # Prometheus is still starting
                 return []
             return sorted((each["labels"]["job"], each["scrapeUrl"], each["health"]) for each in targets)
 
         expected = {("aspen", f"{node.addr}/metrics", "up") for node in cluster}
         expected |= {(job, f"{third.addr}/metrics", "up") for job in ("shown", "aspen-relay")}
         try:
-            wait_until(lambda: found() == sorted(expected), "members and services are found", 60, poll_s=0.5)
+            wait_until(
+                lambda: active_targets() == sorted(expected), "members and services are found", 60, poll_s=0.5
+            )
         finally:
             process.terminate()

@@ -1,4 +1,4 @@
-"""A node that lags behind the log is sent a snapshot: over QUIC streams, while all goes on, whatever dies."""
+"""Tests snapshot transfer over QUIC to a lagging node, while it serves queries and when it crashes."""
 
 import base64
 import itertools
@@ -16,20 +16,23 @@ from tests.support.e2e.load import meanwhile
 from tests.support.e2e.processes import wait_until
 
 MEGABYTES_IN_FLIGHT = 3 * RAFT_INFLIGHT_BYTES // 2 // 1_000_000
-"""More than the leader has on its way to a member that answers nothing."""
+"""More data than the leader keeps in flight to an unresponsive member."""
 CANARY = Identity.generate()
 
 
 @pytest.fixture(scope="module")
-def forgetful(tmp_path_factory):
-    """Three nodes that keep little of their logs."""
+def short_log_cluster(tmp_path_factory):
+    """Yield three nodes that compact their logs aggressively."""
     base, settings = tmp_path_factory.mktemp("forgetful"), {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     with running(base, 3, settings=settings, enter=with_limits(RAFT_COMPACT_ENTRIES=32)) as cluster:
         yield cluster
 
 
-class Absence:
-    """A follower misses more than the others keep. One key has a packet `before` that, and one `after`."""
+class LaggingFollower:
+    """A follower that misses more entries than the leader retains.
+
+    `before` and `after` are the packets of one key from before and after the gap.
+    """
 
     def __init__(self, cluster):
         cluster.restore()
@@ -59,7 +62,9 @@ class Absence:
         wait_until(lambda: f'"{event}"' in self.node.log()[self._log_start :], event, 60, poll_s=0.002)
 
     def check_whole(self):
-        """The node serves everything, over HTTP and DNS, and has the others' state and no other."""
+        """Check that the node serves all packets, has the same state as the others and deletes its
+        old state.
+        """
         self.cluster.wait_ready()
         self.cluster.wait_same_state()
         assert all(map(self.node.stored, self.packets))
@@ -71,45 +76,45 @@ class Absence:
         wait_until(lambda: list(folder.glob("state-*")) == [current], "the old state is deleted")
 
 
-def test_a_node_that_was_down_too_long_is_sent_a_snapshot(forgetful):
-    away = Absence(forgetful)
-    assert away.node.stop() == 0
-    away.miss()
-    away.start()
-    away.wait_logged("snapshot_installed")
-    away.check_whole()
-    assert away.node.put(sign("from=snapshot")).status == 204
+def test_lagging_node_receives_a_snapshot(short_log_cluster):
+    lag = LaggingFollower(short_log_cluster)
+    assert lag.node.stop() == 0
+    lag.miss()
+    lag.start()
+    lag.wait_logged("snapshot_installed")
+    lag.check_whole()
+    assert lag.node.put(sign("from=snapshot")).status == 204
 
 
 @pytest.mark.long
-def test_dns_does_not_notice_that_the_state_is_replaced(forgetful):
-    away, answers = Absence(forgetful), []
-    wait_until(lambda: away.node.resolves(away.before), "the worker answers")
-    workers = away.node.workers_alive()
-    with meanwhile(lambda: answers.append(tuple(texts(away.node.dig(away.before.name())))), pause_s=0.01):
-        with away.node.paused():
-            away.miss(MEGABYTES_IN_FLIGHT)
-        away.wait_logged("snapshot_installed")
-        away.check_whole()
-        wait_until(lambda: answers.count(away.after.texts) > 50, "the worker answers from the new state")
-    assert [answer for answer, _ in itertools.groupby(answers)] == [away.before.texts, away.after.texts]
-    assert away.node.workers_alive() == workers
+def test_dns_is_uninterrupted_by_a_snapshot_install(short_log_cluster):
+    lag, answers = LaggingFollower(short_log_cluster), []
+    wait_until(lambda: lag.node.resolves(lag.before), "the worker answers")
+    workers = lag.node.workers_alive()
+    with meanwhile(lambda: answers.append(tuple(texts(lag.node.dig(lag.before.name())))), pause_s=0.01):
+        with lag.node.paused():
+            lag.miss(MEGABYTES_IN_FLIGHT)
+        lag.wait_logged("snapshot_installed")
+        lag.check_whole()
+        wait_until(lambda: answers.count(lag.after.texts) > 50, "the worker answers from the new state")
+    assert [answer for answer, _ in itertools.groupby(answers)] == [lag.before.texts, lag.after.texts]
+    assert lag.node.workers_alive() == workers
 
 
 @pytest.mark.long
-def test_a_node_killed_while_it_takes_a_snapshot_has_the_old_state_or_the_new(forgetful):
-    away = Absence(forgetful)
-    assert away.node.stop() == 0
-    away.miss(MEGABYTES_IN_FLIGHT)
+def test_snapshot_install_is_atomic_under_crashes(short_log_cluster):
+    lag = LaggingFollower(short_log_cluster)
+    assert lag.node.stop() == 0
+    lag.miss(MEGABYTES_IN_FLIGHT)
     moments = [("transfer begins", 0.02), ("transfer begins", 0.1), ("received", 0.001), ("received", 0.03)]
     for event, at_most_s in (*moments, ("installed", 0)):
-        away.start()
-        away.wait_logged(f"snapshot {event}")
+        lag.start()
+        lag.wait_logged(f"snapshot {event}")
         time.sleep(random.uniform(0, at_most_s))
-        away.node.kill()
-        stored = away.node.tables()["packets"][CANARY.endpoint_id]
-        if away.after.payload in stored:
+        lag.node.kill()
+        stored = lag.node.tables()["packets"][CANARY.endpoint_id]
+        if lag.after.payload in stored:
             break
-        assert away.before.payload in stored
-    away.start()
-    away.check_whole()
+        assert lag.before.payload in stored
+    lag.start()
+    lag.check_whole()

@@ -1,4 +1,4 @@
-"""Members replicate over TCP beside QUIC, and go on by QUIC wherever that fails."""
+"""Tests Raft replication over TCP, and the fallback to QUIC."""
 
 import socket
 from contextlib import ExitStack, closing
@@ -16,12 +16,12 @@ pytestmark = pytest.mark.long
 
 
 def reached_by_tcp(node: NodeProcess) -> set[int]:
-    """The members to which a node sends Raft messages over TCP."""
+    """Return the IDs of the members to which the node sends Raft messages over TCP."""
     peers = node.request("GET", "/v1/peers").json["peers"]
     return {peer["node_id"] for peer in peers if any(each["tcp"] for each in peer["connections"])}
 
 
-def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path):
+def test_dropped_connections_lose_no_writes(tmp_path):
     cluster = Cluster(tmp_path, 3, profile="default")
 
     def all_use_tcp() -> bool:
@@ -52,14 +52,14 @@ def test_cuts_in_the_middle_of_writes_lose_nothing_and_stop_nobody(tmp_path):
                 assert all([wire.cut() for wire in wires])
                 written.wait_for_more(5)
                 wait_until(all_use_tcp, "all reach each other by TCP again")
-        assert leader.status()["term"] == term  # nobody missed the leader
+        assert leader.status()["term"] == term  # no election took place
         cluster.wait_stored(written)
         counter = leader.request("GET", "/v1/kv/counter", headers={"Accept": "application/octet-stream"})
-        # None is made twice, though a connection may break when one has arrived and isn't acknowledged.
+        # No increment is applied twice, even if a connection breaks between delivery and acknowledgement.
         assert 0 <= int(counter.body) - increments.count("counted") <= increments.count("outcome_unknown")
 
 
-def test_a_taken_port_and_a_member_without_tcp_are_reached_by_quic(tmp_path):
+def test_quic_is_used_when_tcp_is_unavailable(tmp_path):
     cluster = Cluster(tmp_path, 3)
     one, taken, off = cluster
     off.settings["ASPEN_RAFT_TCP"] = "false"

@@ -1,4 +1,4 @@
-"""Every transport of a real node over IPv4 and IPv6, and a cluster that gets its certificate by ACME."""
+"""Tests every transport over IPv4 and IPv6, and certificate issuance by ACME."""
 
 import json
 import shutil
@@ -39,7 +39,7 @@ def test_every_transport_answers(encrypted, address):
 
     put = urllib.request.Request(url + packet.path, data=packet.payload, method="PUT")
     with urllib.request.urlopen(put, context=context, timeout=30) as response:
-        assert response.status == 204  # pkarr by HTTPS
+        assert response.status == 204  # pkarr over HTTPS
     with urllib.request.urlopen(url + packet.path, context=context, timeout=30) as response:
         assert response.read() == packet.payload
 
@@ -57,8 +57,8 @@ def test_every_transport_answers(encrypted, address):
 
 @pytest.mark.skipif(shutil.which("kdig") is None, reason="kdig is not installed")
 @pytest.mark.parametrize("address", FAMILIES)
-def test_zones_are_transferred_and_read_behind_a_barrier_on_every_transport(encrypted, address):
-    """RFC 9103 (transfers over TLS), RFC 9250 §5.3.3 (over QUIC); `consistent` means the same everywhere."""
+def test_transfers_and_consistent_reads_on_every_transport(encrypted, address):
+    """See RFC 9103 for transfers over TLS, and RFC 9250 §5.3.3 for transfers over QUIC."""
     node, ports = encrypted
     name, packet = f"example{len(address)}.com", sign("relay=https://relay.example./")
     zone = {
@@ -69,50 +69,59 @@ def test_zones_are_transferred_and_read_behind_a_barrier_on_every_transport(encr
     }
     assert node.request("POST", "/v1/zones", zone).status == 201
     assert node.put(packet).status == 204
-    ways = {"+tls": "dot_port", "+quic": "doq_port", "+https": "port"}
+    transports = {"+tls": "dot_port", "+quic": "doq_port", "+https": "port"}
     trust = (f"+tls-ca={node.data_dir / 'tls' / 'self-signed.pem'}", "+tls-hostname=localhost")
 
-    def kdig(way: str, *question: str) -> list[str]:
-        command = ["kdig", f"@{address}", "-p", ports[ways[way]], *trust, way, "+short", *question]
+    def kdig(transport: str, *question: str) -> list[str]:
+        command = [
+            "kdig",
+            f"@{address}",
+            "-p",
+            ports[transports[transport]],
+            *trust,
+            transport,
+            "+short",
+            *question,
+        ]
         return subprocess.run(command, capture_output=True, text=True, timeout=30).stdout.splitlines()
 
-    for way in ways:
-        assert kdig(way, packet.name(), "TXT") == list(packet.texts), way
-        assert kdig(way, f"ns1.{name}", "A") == ["192.0.2.53"], way
-        assert ("192.0.2.53" in str(kdig(way, name, "AXFR"))) == (way != "+https"), way
+    for transport in transports:
+        assert kdig(transport, packet.name(), "TXT") == list(packet.texts), transport
+        assert kdig(transport, f"ns1.{name}", "A") == ["192.0.2.53"], transport
+        assert ("192.0.2.53" in str(kdig(transport, name, "AXFR"))) == (transport != "+https"), transport
 
 
-def by_acme(node: NodeProcess, pebble, domains: str = "localhost", **more: str) -> dict[str, str]:
-    authority = {"acme_directory": pebble.url, "acme_ca_file": str(pebble.ca_file)}
+def configure_acme(node: NodeProcess, pebble, domains: str = "localhost", **more: str) -> dict[str, str]:
+    ca_settings = {"acme_directory": pebble.url, "acme_ca_file": str(pebble.ca_file)}
     node.enter = with_limits(TLS_REFRESH_MS=200, ACME_POLL_MS=100)
-    return https_settings(node, cert_mode="lets_encrypt", domains=domains, **authority, **more)
+    return https_settings(node, cert_mode="lets_encrypt", domains=domains, **ca_settings, **more)
 
 
-def shown(port: str) -> x509.Certificate:
+def served_certificate(port: str) -> x509.Certificate:
     return x509.load_pem_x509_certificate(ssl.get_server_certificate(("127.0.0.1", int(port))).encode())
 
 
 def is_issued(port: str) -> bool:
-    return "Pebble" in shown(port).issuer.rfc4514_string()
+    return "Pebble" in served_certificate(port).issuer.rfc4514_string()
 
 
 @needs_pebble
 @pytest.mark.long
 def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
-    """The leader orders it, whichever node is asked answers the challenge, and all nodes serve it."""
+    """The leader orders the certificate, any node can answer the challenge, and all nodes serve it."""
     cluster = Cluster(tmp_path, 3)
     asked = cluster.nodes[2]
     with running_pebble(tmp_path, asked.http_port) as pebble:
-        sections = [by_acme(node, pebble) for node in cluster]
+        sections = [configure_acme(node, pebble) for node in cluster]
         ports = [section[kind] for section in sections for kind in ("port", "dot_port")]
         with started(cluster):
             wait_until(lambda: all(map(is_issued, ports)), "all nodes serve it", 60)
-            (issued,) = set(map(shown, ports))
+            (issued,) = set(map(served_certificate, ports))
             cluster.wait_same_state()
             assert "PRIVATE KEY" not in repr(asked.tables())
             asked.stop()
             cluster.restore()
-            assert shown(ports[-1]) == issued
+            assert served_certificate(ports[-1]) == issued
 
 
 @needs_pebble
@@ -120,11 +129,13 @@ def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
 def test_members_with_different_names_share_a_certificate(tmp_path):
     cluster = Cluster(tmp_path, 2)
     with running_pebble(tmp_path, cluster.nodes[0].http_port) as pebble:
-        port = by_acme(cluster.nodes[0], pebble, "localhost")["port"]
-        by_acme(cluster.nodes[1], pebble, "127.0.0.1")
+        port = configure_acme(cluster.nodes[0], pebble, "localhost")["port"]
+        configure_acme(cluster.nodes[1], pebble, "127.0.0.1")
 
         def names() -> set[str]:
-            found = shown(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            found = (
+                served_certificate(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            )
             return {str(name.value) for name in found}
 
         with started(cluster):
@@ -134,28 +145,28 @@ def test_members_with_different_names_share_a_certificate(tmp_path):
 @needs_pebble
 @pytest.mark.long
 def test_port_443_is_enough_for_acme(tmp_path):
-    """TLS-ALPN-01 (RFC 8737): the authority comes to the HTTPS listener."""
+    """With TLS-ALPN-01 (RFC 8737), the CA connects to the HTTPS listener."""
     cluster, port = Cluster(tmp_path, 1), free_port()
     with running_pebble(tmp_path, tls_port=port) as pebble:
-        by_acme(cluster.nodes[0], pebble, port=str(port), acme_challenge="tls-alpn-01")
+        configure_acme(cluster.nodes[0], pebble, port=str(port), acme_challenge="tls-alpn-01")
         with started(cluster):
             wait_until(lambda: is_issued(port), "the node serves it", 60)
 
 
 @needs_pebble
 @pytest.mark.long
-def test_records_in_the_clusters_zone_prove_a_wildcard(tmp_path):
-    """DNS-01 (RFC 8555 §8.4): the authority asks this cluster for the records, which are gone afterwards."""
+def test_dns_01_issues_a_wildcard_certificate(tmp_path):
+    """The CA queries the cluster for the challenge records (RFC 8555 §8.4), which are then removed."""
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
     with started(cluster), running_pebble(tmp_path, dns_port=node.dns_port) as pebble:
         new = b'{"name": "wild.test", "nameservers": ["ns.example."]}'
         assert node.request("POST", "/v1/zones", new).status == 201
         assert node.stop() == 0
-        port = by_acme(node, pebble, "wild.test,*.wild.test", acme_challenge="dns-01")["port"]
+        port = configure_acme(node, pebble, "wild.test,*.wild.test", acme_challenge="dns-01")["port"]
         cluster.restore()
         wait_until(lambda: is_issued(port), "the node serves it", 60)
-        names = shown(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = served_certificate(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert set(names.get_values_for_type(x509.DNSName)) == {"wild.test", "*.wild.test"}
         records = "/v1/zones/wild.test/records"
         wait_until(lambda: b"_acme-challenge" not in node.request("GET", records).body, "they are gone")

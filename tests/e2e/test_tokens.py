@@ -1,4 +1,4 @@
-"""Tokens with limited rights, and TSIG keys that may change only some names."""
+"""Tests tokens with limited permissions, and TSIG keys that may change only some names."""
 
 import base64
 import http.client
@@ -38,8 +38,8 @@ def ask(node: NodeProcess, token: str, method: str, path: str, body: Any = None)
     return node.request(method, path, body, {"Authorization": f"Bearer {token}"})
 
 
-def create(node: NodeProcess, name: str, **rights: Any) -> str:
-    created = ask(node, ADMIN, "PUT", f"/v1/tokens/{name}", rights)
+def create(node: NodeProcess, name: str, **permissions: Any) -> str:
+    created = ask(node, ADMIN, "PUT", f"/v1/tokens/{name}", permissions)
     assert created.status == 201, created.body
     return str(created.json["token"])
 
@@ -50,26 +50,30 @@ ONE, ALL_ZONES, REFUSED = "/zones/one.test", ["zone:*"], (403, "no_right")
 
 
 @pytest.fixture
-def holding(node):
-    """A token with these rights, as a function that tells which of some requests it allows."""
+def token_with(node):
+    """Return a factory that creates a token and returns a function reporting which requests it allows."""
 
-    def holding(**rights: list[str]) -> Callable[..., list[bool]]:
-        token = create(node, secrets.token_hex(4), **rights)
+    def token_with(**permissions: list[str]) -> Callable[..., list[bool]]:
+        token = create(node, secrets.token_hex(4), **permissions)
 
-        def allows(method: str, start: str, *ends: Any) -> list[bool]:
-            """Each of `ends` is the rest of the path, or a body."""
-            asked = [(start + end, None) if isinstance(end, str) else (start, end) for end in ends or [""]]
-            answers = [ask(node, token, method, f"/v1{path}", body) for path, body in asked]
+        def allows(method: str, start: str, *suffixes: Any) -> list[bool]:
+            """Return whether each request is allowed. Each of `suffixes` is a path suffix or a
+            request body.
+            """
+            requests = [
+                (start + end, None) if isinstance(end, str) else (start, end) for end in suffixes or [""]
+            ]
+            answers = [ask(node, token, method, f"/v1{path}", body) for path, body in requests]
             assert {(one.status, one.json["error"]) for one in answers if one.status >= 300} <= {REFUSED}
             return [answer.status < 300 for answer in answers]
 
         return allows
 
-    return holding
+    return token_with
 
 
-def test_rights_to_keys(holding):
-    reader, writer = holding(read=["keys:app/"]), holding(write=["keys:app/"])
+def test_key_permissions(token_with):
+    reader, writer = token_with(read=["keys:app/"]), token_with(write=["keys:app/"])
     assert writer("PUT", "/kv/", "app%2Fa", "other") + reader("PUT", "/kv/app%2Fa") == [True, False, False]
     assert reader("GET", "/kv", "?prefix=app%2F", "?prefix=app", "") == [True, False, False]
     assert reader("GET", "/kv?start=app%2Fa", "&end=app%2Fz", "") == [True, False]
@@ -77,14 +81,14 @@ def test_rights_to_keys(holding):
     assert writer("POST", "/kv", {"pairs": [INSIDE]}, {"pairs": [OUTSIDE]}) == [True, False]
     steps = INSIDE | {"op": "put"}, OUTSIDE | {"op": "put"}, {"op": "get", "key": OUTSIDE["key"]}
     assert writer("POST", "/txn", *({"success": [step]} for step in steps)) == [True, False, False]
-    assert holding(write=["keys:app/"], read=["keys:"])("POST", "/txn", {"success": [steps[2]]}) == [True]
-    assert holding(write=["keys:"])("GET", "/", "kv", "zones") == [True, False]
-    web = holding(write=["keys:aspen/services/web/"])
+    assert token_with(write=["keys:app/"], read=["keys:"])("POST", "/txn", {"success": [steps[2]]}) == [True]
+    assert token_with(write=["keys:"])("GET", "/", "kv", "zones") == [True, False]
+    web = token_with(write=["keys:aspen/services/web/"])
     assert web("GET", "/services", "/web", "/db", "") == [True, False, False]
 
 
-def test_rights_to_zones(node, holding):
-    reader, writer = holding(read=["zone:one.test"]), holding(write=["zone:One.Test."])
+def test_zone_permissions(node, token_with):
+    reader, writer = token_with(read=["zone:one.test"]), token_with(write=["zone:One.Test."])
     for zone, allowed in (("one.test", True), ("ONE.test.", True), ("two.test", False)):
         assert writer("POST", f"/zones/{zone}/records", RECORD) == [allowed]
     assert reader("POST", f"{ONE}/records", RECORD) == [False]
@@ -92,10 +96,10 @@ def test_rights_to_zones(node, holding):
     assert writer("POST", f"{ONE}/primaries", {"primaries": []}) == [False]
     assert writer("GET", f"{ONE}/dnssec/keys", "", "?private=true") == [True, False]
     assert reader("GET", "/zones", "/one.test/export", "", "?for=www.two.test") == [True, False, False]
-    assert holding(read=ALL_ZONES)("GET", "/zones") == [True]
+    assert token_with(read=ALL_ZONES)("GET", "/zones") == [True]
     same = "KK.test", "kk.test.", r"\107\107.test", "%6Bk.test"
-    kelvin = "%E2%84%AAk.test", "k%E2%84%AA.test"  # a KELVIN SIGN is no k in DNS
-    assert holding(read=["zone:kk.TEST."])("GET", "/zones/", *same, *kelvin) == 4 * [True] + 2 * [False]
+    kelvin = "%E2%84%AAk.test", "k%E2%84%AA.test"  # KELVIN SIGN does not match "k" in DNS
+    assert token_with(read=["zone:kk.TEST."])("GET", "/zones/", *same, *kelvin) == 4 * [True] + 2 * [False]
     token = create(node, "one", read=["zone:one.test"])
     names = "one", "nowhere", "sub.one"
     found, nowhere, below = (ask(node, token, "GET", f"/v1/zones?for=www.{name}.test").json for name in names)
@@ -103,10 +107,13 @@ def test_rights_to_zones(node, holding):
     assert (below["error"], "zone:sub.one.test" in below["reason"]) == ("no_right", True)
 
 
-def test_only_all_zones_allow_notify_and_changes_of_the_catalog(node, holding):
-    """A NOTIFY goes to any address, signed with any key. The catalog's settings hold for zones without their
-    own, and secondaries drop the zones that it doesn't list."""
-    some, every = holding(write=["zone:two.test", "zone:catalog.test"]), holding(write=ALL_ZONES)
+def test_notify_and_catalog_changes_require_access_to_all_zones(node, token_with):
+    """Both reach beyond one zone.
+
+    A NOTIFY can be sent to any address and signed with any key. The catalog's settings are the defaults of
+    other zones, and secondaries drop the zones that it doesn't list.
+    """
+    some, every = token_with(write=["zone:two.test", "zone:catalog.test"]), token_with(write=ALL_ZONES)
     notify, other = {"settings": {"notify": ["127.0.0.1:9#some-key"]}}, {"settings": {"default_ttl_s": 60}}
     assert some("PATCH", "/zones/two.test", notify, other) == [False, True]
     assert every("PATCH", "/zones/two.test", notify) == [True]
@@ -120,14 +127,14 @@ def test_only_all_zones_allow_notify_and_changes_of_the_catalog(node, holding):
         assert some(*request) + some("GET", "/zones/catalog.test") + every(*request) == [False, True, True]
 
 
-def test_rights_to_the_rest_and_what_no_token_allows(holding):
-    assert holding(read=["packets"])("GET", "/packets/denied") == [True]
-    assert holding(read=["cluster"])("GET", "/cluster/status") == [True]
-    everything = holding(write=["cluster", "packets", "zone:*", "keys:"])
+def test_other_permissions_and_admin_only_routes(token_with):
+    assert token_with(read=["packets"])("GET", "/packets/denied") == [True]
+    assert token_with(read=["cluster"])("GET", "/cluster/status") == [True]
+    everything = token_with(write=["cluster", "packets", "zone:*", "keys:"])
     assert not any(everything("GET", "/", "tokens", "tsig-keys", "cluster/backup"))
 
 
-def test_zones_of_tokens_are_read_as_typed_names(node):
+def test_zone_names_in_permissions_are_normalized(node):
     environment = {**os.environ, "ASPEN_ADDR": node.addr, "ASPEN_ADMIN_TOKEN": ADMIN}
     typed = ("zone:Bücher.test", "zone:192.0.2.0/24", "zone:*", "keys:app/")
     options = [word for each in typed for word in ("--write", each)]
@@ -146,7 +153,7 @@ def test_a_revoked_token_ends_its_watch(node):
         with connection.getresponse() as stream:
             assert (stream.status, ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status) == (200, 200)
             with suppress(http.client.HTTPException, ConnectionError):
-                stream.read()  # it ends, or else times out before the next heartbeat
+                stream.read()  # times out unless the stream ends before the next heartbeat
     assert ask(node, token, "GET", "/v1/kv?prefix=w%2F").status == 401
     assert ask(node, ADMIN, "DELETE", "/v1/tokens/watcher").status == 404
 
@@ -167,7 +174,7 @@ def test_tokens_are_listed_without_their_secrets(node):
     assert ask(node, ADMIN, "PUT", "/v1/tokens/No.Name", {"read": ["cluster"]}).status == 400
 
 
-def test_a_tsig_key_changes_only_what_its_rules_name(node):
+def test_tsig_key_is_limited_by_its_update_rules(node):
     only = ["_acme-challenge.* TXT", "*.dyn.one.test A,AAAA"]
     added = ask(node, ADMIN, "PUT", "/v1/tsig-keys/certbot", {"only": only})
     assert added.status == 201, added.body
@@ -187,5 +194,5 @@ def test_a_tsig_key_changes_only_what_its_rules_name(node):
     assert update("a.dyn", 60, "A", "192.0.2.1") == dns.rcode.NOERROR
     for name, rtype in (("_acme-challenge", "A"), ("www", "TXT"), ("dyn", "A"), ("x_acme-challenge", "TXT")):
         assert update(name, 60, rtype, "192.0.2.1") == dns.rcode.REFUSED, name
-    assert update("_acme-challenge.www", delete=True) == dns.rcode.REFUSED  # all types
+    assert update("_acme-challenge.www", delete=True) == dns.rcode.REFUSED  # deletes all types
     assert update("www", "A", delete=True) == dns.rcode.REFUSED

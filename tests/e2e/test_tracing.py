@@ -1,4 +1,4 @@
-"""One request followed by its id: in its answer, and in the logs of every node that had to do with it."""
+"""Tests that a request ID appears in the response and in the log of every node that handled the request."""
 
 import json
 import re
@@ -14,18 +14,18 @@ from tests.support.e2e.processes import wait_until
 
 @pytest.fixture(scope="module")
 def slow_cluster(tmp_path_factory):
-    """Everything that takes a millisecond is slow here."""
+    """Yield a cluster that logs every operation of at least one millisecond as slow."""
     with running(tmp_path_factory.mktemp("slow"), 3, settings={"ASPEN_SLOW_OPERATION_MS": "1"}) as cluster:
         yield cluster
 
 
 def lines(node: NodeProcess, **fields: Any) -> list[dict[str, Any]]:
-    """What a node has logged, of those that have these fields."""
-    told = [json.loads(line) for line in node.log().splitlines() if line.startswith("{")]
-    return [line for line in told if all(line.get(name) == value for name, value in fields.items())]
+    """Return the node's log entries that have these field values."""
+    entries = [json.loads(line) for line in node.log().splitlines() if line.startswith("{")]
+    return [line for line in entries if all(line.get(name) == value for name, value in fields.items())]
 
 
-def test_a_clients_id_is_followed_to_every_node(slow_cluster):
+def test_client_request_id_is_traced_on_every_node(slow_cluster):
     leader, follower = slow_cluster.leader(), slow_cluster.followers()[0]
     packet, request_id = sign("traced"), "order-66/a:b"
     answer = follower.request("PUT", packet.path, packet.payload, {"X-Request-Id": request_id})
@@ -43,34 +43,34 @@ def test_a_clients_id_is_followed_to_every_node(slow_cluster):
     assert forwarded["sender"] == follower.node_id
     applied = [partial(lines, node, event="write_applied", request_id=request_id) for node in slow_cluster]
     applied = [line for found in applied for line in wait_until(found, "it is applied")]
-    told = [(line["index"], line["term"], line["result"]) for line in applied]
-    assert told == 3 * [(*told[0][:2], "PacketResult")]
-    # The leader's own client, too: nobody forwards that one.
+    entries = [(line["index"], line["term"], line["result"]) for line in applied]
+    assert entries == 3 * [(*entries[0][:2], "PacketResult")]
+    # A write sent directly to the leader is traced too, but not forwarded.
     assert leader.request("PUT", "/v1/kv/k", b"v", {"X-Request-Id": "second"}).status == 200
     assert lines(leader, event="write_proposed", request_id="second")
     assert not lines(leader, event="write_forwarded", request_id="second")
     slow_cluster.wait_same_state()
 
 
-def test_everyone_else_gets_an_id_that_costs_nothing(slow_cluster):
+def test_generated_request_ids_are_not_replicated(slow_cluster):
     node = slow_cluster.leader()
 
     def entries_of_three_writes() -> int:
         before = node.status()["applied_index"]
-        for given in ({}, {"X-Request-Id": "no id\tat all"}, {"X-Request-Id": "x" * 65}):
-            answer = node.request("PUT", "/v1/kv/untraced", b"v", given)
+        for headers in ({}, {"X-Request-Id": "no id\tat all"}, {"X-Request-Id": "x" * 65}):
+            answer = node.request("PUT", "/v1/kv/untraced", b"v", headers)
             assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]+", answer.headers["x-request-id"])
         return node.status()["applied_index"] - before
 
     wait_until(lambda: entries_of_three_writes() == 3, "the members write nothing of their own")
     slow_cluster.wait_caught_up()
-    followed = {line["request_id"] for one in slow_cluster for line in lines(one, event="write_applied")}
-    assert followed <= {"order-66/a:b", "second"}
+    traced_ids = {line["request_id"] for one in slow_cluster for line in lines(one, event="write_applied")}
+    assert traced_ids <= {"order-66/a:b", "second"}
     assert node.request("GET", "/nothing/here").headers["x-request-id"]
     assert node.request("GET", "/v1/kv/none").headers["x-request-id"]
 
 
-def test_what_is_slow_is_logged_with_its_stages(slow_cluster):
+def test_slow_operation_is_logged_with_its_stages(slow_cluster):
     node = slow_cluster.followers()[0]
 
     def put_is_slow() -> dict[str, Any] | None:

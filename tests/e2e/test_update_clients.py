@@ -1,4 +1,4 @@
-"""Programs of others that change a zone by DNS, run as docs/how-to/dynamic-updates.md tells their users."""
+"""Runs third-party DNS UPDATE clients as docs/how-to/dynamic-updates.md describes."""
 
 import json
 import os
@@ -32,8 +32,8 @@ def aspen(node: NodeProcess, *arguments: str) -> str:
     return run_aspen(*arguments, environment={**os.environ, "ASPEN_ADDR": node.addr}, check=True).stdout
 
 
-def secret_of(node: NodeProcess, *options: str) -> str:
-    """The secret of a new key that may update and transfer the zone."""
+def create_key(node: NodeProcess, *options: str) -> str:
+    """Create a key that may update and transfer the zone, and return its secret."""
     return aspen(node, "zone", "key", "add", "k", "--replace", "--knot", *options).strip().rpartition(":")[2]
 
 
@@ -45,13 +45,13 @@ def run(*command: object, stdin: str = "", **settings: str) -> subprocess.Comple
 
 
 @pytest.mark.parametrize(("program", "form"), [("nsupdate", ()), ("knsupdate", ("--knot",))])
-def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form):
+def test_printed_key_file_is_accepted(node, tmp_path, program, form):
     for algorithm in ("hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"):
         file, name = tmp_path / "key", f"{algorithm}.{ZONE}."
         file.write_text(aspen(node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form))
         changes = f"server 127.0.0.1 {node.dns_port}\nzone {ZONE}.\nupdate add {name} 60 A 192.0.2.1\nsend\n"
-        done = run(program, "-k", file, stdin=changes)
-        assert (done.returncode, done.stderr, texts(node.dig(name, "A"), "A")) == (0, "", ["192.0.2.1"])
+        result = run(program, "-k", file, stdin=changes)
+        assert (result.returncode, result.stderr, texts(node.dig(name, "A"), "A")) == (0, "", ["192.0.2.1"])
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_a_key_is_printed_as_the_program_reads_it(node, tmp_path, program, form)
 def test_nsupdate_and_dig_need_address_and_key(node, source, is_signed, is_allowed):
     acls = ("--update-acl", "127.0.0.2#k", "--transfer-acl", "127.0.0.2#k")
     aspen(node, "zone", "configure", ZONE, *acls, "--update-key", "", "--transfer-key", "")
-    signing = ("-y", f"hmac-sha256:k:{secret_of(node)}") if is_signed else ()
+    signing = ("-y", f"hmac-sha256:k:{create_key(node)}") if is_signed else ()
     connection = f"server 127.0.0.1 {node.dns_port}\nlocal {source}\nzone {ZONE}.\n"
     updated = run("nsupdate", *signing, stdin=f"{connection}update add www.{ZONE}. 60 A 192.0.2.1\nsend\n")
     transferred = run("dig", *signing, "-b", source, "-p", str(node.dns_port), "@127.0.0.1", ZONE, "AXFR")
@@ -102,23 +102,22 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
 def test_an_acme_client_gets_a_certificate(node, tmp_path, client):
-    """The authority finds the challenge by asking the node, and afterwards it is gone. The client's key can
-    change one name only."""
-    secret = secret_of(node, "--only", f"_acme-challenge.{ZONE} TXT")
+    """The CA queries the node for the challenge, which is then removed. The key may change only that name."""
+    secret = create_key(node, "--only", f"_acme-challenge.{ZONE} TXT")
     with running_pebble(tmp_path, 1, node.dns_port) as pebble:
         command, settings = client(node, pebble, secret, tmp_path)
-        done = run(*command, **settings)
-        assert done.returncode == 0, done.stdout + done.stderr
+        result = run(*command, **settings)
+        assert result.returncode == 0, result.stdout + result.stderr
     assert "_acme-challenge" not in aspen(node, "record", "list", ZONE)
 
 
-# --- other programs in Python and Debian ---------------------------------------------------------
+# --- other Python and Debian programs -----------------------------------------------------------
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("octodns-sync"), reason="needs octodns and octodns-bind")
 def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
-    server = {"host": "127.0.0.1", "port": node.dns_port, "key_name": "k", "key_secret": secret_of(node)}
+    server = {"host": "127.0.0.1", "port": node.dns_port, "key_name": "k", "key_secret": create_key(node)}
     source = {"class": "octodns.provider.yaml.YamlProvider", "directory": str(tmp_path)}
     settings = {
         "manager": {"max_workers": 1},
@@ -138,9 +137,9 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
     (tmp_path / f"{ZONE}.yaml").write_text(json.dumps(records))
     command = ["octodns-sync", "--config-file", str(tmp_path / "settings.yaml"), "--doit", "--force"]
     for _ in range(2):
-        done = run(*command)
-        assert done.returncode == 0, done.stderr
-    assert "No changes were planned" in done.stderr
+        result = run(*command)
+        assert result.returncode == 0, result.stderr
+    assert "No changes were planned" in result.stderr
     assert {
         f"{ZONE}. 300 IN MX 10 mail.{ZONE}.",
         f'{ZONE}. 300 IN TXT "v=spf1 a -all"',
@@ -151,21 +150,21 @@ def test_octodns_brings_a_zone_up_to_date(node, tmp_path):
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("ansible"), reason="needs ansible")
 def test_ansible_sets_a_record_once(node):
-    given = {"server": "127.0.0.1", "port": node.dns_port, "zone": ZONE, "record": "www"}
-    given |= {"key_name": "k", "key_secret": secret_of(node), "key_algorithm": "hmac-sha256"}
-    given["value"] = ["192.0.2.1", "192.0.2.2"]
-    command = ["ansible", "localhost", "-m", "community.general.nsupdate", "-a", json.dumps(given)]
+    arguments = {"server": "127.0.0.1", "port": node.dns_port, "zone": ZONE, "record": "www"}
+    arguments |= {"key_name": "k", "key_secret": create_key(node), "key_algorithm": "hmac-sha256"}
+    arguments["value"] = ["192.0.2.1", "192.0.2.2"]
+    command = ["ansible", "localhost", "-m", "community.general.nsupdate", "-a", json.dumps(arguments)]
     for changed in ("CHANGED", "SUCCESS"):
-        done = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable)
-        assert f"localhost | {changed}" in done.stdout, done.stdout + done.stderr
-    assert texts(node.dig(f"www.{ZONE}.", "A"), "A") == given["value"]
+        result = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable)
+        assert f"localhost | {changed}" in result.stdout, result.stdout + result.stderr
+    assert texts(node.dig(f"www.{ZONE}.", "A"), "A") == arguments["value"]
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("kea-dhcp-ddns"), reason="needs kea-dhcp-ddns-server")
 def test_kea_registers_a_lease(node, tmp_path):
     host, port = f"host.{ZONE}.", free_port()
-    key = {"name": "k", "algorithm": "HMAC-SHA256", "secret": secret_of(node)}
+    key = {"name": "k", "algorithm": "HMAC-SHA256", "secret": create_key(node)}
     server = {"ip-address": "127.0.0.1", "port": node.dns_port}
     domain = {"name": f"{ZONE}.", "key-name": "k", "dns-servers": [server]}
     log = {"name": "kea-dhcp-ddns", "severity": "DEBUG", "output_options": [{"output": "stdout"}]}
@@ -197,16 +196,16 @@ MIEKG = Path(__file__).parents[2] / "build" / "miekg"
 
 
 @pytest.mark.skipif(not MIEKG.exists(), reason="go build -C tests/support/e2e/miekg -o $PWD/build/miekg")
-def test_external_dns_and_cert_manager_speak_to_a_zone(node):
-    """They use the library miekg/dns: a zone transfer to see what is there, and signed updates."""
-    program = (MIEKG, f"127.0.0.1:{node.dns_port}", f"{ZONE}.", "k.", secret_of(node))
+def test_miekg_dns_client_can_transfer_and_update(node):
+    """external-dns and cert-manager use miekg/dns, for zone transfers and signed updates."""
+    program = (MIEKG, f"127.0.0.1:{node.dns_port}", f"{ZONE}.", "k.", create_key(node))
     challenge = f'_acme-challenge.{ZONE}. 60 IN TXT "token"'
     one, two = (f"web.{ZONE}. 0 IN A 192.0.2.{number}" for number in (1, 2))
-    for change, left in (
+    for change, remaining in (
         (("insert", challenge), {challenge}),
         (("replace", one, two), {challenge, one, two}),
         (("remove", challenge, two), {one}),
     ):
         assert run(*program, *change).stdout == "NOERROR\n"
         listed = {" ".join(line.split()) for line in run(*program, "list").stdout.splitlines()}
-        assert listed & {challenge, one, two} == left
+        assert listed & {challenge, one, two} == remaining

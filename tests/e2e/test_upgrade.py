@@ -1,4 +1,4 @@
-"""A cluster is upgraded node by node, as docs/how-to/upgrade.md says, while clients write."""
+"""Tests rolling upgrades under write load, following docs/how-to/upgrade.md."""
 
 from contextlib import closing, contextmanager
 from functools import partial
@@ -16,11 +16,11 @@ from tests.support.e2e.processes import wait_until
 from tests.support.e2e.releases import earlier, released, tree_of
 
 ZONE = "/v1/zones/up.example"
-BEGINNING = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
+ZONE_HEADER = "$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
 
 
 class OldCluster(Cluster):
-    """Three nodes of an earlier build, and what they told clients that publish and count."""
+    """Three nodes of an earlier build, with a record of the writes that they have acknowledged."""
 
     def __init__(self, base, find):
         super().__init__(base, 3)
@@ -35,7 +35,7 @@ class OldCluster(Cluster):
                 answer = node.request("POST", "/v1/kv/counter", b'{"delta": 1}')
             except ConnectionRefusedError:
                 continue
-            except (OSError, HTTPException):  # the node went away before it answered
+            except (OSError, HTTPException):  # the node stopped before it responded
                 self.unknown += 1
                 continue
             self.counted += answer.status == 200
@@ -44,7 +44,7 @@ class OldCluster(Cluster):
 
     @contextmanager
     def under_load(self):
-        """Nothing that is acknowledged meanwhile is lost."""
+        """Write in the background, and check afterwards that no acknowledged write was lost."""
         publishers = [partial(publish, node, self.acknowledged) for node in self]
         with meanwhile(self._count, *publishers, pause_s=0.05):
             self.wait_written()
@@ -59,7 +59,7 @@ class OldCluster(Cluster):
         wait_until(lambda: self.counted >= count and len(self.acknowledged) >= packets, "writes go on", 60)
 
     def replace(self, node, *, back=False):
-        """Have another lead, stop the node, start the other version, wait until it has caught up."""
+        """Move leadership away, restart the node with the other version, and wait until it has caught up."""
         if self.leader() is node:
             node.request("POST", "/v1/cluster/transfer-leader", b'{"node_id": %d}' % (node.node_id % 3 + 1))
         assert node.stop() == 0
@@ -73,7 +73,7 @@ class OldCluster(Cluster):
 
 
 @pytest.mark.long
-def test_a_rolling_upgrade_from_the_build_before_loses_nothing(tmp_path):
+def test_rolling_upgrade_from_the_previous_build(tmp_path):
     cluster = OldCluster(tmp_path, earlier)
     with started(cluster), cluster.under_load():
         for node in cluster:
@@ -85,9 +85,9 @@ def change(node, address, **more):
     return node.request("POST", ZONE + "/records", {"changes": [one]})
 
 
-def bring_in(node, *ttls):
+def import_zone(node, *ttls):
     records = "".join(f"www {ttl} A 192.0.2.{ttl}\n" for ttl in ttls)
-    assert node.request("POST", ZONE + "/import", (BEGINNING + records).encode()).status == 200
+    assert node.request("POST", ZONE + "/import", (ZONE_HEADER + records).encode()).status == 200
 
 
 def ttls(node):
@@ -96,7 +96,7 @@ def ttls(node):
 
 
 def replace_packet(node):
-    """Two packets that name the same one: the first takes its place."""
+    """Check that only the first of two PUTs with the same If-Match succeeds."""
     one = sign("number=1")
     assert node.put(one).status == 204
     name = {"If-Match": str(int.from_bytes(one.payload[64:72], "big"))}
@@ -105,10 +105,10 @@ def replace_packet(node):
 
 
 @pytest.mark.long
-def test_a_rolling_upgrade_from_the_release_loses_nothing_and_ends_at_a_new_level(tmp_path):
+def test_rolling_upgrade_from_the_release_raises_the_feature_level(tmp_path):
     first, second, last = cluster = OldCluster(tmp_path, released)
     with started(cluster):
-        bring_in(first, 90, 90)
+        import_zone(first, 90, 90)
         with cluster.under_load():
             cluster.replace(last)
             cluster.replace(last, back=True)
@@ -118,7 +118,7 @@ def test_a_rolling_upgrade_from_the_release_loses_nothing_and_ends_at_a_new_leve
         wait_until(lambda: [each["version"] for each in first.says("members")] == versions, "it tells them")
         for node in (first, second):
             replace_packet(node)
-            bring_in(node, 90, 120)
+            import_zone(node, 90, 120)
             assert change(node, f"192.0.2.{node.node_id}").status == 200
             assert ttls(last) == [90]
             for refused in (change(node, "192.0.2.3", ttl=5), node.request("POST", ZONE + "/dnssec")):
@@ -131,7 +131,7 @@ def test_a_rolling_upgrade_from_the_release_loses_nothing_and_ends_at_a_new_leve
             wait_until(lambda node=node: change(node, "192.0.2.4", ttl=5).status == 200, "the new level", 60)
             assert change(node, f"192.0.2.{10 + node.node_id}").status == 200
             assert ttls(node) == [5]
-            bring_in(node, 90, 1)
+            import_zone(node, 90, 1)
             assert ttls(node) == [1]
             replace_packet(node)
         assert last.request("POST", ZONE + "/dnssec").json["signed"]
@@ -139,7 +139,7 @@ def test_a_rolling_upgrade_from_the_release_loses_nothing_and_ends_at_a_new_leve
         cluster.wait_same_state()
 
 
-def test_a_version_that_is_too_old_says_so_and_does_not_start(tmp_path):
+def test_outdated_version_does_not_start(tmp_path):
     with running(tmp_path, 1, workers=0) as (node,):
         assert node.stop() == 0
         with closing(Store.open(node.data_dir)) as store, store.write() as txn:

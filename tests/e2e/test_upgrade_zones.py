@@ -1,4 +1,4 @@
-"""Signed and secondary zones, history and tokens in a rolling upgrade from each release that has them."""
+"""Tests signed and secondary zones, history and tokens in a rolling upgrade from each release."""
 
 from contextlib import ExitStack
 from functools import partial
@@ -100,7 +100,7 @@ class Upgrade:
         wait_until(leads, f"{node} leads", 60)
 
     def wait_served(self, zone, text):
-        """Every member answers with the text, signed by the key that the zone had before the upgrade."""
+        """Wait until every member serves the text, signed with the zone's key from before the upgrade."""
         name = f"www.{zone}"
         self.cluster.wait_each(lambda node: texts(node.dig(name)) == [f'"{text}"'], f"has {text} at {name}")
         for node in self.cluster:
@@ -109,7 +109,7 @@ class Upgrade:
             dns.dnssec.validate(rrset, signatures, {self.keys[zone].name: self.keys[zone]})
 
     def check(self):
-        """Each member signs a change and enforces the tokens, the leader refreshes, and all stay equal."""
+        """Check signing and token enforcement on each member, the secondary zone's refresh, and the state."""
         self.cluster.wait_caught_up()
         for node in self.cluster:
             text = f"change-{next(self._numbers)}"

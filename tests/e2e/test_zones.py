@@ -1,4 +1,4 @@
-"""Zones over three real nodes: changes, updates, imports and ALIAS, whoever is asked and whoever dies."""
+"""Tests zone changes, dynamic updates, imports and ALIAS on three real nodes, including node failures."""
 
 import random
 import shutil
@@ -22,7 +22,7 @@ from tests.support.e2e.secondaries import KEY_ARGUMENT, ZONE, contents_at, nsupd
 
 PATH = f"/v1/zones/{ZONE}"
 NAMES = {1: 1_000, 2: 1_500, 3: 6_000}
-"""Of each version of the zone's master file."""
+"""The number of names in each version of the zone file."""
 needs_nsupdate = pytest.mark.skipif(not shutil.which("nsupdate"), reason="needs nsupdate and dig")
 
 
@@ -31,8 +31,8 @@ def set_record(node: NodeProcess, name: str, rrtype: str, data: str) -> Answer:
     return node.request("POST", f"{PATH}/records", {"changes": [change]})
 
 
-def answered(nodes: Any, name: str, rrtype: str, *data: str) -> None:
-    """Wait until each node answers this, by UDP and TCP."""
+def wait_served(nodes: Any, name: str, rrtype: str, *data: str) -> None:
+    """Wait until each node serves this data over UDP and TCP."""
     asks = [partial(node.dig, name, rrtype, tcp=tcp) for node in nodes for tcp in (False, True)]
     wait_until(lambda: all(texts(ask(), rrtype) == list(data) for ask in asks), f"{name} {rrtype} is {data}")
 
@@ -40,7 +40,7 @@ def answered(nodes: Any, name: str, rrtype: str, *data: str) -> None:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     cluster = Cluster(tmp_path_factory.mktemp("zones"), 3)
-    for node in cluster:  # nobody else is to be asked for the parent of a signed zone
+    for node in cluster:  # keep lookups of a signed zone's parent on loopback
         node.settings = {**node.settings, "ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{node.dns_port}"}
     with started(cluster):
         yield cluster
@@ -48,7 +48,7 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def _zone(cluster):
-    """All nodes run, and have a new zone, which a key may update."""
+    """Start all nodes and create a fresh zone that a TSIG key may update."""
     cluster.restore()
     node, secret = cluster.leader(), KEY_ARGUMENT.rpartition(":")[2]
     node.request("PUT", "/v1/tsig-keys/transfer.example", {"secret": secret})
@@ -62,14 +62,14 @@ def _zone(cluster):
 def test_records_set_at_one_node_are_answered_by_all(cluster):
     for serial, node in enumerate(cluster, 2):
         assert set_record(node, "www", "TXT", f"v{serial}").json["serial"] == serial
-        answered(cluster, f"www.{ZONE}", "TXT", f'"v{serial}"')
+        wait_served(cluster, f"www.{ZONE}", "TXT", f'"v{serial}"')
     assert set_record(cluster.followers()[0], "www", "CNAME", "@").status == 422
     cluster.wait_same_state()
 
 
-def test_a_zone_of_an_origins_name_gives_it_records_and_its_keys_stay(cluster):
+def test_zone_at_a_pkarr_origin_coexists_with_packets(cluster):
     def wait_for_soa(responsible: str) -> None:
-        """In what is denied under a key, and beside it."""
+        """Wait for this SOA in negative answers, both below a key and elsewhere in the zone."""
         for name in (f"none.{packet.z32}.aspen.local", "x.aspen.local"):
             for ask in (partial(node.dig, name, tcp=tcp) for node in cluster for tcp in (False, True)):
                 wait_until(lambda ask=ask: responsible in str(ask().authority[0]), f"SOA of {responsible}")
@@ -80,21 +80,21 @@ def test_a_zone_of_an_origins_name_gives_it_records_and_its_keys_stay(cluster):
     www = {"name": "www", "type": "TXT", "ttl": 60, "data": ["static"]}
     new = {"name": "aspen.local", "nameservers": ["ns1"], "responsible": "author", "records": [www]}
     assert two.request("POST", "/v1/zones", new).status == 201
-    answered(cluster, "www.aspen.local", "TXT", '"static"')
+    wait_served(cluster, "www.aspen.local", "TXT", '"static"')
     wait_for_soa("author.aspen.local.")
     assert three.request("DELETE", "/v1/zones/aspen.local").status == 200
     wait_for_soa("hostmaster.aspen.local.")
 
 
 @pytest.mark.long
-def test_the_apex_follows_a_key_by_alias_under_any_leader_and_is_signed(cluster):
+def test_apex_alias_tracks_a_pkarr_key_across_failover_and_signing(cluster):
     key, leader, others = Identity.generate(), cluster.leader(), cluster.followers()
 
     def publish(*records: str) -> None:
         wait_until(lambda: others[0].put(sign("x", identity=key, more=records)).status == 204, "put", 30)
         for rrtype in ("A", "AAAA"):
             data = [record.split()[2] for record in records if record.split()[1] == rrtype]
-            answered(cluster.living, ZONE, rrtype, *data)
+            wait_served(cluster.living, ZONE, rrtype, *data)
 
     assert set_record(leader, "@", "ALIAS", f"{key.z32}.aspen.local.").status == 200
     publish("@ A 192.0.2.1", "@ AAAA 2001:db8::1")
@@ -111,58 +111,58 @@ def test_the_apex_follows_a_key_by_alias_under_any_leader_and_is_signed(cluster)
         addresses, signatures = dns.query.udp(query, "127.0.0.1", 30, node.dns_port).answer
         dns.dnssec.validate(addresses, signatures, {addresses.name: node.dig(ZONE, "DNSKEY").answer[0]})
     leader.request("POST", f"{PATH}/records", {"changes": [{"op": "delete", "name": "@", "type": "ALIAS"}]})
-    answered(cluster, ZONE, "A")
+    wait_served(cluster, ZONE, "A")
 
 
 # --- dynamic updates ------------------------------------------------------------------------------
 
 
 @needs_nsupdate
-def test_of_many_who_want_a_name_on_all_nodes_one_gets_it(cluster):
-    """Prerequisite and change are one command of the log: no two see the name free."""
+def test_concurrent_conditional_updates_have_one_winner(cluster):
+    """The prerequisite and the change are one log entry, so only one client sees the name as free."""
 
     def claim(who: int, node: NodeProcess, name: str) -> bool:
         commands = f"prereq nxdomain {name}.{ZONE}\nadd {name}.{ZONE} TXT owner-{who}"
-        done = nsupdate(node.dns_port, commands, *(("-v",) if who % 2 else ()))
-        assert done.returncode == 0 or "YXDOMAIN" in done.stderr, done.stderr
-        assert done.returncode or texts(node.dig(f"{name}.{ZONE}")) == [f'"owner-{who}"'], "at once"
-        return done.returncode == 0
+        result = nsupdate(node.dns_port, commands, *(("-v",) if who % 2 else ()))
+        assert result.returncode == 0 or "YXDOMAIN" in result.stderr, result.stderr
+        assert result.returncode or texts(node.dig(f"{name}.{ZONE}")) == [f'"owner-{who}"'], "at once"
+        return result.returncode == 0
 
     follower = cluster.followers()[0]
     assert [claim(who, follower, name) for who, name in enumerate("abab")] == [True, True, False, False]
     with ThreadPoolExecutor(6) as pool:
         (won,) = [who for who, got in enumerate(pool.map(claim, range(12), [*cluster] * 4, "c" * 12)) if got]
     cluster.wait_caught_up()
-    (whole,) = {frozenset(contents_at(node.dns_port)) for node in cluster}
+    (contents,) = {frozenset(contents_at(node.dns_port)) for node in cluster}
     owners = {f'{name}.{ZONE} 300 in txt "owner-{who}"' for name, who in (("a", 0), ("b", 1), ("c", won))}
-    assert {record for record in whole if " txt " in record} == owners
+    assert {record for record in contents if " txt " in record} == owners
 
 
 @pytest.mark.long
 @needs_nsupdate
-def test_without_a_quorum_an_update_is_servfail_and_never_noerror(cluster):
+def test_update_without_a_quorum_is_servfail(cluster):
     leader, name = cluster.leader(), f"lonely.{ZONE}"
     for node in cluster.followers():
         node.kill()
-    done = nsupdate(leader.dns_port, f"add {name} A 192.0.2.9", "-v", "-t", "15")
-    assert (done.returncode, "SERVFAIL" in done.stderr) == (2, True), done.stderr
+    result = nsupdate(leader.dns_port, f"add {name} A 192.0.2.9", "-v", "-t", "15")
+    assert (result.returncode, "SERVFAIL" in result.stderr) == (2, True), result.stderr
     assert leader.dig(name, "A").rcode() == dns.rcode.NXDOMAIN, "nothing is shown that isn't committed"
     cluster.restore()
-    # Its fate was unknown: either is right now, but the same on all nodes.
+    # The outcome was unknown, so either result is valid as long as all nodes agree.
     wait_until(lambda: len({node.dig(name, "A").rcode() for node in cluster}) == 1, "all agree")
 
 
 # --- imports --------------------------------------------------------------------------------------
 
 
-def bring_in(node: NodeProcess, version: int) -> Answer:
+def import_version(node: NodeProcess, version: int) -> Answer:
     head = f"$TTL 60\n@ SOA ns1 hostmaster {10 * version} 7200 900 1209600 60\n@ NS ns1\nns1 A 192.0.2.53\n"
     file = head + "".join(f'h{i} TXT "{version}"\n' for i in range(NAMES[version]))
     return node.request("POST", f"{PATH}/import", file.encode(), timeout_s=60)
 
 
 def version_at(node: NodeProcess) -> int:
-    """The one version that all records are of, as a node has them at one moment."""
+    """Return the version of the zone at this node, and check that all records belong to it."""
     lines = node.request("GET", f"{PATH}/export?consistency=stale", timeout_s=30).body.decode().splitlines()
     versions = [int(line.split('"')[1]) for line in lines if "\tTXT\t" in line]
     assert versions == versions[:1] * NAMES[versions[0]]
@@ -170,13 +170,13 @@ def version_at(node: NodeProcess) -> int:
 
 
 @pytest.mark.long
-def test_no_node_shows_half_of_an_import_and_no_name_goes_back(cluster):
+def test_import_is_atomic_and_monotonic(cluster):
     (one, *others), rng = cluster, random.Random(4)
-    assert bring_in(one, 1).status == 200
+    assert import_version(one, 1).status == 200
     cluster.wait_caught_up()
     seen = {node: [] for node in others}
     with ThreadPoolExecutor() as pool:
-        importing = pool.submit(lambda: [bring_in(one, version).json["serial"] for version in (2, 3)])
+        importing = pool.submit(lambda: [import_version(one, version).json["serial"] for version in (2, 3)])
         while not importing.done():
             for node, versions in seen.items():
                 version_at(node)
@@ -189,16 +189,16 @@ def test_no_node_shows_half_of_an_import_and_no_name_goes_back(cluster):
 
 @pytest.mark.long
 @pytest.mark.parametrize("who", ["the node that imports", "the leader"])
-def test_a_kill_in_the_midst_of_an_import_leaves_the_old_zone_or_the_new(cluster, who):
+def test_kill_during_import_leaves_the_old_or_the_new_zone(cluster, who):
     leader, (importer, other), status = cluster.leader(), cluster.followers(), 0
-    assert bring_in(leader, 1).status == 200
+    assert import_version(leader, 1).status == 200
 
-    def under_way() -> bool:
+    def is_staging() -> bool:
         return any(each["records"] > 1_000 for each in other.request("GET", f"{PATH}/import").json["imports"])
 
     with ThreadPoolExecutor() as pool:
-        importing = pool.submit(bring_in, importer, 3)
-        wait_until(lambda: under_way() or importing.done(), "a part of it is staged", 60)
+        importing = pool.submit(import_version, importer, 3)
+        wait_until(lambda: is_staging() or importing.done(), "a part of it is staged", 60)
         (leader if who == "the leader" else importer).kill()
         with suppress(OSError, HTTPException):
             status = importing.result().status

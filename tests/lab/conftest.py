@@ -1,4 +1,4 @@
-"""The fixture `lab`: hosts of a test's own, or a skip where this machine doesn't grant them."""
+"""Provides the `lab` fixture, which skips the test if this machine doesn't allow network namespaces."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,7 +12,7 @@ from tests.support.lab.lab import Lab
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):  # type: ignore[no-untyped-def]
-    """A failure shows the end of each node's log."""
+    """Attach the tail of each node's log to the report of a failed test."""
     report = yield
     lab = getattr(item, "funcargs", {}).get("lab")
     for node in lab.nodes if report.failed and isinstance(lab, Lab) else ():
@@ -22,5 +22,5 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):  
 
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
-    with closing(Lab(tmp_path)) as made:
-        yield made
+    with closing(Lab(tmp_path)) as lab_instance:
+        yield lab_instance

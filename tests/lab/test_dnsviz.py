@@ -1,8 +1,7 @@
-"""dnsviz looks for errors in a zone that was changed a thousand times, while its signatures were renewed and
-its keys exchanged, and at each stage of another rollover.
+"""Checks a signed zone with dnsviz after 1,000 changes, signature renewals and a key rollover.
 
-It asks the servers of all zones from the root on. So it runs on a host without a network, where the root zone
-is one of ours, too.
+The check is repeated at each stage of a second rollover. dnsviz queries every zone from the root down, so it
+runs on an isolated host where Aspen also serves the root zone.
 """
 
 import asyncio
@@ -29,7 +28,7 @@ ZONE, SERVER = "example.com.", "ns1.com."
 
 
 async def changed_zone(world: SignedWorld) -> None:
-    """The zone and those above it, signed; then 1,000 changes of the zone in 39 days."""
+    """Create and sign the zone and its ancestors, then apply 1,000 changes over 39 days."""
     rng = random.Random(1)
     for name in (".", "com.", ZONE):
         await world.create(zone=name, servers=(SERVER,), ns1="127.0.0.1")
@@ -47,38 +46,38 @@ async def changed_zone(world: SignedWorld) -> None:
 
 
 def names(world: SignedWorld) -> list[str]:
-    """Names of the zone that it doesn't delegate. dnsviz adds some that aren't there."""
+    """Return the zone's names that are not delegated. dnsviz adds nonexistent names itself."""
     cuts = tuple(each.owner for each in world.served() if each.rrtype == NS and each.owner != APEX)
     return [name_to_text(owner) for owner in world.made() if not owner.endswith(cuts)]
 
 
-async def judge(world: SignedWorld, host: Host, anchor: Path) -> None:
-    """dnsviz complains of nothing, and trusts all records, signatures, keys and delegations."""
+async def check_with_dnsviz(world: SignedWorld, host: Host, anchor: Path) -> None:
+    """Assert that dnsviz reports no errors or warnings and that everything validates."""
 
     async def dnsviz(*arguments: str, given: str = "") -> str:
-        done = await asyncio.to_thread(host.run_unchecked, "dnsviz", *arguments, given=given, timeout_s=120)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        result = await asyncio.to_thread(host.run_unchecked, "dnsviz", *arguments, given=given, timeout_s=120)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
-    asked = names(world)
-    probed = await dnsviz("probe", "-4", "-A", "-a", ".", "-x", f".:{SERVER}=127.0.0.1", *asked)
-    said = json.loads(await dnsviz("grok", "-P", "-t", str(anchor), given=probed))
-    assert set(said) >= set(asked)
-    assert not [*values_of(said, "errors"), *values_of(said, "warnings")]
-    statuses = Counter(each for each in values_of(said, "status") if isinstance(each, str))
+    query_names = names(world)
+    probed = await dnsviz("probe", "-4", "-A", "-a", ".", "-x", f".:{SERVER}=127.0.0.1", *query_names)
+    report = json.loads(await dnsviz("grok", "-P", "-t", str(anchor), given=probed))
+    assert set(report) >= set(query_names)
+    assert not [*find_values(report, "errors"), *find_values(report, "warnings")]
+    statuses = Counter(each for each in find_values(report, "status") if isinstance(each, str))
     assert statuses["SECURE"] > 40
     assert statuses.keys() == {"SECURE", "VALID", "NOERROR"}
-    seen = {key["key_tag"] for key in said[ZONE]["dnskey"]}
+    seen = {key["key_tag"] for key in report[ZONE]["dnskey"]}
     assert seen == {key.tag for key in (await world.status()).keys}
 
 
-def values_of(said: Any, name: str) -> Iterator[Any]:
-    """Whatever stands under this name, however deep."""
-    if isinstance(said, dict):
-        yield from (value for key, value in said.items() if key == name)
-        said = list(said.values())
-    for value in said if isinstance(said, list) else ():
-        yield from values_of(value, name)
+def find_values(report: Any, name: str) -> Iterator[Any]:
+    """Yield all values of this key, at any depth."""
+    if isinstance(report, dict):
+        yield from (value for key, value in report.items() if key == name)
+        report = list(report.values())
+    for value in report if isinstance(report, list) else ():
+        yield from find_values(value, name)
 
 
 @pytest.mark.long
@@ -87,19 +86,19 @@ async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
     world = SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S)
     host, anchor = lab.host("alone"), tmp_path / "anchor"
     await changed_zone(world)
-    # dnsviz goes by the real time, at which signatures of the last days are valid, too.
+    # dnsviz uses real time, at which the signatures of the last few days are still valid.
     assert 0 < time.time() - world.now_s < 3 * DAY_S
     anchor.write_text(f". IN DNSKEY {(await world.status('.')).dnskey}\n")
     async with world.server(time.time()).serving(53, partial(in_namespace, host.namespace)):
-        await judge(world, host, anchor)
+        await check_with_dnsviz(world, host, anchor)
         await world.roll_over()
-        judged = []
+        checked_stages = []
         while rollovers := world.under_way():
-            if rollovers[0].stage not in judged:
-                await judge(world, host, anchor)
-                judged.append(rollovers[0].stage)
+            if rollovers[0].stage not in checked_stages:
+                await check_with_dnsviz(world, host, anchor)
+                checked_stages.append(rollovers[0].stage)
             await world.renew(HOUR_S)
-        assert judged == [Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN]
+        assert checked_stages == [Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN]
         await world.renew()  # removes the old keys' last signatures
-        await judge(world, host, anchor)
+        await check_with_dnsviz(world, host, anchor)
     world.store.close()

@@ -1,7 +1,7 @@
-"""Blocks of the documentation that want machines of their own, run there as they stand.
+"""Runs the manual's code blocks that need several machines, unmodified.
 
-Each machine has the ports, addresses and folders that the pages name. What a page leaves to its reader is
-done here as a reader would: a `<ticket>` is filled in, and other machines run what the one of the page needs.
+Each simulated machine has the ports, addresses and directories that the pages use. The tests do what a page
+leaves to the reader, such as filling in a `<ticket>` or starting the other nodes.
 """
 
 import json
@@ -15,37 +15,39 @@ from tests.support.lab.machines import Machine, on_one_lan
 
 pytestmark = pytest.mark.long
 
-COOKIE = "of these machines alone, which nobody guesses"
-QUICKLY = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+CLUSTER_SECRET = "of these machines alone, which nobody guesses"
+FAST_TIMEOUTS = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
 STARTED = "node_started"
 PERCENT = r"\%"
 
 
 def voters(at: Machine) -> list[int]:
-    """Those that a node knows; none before it is a member."""
+    """Return the voters that the node knows of, or an empty list if it is not a member yet."""
     told = json.loads(at.run("aspen cluster status --json || true") or "{}")
     return [member["node_id"] for member in told.get("members", ()) if member["role"] == "voter"]
 
 
-def test_a_cluster_s_life(request, tmp_path):
-    with on_one_lan(tmp_path, 4, **QUICKLY) as machines:
-        live(blocks_for(request), *machines)
+def test_cluster_lifecycle(request, tmp_path):
+    with on_one_lan(tmp_path, 4, **FAST_TIMEOUTS) as machines:
+        run_lifecycle(blocks_for(request), *machines)
 
 
-def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine) -> None:
-    """Founded, grown, shrunk, given a new key, backed up, lost, recovered, lost again, restored."""
+def run_lifecycle(
+    pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine
+) -> None:
+    """Bootstrap, grow and shrink a cluster, rotate a key, back up, recover and restore."""
     grow, shrink, keygen, node_run = pages["how-to/membership.md"]
     (rotate,) = pages["how-to/rotate-secrets.md"]
     (doctor,) = pages["how-to/troubleshoot.md"]
-    nightly, restore, look, recover = pages["how-to/backup.md"]
+    nightly, restore, preview, recover = pages["how-to/backup.md"]
 
     ids = [each.run(keygen).strip() for each in (one, two, three)]
-    nodes = [one.start(filled_in(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=COOKIE)]
+    nodes = [one.start(filled_in(node_run, endpoint_id=ids[1:]), STARTED, ASPEN_COOKIE=CLUSTER_SECRET)]
     told = [f"--peers {i}@{key}@192.0.2.{i}:7300" for i, key in enumerate(ids, start=1)]
     for i, each in ((2, two), (3, three)):
         others = " ".join(told[: i - 1] + told[i:])
         script = f"aspen node run --node-id {i} --data-dir /var/lib/aspen --host 192.0.2.{i} {others}"
-        nodes.append(each.start(script, STARTED, ASPEN_COOKIE=COOKIE))
+        nodes.append(each.start(script, STARTED, ASPEN_COOKIE=CLUSTER_SECRET))
     one.run("aspen kv put kept 'what matters'")
     assert voters(one) == [1, 2, 3]
 
@@ -60,43 +62,43 @@ def live(pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine
 
     assert f"was {ids[1]}" in two.run(rotate)
 
-    # As cron(8) runs it: five fields, then a command for sh(1), in which percent signs are escaped.
+    # Run the line as cron(8) would: five time fields, then a shell command with escaped percent signs.
     *times, command = nightly.rstrip("\n").split(maxsplit=5)
     assert times == ["0", "3", "*", "*", "*"]
     one.run(f"sh -c {shlex.quote(command.replace(PERCENT, '%'))}")
     (backup,) = one.run("ls /var/backups/aspen-[1-7].backup").split()
 
-    # Two of three are lost for good.
+    # Two of the three nodes are lost permanently.
     one.run("aspen kv put newer 'than the backup'")
     for node in nodes[1:]:
         node.kill()
     nodes[0].stop()
-    assert "Nothing was changed" in one.run(look, code=1)
+    assert "Nothing was changed" in one.run(preview, code=1)
     one.run(recover)
     again = "aspen node run --node-id 1 --data-dir /var/lib/aspen --host 192.0.2.1"
-    alone = one.start(again, STARTED, ASPEN_COOKIE=COOKIE)
+    alone = one.start(again, STARTED, ASPEN_COOKIE=CLUSTER_SECRET)
     assert voters(one) == [1]
     assert one.run("aspen kv get newer") == "than the backup\n"
 
-    # And a restore, where nothing is left. From another machine, with a token, the doctor looks at it.
+    # Restore into an empty directory, then run the doctor from another machine with a token.
     alone.stop()
     one.run(f"rm -rf /var/lib/aspen && cp {backup} aspen.backup")
     there = {"ASPEN_HTTP_ADDR": "192.0.2.1:8080", "ASPEN_ADMIN_TOKEN": "known-elsewhere"}
-    one.start(restore, STARTED, ASPEN_COOKIE=COOKIE, **there)
+    one.start(restore, STARTED, ASPEN_COOKIE=CLUSTER_SECRET, **there)
     token = there["ASPEN_ADMIN_TOKEN"]
     elsewhere = f"--addr http://192.0.2.1:8080 --token {token}"
     assert two.run(f"aspen kv get kept {elsewhere}") == "what matters\n"
     two.run(f"aspen kv get newer {elsewhere}", code=3)
-    two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{COOKIE}"\n')
+    two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{CLUSTER_SECRET}"\n')
     here, healthy = two.run(filled_in(doctor, token=token)).split("0 problems")[:2]
     assert "UDP 192.0.2.2:7300 is free" in here
     assert ") answers, version" in healthy
 
 
-def test_five_machines_found_a_cluster(request, tmp_path):
+def test_five_machines_bootstrap_a_cluster(request, tmp_path):
     (together,) = blocks_for(request)["how-to/membership.md"]
-    with on_one_lan(tmp_path, 5, **QUICKLY) as machines:
-        script = filled_in(together, your_secret=shlex.quote(COOKIE))
+    with on_one_lan(tmp_path, 5, **FAST_TIMEOUTS) as machines:
+        script = filled_in(together, your_secret=shlex.quote(CLUSTER_SECRET))
         for each in machines:
             each.start(script, " of 5 nodes")
         wait_until(lambda: len(voters(machines[0])) == 5, "the five are a cluster", 60, 0.2)

@@ -1,4 +1,4 @@
-"""Blocks of the documentation that one machine is enough for: its files, its names, other servers on it."""
+"""Runs the manual's code blocks that need a single dedicated machine, with its own files and servers."""
 
 import base64
 import json
@@ -13,7 +13,7 @@ from tests.support import SUPPORT
 from tests.support.cli.documented import ROOT, blocks, blocks_for, filled_in
 from tests.support.lab.machines import Machine, Running, on_one_lan
 
-COOKIE = "of this machine alone, which nobody guesses"
+CLUSTER_SECRET = "of this machine alone, which nobody guesses"
 OTHER_SERVERS = shlex.join([sys.executable, str(SUPPORT / "lab/other_servers.py")])
 OTHER_KEY = "yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy"
 
@@ -26,36 +26,38 @@ def needs(*tools: str) -> pytest.MarkDecorator:
 pytestmark = [pytest.mark.long, needs("openssl", "curl", "dig")]
 
 
-def toml_of(page: str) -> str:
+def first_toml_block(page: str) -> str:
     """The first TOML block of a page."""
     return next(block.code for block in blocks(ROOT / "docs" / page) if block.language == "toml")
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    """A machine without any node."""
-    with on_one_lan(tmp_path_factory.mktemp("alone"), 1, ETCDCTL_API="3") as (made,):
-        made.host.set_hosts({name: "192.0.2.1" for name in ("dns.example.com", "old.example")})
-        yield made
+def machine(tmp_path_factory):
+    """Yield a machine on which no node is running."""
+    with on_one_lan(tmp_path_factory.mktemp("alone"), 1, ETCDCTL_API="3") as (created,):
+        created.host.set_hosts({name: "192.0.2.1" for name in ("dns.example.com", "old.example")})
+        yield created
 
 
 @pytest.fixture(scope="module")
-def node(alone):
-    """A node with all defaults, but for HTTPS, as docs/how-to/encrypted-dns.md configures it. curl trusts its
-    certificate."""
-    alone.run(
+def node(machine):
+    """Start a node with HTTPS as in docs/how-to/encrypted-dns.md, and make curl trust its certificate."""
+    machine.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
         "-addext subjectAltName=DNS:dns.example.com,DNS:old.example -keyout privkey.pem -out fullchain.pem"
     )
-    alone.run("cat privkey.pem fullchain.pem >both.pem && cp fullchain.pem privkey.pem /etc/aspen/")
-    alone.environment["CURL_CA_BUNDLE"] = str(alone.home / "fullchain.pem")
+    machine.run("cat privkey.pem fullchain.pem >both.pem && cp fullchain.pem privkey.pem /etc/aspen/")
+    machine.environment["CURL_CA_BUNDLE"] = str(machine.home / "fullchain.pem")
     settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
     settings += 'data_dir = "/var/lib/aspen"\niroh.enable_mdns = false\n'
-    alone.write(
-        "/etc/aspen/aspen.toml", f'{settings}\n{toml_of("how-to/encrypted-dns.md")}host = "192.0.2.1"\n'
+    machine.write(
+        "/etc/aspen/aspen.toml",
+        f'{settings}\n{first_toml_block("how-to/encrypted-dns.md")}host = "192.0.2.1"\n',
     )
-    alone.start("aspen node run --config /etc/aspen/aspen.toml", "node_started", ASPEN_COOKIE=COOKIE)
-    return alone
+    machine.start(
+        "aspen node run --config /etc/aspen/aspen.toml", "node_started", ASPEN_COOKIE=CLUSTER_SECRET
+    )
+    return machine
 
 
 def only_block(request: pytest.FixtureRequest) -> str:
@@ -66,35 +68,35 @@ def only_block(request: pytest.FixtureRequest) -> str:
 # --- without a node -------------------------------------------------------------------------------
 
 
-def test_a_file_is_checked(request, alone):
-    """The one that the page shows further down."""
-    alone.write("/etc/aspen/cluster-secret", COOKIE)
-    (alone.home / "aspen.toml").write_text(toml_of("reference/configuration.md"))
-    shown = alone.run(only_block(request))
+def test_config_check(request, machine):
+    """The checked file is the example on the same page."""
+    machine.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
+    (machine.home / "aspen.toml").write_text(first_toml_block("reference/configuration.md"))
+    shown = machine.run(only_block(request))
     assert "The configuration is valid." in shown
     assert re.search(r"data_dir +/var/lib/aspen +aspen.toml", shown)
 
 
-def test_a_relay_by_itself(request, alone):
+def test_standalone_nat_relay(request, machine):
     by_variable = "aspen relay --listen 0.0.0.0:3340 --name relay.example.com"
-    relay = alone.start(by_variable, "relay_started", ASPEN_COOKIE=COOKIE)
-    assert '"status"' in alone.run("curl -sf http://192.0.2.1:3340/healthz")
+    relay = machine.start(by_variable, "relay_started", ASPEN_COOKIE=CLUSTER_SECRET)
+    assert '"status"' in machine.run("curl -sf http://192.0.2.1:3340/healthz")
     relay.stop()
-    alone.write("/etc/aspen/cluster-secret", COOKIE)
-    command, ask_it = only_block(request).splitlines()
-    relay = alone.start(command, "relay_started")
-    assert "aspen_relay_" in alone.run(ask_it)
+    machine.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
+    command, fetch_metrics = only_block(request).splitlines()
+    relay = machine.start(command, "relay_started")
+    assert "aspen_relay_" in machine.run(fetch_metrics)
     relay.stop()
 
 
-def test_a_machine_waits_for_the_others_of_its_lan(alone):
+def test_auto_cluster_waits_for_peers(machine):
     script = "aspen node run --data-dir /var/lib/aspen --auto-cluster 3"
-    waiting = alone.start(script, "found 1 of 3 nodes", ASPEN_COOKIE=COOKIE)
+    waiting = machine.start(script, "found 1 of 3 nodes", ASPEN_COOKIE=CLUSTER_SECRET)
     waiting.stop()
-    alone.run("rm -rf /var/lib/aspen")
+    machine.run("rm -rf /var/lib/aspen")
 
 
-# --- beside a node --------------------------------------------------------------------------------
+# --- with a node --------------------------------------------------------------------------------
 
 
 @needs("kdig")
@@ -102,7 +104,7 @@ def test_dns_over_https_by_name(request, node):
     shown = node.run(only_block(request))
     assert "status: NOERROR" in shown
     assert '"Status":0' in shown
-    assert shown.count("aspen.test.") >= 4  # the question and the answer, twice
+    assert shown.count("aspen.test.") >= 4  # the question and the answer of two queries
 
 
 def test_keys_are_denied(request, node):
@@ -114,7 +116,7 @@ def test_keys_are_denied(request, node):
     assert OTHER_KEY not in node.run(listing)
 
 
-def test_packets_come_from_another_pkarr_server(request, node):
+def test_packets_migrate_from_another_pkarr_server(request, node):
     node.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
     key = node.run("aspen pkarr show their.key").strip()
     (node.home / "packet").rename(node.home / key)
@@ -125,14 +127,16 @@ def test_packets_come_from_another_pkarr_server(request, node):
     assert node.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
 
 
-def test_a_server_for_iroh_moves(request, tmp_path):
-    """Others publish by HTTPS and ask by DNS; only the certificate isn't that of an authority."""
+def test_iroh_dns_server_is_replaced(request, tmp_path):
+    """Another host publishes over HTTPS and queries DNS. Unlike in the guide, the certificate is
+    self-signed.
+    """
     settings, zone = blocks_for(request)["how-to/migrate.md"]
     settings = re.sub("^(letsencrypt|acme).*\n", "", settings, flags=re.MULTILINE)
     with on_one_lan(tmp_path, 2) as (one, client):
         one.write("/etc/aspen/aspen.toml", settings.replace("lets_encrypt", "self_signed"))
         run = "aspen node run --config /etc/aspen/aspen.toml --data-dir /var/lib/aspen"
-        one.start(run, "node_started", ASPEN_COOKIE=COOKIE)
+        one.start(run, "node_started", ASPEN_COOKIE=CLUSTER_SECRET)
         one.run(zone)
         one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
         key = one.run("aspen pkarr show a.key").strip()
@@ -145,7 +149,7 @@ def test_a_server_for_iroh_moves(request, tmp_path):
 
 
 KEYS = {"app/": b"", "app/name": "größer".encode(), "app/octets": b"\0\xff\n", "app/leader": b"node 7"}
-"""In Consul; a session holds the last one."""
+"""The keys stored in Consul. A session holds the last one."""
 
 
 def real_consul(node: Machine) -> Running:
@@ -160,8 +164,10 @@ def real_consul(node: Machine) -> Running:
     return consul
 
 
-def consuls_form(node: Machine) -> Running:
-    """A stand-in answers in the same form: an empty value is null, and a session is named."""
+def fake_consul(node: Machine) -> Running:
+    """Start a fake that uses Consul's format, in which an empty value is null and a held key has a
+    session.
+    """
     texts = {key: base64.b64encode(value).decode() for key, value in KEYS.items()}
     listed = [{"LockIndex": 0, "Key": key, "Flags": 0, "Value": text or None} for key, text in texts.items()]
     listed[-1] |= {"LockIndex": 1, "Session": "adf4238a-882b-9ddc-4a9d-5b6758e4159e"}
@@ -172,8 +178,8 @@ def consuls_form(node: Machine) -> Running:
 
 
 @needs("jq")
-@pytest.mark.parametrize("start", [consuls_form, pytest.param(real_consul, marks=needs("consul"))])
-def test_keys_come_from_consul(request, node, start):
+@pytest.mark.parametrize("start", [fake_consul, pytest.param(real_consul, marks=needs("consul"))])
+def test_keys_migrate_from_consul(request, node, start):
     from_server, from_file = blocks_for(request)["how-to/migrate.md"]
     consul = start(node)
     try:
@@ -188,8 +194,8 @@ def test_keys_come_from_consul(request, node, start):
         node.run("aspen kv delete app/leader")
 
 
-def test_a_write_that_compares_an_index(node):
-    """Consul's `-cas -modify-index=N`, as the page translates it."""
+def test_write_with_a_revision_precondition(node):
+    """This is the guide's equivalent of Consul's `-cas -modify-index=N`."""
     node.run("aspen kv put --if-revision 0 counted one")
     node.run("aspen kv put --if-revision 0 counted two", code=6)
     revision = json.loads(node.run("aspen kv get --json counted"))["mod_revision"]
@@ -199,7 +205,7 @@ def test_a_write_that_compares_an_index(node):
 
 
 @needs("etcd", "etcdctl", "jq")
-def test_keys_come_from_etcd(request, node):
+def test_keys_migrate_from_etcd(request, node):
     script = only_block(request)
     node.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
     assert "imported 0 keys" in node.run(script)
@@ -213,7 +219,7 @@ def test_keys_come_from_etcd(request, node):
     node.run("aspen kv get /services/one", code=3)
 
 
-def test_a_zone_comes_from_another_name_server(request, node):
+def test_zone_migrates_from_another_name_server(request, node):
     lines = ["$ORIGIN example.com.", "$TTL 300", "@ SOA ns1 hostmaster 7 3600 600 86400 60", "@ NS ns1"]
     lines += ["ns1 A 192.0.2.1", "www A 192.0.2.80"]
     (node.home / "example.com.db").write_text("\n".join(lines) + "\n")

@@ -1,7 +1,7 @@
-"""The targets of the Makefile that README and docs name, in a checkout on a machine that has all ports free.
+"""Runs the documented Makefile targets in a checkout on an isolated machine.
 
-What takes minutes is given less to do, by the variables that it has for that. `make test` as a whole is what
-these tests are part of: `.ci/run` runs it.
+Slow targets get a smaller workload through their variables. The full `make test` is not run here, because
+these tests are part of it; `.ci/run` runs it.
 """
 
 import shutil
@@ -15,7 +15,7 @@ from tests.support.lab.machines import Machine, on_one_lan
 pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="no make")
 
 READY = "Aspen is ready"
-LESS = {
+REDUCED_WORKLOADS = {
     "make test-quick": {"ARGS": "tests/raft/test_progress.py -n 0"},
     "make fmt": {},
     "make bench": {"ARGS": "net --seconds=0.1", "SOURCE": "1"},  # compiling takes minutes
@@ -26,29 +26,31 @@ LESS = {
     "make mutants": {"ARGS": "answers_before_persist"},
     "make faults": {"SECONDS": "1", "ARGS": "--clients 2 --publishers 1 --faults kill"},
 }
-"""How a command begins → what it is given in the environment."""
+"""Maps a command prefix to the environment variables that shorten its run."""
 
 
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory):
-    """A machine whose folder holds the repository, its environment made and up to date."""
-    with on_one_lan(tmp_path_factory.mktemp("checkout"), 1) as (made,):
+    """Yield a machine with a copy of the repository and an up-to-date virtual environment."""
+    with on_one_lan(tmp_path_factory.mktemp("checkout"), 1) as (machine,):
         ignored = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "node_modules")
-        shutil.copytree(ROOT, made.home, ignore=ignored, dirs_exist_ok=True)
-        made.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
-        made.run("touch .venv/{.installed,.installed-test,.test-programs}")
-        yield made
+        shutil.copytree(ROOT, machine.home, ignore=ignored, dirs_exist_ok=True)
+        machine.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
+        machine.run("touch .venv/{.installed,.installed-test,.test-programs}")
+        yield machine
 
 
 def lines(block: str) -> list[str]:
-    """Its commands, without what they are said to do."""
+    """Return the block's commands without their comments."""
     return [line.partition(" #")[0].rstrip() for line in block.splitlines()]
 
 
-def do(checkout: Machine, command: str) -> str:
-    """Run it to its end; what it said."""
-    (given,) = [given for begin, given in LESS.items() if command.startswith(begin)]
-    return checkout.run(command, **given)
+def run_target(checkout: Machine, command: str) -> str:
+    """Run a make command with its reduced workload and return the output."""
+    (variables,) = [
+        variables for prefix, variables in REDUCED_WORKLOADS.items() if command.startswith(prefix)
+    ]
+    return checkout.run(command, **variables)
 
 
 def test_one_node_from_a_checkout(request, checkout):
@@ -60,7 +62,7 @@ def test_one_node_from_a_checkout(request, checkout):
 
 
 def test_three_nodes_from_a_checkout(request, checkout):
-    """By `make`, and by the command that it stands for; and a fourth beside them."""
+    """Start three nodes with `make`, check the command that it runs, and join a fourth node."""
     make, one_more = blocks_for(request)["tutorials/getting-started.md"]
     assert "aspen dev --nodes 3" in checkout.run(f"make --dry-run {make.split()[1]}")
     cluster = checkout.start(make, READY)
@@ -71,17 +73,19 @@ def test_three_nodes_from_a_checkout(request, checkout):
     cluster.stop()
 
 
-def test_what_contributors_make(request, checkout):
-    """But for `make cluster`, which is run elsewhere."""
+def test_contributor_targets(request, checkout):
+    """`make cluster` is covered by another test."""
     targets, one_scenario = blocks_for(request)["contributing.md"]
-    said = {command: do(checkout, command) for command in lines(targets) if command != "make cluster"}
-    assert "bench: net_round_trips aspen=" in said["make bench"]
-    assert "1 passed" in do(checkout, one_scenario)
+    outputs = {
+        command: run_target(checkout, command) for command in lines(targets) if command != "make cluster"
+    }
+    assert "bench: net_round_trips aspen=" in outputs["make bench"]
+    assert "1 passed" in run_target(checkout, one_scenario)
 
 
-def test_what_judges_the_core(request, checkout):
+def test_raft_verification_targets(request, checkout):
     (targets,) = blocks_for(request)["contributing.md"]
-    test, scripts, sim, mutants, faults = (do(checkout, command) for command in lines(targets))
+    test, scripts, sim, mutants, faults = (run_target(checkout, command) for command in lines(targets))
     assert " passed" in test
     assert "scripts: T1 " in scripts
     assert "sim: 2 seeds from 1, 0 failed" in sim

@@ -1,5 +1,4 @@
-"""Machines on one LAN, as docs/how-to/discovery.md has them: how they find each other, also after they have
-moved."""
+"""Tests peer discovery on a LAN, including after address changes, as in docs/how-to/discovery.md."""
 
 import socket
 
@@ -18,29 +17,31 @@ def lan(lab):
 
 
 @pytest.mark.long
-def test_rfc6762_6_2_with_nothing_but_the_cookie_a_node_is_found_on_each_link_at_its_address_there(lab, lan):
+def test_rfc6762_6_2_mdns_announces_the_address_of_each_link(lab, lan):
     office, gateway = lab.network("office"), lab.host("gateway").plug(lan, "10.9.0.254/24")
-    between, two = on_lan(lab, lan, 2, gateway.address)
-    between.on.plug(office, "10.8.0.1/24")
+    multihomed, two = on_lan(lab, lan, 2, gateway.address)
+    multihomed.on.plug(office, "10.8.0.1/24")
     three = lab.host("three").plug(office, "10.8.0.3/24").node(3)
-    with captured(gateway) as heard:
+    with captured(gateway) as frames:
         for node in lab.nodes:
             node.start()
         for node in lab.nodes:
             node.wait_answers()
-        wait_until(lambda: between.hears(two, three) and two.hears(between), "they hear each other", 60)
+        wait_until(lambda: multihomed.hears(two, three) and two.hears(multihomed), "they hear each other", 60)
         for other, address in ((two, "10.9.0.1:7300"), (three, "10.8.0.1:7300")):
-            wait_until(lambda other=other: "mdns" in other.sources(between), f"{other} finds {between}", 60)
-            known = other.known_peers()[between.identity.z32]
+            wait_until(
+                lambda other=other: "mdns" in other.sources(multihomed), f"{other} finds {multihomed}", 60
+            )
+            known = other.known_peers()[multihomed.identity.z32]
             assert {each["address"] for each in known["addresses"] if "mdns" in each["sources"]} == {address}
             assert known["path"] == "direct"
-    assert any(b"_aspen" in frame for frame in heard)  # multicast, which the whole link hears
+    assert any(b"_aspen" in frame for frame in frames)  # multicast reaches the whole link
     for secret in (two.cookie.encode(), ClusterSecret(two.cookie).derive(TOPIC_CONTEXT)):
-        assert not any(secret in frame or secret.hex().encode() in frame for frame in heard)
+        assert not any(secret in frame or secret.hex().encode() in frame for frame in frames)
 
 
 def test_same_machine_manual_peers_on_loopback(lab):
-    """On a machine that has no network at all."""
+    """The machine has no network interface other than loopback."""
     machine = lab.host("machine")
     machine.addresses["lo"] = "127.0.0.1"
     nodes = [machine.node(i, **QUIET) for i in (1, 2)]
@@ -51,8 +52,8 @@ def test_same_machine_manual_peers_on_loopback(lab):
     found(nodes)
 
 
-def test_air_gapped_manual_peers_and_nothing_leaves_the_lan(lab, lan):
-    """Whoever stands where the way out would be sees no datagram: no DNS, no relay, no multicast."""
+def test_air_gapped_cluster_sends_nothing_outside_the_lan(lab, lan):
+    """The gateway sees no DNS, NAT relay or multicast traffic."""
     gateway = lab.host("gateway").plug(lan, "10.9.0.254/24")
     nodes = on_lan(lab, lan, 2, gateway.address, **QUIET, ASPEN_IROH_RELAY_MODE="disabled")
     for node in nodes:
@@ -64,7 +65,7 @@ def test_air_gapped_manual_peers_and_nothing_leaves_the_lan(lab, lan):
 
 
 @pytest.mark.long
-def test_three_form_a_cluster_by_themselves_a_fourth_is_a_learner_and_all_may_be_killed_at_once(lab, lan):
+def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan):
     def roles(node) -> list[str]:
         return sorted(member["role"] for member in (node.status() or {"members": []})["members"])
 
@@ -89,14 +90,14 @@ def test_three_form_a_cluster_by_themselves_a_fourth_is_a_learner_and_all_may_be
 
 
 @pytest.mark.long
-def test_containers_that_are_made_again_with_other_addresses(lab, lan):
-    """Names that the platform keeps up to date; no multicast, and no address in any configuration."""
+def test_containers_are_recreated_with_new_addresses(lab, lan):
+    """The platform keeps host names current. There is no multicast, and no address is configured."""
     names = {f"aspen-{i}.aspen": f"10.9.0.{i + 1}" for i in range(3)}
     nodes = on_lan(lab, lan, 3, **NO_MDNS, ASPEN_IROH_BOOTSTRAP_NODES=",".join(names))
     for node in nodes:
         node.on.set_hosts(names)
     found(nodes, located=[])
-    moved = nodes[2]  # a pod is evicted and comes back elsewhere, with its volume
+    moved = nodes[2]  # a pod is evicted and rescheduled with its volume
     moved.kill()
     moved.on.readdress(lan, "10.9.0.77/24")
     for node in nodes:
@@ -107,7 +108,7 @@ def test_containers_that_are_made_again_with_other_addresses(lab, lan):
 
 
 @pytest.mark.long
-def test_a_cluster_finds_itself_when_it_moves_node_by_node_and_when_all_start_again_elsewhere(lab, lan):
+def test_cluster_reconnects_after_address_changes(lab, lan):
     nodes = on_lan(lab, lan, 3, **QUIET)
     found(nodes)
     put(nodes[0], "before")
@@ -119,15 +120,15 @@ def test_a_cluster_finds_itself_when_it_moves_node_by_node_and_when_all_start_ag
             )
         all_is_well(nodes)
 
-    name = "one.cluster.test"  # which somebody keeps up to date; nothing else is switched on each time
+    name = "one.cluster.test"  # kept current externally; each round enables only one mechanism
     by_dns = {"ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true", "ASPEN_IROH_DNS_DISCOVERY_URL": f"dns://{name}:5300"}
-    ways = (
-        {},  # they stay, and each remembers where the others are: the membership has the first addresses
+    mechanisms = (
+        {},  # no move: nodes use remembered addresses, since the membership has the original ones
         {"ASPEN_IROH_ENABLE_MDNS": "true"},
         by_dns | {"ASPEN_DNS_SERVER_HOST": "0.0.0.0"},
         {"ASPEN_IROH_BOOTSTRAP_NODES": name, "ASPEN_IROH_ENABLE_GOSSIP": "true"},
     )
-    for step, settings in enumerate(ways):
+    for step, settings in enumerate(mechanisms):
         for node in nodes:
             node.stop()
         for node in nodes:

@@ -1,4 +1,4 @@
-"""Addresses, names and links that arrive after a node has started, and hosts without IPv6."""
+"""Tests addresses, names and links that appear after a node has started, and hosts without IPv6."""
 
 import socket
 from contextlib import closing
@@ -27,7 +27,7 @@ def node(host):
 
 @pytest.fixture
 def notified(node, tmp_path):
-    """Plays the node's service manager. Returns a function that waits for a message with some text."""
+    """Act as the node's service manager. Yield a function that waits for a notification containing a text."""
 
     def wait_for(text: str) -> None:
         wait_until(lambda: text in manager.recv(65_536).decode(), f"the node reports {text}")
@@ -111,7 +111,7 @@ def test_sigterm_ends_the_wait(node):
     assert node.stop() == 0
 
 
-def test_malformed_address_fails_at_once(node):
+def test_malformed_address_fails_immediately(node):
     node.bind = "10.9.0.777"
     node.start()
     assert node.process.wait(60) == 2
@@ -152,9 +152,9 @@ def enter_with(*steps) -> None:
 
 @pytest.fixture
 def seeker(host):
-    """Starts a node that looks for others on a link without a carrier.
+    """Yield a function that starts a node searching for peers on a link without a carrier.
 
-    Returns a function that waits for a number of its mDNS queries or announcements.
+    That function returns another one, which waits for a number of mDNS queries or announcements.
     """
 
     def start(**limits: int):
@@ -163,9 +163,9 @@ def seeker(host):
         node.arguments = ["--auto-cluster", "3"]
         node.enter = partial(enter_with, node.enter, with_limits(**limits))
         node.start()
-        return hear
+        return wait_for_messages
 
-    def hear(count: int, *, responses: bool) -> None:
+    def wait_for_messages(count: int, *, responses: bool) -> None:
         while count:
             message = listener.recv(9_000)
             is_response = bool(message[2] & 0x80)
@@ -183,12 +183,12 @@ def seeker(host):
 
 @pytest.mark.long
 def test_rfc6762_5_2_mdns_keeps_querying(seeker):
-    hear = seeker(MDNS_STARTUP_MS=0, LOOKUP_MIN_MS=100, LOOKUP_MAX_MS=100)
-    hear(5, responses=False)  # zeroconf by itself stops after four
+    wait_for_messages = seeker(MDNS_STARTUP_MS=0, LOOKUP_MIN_MS=100, LOOKUP_MAX_MS=100)
+    wait_for_messages(5, responses=False)  # zeroconf by itself stops after four
 
 
 def test_rfc6762_8_mdns_announces_when_the_link_comes_up(host, seeker):
-    hear = seeker(MDNS_STARTUP_MS=3_600_000, MDNS_REFRESH_MS=100)
-    hear(3, responses=True)
+    wait_for_messages = seeker(MDNS_STARTUP_MS=3_600_000, MDNS_REFRESH_MS=100)
+    wait_for_messages(3, responses=True)
     host.ip("link set far up")
-    hear(3, responses=True)
+    wait_for_messages(3, responses=True)

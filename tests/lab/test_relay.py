@@ -1,6 +1,6 @@
-"""Clusters behind NATs and firewalls: through a relay, and directly wherever that is possible.
+"""Tests clusters behind NATs and firewalls, which use a NAT relay unless a direct path is possible.
 
-Most NATs here give every destination another port, so no node can be told where to knock.
+Most NATs here are symmetric (a different port for each destination), so hole punching fails.
 """
 
 import time
@@ -36,13 +36,13 @@ def relay_host(lab, internet):
     return lab.host("relay").plug(internet, "203.0.113.10/24")
 
 
-def drops(node: HostNode, what: str | None) -> None:
-    """What the node's host lets not in from now on, without a word to the sender."""
-    rules = f"table ip wall {{ chain in {{ type filter hook input priority 0; {what} drop; }}; }}"
-    node.on.run("nft", "-f", "-", given=rules if what else "delete table ip wall")
+def set_drop_rule(node: HostNode, match: str | None) -> None:
+    """Silently drop inbound packets that match the nftables expression. None removes the rule."""
+    rules = f"table ip wall {{ chain in {{ type filter hook input priority 0; {match} drop; }}; }}"
+    node.on.run("nft", "-f", "-", given=rules if match else "delete table ip wall")
 
 
-def test_nodes_found_and_join_by_a_relay_that_sees_nothing_and_may_restart(lab, internet, relay_host):
+def test_cluster_forms_through_a_nat_relay_that_sees_no_plaintext(lab, internet, relay_host):
     settings = RELAYED | {"ASPEN_IROH_RELAY_MODE": "custom"}
     nodes = [behind_nat(lab, i, internet).node(i, **settings) for i in (1, 2, 3)]
     one, two, newcomer = nodes
@@ -64,25 +64,26 @@ def test_nodes_found_and_join_by_a_relay_that_sees_nothing_and_may_restart(lab, 
         for node in nodes:
             put(node, f"secret-of-node-{node.node_id}", *nodes)
     everything = b"\0".join(packets)
-    assert all(node.identity.endpoint_id in everything for node in nodes)  # whom datagrams are for
+    # Datagrams are addressed by endpoint ID.
+    assert all(node.identity.endpoint_id in everything for node in nodes)
     for secret in (one.cookie.encode(), b"secret-of-", *(node.identity.seed for node in nodes)):
         assert secret not in everything
 
 
-def test_a_direct_path_is_taken_when_a_firewall_opens_and_left_when_it_closes(lab, internet, relay_host):
+def test_path_switches_between_direct_and_relayed_with_the_firewall(lab, internet, relay_host):
     one, two = (lab.host(f"h{i}").plug(internet, f"203.0.113.{i}/24").node(i, **RELAYED) for i in (1, 2))
     start_relay(relay_host, one.cookie)
-    drops(one, "meta l4proto udp")
+    set_drop_rule(one, "meta l4proto udp")
     found([one, two])
     meet(one, two, "relay")
-    for node, what, path in ((one, None, "direct"), (two, "meta l4proto udp", "relay")):
-        drops(node, what)
+    for node, match, path in ((one, None, "direct"), (two, "meta l4proto udp", "relay")):
+        set_drop_rule(node, match)
         meet(one, two, path)
         put(one, path, two)
 
 
-def test_two_behind_nats_that_keep_their_ports_go_on_directly(lab, internet, relay_host):
-    """The relay tells each where it sees its datagrams come from, gossip tells the other; both knock."""
+def test_hole_punching_through_port_preserving_nats(lab, internet, relay_host):
+    """Each node learns its public address from the NAT relay and gossips it, then both dial."""
     one, two = (behind_nat(lab, i, internet, random_ports=False).node(i, **RELAYED) for i in (1, 2))
     start_relay(relay_host, one.cookie)
     found([one, two], located=[])
@@ -90,19 +91,19 @@ def test_two_behind_nats_that_keep_their_ports_go_on_directly(lab, internet, rel
     put(two, "through-both-nats", one)
 
 
-def test_a_public_node_is_the_relay_of_two_behind_nats_who_were_told_nothing_of_it(lab, internet):
-    """By default they hear of its `/relay` by gossip; whom they reach directly, they don't use it for."""
+def test_public_node_is_discovered_as_nat_relay(lab, internet):
+    """Nodes learn of its `/relay` by gossip, and use it only for peers that they cannot reach directly."""
     three = lab.host("public").plug(internet, "203.0.113.3/24").node(3, ASPEN_IROH_RELAY_SERVER="true")
     three.arguments = ["--http-addr", "203.0.113.3:8080", "--admin-addr", "127.0.0.1:8080"]
     one, two = (behind_nat(lab, i, internet).node(i, **NO_MDNS) for i in (1, 2))
     found([one, two, three], located=[three])
-    for way in ((one, two, "relay"), (one, three, "direct"), (two, three, "direct")):
-        meet(*way)
+    for expected_path in ((one, two, "relay"), (one, three, "direct"), (two, three, "direct")):
+        meet(*expected_path)
     put(two, "by-the-built-in-relay", one, three)
 
 
-def test_multi_region_by_the_dns_and_the_relays_of_one_node_that_has_a_name(lab, internet):
-    """As in docs/how-to/discovery.md. Node 1 is public: DNS server, pkarr relay and relay in one."""
+def test_multi_region_discovery_through_one_public_node(lab, internet):
+    """As in docs/how-to/discovery.md, node 1 is the public DNS server, pkarr relay and NAT relay."""
     public, url = lab.host("public").plug(internet, "203.0.113.1/24"), "http://dns-node.example.com:8080"
     settings = NO_MDNS | {
         "ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true",
@@ -127,8 +128,8 @@ def test_multi_region_by_the_dns_and_the_relays_of_one_node_that_has_a_name(lab,
     wait_until(lambda: public.http(8080, "GET", packet).status == 200, "node 3 has published itself", 60)
 
 
-def test_a_learner_that_nobody_can_call_catches_up_when_it_hears_of_a_newer_membership(lab, internet):
-    """Behind a NAT, after a start without a network: it doesn't call elections, so it would call nobody."""
+def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
+    """The learner starts without a network. It never campaigns, so only gossip makes it dial again."""
     leader = lab.host("one").plug(internet, "203.0.113.1/24").node(1, **QUIET)
     gossiping = lab.host("two").plug(internet, "203.0.113.2/24").node(2, **NO_MDNS)
     learner, home = behind_nat(lab, 3, internet, random_ports=False).node(3, **NO_MDNS), Network("in3")
@@ -147,17 +148,17 @@ def test_a_learner_that_nobody_can_call_catches_up_when_it_hears_of_a_newer_memb
     learner.start()
     wait_until(lambda: members() == {1, 2, 3}, "the learner has been taken in", 60)
     learner.stop()
-    learner.on.readdress(home, "10.0.0.4/24")  # what the NAT remembers of it is of no use any more
+    learner.on.readdress(home, "10.0.0.4/24")  # invalidates the NAT's existing mapping
     learner.on.unplug(home)
     add(4, "y" * 52)
     learner.start()
     learner.wait_answers()
-    time.sleep(1.5 * NET_DIAL_MS / 1_000)  # it dials in vain, which nothing shows
+    time.sleep(1.5 * NET_DIAL_MS / 1_000)  # wait for its dial to fail, which is not observable
     learner.on.replug(home)
     wait_until(lambda: members() == {1, 2, 3, 4}, "the learner has caught up", 90)
 
 
-def test_writes_go_on_while_tcp_is_blocked_and_use_it_again_afterwards(lab):
+def test_writes_fall_back_to_quic_while_tcp_is_blocked(lab):
     def by_tcp() -> int:
         peers = [peer for node in nodes for peer in node.known_peers().values()]
         return sum(any(each["tcp"] for each in peer["connections"]) for peer in peers)
@@ -167,11 +168,11 @@ def test_writes_go_on_while_tcp_is_blocked_and_use_it_again_afterwards(lab):
     wait_until(lambda: by_tcp() == 6, "all reach each other by TCP")
     term = nodes[0].status()["term"]
     for node in nodes:
-        drops(node, f"tcp dport {node.quic_port}")
+        set_drop_rule(node, f"tcp dport {node.quic_port}")
     put(nodes[0], "by-quic")
-    assert nodes[0].status()["term"] == term  # nobody missed the leader
+    assert nodes[0].status()["term"] == term  # no election took place
     wait_until(lambda: by_tcp() == 2, "only the followers, who say nothing to each other, count on TCP")
     put(nodes[0], "by-quic-again", *nodes)
     for node in nodes:
-        drops(node, None)
+        set_drop_rule(node, None)
     wait_until(lambda: by_tcp() == 6, "all reach each other by TCP again", 60)

@@ -1,7 +1,7 @@
-"""The image, the containers of compose, and the StatefulSet: judged by schemas, and by what they refer to.
+"""Validates the Dockerfile, the Compose file and the StatefulSet against schemas and each other.
 
-No container engine runs here. So that it isn't words alone, the nodes are started as plain processes with the
-very variables that their containers would have.
+No container engine is used. Instead, nodes are started as plain processes with the environment variables that
+their containers would have.
 """
 
 import json
@@ -49,23 +49,23 @@ PORTS = {
     "http": (8080, "TCP"),
 }
 PROBES = {"startupProbe": "/healthz", "livenessProbe": "/healthz", "readinessProbe": "/readyz?for=dns"}
-JUDGES = {
+LINTERS = {
     "hadolint": ["--failure-threshold", "info", DOCKERFILE],
     "check-jsonschema": ["--builtin-schema", "vendor.compose-spec", COMPOSE],
-    "kubernetes-validate": ["--strict", KUBERNETES],  # a field that Kubernetes doesn't know is an error, too
+    "kubernetes-validate": ["--strict", KUBERNETES],  # also rejects unknown fields
 }
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", JUDGES)
+@pytest.mark.parametrize("program", LINTERS)
 def test_lint_and_schemas(program):
     if not (BIN / program).exists():
         pytest.skip(f"no {program}")
-    subprocess.run([BIN / program, *JUDGES[program]], check=True, timeout=120)
+    subprocess.run([BIN / program, *LINTERS[program]], check=True, timeout=120)
 
 
 @pytest.mark.parametrize("variables", [*COMPOSE_VARIABLES, POD_VARIABLES])
-def test_every_variable_is_a_setting_and_they_make_a_node(variables):
+def test_container_variables_form_a_valid_configuration(variables):
     environment = IMAGE_VARIABLES | variables
     loaded = load_config(config_file=None, environment=environment, flags={}, defaults=NODE_DEFAULTS)
     loaded.validate()
@@ -79,7 +79,7 @@ def test_every_variable_is_a_setting_and_they_make_a_node(variables):
     assert config.iroh.bootstrap_nodes
 
 
-def test_the_image_has_what_it_is_built_of_and_runs_a_node_as_nobody():
+def test_image_has_its_sources_and_runs_unprivileged():
     ignored = (ROOT / ".dockerignore").read_text().splitlines()
     copies = [words.split() for instruction, words in INSTRUCTIONS if instruction == "COPY"]
     sources = {name for copy in copies if not copy[0].startswith("--") for name in copy[:-1]}
@@ -91,7 +91,7 @@ def test_the_image_has_what_it_is_built_of_and_runs_a_node_as_nobody():
     assert set(IMAGE["EXPOSE"].split()) == {f"{port}/{protocol.lower()}" for port, protocol in PORTS.values()}
 
 
-def test_names_and_ports_of_kubernetes_fit_together():
+def test_kubernetes_names_and_ports_are_consistent():
     labels = STATEFUL["template"]["metadata"]["labels"]
     assert STATEFUL["selector"]["matchLabels"] == labels
     assert {port["name"]: (port["containerPort"], port["protocol"]) for port in CONTAINER["ports"]} == PORTS
@@ -108,17 +108,17 @@ def test_names_and_ports_of_kubernetes_fit_together():
     (claim,) = STATEFUL["volumeClaimTemplates"]
     mounts = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}
     assert mounts[claim["metadata"]["name"]] == "/var/lib/aspen"
-    # Else Kubernetes adds variables like ASPEN_PORT, which are settings that don't exist.
+    # Otherwise Kubernetes adds variables such as ASPEN_PORT, which Aspen rejects as unknown settings.
     assert POD["enableServiceLinks"] is False
 
 
-def test_a_pod_answers_until_clients_are_sent_elsewhere():
+def test_pod_keeps_serving_while_it_is_drained():
     program, seconds = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
-    assert program == "sleep"  # the image has it, and its root can't be written
+    assert program == "sleep"  # available in the image, whose root is read-only
     assert POD["terminationGracePeriodSeconds"] >= int(seconds) + 60  # TimeoutStopSec= of the systemd unit
 
 
-def test_compose_s_three_nodes_name_each_other():
+def test_compose_nodes_list_each_other():
     assert len(SERVICES) == 3
     for variables in COMPOSE_VARIABLES:
         hosts = variables["ASPEN_IROH_BOOTSTRAP_NODES"].split(",")
@@ -127,8 +127,8 @@ def test_compose_s_three_nodes_name_each_other():
     assert sorted(volumes) == sorted(yaml.safe_load(COMPOSE.read_text())["volumes"])
 
 
-class Contained(NodeProcess):
-    """A node with a container's variables; only what containers have each of their own is told apart here."""
+class ContainerNode(NodeProcess):
+    """A node with a container's variables. Only addresses, ports and the data directory are overridden."""
 
     public_port: int
 
@@ -136,7 +136,7 @@ class Contained(NodeProcess):
         return [*ASPEN, "node", "run"]
 
     def environment(self) -> dict[str, str]:
-        own = {
+        overrides = {
             "ASPEN_IROH_BOOTSTRAP_NODES": ",".join(self.peers),
             "ASPEN_DATA_DIR": str(self.data_dir),
             "ASPEN_HOST": self.host,
@@ -146,22 +146,24 @@ class Contained(NodeProcess):
             "ASPEN_ADMIN_ADDR": f"{self.host}:{self.http_port}",
         }
         inherited = {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
-        return inherited | IMAGE_VARIABLES | COMPOSE_VARIABLES[self.node_id - 1] | own
+        return inherited | IMAGE_VARIABLES | COMPOSE_VARIABLES[self.node_id - 1] | overrides
 
 
-def type_in(block: str, node: Contained, state: Path) -> str:
-    """A block of docs/how-to/containers.md, with stand-ins for the engines; it asks this node in the end."""
+def run_block(block: str, node: ContainerNode, state: Path) -> str:
+    """Run a block of docs/how-to/containers.md against the node, with fake `docker` and `kubectl`."""
     (published,) = (port.split(":")[1] for port in SERVICES["aspen-1"]["ports"] if "/udp" in port)
     engines = shlex.join([sys.executable, str(SUPPORT / "packaging/engines.py")])
     script = "".join(f'{name}() {{ {engines} {name} "$@"; }}\n' for name in ("docker", "kubectl"))
     script += block.replace(f"-p {published} ", f"-p {node.dns_port} ")
-    told = {"PATH": f"{BIN}:{os.environ['PATH']}", "ENGINE_STATE": str(state), "ASPEN_ADDR": node.addr}
-    return subprocess.check_output(["bash", "-euo", "pipefail", "-c", script], cwd=ROOT, env=told, text=True)
+    variables = {"PATH": f"{BIN}:{os.environ['PATH']}", "ENGINE_STATE": str(state), "ASPEN_ADDR": node.addr}
+    return subprocess.check_output(
+        ["bash", "-euo", "pipefail", "-c", script], cwd=ROOT, env=variables, text=True
+    )
 
 
 @pytest.mark.long
-def test_three_nodes_with_compose_s_variables_are_a_cluster(request, tmp_path):
-    nodes = [Contained(number, tmp_path / f"node-{number}") for number in (1, 2, 3)]
+def test_compose_variables_form_a_cluster(request, tmp_path):
+    nodes = [ContainerNode(number, tmp_path / f"node-{number}") for number in (1, 2, 3)]
     for node in nodes:
         node.peers, node.public_port = [f"{each.host}:{each.quic_port}" for each in nodes], free_port()
         node.start()
@@ -173,7 +175,7 @@ def test_three_nodes_with_compose_s_variables_are_a_cluster(request, tmp_path):
     assert nodes[0].put(packet).status == 204
     for node in nodes:
         wait_until(lambda node=node: node.resolves(packet), f"{node} answers")
-        # The port that a container publishes has the probes, and no admin routes.
+        # The published port serves the probes but no admin routes.
         for path, status in {**dict.fromkeys(PROBES.values(), 200), "/v1/cluster/status": 404}.items():
             assert http_request(node.public_port, "GET", path).status == status
     check = json.loads(IMAGE["HEALTHCHECK"][IMAGE["HEALTHCHECK"].index("[") :])[-1]
@@ -182,6 +184,6 @@ def test_three_nodes_with_compose_s_variables_are_a_cluster(request, tmp_path):
         assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")]) == code
     if shutil.which("dig") and shutil.which("openssl"):
         blocks = blocks_for(request)["how-to/containers.md"]
-        shown = [type_in(block, nodes[0], tmp_path / "state") for block in blocks]
+        shown = [run_block(block, nodes[0], tmp_path / "state") for block in blocks]
         assert '"Aspen"' in shown[0]
         assert [len(re.findall(r"\bvoter\b", each)) for each in shown] == [3, 3]  # docker, kubectl

@@ -1,4 +1,4 @@
-"""Units, the files around them, and `make install`: as systemd's own tools judge them."""
+"""Checks the systemd units, their supporting files and `make install` with systemd's own tools."""
 
 import re
 import shutil
@@ -28,12 +28,12 @@ def values(unit: str, setting: str) -> list[str]:
 
 
 def install_files(root: Path, **more: str) -> None:
-    """All that `make install` puts beside the program."""
+    """Install everything that `make install` does, except for the program."""
     environment = {"DESTDIR": str(root), "PATH": "/usr/bin:/bin", **more}
     subprocess.run([ROOT / "deploy" / "install.sh", "files"], env=environment, check=True)
 
 
-def test_systemd_finds_no_fault_with_the_units_and_services_are_walled_in(tmp_path):
+def test_units_are_valid_and_sandboxed(tmp_path):
     install_files(tmp_path)
     for program in (tmp_path / "usr/local/bin/aspen", tmp_path / "bin/kill"):
         program.parent.mkdir(parents=True, exist_ok=True)
@@ -42,14 +42,14 @@ def test_systemd_finds_no_fault_with_the_units_and_services_are_walled_in(tmp_pa
     for unit in UNITS:
         path = f"/usr/local/lib/systemd/system/{unit}".replace("@.", "@one.")
         options = ["--root", tmp_path, "--man=no", "--recursive-errors=no"]
-        done = tool("systemd-analyze", "verify", *options, path)
-        assert "aspen" not in done.stderr
+        result = tool("systemd-analyze", "verify", *options, path)
+        assert "aspen" not in result.stderr
         if unit.endswith(".service"):
-            done = tool("systemd-analyze", "security", "--offline=true", SYSTEMD / unit)
-            assert float(re.search(r"exposure level for \S+: ([\d.]+)", done.stdout)[1]) <= 2.0
+            result = tool("systemd-analyze", "security", "--offline=true", SYSTEMD / unit)
+            assert float(re.search(r"exposure level for \S+: ([\d.]+)", result.stdout)[1]) <= 2.0
 
 
-def test_an_instance_differs_by_its_name_alone():
+def test_template_unit_differs_only_by_instance_name():
     expected = (
         UNITS["aspen.service"]
         .replace("/etc/aspen/aspen.", "/etc/aspen/%i.")
@@ -60,7 +60,7 @@ def test_an_instance_differs_by_its_name_alone():
     assert UNITS["aspen@.service"].split("[Unit]")[1] == expected.split("[Unit]")[1]
 
 
-def test_what_the_service_and_its_sockets_promise():
+def test_service_and_socket_settings():
     for setting, value in {
         "Type": "notify",
         "CapabilityBoundingSet": "CAP_NET_BIND_SERVICE",
@@ -80,12 +80,12 @@ def test_what_the_service_and_its_sockets_promise():
         assert values("aspen-dns.socket", f"Listen{kind}") == ["53"]
 
 
-def test_the_example_settings_leave_each_way_into_a_cluster_open_and_their_comments_are_valid(tmp_path):
+def test_example_settings_and_their_commented_options_are_valid(tmp_path):
     example, cookie = SYSTEMD / "aspen.toml", {"ASPEN_COOKIE": "0f" * 32}
-    for way in ({"ASPEN_INIT": "true"}, {"ASPEN_AUTO_CLUSTER": "3"}, {"ASPEN_TICKET": "aspen…"}):
-        loaded = load_config(config_file=example, environment=cookie | way, flags={})
+    for join_method in ({"ASPEN_INIT": "true"}, {"ASPEN_AUTO_CLUSTER": "3"}, {"ASPEN_TICKET": "aspen…"}):
+        loaded = load_config(config_file=example, environment=cookie | join_method, flags={})
         assert [text for text in loaded.validate() if "% full" not in text] == []
-        assert loaded.config.node_id == 0  # given later
+        assert loaded.config.node_id == 0  # assigned later
     shown = re.sub(r"^# (?=\[[a-z_.]+\]$|[a-z_]+ = )", "", example.read_text(), flags=re.MULTILINE)
     (everything := tmp_path / "all.toml").write_text(shown.replace("<endpoint id>", Identity.generate().z32))
     config = load_config(config_file=everything, environment=cookie, flags={}).config
@@ -93,7 +93,7 @@ def test_the_example_settings_leave_each_way_into_a_cluster_open_and_their_comme
     assert (config.init, config.dns_server.https_config.domains) == (True, ["dns.example.com"])
 
 
-def test_the_user_is_made_and_owns_the_state(tmp_path):
+def test_service_user_is_created(tmp_path):
     install_files(tmp_path)
     tool("systemd-sysusers", f"--root={tmp_path}", "aspen.conf").check_returncode()
     passwd = (tmp_path / "etc/passwd").read_text()
@@ -101,7 +101,7 @@ def test_the_user_is_made_and_owns_the_state(tmp_path):
     assert 0 < int(user[1]) < 1_000
 
 
-def test_pages_come_with_their_pictures_and_settings_and_data_outlive_installations(tmp_path):
+def test_docs_are_installed_and_data_survives_reinstall_and_uninstall(tmp_path):
     install_files(tmp_path)
     pages = (tmp_path / "usr/local/share/doc/aspen").rglob("*.md")
     link = re.compile(r"!\[.*?\]\((.+?)\)")
@@ -111,25 +111,25 @@ def test_pages_come_with_their_pictures_and_settings_and_data_outlive_installati
     (state := tmp_path / "var/lib/aspen/state-1").mkdir(parents=True)
     install_files(tmp_path)
     assert settings.with_suffix(".env").stat().st_mode & 0o777 == 0o640
-    done = make("uninstall", f"DESTDIR={tmp_path}")
-    assert done.returncode == 0
-    assert "were kept" in done.stdout
+    result = make("uninstall", f"DESTDIR={tmp_path}")
+    assert result.returncode == 0
+    assert "were kept" in result.stdout
     files = [path for path in tmp_path.rglob("*aspen*") if path.is_file()]
     assert {path.relative_to(tmp_path).parts[0] for path in files} == {"etc"}
     assert (settings.read_text(), state.is_dir()) == ("node_id = 7\n", True)
 
 
-def test_another_prefix_is_in_the_units(tmp_path):
+def test_units_use_the_install_prefix(tmp_path):
     install_files(tmp_path, PREFIX="/opt/aspen")
     unit = (tmp_path / "opt/aspen/lib/systemd/system/aspen.service").read_text()
     assert "ExecStart=/opt/aspen/bin/aspen node run" in unit
     assert "/usr/local" not in unit
 
 
-def test_a_python_that_the_service_could_not_read_is_refused(tmp_path):
+def test_python_unreadable_by_the_service_is_rejected(tmp_path):
     (python := tmp_path / "python3").touch(0o755)
     script = f'case "$2" in *base_prefix*) echo /home/me/python;; *) exec {SYSTEM_PYTHON} "$@";; esac'
     python.write_text(f"#!/bin/sh\n{script}\n")
-    done = make("install", f"DESTDIR={tmp_path}", f"PYTHON={python}")
-    assert done.returncode == 2
-    assert "which is under /root or /home" in done.stderr
+    result = make("install", f"DESTDIR={tmp_path}", f"PYTHON={python}")
+    assert result.returncode == 2
+    assert "which is under /root or /home" in result.stderr

@@ -1,4 +1,4 @@
-"""What the scripts that install packages and programs ask of pip, uv and apt-get, which are stand-ins."""
+"""Tests how the install scripts call pip, uv and apt-get, which are replaced by stubs."""
 
 import os
 import subprocess
@@ -7,21 +7,21 @@ import pytest
 
 from tests.support.cli.documented import ROOT
 
-STAND_INS = {
+STUBS = {
     "pip": '[ $1 != config ] || exec echo "$SETTINGS"\necho "pip $*"\ncase $* in *" uv") exit $NO_UV;; esac',
     "uv": 'echo "uv $*"\nenv | grep -E "^(PIP_CONSTRAINT|SSL_CERT_FILE|UV_.*)=" | sort\nexit $FAILS',
     "apt-get": 'echo "apt-get $*" >>"$(dirname "$0")/asked"\nexit $FAILS',
     "dpkg-query": 'for one; do case $one in --*|jq|nsd) ;; *) echo "installed $one";; esac; done\nexit 1',
-    "install": "",  # of /usr/sbin/policy-rc.d
+    "install": "",  # would write /usr/sbin/policy-rc.d
 }
 BY_PIP = "pip install --quiet --editable ."
 
 
 @pytest.fixture
 def run(tmp_path):
-    """Runs a script; the lines that it and the stand-ins print."""
+    """Return a function that runs a script and returns the lines that it and the stubs print."""
     (programs := tmp_path / "bin").mkdir()
-    for name, script in STAND_INS.items():
+    for name, script in STUBS.items():
         (programs / name).touch(0o755)
         (programs / name).write_text(f"#!/bin/sh\n{script}\n")
 
@@ -34,16 +34,16 @@ def run(tmp_path):
     return lines
 
 
-def test_uv_installs_what_pip_would(run, tmp_path):
+def test_uv_gets_the_pip_settings(run, tmp_path):
     settings = ":env:.disable-pip-version-check='1'\nglobal.cert='/etc/ssl/own.crt'"
-    first, second, *told = run("install-packages.sh", SETTINGS=settings, PIP_FIND_LINKS="/one /two")
+    first, second, *variables = run("install-packages.sh", SETTINGS=settings, PIP_FIND_LINKS="/one /two")
     assert first == "pip install --quiet --only-binary :all: uv"
     assert second == f"uv pip install --quiet --python {tmp_path}/bin/python --editable ."
     pins = {f"{name}_CONSTRAINT={ROOT}/constraints.txt" for name in ("PIP", "UV", "UV_BUILD")}
-    assert set(told) == {*pins, "SSL_CERT_FILE=/etc/ssl/own.crt", "UV_FIND_LINKS=/one,/two"}
+    assert set(variables) == {*pins, "SSL_CERT_FILE=/etc/ssl/own.crt", "UV_FIND_LINKS=/one,/two"}
 
 
-def test_pip_installs_where_only_it_knows_the_index_or_uv_is_missing_or_fails(run):
+def test_pip_is_the_fallback_for_custom_indexes_and_uv_failures(run):
     for name in (
         "global.index-url",
         ":env:.extra-index-url",
@@ -56,12 +56,14 @@ def test_pip_installs_where_only_it_knows_the_index_or_uv_is_missing_or_fails(ru
     assert run("install-packages.sh", FAILS="1")[-1] == BY_PIP
 
 
-def test_root_installs_missing_programs_and_others_are_told_of_them(run, tmp_path):
-    said, asked = run("test-programs.sh"), tmp_path / "bin" / "asked"
+def test_missing_programs_are_installed_by_root_and_listed_otherwise(run, tmp_path):
+    output, apt_log = run("test-programs.sh"), tmp_path / "bin" / "asked"
     if os.geteuid() != 0:
-        assert (said[-1].endswith(": nsd jq"), asked.exists()) == (True, False)
+        assert (output[-1].endswith(": nsd jq"), apt_log.exists()) == (True, False)
         return
-    assert said == ["Installing programs that tests use: nsd jq"]
-    assert asked.read_text() == "apt-get update -qq\napt-get install -y -qq --no-install-recommends nsd jq\n"
+    assert output == ["Installing programs that tests use: nsd jq"]
+    assert (
+        apt_log.read_text() == "apt-get update -qq\napt-get install -y -qq --no-install-recommends nsd jq\n"
+    )
     last_line = run("test-programs.sh", FAILS="100")[-1]
     assert last_line == "Some packages could not be installed; tests that need them are skipped."

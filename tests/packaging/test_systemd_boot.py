@@ -1,4 +1,4 @@
-"""Aspen under a systemd that really boots: ready when it answers, watched, killed, handed its sockets."""
+"""Tests Aspen under a real systemd: readiness, the watchdog, restarts and socket activation."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -16,17 +16,18 @@ pytestmark = pytest.mark.long
 SERVICE = "aspen.service"
 ENVIRONMENT = "ASPEN_COOKIE=7d1f0e6b2c9a48d5b3e0f1a2c3d4e5f6\n"
 SETTINGS = 'node_id = 1\ninit = true\nprofile = "lan"\n'
-IN_A_HURRY = "[Service]\nWatchdogSec=6\nTimeoutAbortSec=2\n"
+SHORT_WATCHDOG = "[Service]\nWatchdogSec=6\nTimeoutAbortSec=2\n"
 
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
     skip_without_a_boot()
-    installed = tmp_path_factory.mktemp("made") / "installed"  # which becomes /, open to all users
-    done = install(installed)
-    if done.returncode and "connection" in done.stderr.lower():
+    # Becomes /, so all users must be able to read it.
+    installed = tmp_path_factory.mktemp("made") / "installed"
+    result = install(installed)
+    if result.returncode and "connection" in result.stderr.lower():
         pytest.skip("no network to build the package")
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
     return installed
 
 
@@ -34,14 +35,14 @@ def installed(tmp_path_factory):
 def machine(tmp_path_factory, installed):
     with booted(tmp_path_factory.mktemp("boot"), installed) as machine:
         machine.write("/etc/aspen/aspen.env", ENVIRONMENT)
-        machine.write("/etc/systemd/system/aspen.service.d/hurry.conf", IN_A_HURRY)
+        machine.write("/etc/systemd/system/aspen.service.d/hurry.conf", SHORT_WATCHDOG)
         machine.systemctl("daemon-reload")
         yield machine
 
 
 @pytest.fixture
 def node(machine):
-    """The service, started: this returns when systemd has heard that it is ready."""
+    """Start the service, and return once systemd has been notified that it is ready."""
     machine.write("/etc/aspen/aspen.toml", SETTINGS)
     machine.run("systemctl", "reset-failed", SERVICE)
     machine.systemctl(f"start aspen-dns.socket {SERVICE}")
@@ -64,7 +65,7 @@ def test_ready_means_that_dns_answers_at_port_53(node):
     assert json.loads(node.do("/usr/local/bin/aspen", "health", "--json"))["ready"] is True
 
 
-def test_it_is_nobody_who_may_bind_low_ports_and_nothing_else(node):
+def test_service_is_unprivileged_except_for_low_ports(node):
     lines = node.do("cat", f"/proc/{node.show(SERVICE, 'MainPID')}/status").splitlines()
     status = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
     assert status["Uid"].split() == [node.do("id", "--user", "aspen")] * 4 != ["0"] * 4
@@ -75,8 +76,8 @@ def test_it_is_nobody_who_may_bind_low_ports_and_nothing_else(node):
     assert ENVIRONMENT.split("=")[1].strip() not in node.systemctl(f"show {SERVICE}") + node.journal()
 
 
-def test_killed_it_comes_back_and_queries_wait_for_it(node):
-    """The socket is systemd's: what arrives while nobody listens is answered by the next process."""
+def test_killed_service_restarts_without_losing_queries(node):
+    """systemd holds the socket, so the next process answers queries that arrive in between."""
     before = int(node.show(SERVICE, "NRestarts"))
     node.systemctl(f"kill --signal KILL {SERVICE}")
     assert node.answers_dns()
@@ -91,7 +92,7 @@ def wait_restarted(node: Machine, before: int) -> None:
 @pytest.mark.parametrize(
     ("which", "says"), [("worker", "watchdog_keepalive_withheld"), ("node", "Watchdog timeout")]
 )
-def test_a_process_that_stands_still_gets_the_node_started_again(node, which, says):
+def test_hung_process_triggers_a_restart(node, which, says):
     before = int(node.show(SERVICE, "NRestarts"))
     worker = node.do("pgrep", "--full", "aspen.dns.server.worker")
     node.do("kill", "-STOP", worker if which == "worker" else node.show(SERVICE, "MainPID"))
@@ -100,16 +101,17 @@ def test_a_process_that_stands_still_gets_the_node_started_again(node, which, sa
     assert node.answers_dns()
 
 
-def test_stopped_it_stays_stopped_and_keeps_its_data(node):
+def test_stopped_service_stays_stopped_and_keeps_its_data(node):
     node.block("aspen kv put kept yes")
-    stop(node, SETTINGS.replace("node_id = 1\n", ""))  # today's form, on data of an earlier installation
+    # Current settings with the data of an earlier installation.
+    stop(node, SETTINGS.replace("node_id = 1\n", ""))
     assert (node.show(SERVICE, "Result"), node.show(SERVICE, "ActiveState")) == ("success", "inactive")
     assert "node_stopped" in node.journal()
     node.systemctl(f"start aspen-dns.socket {SERVICE}")
     assert node.block("aspen kv get kept") == "yes"
 
 
-def test_a_wrong_setting_is_said_once_and_not_tried_again(node):
+def test_invalid_setting_fails_without_a_restart_loop(node):
     stop(node, SETTINGS + "no_such_setting = 1\n")
     assert node.run("systemctl", "start", SERVICE).returncode != 0
     wait_shows(node, SERVICE, "ActiveState", "failed")
@@ -117,7 +119,7 @@ def test_a_wrong_setting_is_said_once_and_not_tried_again(node):
     assert "no_such_setting" in node.journal()
 
 
-def test_several_nodes_by_instances(node):
+def test_template_instances_run_several_nodes(node):
     node.write("/etc/aspen/two.env", ENVIRONMENT)
     ports = 'quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
     node.write("/etc/aspen/two.toml", f"node_id = 2\ninit = true\n{ports}[iroh]\nenable_mdns = false\n")
@@ -129,7 +131,7 @@ def test_several_nodes_by_instances(node):
     node.systemctl("stop aspen@two.service")
 
 
-def test_encrypted_listeners_by_their_sockets(node, request):
+def test_encrypted_listeners_are_socket_activated(node, request):
     units = f"aspen-dns.socket aspen-https.socket aspen-dot.socket aspen-doq.socket {SERVICE}"
     stop(node, SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
     request.addfinalizer(lambda: node.systemctl(f"stop {units}"))
@@ -138,14 +140,14 @@ def test_encrypted_listeners_by_their_sockets(node, request):
     node.block("curl --silent --insecure --fail https://127.0.0.1/healthz")
     assert "8443" not in node.block("ss --listening --numeric --tcp --udp")
     node.block("openssl s_client -connect 127.0.0.1:853 -alpn dot </dev/null")
-    # What was handed over for DoQ is read: nothing is left waiting in it.
+    # The node reads from the DoQ socket, so its receive queue is empty.
     node.run("dig", "@127.0.0.1", "-p", "853", "+tries=1", "+time=1", "example.org")
     sockets = map(str.split, node.block("ss --numeric --udp --all --no-header").splitlines())
     assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
-def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed, tmp_path):
-    """And again after all three have lost their data: one restores a backup, the others start empty."""
+def test_documented_steps_form_a_three_machine_cluster(request, installed, tmp_path):
+    """The cluster also forms again after total data loss, when one node restores a backup."""
     page = REPOSITORY / "docs" / "how-to/install.md"
     settings = next(block.code for block in blocks(page) if block.language == "toml")
     start, check = blocks_for(request)["how-to/install.md"]
@@ -164,11 +166,13 @@ def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed,
             machines[-1].write("/etc/aspen/aspen.toml", own)
             machines[-1].write("/etc/aspen/aspen.env", ENVIRONMENT)
         one, *others = machines
-        with ThreadPoolExecutor() as together:  # each waits for the others
-            assert all("is valid" in told for told in together.map(lambda each: each.block(start), machines))
-        # A node answers DNS, and so is ready, before it has the leader's log or snapshot.
-        all_there = "timeout 200 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'"
-        one.block(all_there)
+        with ThreadPoolExecutor() as together:  # each start blocks until the others are up
+            assert all(
+                "is valid" in output for output in together.map(lambda each: each.block(start), machines)
+            )
+        # A node serves DNS, and so reports readiness, before it has the leader's log or snapshot.
+        wait_consistent = "timeout 200 sh -c 'until aspen cluster check --timeout 4; do sleep 0.2; done'"
+        one.block(wait_consistent)
         assert one.block(check).count("alike") == 3
         assert "0 problems" in one.do("/usr/local/bin/aspen", "doctor", "/etc/aspen/aspen.toml")
 
@@ -178,6 +182,6 @@ def test_three_machines_are_a_cluster_after_the_page_s_steps(request, installed,
         one.block(restore.replace(" aspen.backup ", " /root/aspen.backup "))
         for each in others:
             each.block("systemctl start aspen.service")
-        one.block(all_there)
+        one.block(wait_consistent)
         assert one.block(check).count("alike") == 3
         assert others[0].block("aspen kv get kept") == "yes"

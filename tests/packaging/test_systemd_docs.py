@@ -1,4 +1,4 @@
-"""What the documentation has an operator type, on a machine with systemd that has no Aspen yet."""
+"""Runs the manual's installation and upgrade commands on a fresh machine with systemd."""
 
 import json
 from subprocess import CalledProcessError
@@ -22,8 +22,8 @@ SETTINGS = "/etc/aspen/aspen.toml"
 
 
 @pytest.fixture(scope="module")
-def bare(tmp_path_factory):
-    """A machine without Aspen, and what `make` is told there."""
+def fresh_machine(tmp_path_factory):
+    """Yield a machine without Aspen, and the environment variables for `make` on it."""
     skip_without_a_boot()
     work = tmp_path_factory.mktemp("boot")
     try:
@@ -34,29 +34,29 @@ def bare(tmp_path_factory):
         yield machine, {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments, **UNCOMPILED}
 
 
-def test_installing_as_the_page_says(request, bare):
-    machine, environment = bare
+def test_documented_install(request, fresh_machine):
+    machine, environment = fresh_machine
     install, enable, sockets = blocks_for(request)["how-to/install.md"]
-    told = machine.block(install, **environment)
-    assert "Without compiled modules" in told
-    assert "Aspen is installed in /usr/local/lib/aspen" in told
+    output = machine.block(install, **environment)
+    assert "Without compiled modules" in output
+    assert "Aspen is installed in /usr/local/lib/aspen" in output
     program = "/usr/local/lib/aspen"
     assert machine.run("sh", "-c", f"ls {program}/lib/python*/site-packages/pip").returncode != 0
-    for path in (SOURCES, f"{program}.new"):  # where it was made
+    for path in (SOURCES, f"{program}.new"):  # the build paths must not be embedded
         assert machine.run("grep", "-rlF", path, program).stdout == ""
     settings = machine.do("cat", SETTINGS).replace("# init = true", "init = true")
     settings = settings.replace('# host = "192.0.2.1"', 'host = "127.0.0.1"')
     machine.write(SETTINGS, settings)
     machine.write("/etc/aspen/aspen.env", COOKIE)
     check = f"aspen config check {SETTINGS}"
-    told = machine.block(f"{check} --json")
-    checked = json.loads(told)
+    output = machine.block(f"{check} --json")
+    checked = json.loads(output)
     assert (checked["unit"], checked["still_needed"]) == (SERVICE, [])
     assert checked["settings"]["data_dir"]["value"] == "/var/lib/aspen"
     as_in_an_image = f"mount -t tmpfs none /run && {check} --json"
-    assert machine.block(f"unshare --mount sh -c '{as_in_an_image}'") == told
-    somebody = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
-    assert "aspen.env (Permission denied" in machine.block(f"! {somebody} {check} 2>&1")
+    assert machine.block(f"unshare --mount sh -c '{as_in_an_image}'") == output
+    as_nobody = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
+    assert "aspen.env (Permission denied" in machine.block(f"! {as_nobody} {check} 2>&1")
     shown = machine.block(enable)
     assert "ready" in shown
     assert "node_started" in shown  # in the journal
@@ -70,8 +70,8 @@ def test_installing_as_the_page_says(request, bare):
         assert machine.do("systemctl", "is-enabled", unit) == "enabled"
 
 
-def test_a_store_is_made_smaller_as_the_page_says(request, bare):
-    machine, _ = bare
+def test_documented_compaction(request, fresh_machine):
+    machine, _ = fresh_machine
     in_place, elsewhere = blocks_for(request)["reference/data-directory.md"]
     machine.do("/usr/local/bin/aspen", "kv", "put", "kept", "as it was")
     for block in (in_place, elsewhere):
@@ -79,9 +79,9 @@ def test_a_store_is_made_smaller_as_the_page_says(request, bare):
         assert machine.do("/usr/local/bin/aspen", "kv", "get", "kept").strip() == "as it was"
 
 
-def test_upgrading_as_the_page_says(request, bare):
-    """What was installed above is the leader of two; the other member lives on the same machine."""
-    machine, environment = bare
+def test_documented_upgrade(request, fresh_machine):
+    """The node installed above leads a cluster of two, whose other member runs on the same machine."""
+    machine, environment = fresh_machine
     (upgrade,) = blocks_for(request)["how-to/upgrade.md"]
     ticket = machine.do("/usr/local/bin/aspen", "cluster", "ticket", "--signed")
     machine.write("/etc/aspen/two.env", f"ASPEN_TICKET={ticket}\n")

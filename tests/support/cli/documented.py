@@ -1,4 +1,4 @@
-"""The blocks of README and docs: found, and run as they stand, on other ports, beside a cluster."""
+"""Finds the code blocks of the README and the manual, and runs them against a test cluster."""
 
 import os
 import re
@@ -37,9 +37,11 @@ class Block(NamedTuple):
     language: str
     code: str
     how: str
-    """`not run`, `run by`, or nothing: it is run beside a cluster (or must parse, if it is no command)."""
+    """The block's mark: `not run`, `run by` or empty. An unmarked block is run against a cluster, or only
+    parsed if it is not a shell script.
+    """
     what: str
-    """Why, or the test."""
+    """The reason for `not run`, or the test for `run by`."""
 
     @property
     def name(self) -> str:
@@ -52,7 +54,7 @@ def blocks(page: Path) -> list[Block]:
 
 
 def blocks_for(request: pytest.FixtureRequest) -> dict[str, list[str]]:
-    """Page → the blocks whose mark names the test that asks, in their order."""
+    """Return the blocks whose `run by` mark names the requesting test, in order and keyed by page."""
     found: dict[str, list[str]] = {}
     for block in (block for page in PAGES for block in blocks(page)):
         if block.how == "run by" and block.what == request.node.nodeid.partition("[")[0]:
@@ -62,21 +64,21 @@ def blocks_for(request: pytest.FixtureRequest) -> dict[str, list[str]]:
 
 
 def filled_in(script: str, **values: str | list[str]) -> str:
-    """What stands in <angle brackets> is the reader's to fill in: here, one value after the other."""
-    left = {name: [text] if isinstance(text, str) else list(text) for name, text in values.items()}
-    script = _TO_FILL_IN.sub(lambda found: left[found[1].replace(" ", "_")].pop(0), script)
-    assert not any(left.values()), f"nowhere to fill in {left}"
+    """Replace the script's <placeholders>. A list supplies one value for each occurrence."""
+    remaining = {name: [text] if isinstance(text, str) else list(text) for name, text in values.items()}
+    script = _TO_FILL_IN.sub(lambda found: remaining[found[1].replace(" ", "_")].pop(0), script)
+    assert not any(remaining.values()), f"nowhere to fill in {remaining}"
     return script
 
 
 def own_ports() -> dict[str, int]:
-    """The first of four free ports in a row, for each use."""
+    """Return the first of four consecutive free ports for each of DNS, HTTP and QUIC."""
     return {use: free_ports_in_a_row(4) for use in DOCUMENTED}
 
 
 @contextmanager
 def running_cluster(directory: Path, ports: dict[str, int]) -> Iterator[Path]:
-    """`make cluster`, more quickly: in that directory the documented commands are run."""
+    """Run the equivalent of `make cluster` in the directory, with the faster `lan` profile."""
     flags = [f"--{use}-port={port}" for use, port in ports.items()]
     command = [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", "--profile", "lan", *flags]
     environment = os.environ | {"ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"}
@@ -92,7 +94,7 @@ def running_cluster(directory: Path, ports: dict[str, int]) -> Iterator[Path]:
 
 
 def run(script: str, directory: Path, ports: dict[str, int]) -> str:
-    """Run a block, its ports exchanged for ours; returns what it printed."""
+    """Run a block with the documented ports replaced by `ports`, and return its stdout."""
     for use, first in DOCUMENTED.items():
         for i in range(4):
             script = re.sub(rf"\b{first + i}\b", str(ports[use] + i), script)
@@ -102,6 +104,8 @@ def run(script: str, directory: Path, ports: dict[str, int]) -> str:
         "ASPEN_COOKIE": "a secret of the README's own",
     }
     command = ["bash", "-euo", "pipefail", "-c", script.replace("source .venv/bin/activate\n", "")]
-    done = subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True, timeout=240)
-    assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
-    return done.stdout
+    result = subprocess.run(
+        command, cwd=directory, env=variables, capture_output=True, text=True, timeout=240
+    )
+    assert result.returncode == 0, f"{script}\n{result.stdout}\n{result.stderr}"
+    return result.stdout

@@ -1,6 +1,6 @@
-"""A stand-in for a node's HTTP interface: a few lines of aiohttp, a dict for a store.
+"""A fake of a node's HTTP API, built on aiohttp and backed by dictionaries.
 
-What it answers next can be set (`problem`), so that every failure a node can report is at hand.
+Tests can set `problem` to simulate any error that a node can report.
 """
 
 import asyncio
@@ -48,26 +48,28 @@ class FakeNode:
         self.zones: list[str] = []
         self.revision = 0
         self.latest_us = 0
-        """Packets that are later are refused."""
+        """If nonzero, packets with a later timestamp are rejected."""
         self.drops_older = False
-        """Without a word, as iroh's relay does."""
+        """If True, outdated packets are dropped without an error, as iroh's pkarr relay does."""
         self.token: str | None = None
         self.problem: tuple[int, dict[str, str] | str] | None = None
         self.headers: dict[str, str] = {}
-        """Of a problem that is text."""
+        """The response headers used when the body of `problem` is plain text."""
         self.requests: list[web.Request] = []
         self.page_size = 1_000
         self.changes: list[tuple[str, Any]] = []
         self.refusals: list[str] = []
-        """Why the next changes are refused. The leadership moves for them to node 2."""
+        """Reasons with which the next membership changes are rejected. Each rejection makes node 2 the
+        leader.
+        """
         self.leader_id = 1
         self.silent: set[int] = set()
-        """Members that it doesn't hear."""
+        """The IDs of members reported as unreachable."""
         self.disk_faults: dict[int, str] = {}
         self.diverged: set[int] = set()
         self.check: dict[str, Any] = {}
         self.documents: dict[str, Any] = {}
-        """What it answers at these paths."""
+        """Fixed JSON responses, by path."""
 
     @web.middleware
     async def _common(self, request: web.Request, handler: Any) -> web.StreamResponse:
@@ -135,7 +137,7 @@ class FakeNode:
         return web.Response(body=self.packets[key])
 
     def _page(self, request: web.Request) -> tuple[list[str], bool]:
-        """Names after the one given."""
+        """Return the page of names that follows the `after` parameter, and whether there are more."""
         names = [name for name in self.zones if name > request.query.get("after", "")]
         return names[: self.page_size], len(names) > self.page_size
 

@@ -1,4 +1,4 @@
-"""Commands, and the exit codes that `aspen --help` promises."""
+"""Runs CLI commands in tests, and lists the exit codes that `aspen --help` documents."""
 
 import socket
 from contextlib import contextmanager
@@ -15,21 +15,25 @@ Exit = IntEnum("Exit", "FAILED USAGE NOT_FOUND UNAVAILABLE OUTCOME_UNKNOWN COMPA
 
 
 def aspen(*arguments, code=0, says="", stdin=None):
-    """Run a command in this process. It must end with `code` (`None`: any), and say this among its errors."""
-    done = CliRunner().invoke(app, list(map(str, arguments)), input=stdin, prog_name="aspen")
-    assert code in (done.exit_code, None), f"{arguments}: {done.exit_code}\n{done.stdout}\n{done.stderr}"
-    assert says in done.stderr, arguments
-    return done
+    """Run a command in this process. Check its exit code (unless `code` is None) and that stderr contains
+    `says`.
+    """
+    result = CliRunner().invoke(app, list(map(str, arguments)), input=stdin, prog_name="aspen")
+    assert code in (result.exit_code, None), (
+        f"{arguments}: {result.exit_code}\n{result.stdout}\n{result.stderr}"
+    )
+    assert says in result.stderr, arguments
+    return result
 
 
 def is_listening(port):
-    with socket.socket() as asking:
-        return asking.connect_ex(("127.0.0.1", port)) == 0
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @contextmanager
 def running_relay(log, *options, **environment):
-    """`aspen relay` as a process. Gives its port."""
+    """Run `aspen relay` in a subprocess and yield its port."""
     arguments = ["relay", "--listen", f"127.0.0.1:{(port := free_port())}", *map(str, options)]
     process = ForkedAspen(arguments, environment, stdout=log, stderr=log)
     try:

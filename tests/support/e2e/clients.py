@@ -1,4 +1,4 @@
-"""What talks to a node in these tests: a plain HTTP client, dnspython, and a maker of signed packets."""
+"""Clients for the end-to-end tests: plain HTTP, DNS through dnspython, and a builder of signed packets."""
 
 import http.client
 import json
@@ -21,7 +21,7 @@ HOST = "127.0.0.1"
 
 @dataclass(frozen=True)
 class Answer:
-    """An HTTP answer, whole."""
+    """A complete HTTP response."""
 
     status: int
     headers: dict[str, str]
@@ -33,7 +33,7 @@ class Answer:
 
 
 def http_request(port, method, path, body=None, headers=None, timeout_s=10.0, host=HOST) -> Answer:
-    """One request over a connection of its own. Raises `OSError` or `HTTPException` if there is no answer."""
+    """Send one request on a new connection. Raise `OSError` or `HTTPException` if there is no response."""
     with closing(http.client.HTTPConnection(host, port, timeout=timeout_s)) as connection:
         connection.request(method, path, body=body, headers=headers or {})
         response = connection.getresponse()
@@ -41,20 +41,22 @@ def http_request(port, method, path, body=None, headers=None, timeout_s=10.0, ho
 
 
 def dns_query(port, name, rtype, *, tcp=False, timeout_s=5.0, host=HOST) -> dns.message.Message:
-    """Ask, and have dnspython, an independent decoder, read the answer whole (it refuses trailing bytes)."""
+    """Send a query and decode the response with dnspython, an independent parser that rejects
+    trailing bytes.
+    """
     ask = dns.query.tcp if tcp else dns.query.udp
     return ask(dns.message.make_query(name, rtype), host, timeout=timeout_s, port=port)
 
 
 def texts(message: dns.message.Message, rtype: str = "TXT") -> list[str]:
-    """The data of the answer's records of one type, sorted, as dig prints them."""
-    wanted = dns.rdatatype.from_text(rtype)
-    return sorted(item.to_text() for rrset in message.answer if rrset.rdtype == wanted for item in rrset)
+    """Return the sorted data of the answer records of one type, in presentation format."""
+    rdtype = dns.rdatatype.from_text(rtype)
+    return sorted(item.to_text() for rrset in message.answer if rrset.rdtype == rdtype for item in rrset)
 
 
 @dataclass(frozen=True)
 class Published:
-    """A packet ready to PUT, and what DNS must say once it is stored."""
+    """A signed packet, and the TXT data that DNS must serve once the packet is stored."""
 
     identity: Identity
     payload: bytes
@@ -76,16 +78,16 @@ _last_timestamp_us = 0
 
 
 def now_us() -> int:
-    """The time in microseconds, later at each call: of two packets the one made later must win."""
+    """Return the time in microseconds. It increases strictly, so that a later packet always wins."""
     global _last_timestamp_us
     _last_timestamp_us = max(_last_timestamp_us + 1, time.time_ns() // 1_000)
     return _last_timestamp_us
 
 
 def sign(*texts: str, identity: Identity | None = None, more: tuple[str, ...] = ()) -> Published:
-    """A packet with a TXT record at `_iroh`, and `more` records as `<owner> <type> <data>`.
+    """Return a packet with a TXT record at `_iroh`, plus `more` records given as `<owner> <type> <data>`.
 
-    Owners are below the key; `@` is the key itself.
+    Owner names are relative to the key, and `@` is the key itself.
     """
     identity = identity or Identity.generate()
     message = dns.message.Message(id=0)

@@ -1,9 +1,8 @@
-"""Real nodes as real processes: started, killed, restarted, asked.
+"""Starts, stops and queries real node processes for the end-to-end tests.
 
-A `Cluster` is one to a few `NodeProcess`es on loopback, each with its data in a folder of its own.
-Ports are picked below the range the kernel hands to outgoing connections, so that a node that was
-killed finds its own still free. Each node runs in a session of its own: whatever it starts can be found
-and, at the end, ended.
+A `Cluster` is a few `NodeProcess` objects on loopback, each with its own data directory. Ports are chosen
+below the kernel's ephemeral range, so that a killed node finds them free when it restarts. Each node runs in
+its own session, so that all of its child processes can be found and killed afterwards.
 """
 
 import json
@@ -36,18 +35,19 @@ from tests.support.e2e.processes import (
     wait_until,
 )
 
-COOKIE = f"e2e-{secrets.token_hex(8)}-only-for-these-tests"  # others beside us are heard by multicast
+# Unique, because other test clusters are reachable by multicast.
+COOKIE = f"e2e-{secrets.token_hex(8)}-only-for-these-tests"
 ORIGINS = ("aspen.local", "example.test")
 LOG_TAIL_BYTES = 12_000
 
 
 def without_settings() -> dict[str, str]:
-    """This process's environment."""
+    """Return this process's environment without the `ASPEN_*` variables."""
     return {name: text for name, text in os.environ.items() if not name.startswith("ASPEN_")}
 
 
 class NodeProcess:
-    """One `aspen node run`, with its ports, data directory and log. It runs for the length of a `with`."""
+    """An `aspen node run` process with its ports, data directory and log. Usable as a context manager."""
 
     def __init__(
         self, node_id, data_dir, *, cookie=COOKIE, profile="lan", workers=1, identity=None, host=HOST
@@ -55,17 +55,18 @@ class NodeProcess:
         self.node_id, self.host, self.data_dir = node_id, host, data_dir
         self.cookie, self.profile, self.workers = cookie, profile, workers
         self.own_session = True
-        """Whether all it starts can be found by its session. On a busy machine that has a price: the kernel
-        schedules each session as a group of its own (sched(7), "autogroup")."""
+        """If True, the node runs in a new session, by which its children can be found. This has a cost on a
+        busy machine, because the kernel schedules each session as one group (sched(7), "autogroup").
+        """
         self.dns_port, self.http_port, self.quic_port = free_port(), free_port(), free_port()
         self.peers: list[str] = []
         self.init = False
         self.settings: dict[str, str] = {}
-        """Further settings, as environment variables."""
+        """Additional settings, as environment variables."""
         self.tree: Path | None = None
-        """The source tree whose program this node runs, if it isn't this one."""
+        """The source tree of another version to run, or None for the current one."""
         self.enter: Callable[[], None] | None = None
-        """What its process does first, if it is forked."""
+        """A function that the forked process calls before it runs the command."""
         self.log_path = data_dir.with_name(data_dir.name + ".log")
         self.process: subprocess.Popen[bytes] | ForkedAspen | None = None
         data_dir.mkdir(parents=True, exist_ok=True)
@@ -110,7 +111,7 @@ class NodeProcess:
             "ASPEN_PEERS": ",".join(self.peers),
             "ASPEN_DNS_SERVER_ORIGINS": ",".join(ORIGINS),
             "ASPEN_DNS_SERVER_WORKERS": str(self.workers),
-            # Clients of these tests are in a hurry, and not all of them come from loopback.
+            # Disable the rate limits: test clients are fast, and not all of them are on loopback.
             "ASPEN_PKARR_PUTS_PER_ADDRESS": "0",
             "ASPEN_PKARR_GETS_PER_ADDRESS": "0",
             "ASPEN_PKARR_PUTS_PER_KEY": "0",
@@ -143,18 +144,18 @@ class NodeProcess:
         return self.process is not None and self.process.poll() is None
 
     def kill(self) -> None:
-        """kill -9 of the node process; its workers must notice by themselves."""
+        """Send SIGKILL to the main process only. Its workers must notice and exit by themselves."""
         self.process.kill()
         self.process.wait()
 
     def stop(self, timeout_s: float = 30.0) -> int:
-        """SIGTERM; returns the exit code."""
+        """Send SIGTERM and return the exit code."""
         self.process.terminate()
         return self.process.wait(timeout_s)
 
     @contextmanager
     def paused(self, pid: int = 0) -> Iterator[None]:
-        """The node's own process stands still, or that of one of its workers."""
+        """Suspend the main process, or the worker with this PID, for the duration of the block."""
         os.kill(pid or self.pid, signal.SIGSTOP)
         try:
             yield
@@ -180,15 +181,15 @@ class NodeProcess:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def tables(self) -> dict[str, dict[bytes, bytes]]:
-        """The replicated state as it lies in this node's LMDB, read beside the running node."""
+        """Read the replicated state directly from the node's LMDB. The node may be running."""
         with closing(Store.open(self.data_dir, read_only=True)) as store, store.read() as txn:
             state = LogicalState(txn, store.tables)
             return {name: dict(filter(None, state.pairs(name))) for name in sorted(STATE_TABLES)}
 
-    # --- what it says -------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
     def request(self, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
-        """A body that is a `dict` is sent as JSON."""
+        """Send an HTTP request. A `dict` body is encoded as JSON."""
         body = json.dumps(body).encode() if isinstance(body, dict) else body
         return http_request(self.http_port, method, path, body, headers, timeout_s, self.host)
 
@@ -196,7 +197,7 @@ class NodeProcess:
         return self.request("PUT", packet.path, packet.payload, timeout_s=timeout_s)
 
     def stored(self, packet: Published) -> bool:
-        """Whether this node's own replica holds exactly this packet."""
+        """Return True if this node's replica contains exactly this packet."""
         answer = self.request("GET", packet.path)
         return answer.status == 200 and answer.body == packet.payload
 
@@ -204,38 +205,38 @@ class NodeProcess:
         return dns_query(self.dns_port, name, rtype, tcp=tcp, host=self.host)
 
     def resolves(self, packet: Published) -> bool:
-        """Whether this node's DNS answers with the packet's texts, in two seconds."""
+        """Return True if this node serves the packet's TXT records, and False if it doesn't or times out."""
         try:
             return texts(self.dig(packet.name())) == list(packet.texts)
         except dns.exception.Timeout:
             return False
 
     def read(self, key: str, consistency: str = "consistent") -> tuple[int, bytes]:
-        """The status, and the key's value."""
+        """Read a key, and return the HTTP status and the value."""
         octets = {"Accept": "application/octet-stream"}
         answer = self.request("GET", f"/v1/kv/{key}?consistency={consistency}", headers=octets)
         return answer.status, answer.body
 
     def told(self, *arguments: str, code: int = 0) -> Any:
-        """The JSON that a command prints which asks this node, and ends with that code."""
-        done = run_aspen(*arguments, "--addr", self.addr, "--json")
-        assert done.returncode == code, done
-        return json.loads(done.stdout or done.stderr)
+        """Run a CLI command against this node, check its exit code and return its JSON output."""
+        result = run_aspen(*arguments, "--addr", self.addr, "--json")
+        assert result.returncode == code, result
+        return json.loads(result.stdout or result.stderr)
 
     def probe(self, path: str) -> Answer:
-        """A GET; the status is 0 while the node doesn't answer."""
+        """Send a GET request. The status is 0 if the node doesn't respond."""
         try:
             return self.request("GET", path, timeout_s=2.0)
         except (OSError, HTTPException):
             return Answer(0, {}, b"")
 
     def status(self) -> dict[str, Any] | None:
-        """The cluster as this node sees it; `None` while it doesn't answer."""
+        """Return this node's view of the cluster, or None if it doesn't respond."""
         answer = self.probe("/v1/cluster/status")
         return answer.json if answer.status == 200 else None
 
     def says(self, field: str, default: Any = None) -> Any:
-        """One field of the status."""
+        """Return one field of the cluster status, or `default` if it is unavailable."""
         return (self.status() or {}).get(field, default)
 
     def roles(self) -> dict[int, str]:
@@ -245,7 +246,7 @@ class NodeProcess:
         return self.probe("/readyz").status == 200
 
     def wait_answers(self, timeout_s: float = 60.0) -> None:
-        """It is up, ready or not."""
+        """Wait until the node responds to HTTP, whether or not it is ready."""
         wait_until(lambda: self.probe("/healthz").status, f"{self} answers", timeout_s)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:
@@ -257,7 +258,7 @@ class NodeProcess:
 
 
 def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
-    """The environment of a node with every encrypted listener, on ports of its own."""
+    """Enable every encrypted listener on a free port, and return the `https_config` settings."""
     https, dot, doq = (free_port() for _ in range(3))
     section = {"port": str(https), "dot_port": str(dot), "doq_port": str(doq), "host": "::", **more}
     prefix = "ASPEN_DNS_SERVER_HTTPS_CONFIG_"
@@ -267,10 +268,10 @@ def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
 
 
 class Cluster:
-    """Nodes that know each other. The first one founds the cluster."""
+    """Nodes that are configured as each other's peers. The first one bootstraps the cluster."""
 
     def __init__(self, base, size, *, own_sessions=True, found=True, settings=None, enter=None, **options):
-        """`options` are those of each `NodeProcess`."""
+        """Create the nodes without starting them. `options` are passed to each `NodeProcess`."""
         self.nodes = [NodeProcess(i, base / f"node-{i}", **options) for i in range(1, size + 1)]
         for node in self.nodes:
             node.own_session, node.settings, node.enter = own_sessions, dict(settings or {}), enter
@@ -290,13 +291,13 @@ class Cluster:
                 wait_until(node.status, f"{node} runs", 60.0)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:
-        """Every node serves, and all agree on a leader that lives."""
+        """Wait until every node is ready and all agree on a running leader."""
         for node in self.nodes:
             node.wait_ready(timeout_s)
         self.leader(timeout_s)
 
     def restore(self) -> None:
-        """Start whatever is down, and wait until all is well again."""
+        """Start any stopped nodes and wait until the cluster is ready."""
         for node in self.nodes:
             if not node.alive:
                 node.start()
@@ -310,7 +311,7 @@ class Cluster:
         return next(node for node in self.nodes if node.node_id == node_id)
 
     def leader(self, timeout_s: float = 30.0) -> NodeProcess:
-        """The living leader that all living nodes agree on."""
+        """Wait until all running nodes agree on a running leader, and return it."""
 
         def agreed() -> NodeProcess | None:
             seen = {node.says("leader_id") for node in self.living}
@@ -327,19 +328,19 @@ class Cluster:
             wait_until(partial(condition, node), f"{node} {what}", timeout_s)
 
     def wait_caught_up(self, timeout_s: float = 30.0) -> int:
-        """Every living node has applied what is committed now; returns that index."""
+        """Wait until every running node has applied the current commit index, and return that index."""
         target = max(node.says("commit_index", 0) for node in self.living)
         self.wait_each(lambda node: node.says("applied_index", -1) >= target, f"applies {target}", timeout_s)
         return target
 
     def wait_stored(self, packets: Sequence[Published], timeout_s: float = 30.0) -> None:
-        """Every living node's replica holds every packet."""
+        """Wait until every running node has stored every packet."""
         for node in self.living:
             for packet in packets:
                 wait_until(partial(node.stored, packet), f"{node} holds {packet.z32}", timeout_s)
 
     def wait_same_state(self) -> None:
-        """Until every node's tables are the same, byte for byte. Members write by themselves, too."""
+        """Wait until all nodes have identical tables. This polls, because members also write on their own."""
 
         def are_same() -> bool:
             first, *others = [node.tables() for node in self.nodes]
@@ -359,12 +360,12 @@ class Cluster:
 
 
 RUNNING: list[Cluster] = []
-"""What a failing test's report takes its logs from."""
+"""The running clusters, whose logs are attached to the report of a failed test."""
 
 
 @contextmanager
 def running(base: Path, size: int, **options: Any) -> Iterator[Cluster]:
-    """A `Cluster` for the length of a `with`; with `found=False`, nodes that belong to none yet."""
+    """Create and run a `Cluster`. With `found=False`, the nodes start but no cluster is bootstrapped."""
     cluster = Cluster(base, size, **options)
     with started(cluster):
         yield cluster
@@ -372,7 +373,7 @@ def running(base: Path, size: int, **options: Any) -> Iterator[Cluster]:
 
 @contextmanager
 def started(cluster: Cluster) -> Iterator[None]:
-    """A cluster's nodes run for the length of a `with`."""
+    """Run the cluster's nodes for the duration of the block."""
     RUNNING.append(cluster)
     try:
         try:

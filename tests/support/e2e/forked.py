@@ -1,7 +1,7 @@
-"""Aspen's commands as processes forked from one that has imported their modules.
+"""Runs Aspen commands in processes forked from a server that has already imported their modules.
 
-Imports take most of the processor time of a node's start, and nearly all of a command's. Everything else is
-as with `python -m aspen.cli.main`.
+Imports account for most of a node's startup CPU time, and nearly all of a short command's. In every other
+respect, a fork behaves like `python -m aspen.cli.main`.
 """
 
 import ctypes
@@ -22,7 +22,7 @@ from pathlib import Path
 from tests.support.e2e.processes import end_with_parent
 
 ASPEN = (sys.executable, "-m", "aspen.cli.main")
-"""The command line, when it isn't forked."""
+"""The command that runs Aspen without forking."""
 
 _server = multiprocessing.get_context("forkserver")
 # `aspen.telemetry.logs` comes first: it keeps structlog from loading rich.
@@ -31,7 +31,7 @@ _server.set_forkserver_preload([*(f"aspen.{name}" for name in _MODULES), "uvloop
 
 
 def can_fork(command: Sequence[str], environment: Mapping[str, str]) -> bool:
-    """Whether a fork does the same: it is this source's program, without libraries that only exec loads."""
+    """Return True if a fork is equivalent to executing the command. Only exec applies `LD_PRELOAD`."""
     return tuple(command[: len(ASPEN)]) == ASPEN and "LD_PRELOAD" not in environment
 
 
@@ -41,7 +41,7 @@ class ForkedAspen:
     def __init__(
         self, arguments, environment, *, stdout, stderr, stdin=os.devnull, start_new_session=False, enter=None
     ):
-        """The streams are paths. `enter` runs first, in the new process."""
+        """Start the command. The streams are file paths, and the new process calls `enter` first."""
         streams = (stdin, stdout, stderr)
         given = (list(arguments), dict(environment), streams, start_new_session, enter)
         self._process = _server.Process(target=_run, args=given, daemon=True)
@@ -73,7 +73,7 @@ class ForkedAspen:
 
 
 def run_aspen(*arguments: str, environment=None, given="", timeout_s=60.0, check=False, enter=None):
-    """Run a command to its end, like `subprocess.run` with `capture_output` and `text`."""
+    """Run a command to completion, like `subprocess.run` with `capture_output` and `text`."""
     with tempfile.TemporaryDirectory() as folder:
         stdin, stdout, stderr = (Path(folder, name) for name in ("stdin", "stdout", "stderr"))
         stdin.write_text(given, "utf-8")
@@ -91,7 +91,7 @@ def run_aspen(*arguments: str, environment=None, given="", timeout_s=60.0, check
 
 
 def with_limits(**limits: float) -> Callable[[], None]:
-    """For `enter`: the process has other values than those of `aspen.limits`, except in compiled modules."""
+    """Return an `enter` function that overrides values of `aspen.limits`, except in compiled modules."""
     return partial(_set_limits, limits)
 
 
@@ -106,7 +106,7 @@ _MS_BIND, _MS_REC, _MS_PRIVATE = 0x1000, 0x4000, 0x4_0000
 
 
 def enter_namespace(network: str, files: Mapping[str, str]) -> None:
-    """Move this process into a network namespace, with files of its own in place of others (file → place)."""
+    """Move this process into a network namespace, and bind-mount `files` (source → target)."""
     libc = ctypes.CDLL(None, use_errno=True)
 
     def done(code: int) -> None:
@@ -117,19 +117,19 @@ def enter_namespace(network: str, files: Mapping[str, str]) -> None:
         done(libc.setns(namespace.fileno(), _CLONE_NEWNET))
     done(libc.unshare(_CLONE_NEWNS))
     done(libc.mount(None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None))
-    for file, place in files.items():
-        done(libc.mount(file.encode(), place.encode(), None, ctypes.c_ulong(_MS_BIND), None))
+    for file, target in files.items():
+        done(libc.mount(file.encode(), target.encode(), None, ctypes.c_ulong(_MS_BIND), None))
 
 
 def _run(arguments: list[str], environment: dict[str, str], streams: tuple, new_session: bool, enter) -> None:
-    """In the fork: prepare what exec would have, then run the command."""
-    gc.freeze()  # a search for garbage would copy the pages that the fork shares
-    # The server ends when nobody has this descriptor any more, and its forks end with it.
+    """Set up the forked process as exec would, then run the command."""
+    gc.freeze()  # garbage collection would copy the pages shared with the server
+    # The fork server exits when all copies of this descriptor are closed, and its forks exit with it.
     os.close(forkserver._forkserver._forkserver_alive_fd)
     if new_session:
         os.setsid()
     end_with_parent()
-    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # `nohup` would have it ignored
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # `nohup` sets it to be ignored
     os.environ.clear()
     os.environ.update(environment)
     flags = (os.O_RDONLY, *[os.O_WRONLY | os.O_APPEND | os.O_CREAT] * 2)
@@ -141,7 +141,7 @@ def _run(arguments: list[str], environment: dict[str, str], streams: tuple, new_
     sys.stdout, sys.stderr = (os.fdopen(i, "w", 1, encoding="utf-8", closefd=False) for i in (1, 2))
     faulthandler.enable()
     sys.argv = [ASPEN[-1], *arguments]
-    sys.orig_argv = [*ASPEN, *arguments]  # a node starts itself again with these
+    sys.orig_argv = [*ASPEN, *arguments]  # a node uses these to restart itself
     if enter is not None:
         enter()
 

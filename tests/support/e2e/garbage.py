@@ -1,4 +1,4 @@
-"""Seeded garbage: random bytes, and things that were valid until something happened to them."""
+"""Generates reproducible malformed input: random bytes and mutations of valid messages."""
 
 import random
 from collections.abc import Iterator, Sequence
@@ -9,7 +9,7 @@ from aioquic.quic.connection import QuicConnection
 
 
 def mutate(rng: random.Random, valid: bytes) -> bytes:
-    """One to four small accidents."""
+    """Apply one to four random mutations."""
     data = bytearray(valid)
     for _ in range(rng.randint(1, 4)):
         where = rng.randrange(len(data) or 1)
@@ -30,13 +30,13 @@ def mutate(rng: random.Random, valid: bytes) -> bytes:
 
 
 def dns_queries(names: Sequence[str]) -> list[bytes]:
-    """Valid queries to start from, with and without EDNS."""
+    """Return valid queries to mutate, with and without EDNS."""
     kinds = [(rtype, "IN", edns) for rtype in ("TXT", "A", "SOA", "ANY", "HTTPS") for edns in (-1, 0)]
     return [dns.message.make_query(name, *kind).to_wire() for name in names for kind in kinds]
 
 
 def quic_datagrams(alpn: str = "aspen-raft/1") -> list[bytes]:
-    """The first flight of a real QUIC client."""
+    """Return the first flight of a real QUIC client."""
     connection = QuicConnection(configuration=QuicConfiguration(is_client=True, alpn_protocols=[alpn]))
     connection.connect(("127.0.0.1", 1), now=0.0)
     datagrams = [data for data, _address in connection.datagrams_to_send(now=0.0)]
@@ -71,7 +71,7 @@ def http_requests(seed: int, count: int, z32: str) -> Iterator[bytes]:
 
 
 def bodies(seed: int, count: int, valid: bytes) -> Iterator[bytes]:
-    """Bodies for a PUT: noise, or a packet to which something happened."""
+    """Yield PUT bodies that are random bytes or mutations of a valid packet."""
     rng = random.Random(seed)
     for _ in range(count):
         noise = rng.randbytes(rng.choice((0, 1, 71, 72, 73, 104, 500, 1_072, 1_073, 3_000)))

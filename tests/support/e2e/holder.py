@@ -1,7 +1,7 @@
-"""A process that wants a lock and a leadership over and over, and tells of moments in which it has them.
+"""A process that repeatedly acquires a lock and wins an election, and reports when it holds them.
 
-`python holder.py ADDRESS…` prints lines of `what token time`, until it is killed. The time is taken before
-the question whether the session still holds: so each line is true, wherever the process is stopped.
+`python holder.py ADDRESS…` prints lines of the form `what token time` until it is killed. The time is read
+before the session is checked, so each line is true no matter where the process is paused.
 """
 
 import asyncio
@@ -12,11 +12,11 @@ from aspen.client import Client, Election, Lock, Session
 from aspen.errors import ClientError
 
 TTL_MS = 2_000
-TASKS = 2  # of one session
+TASKS = 2  # competing tasks per session
 MOMENTS = 10
 
 
-async def tell(session: Session, what: str, token: int) -> None:
+async def report(session: Session, what: str, token: int) -> None:
     for _ in range(MOMENTS):
         now = time.monotonic()
         if not session.valid:
@@ -28,13 +28,13 @@ async def tell(session: Session, what: str, token: int) -> None:
 async def lock(session: Session) -> None:
     while True:
         async with Lock(session, b"held/lock") as token:
-            await tell(session, "lock", token)
+            await report(session, "lock", token)
 
 
 async def lead(session: Session) -> None:
     while True:
         election = Election(session, b"held/office")
-        await tell(session, "office", await election.campaign(b"me"))
+        await report(session, "office", await election.campaign(b"me"))
         await election.resign()
 
 
@@ -43,10 +43,10 @@ async def main(addrs: list[str]) -> None:
         while True:
             try:
                 async with Session(client, TTL_MS) as session:
-                    wanted = [work(session) for work in (lock, lead) for _ in range(TASKS)]
-                    await asyncio.gather(*wanted, return_exceptions=True)
+                    tasks = [work(session) for work in (lock, lead) for _ in range(TASKS)]
+                    await asyncio.gather(*tasks, return_exceptions=True)
             except ClientError:
-                pass  # no session to be had: again
+                pass  # no session could be created; retry
 
 
 asyncio.run(main(sys.argv[1:]))

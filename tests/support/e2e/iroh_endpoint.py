@@ -1,9 +1,9 @@
-"""One real iroh endpoint, from PyPI's `iroh`, relays disabled: a program that tests start and read.
+"""A real iroh endpoint for the tests, using the `iroh` package from PyPI with NAT relays disabled.
 
-    python iroh_endpoint.py serve <key file>      listen; answer one connection; end
-    python iroh_endpoint.py connect <endpoint id> connect by id alone, say something; end
+    python iroh_endpoint.py serve <key file>       accept and answer one connection
+    python iroh_endpoint.py connect <endpoint id>  connect by endpoint ID and send a message
 
-It prints one JSON document a line. `js/iroh_endpoint.mjs` is the same with npm's package.
+It prints one JSON document per line. `js/iroh_endpoint.mjs` is the equivalent for the npm package.
 """
 
 import asyncio
@@ -20,8 +20,8 @@ SIZE_LIMIT = 1_000
 CONNECT_S = 20
 
 
-def say(**facts: Any) -> None:
-    print(json.dumps(facts), flush=True)
+def report(**fields: Any) -> None:
+    print(json.dumps(fields), flush=True)
 
 
 def read_key(key_file: str) -> bytes:
@@ -29,7 +29,7 @@ def read_key(key_file: str) -> bytes:
 
 
 def options(secret_key: bytes | None = None) -> iroh.EndpointOptions:
-    """As an application has it by default (names are looked up in DNS), but without relays."""
+    """Return iroh's default options, which include DNS discovery, with NAT relays disabled."""
     return iroh.EndpointOptions(
         preset=iroh.preset_n0_disable_relay(), bind_addr=BIND, secret_key=secret_key, alpns=[ALPN]
     )
@@ -38,32 +38,33 @@ def options(secret_key: bytes | None = None) -> iroh.EndpointOptions:
 async def serve(key_file: str) -> None:
     endpoint = await iroh.Endpoint.bind(options(read_key(key_file)))
     bound = next(address for address in endpoint.bind_dns_sockets() if address.startswith("127."))
-    say(id=str(endpoint.id()), bound=bound)
+    report(id=str(endpoint.id()), bound=bound)
     incoming = await endpoint.accept_next()
     connection = await (await incoming.accept()).connect()
     stream = await connection.accept_bi()
-    heard = await stream.recv().read_to_end(SIZE_LIMIT)
-    await stream.send().write_all(b"heard: " + heard)
+    message = await stream.recv().read_to_end(SIZE_LIMIT)
+    await stream.send().write_all(b"heard: " + message)
     await stream.send().finish()
-    say(heard=heard.decode(), remote=str(connection.remote_id()))
+    report(heard=message.decode(), remote=str(connection.remote_id()))
     await connection.closed()
     await endpoint.close()
 
 
 async def connect(endpoint_id: str) -> None:
     endpoint = await iroh.Endpoint.bind(options())
-    address = iroh.EndpointAddr(iroh.EndpointId.from_string(endpoint_id), None, [])  # nothing but the id
+    # No addresses, only the ID.
+    address = iroh.EndpointAddr(iroh.EndpointId.from_string(endpoint_id), None, [])
     try:
         connection = await asyncio.wait_for(endpoint.connect(address, ALPN), CONNECT_S)
     except iroh.IrohError as error:
-        say(error=error.message())
+        report(error=error.message())
     else:
         stream = await connection.open_bi()
         await stream.send().write_all(b"by id alone")
         await stream.send().finish()
         answer = await stream.recv().read_to_end(SIZE_LIMIT)
         paths = [path.remote_addr for path in connection.paths()]
-        say(id=str(endpoint.id()), remote=str(connection.remote_id()), answer=answer.decode(), paths=paths)
+        report(id=str(endpoint.id()), remote=str(connection.remote_id()), answer=answer.decode(), paths=paths)
         connection.close(0, b"done")
     await endpoint.close()
 

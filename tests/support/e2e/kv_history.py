@@ -1,9 +1,9 @@
-"""A history of the key-value store, and its judgement by the store's own order.
+"""Records a history of key-value operations and checks that it is linearizable.
 
-Every answer tells a revision, and a watch from the first revision tells what each of them changed: an
-order of all writes. The history is linearizable if that order explains every answer (what was
-read at a revision is what the changes up to it make) and follows real time (what was called
-after something ended has no smaller revision). No search is needed: the order is the witness.
+Every response carries a revision, and a watch from the first revision reports what each revision changed.
+This gives a total order of the writes. The history is linearizable if that order explains every response and
+respects real time: a read returns the state at its revision, and an operation that starts after another has
+finished has no smaller revision. Since the order is known, no search is needed.
 """
 
 import asyncio
@@ -17,17 +17,17 @@ from aspen.errors import ClientCompareFailed, ClientError, ClientNotFound, Clien
 
 KEYS = [b"h/%d" % n for n in range(4)]
 ABSENT = b""
-"""What a key without a value is taken to hold; no write has this value."""
+"""Represents a missing key. No write uses this value."""
 PRESENT = b"*"
-"""Of `Told.before`: any value, but one; no write has this value either."""
+"""In `Told.before`, matches any existing value. No write uses this value."""
 KINDS = ("read", "read", "leader", "stale", "stale", "monotonic", "put", "put", "put", "cas", "txn", "delete")
 READS = {"read": "consistent", "leader": "leader", "stale": "stale", "monotonic": "stale"}
-"""Kind → the consistency asked for; `monotonic` also names the newest revision that its client saw."""
+"""The consistency level of each kind of read. `monotonic` also sends the client's newest revision."""
 
 
 @dataclass
 class Told:
-    """One call and what its client was told."""
+    """One operation and its result."""
 
     client: int
     node: int
@@ -36,35 +36,37 @@ class Told:
     called: float
     ended: float = 0.0
     outcome: str = "pending"
-    """`ok`, `refused` (certainly not done), `unknown`."""
+    """`ok`, `refused` (definitely not applied) or `unknown`."""
     revision: int = 0
     found: bytes | None = None
-    """What a read, or a comparison that failed, was told is there."""
+    """The value that a read or a failed comparison observed."""
     wrote: bytes | None = None
-    """What it would make of the key; ABSENT for a delete."""
+    """The value that the operation tried to write, or ABSENT for a delete."""
     before: bytes | None = None
-    """What must have been there just before it was written, if it may be written only then."""
+    """For a conditional write, the value that the key must have had just before."""
     stale: bool = False
     floor: int = 0
-    """The revision that a monotonic read asked to see at least."""
+    """The minimum revision that a monotonic read requested."""
 
 
 class HistoryOfKeys:
-    """Clients that read and write the same few keys through all nodes, and remember."""
+    """Clients that read and write a few shared keys through all nodes and record the results."""
 
     def __init__(self, addrs: list[str], seed: int, *, token=None, reads="consistent", pause_s=0.0) -> None:
-        """With `reads="stale"`, consistent reads are asked for as stale ones: that must be found out.
-        Each client rests for `pause_s` between two operations."""
+        """Each client sleeps for `pause_s` between operations.
+
+        With `reads="stale"`, consistent reads are downgraded to stale reads, which the checker must detect.
+        """
         self._addrs, self._token, self._pause_s = addrs, token, pause_s
         self._asked = READS | {"read": reads}
         self._rng = random.Random(seed)
         self._values = itertools.count(1)
         self._newest: dict[int, int] = {}
-        """Client → the newest revision it was told of."""
+        """The newest revision that each client has seen."""
         self.told: list[Told] = []
 
     async def client(self, number: int, until: asyncio.Event) -> None:
-        """One operation after the other, each through whichever node, sent once."""
+        """Run operations sequentially until `until` is set, each on a random node and without retries."""
         nodes = [NodeClient(addr, token=self._token, timeout_ms=2_500) for addr in self._addrs]
         async with AsyncExitStack() as stack:
             for node in nodes:
@@ -101,7 +103,7 @@ class HistoryOfKeys:
             try:
                 told.revision = (await node.kv_delete(key)).revision
             except ClientNotFound:
-                told.wrote = None  # nothing was changed, at a revision it does not tell
+                told.wrote = None  # nothing changed, and the response has no revision
         elif told.kind == "cas":
             await self._compare_and_swap(told, node)
         else:
@@ -111,7 +113,7 @@ class HistoryOfKeys:
                 told.wrote, told.found = None, ABSENT
 
     async def _read(self, told: Told, node: NodeClient) -> None:
-        """By a scan: it tells the revision of an absent key as well."""
+        """Read with a scan, which returns the revision even if the key is absent."""
         told.stale = READS[told.kind] == "stale"
         query: dict[str, str | bytes] = {"consistency": self._asked[told.kind], "prefix": told.key}
         if told.floor:
@@ -135,7 +137,7 @@ class HistoryOfKeys:
 
 
 def judge(told: list[Told], changes: list[Changes], first: int) -> list[str]:
-    """What is wrong with the history, given every change after revision `first`, in order."""
+    """Return the anomalies in the history, given all changes after revision `first` in order."""
     problems: list[str] = []
     revisions = [batch.revision for batch in changes]
     if revisions != list(range(first + 1, first + 1 + len(changes))):
@@ -151,57 +153,62 @@ def judge(told: list[Told], changes: list[Changes], first: int) -> list[str]:
                     problems.append(f"{change.value!r} was written twice")
                 written[change.value] = batch.revision
         states[batch.revision] = state
-    for one in told:
-        problems += _explained(one, states, written)
-    return problems + _in_real_time(told) + _monotonic(told)
+    for operation in told:
+        problems += _check_result(operation, states, written)
+    return problems + _check_real_time_order(told) + _check_monotonic_reads(told)
 
 
-def _explained(one: Told, states: dict[int, dict[bytes, bytes]], written: dict[bytes, int]) -> list[str]:
-    if one.outcome == "refused" and one.wrote and one.wrote in written:
-        return [f"{one}: refused, and written all the same"]
-    if one.outcome != "ok" or not one.revision:
+def _check_result(
+    operation: Told, states: dict[int, dict[bytes, bytes]], written: dict[bytes, int]
+) -> list[str]:
+    if operation.outcome == "refused" and operation.wrote and operation.wrote in written:
+        return [f"{operation}: refused, and written all the same"]
+    if operation.outcome != "ok" or not operation.revision:
         return []
-    state = states.get(one.revision)
+    state = states.get(operation.revision)
     if state is None:
-        return [f"{one}: there was no such revision"]
-    there = state.get(one.key, ABSENT)
-    if one.wrote is not None and there != one.wrote:
-        return [f"{one}: at its revision the key is {there!r}"]
-    if one.wrote is not None and one.before is not None:
-        was = states.get(one.revision - 1, {}).get(one.key, ABSENT)
-        if was == ABSENT or one.before not in (PRESENT, was):
-            return [f"{one}: just before it the key was {was!r}"]
-    if one.wrote is None and one.found is not None and there != one.found:
-        return [f"{one}: at the revision it read, the key is {there!r}"]
+        return [f"{operation}: there was no such revision"]
+    value = state.get(operation.key, ABSENT)
+    if operation.wrote is not None and value != operation.wrote:
+        return [f"{operation}: at its revision the key is {value!r}"]
+    if operation.wrote is not None and operation.before is not None:
+        previous = states.get(operation.revision - 1, {}).get(operation.key, ABSENT)
+        if previous == ABSENT or operation.before not in (PRESENT, previous):
+            return [f"{operation}: just before it the key was {previous!r}"]
+    if operation.wrote is None and operation.found is not None and value != operation.found:
+        return [f"{operation}: at the revision it read, the key is {value!r}"]
     return []
 
 
-def _in_real_time(told: list[Told]) -> list[str]:
-    """What was called after something ended must not be before it."""
-    done = [one for one in told if one.outcome == "ok" and one.revision and not one.stale]
-    ends = sorted(done, key=lambda one: one.ended)
+def _check_real_time_order(told: list[Told]) -> list[str]:
+    """Check that no operation is ordered before one that finished before it started."""
+    done = [
+        operation
+        for operation in told
+        if operation.outcome == "ok" and operation.revision and not operation.stale
+    ]
+    ends = sorted(done, key=lambda operation: operation.ended)
     problems: list[str] = []
     newest, at = 0, 0
-    for one in sorted(done, key=lambda each: each.called):
-        while at < len(ends) and ends[at].ended < one.called:
+    for operation in sorted(done, key=lambda each: each.called):
+        while at < len(ends) and ends[at].ended < operation.called:
             newest = max(newest, ends[at].revision)
             at += 1
-        if one.revision < newest or (one.revision == newest and one.wrote is not None):
-            problems.append(f"{one}: something that had ended before is at revision {newest}")
+        if operation.revision < newest or (operation.revision == newest and operation.wrote is not None):
+            problems.append(f"{operation}: something that had ended before is at revision {newest}")
     return problems
 
 
-def _monotonic(told: list[Told]) -> list[str]:
-    """Stale reads through one node, by one client one after the other, never go back; those that name a
-    revision don't, through any node."""
+def _check_monotonic_reads(told: list[Told]) -> list[str]:
+    """Check that a client's stale reads never go back in time on one node, nor below a requested revision."""
     newest: dict[tuple[int, int], int] = {}
     problems: list[str] = []
-    for one in told:
-        if one.outcome == "ok" and one.stale:
-            place = (one.client, one.node)
-            if one.revision < newest.get(place, 0):
-                problems.append(f"{one}: an earlier stale read through the same node saw more")
-            newest[place] = one.revision
-            if one.revision < one.floor:
-                problems.append(f"{one}: its client had seen more, and said so")
+    for operation in told:
+        if operation.outcome == "ok" and operation.stale:
+            client_and_node = (operation.client, operation.node)
+            if operation.revision < newest.get(client_and_node, 0):
+                problems.append(f"{operation}: an earlier stale read through the same node saw more")
+            newest[client_and_node] = operation.revision
+            if operation.revision < operation.floor:
+                problems.append(f"{operation}: its client had seen more, and said so")
     return problems

@@ -1,4 +1,4 @@
-"""Load on nodes: bursts of PUTs that remember what was acknowledged, and clients in the background."""
+"""Load generators: bursts of PUTs that record their acknowledgements, and background clients."""
 
 import asyncio
 import threading
@@ -18,19 +18,19 @@ from tests.support.e2e.processes import wait_until
 
 @dataclass
 class Outcome:
-    """What became of a burst of PUTs."""
+    """The results of a burst of PUTs."""
 
     acknowledged: list[Published] = field(default_factory=list)
     refused: list[tuple[int, str]] = field(default_factory=list)
-    """Status and JSON `error` of what was answered, but not with 204."""
+    """The status and error code of each response other than 204."""
 
 
 async def put_all(packets: Sequence[Published], nodes, *, kill_after=None, kill=None) -> Outcome:
-    """PUT every packet at once, spread over the nodes; call `kill` when `kill_after` are acknowledged."""
+    """PUT all packets concurrently across the nodes, and call `kill` after `kill_after` acknowledgements."""
     outcome = Outcome()
 
     async def put(session: aiohttp.ClientSession, packet: Published, node: NodeProcess) -> None:
-        with suppress(aiohttp.ClientError, ConnectionError):  # the node died under it
+        with suppress(aiohttp.ClientError, ConnectionError):  # the node died during the request
             async with session.put(node.addr + packet.path, data=packet.payload) as response:
                 if response.status != 204:
                     is_json = response.content_type == "application/json"
@@ -48,22 +48,22 @@ async def put_all(packets: Sequence[Published], nodes, *, kill_after=None, kill=
 
 
 async def missing_at(node: NodeProcess, packets: Sequence[Published]) -> list[Published]:
-    """The packets that this node's own replica does not hold exactly."""
-    found: list[Published] = []
+    """Return the packets that are missing from, or different in, this node's replica."""
+    missing: list[Published] = []
 
     async def check(session: aiohttp.ClientSession, packet: Published) -> None:
         async with session.get(node.addr + packet.path) as response:
             if response.status != 200 or await response.read() != packet.payload:
-                found.append(packet)
+                missing.append(packet)
 
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=32)) as session:
         await asyncio.gather(*(check(session, packet) for packet in packets))
-    return found
+    return missing
 
 
 @contextmanager
 def meanwhile(*jobs: Callable[[], object], pause_s: float = 0.0) -> Iterator[None]:
-    """Call each job again and again, in a thread of its own. A node that doesn't answer is no failure."""
+    """Call each job repeatedly in its own thread, ignoring connection errors."""
 
     def call(job: Callable[[], object], _number: int) -> None:
         with suppress(OSError, HTTPException):
@@ -90,7 +90,7 @@ class Results(list):
 
 @contextmanager
 def repeated(action: Callable[[int], object], pause_s: float = 0.02):
-    """Calls `action` with 0, 1, 2, … and collects what it returns. What it raises fails the test."""
+    """Call `action` with 0, 1, 2, … in a thread and collect the results. An exception fails the test."""
     results, ended = Results(), threading.Event()
 
     def repeat() -> None:

@@ -1,4 +1,4 @@
-"""Packages from npm that tests drive: installed once, kept in the user's cache."""
+"""Installs the npm packages that tests use, and keeps them in the user's cache directory."""
 
 import os
 import shutil
@@ -11,7 +11,7 @@ INSTALL_S = 120
 
 
 def installed(package: str) -> Path:
-    """The folder whose `node_modules` hold `package` (`name@version`); skips if it can't be had."""
+    """Return a directory in which `package` (`name@version`) is installed, or skip the test."""
     if shutil.which("npm") is None or shutil.which("node") is None:
         pytest.skip("node and npm are not installed")
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")

@@ -1,4 +1,4 @@
-"""Endpoints that sign the same records again and again."""
+"""Simulates endpoints that keep re-signing and republishing the same records."""
 
 from contextlib import AbstractContextManager
 from functools import partial
@@ -15,7 +15,7 @@ SMALL_JOURNAL = {
     "RENEWAL_MERGE_STEPS": 4,
     "RENEWAL_MERGE_MIN_STEPS": 2,
 }
-"""Limits with which a node is merging its renewal journal most of the time."""
+"""Limits that keep a node merging its renewal journal most of the time."""
 ENDPOINTS = 8
 
 
@@ -31,7 +31,7 @@ def journal_rows(node: NodeProcess) -> int:
 
 
 def wait_deferring(node: NodeProcess) -> None:
-    """Wait until the cluster's level has risen, so that the node defers renewals."""
+    """Wait until the feature level has been raised and the node writes renewals to its journal."""
     packet = sign("probe=1")
     wait_until(lambda: node.put(renewed(packet)) and journal_rows(node), f"{node} defers renewals")
 
@@ -54,7 +54,7 @@ class Renewer:
         wait_until(lambda: self._count >= target, f"{renewals} more renewals", 60)
 
     def check(self, node: NodeProcess) -> None:
-        """The node has each acknowledged renewal or a later one, with a valid signature."""
+        """Check that the node has each acknowledged renewal or a later one, with a valid signature."""
         for packet in self.acknowledged:
             payload = node.request("GET", packet.path).body
             SignedPacket(packet.identity.endpoint_id, payload)

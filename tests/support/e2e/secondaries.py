@@ -1,5 +1,7 @@
-"""Knot, NSD, BIND and PowerDNS as secondaries and primaries of a zone, each a process with its own folder
-and port; and a node as their primary."""
+"""Runs Knot, NSD, BIND and PowerDNS as secondaries or primaries, and an Aspen node as their primary.
+
+Each server is a process with its own directory and port.
+"""
 
 import base64
 import os
@@ -31,12 +33,12 @@ BIND_KEY = f'key "{KEY_NAME}" {{ algorithm hmac-sha256; secret "{_SECRET}"; }};'
 
 
 def run(*command: str, **options: Any) -> str:
-    """What a program prints, which must succeed. Without the program, the test is skipped."""
+    """Run a program that must succeed and return its stdout. Skip the test if it is not installed."""
     if shutil.which(command[0]) is None:
         pytest.skip(f"{command[0]} is not installed")
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, **options)
-    assert done.returncode == 0, (command, done.stdout, done.stderr)
-    return done.stdout
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120, **options)
+    assert result.returncode == 0, (command, result.stdout, result.stderr)
+    return result.stdout
 
 
 def spawn(command: Sequence[str], log: Path, mode: str = "ab", **environment: str) -> subprocess.Popen[bytes]:
@@ -47,7 +49,7 @@ def spawn(command: Sequence[str], log: Path, mode: str = "ab", **environment: st
 
 
 def serial_at(port: int, zone: str = ZONE) -> int | None:
-    """The serial a server has; None while it has no zone."""
+    """Return the zone's serial at a server, or None if the server doesn't serve the zone yet."""
     try:
         answer = dns_query(port, zone, "SOA", timeout_s=1.0)
     except (dns.exception.DNSException, OSError):
@@ -58,8 +60,7 @@ def serial_at(port: int, zone: str = ZONE) -> int | None:
 
 
 def contents_at(port: int, *, signed: bool = False, zone: str = ZONE) -> set[str]:
-    """Every record of the zone as a server transfers it to dig: folded, for servers may compress a name
-    into other letters."""
+    """Return the zone's records by AXFR, lower-cased because name compression can change their case."""
     signing = ("-y", KEY_ARGUMENT) if signed else ()
     options = "+noall", "+answer", "+onesoa", "+nosplit"
     lines = run("dig", *signing, f"@{HOST}", "-p", str(port), zone, "AXFR", *options).splitlines()
@@ -67,7 +68,7 @@ def contents_at(port: int, *, signed: bool = False, zone: str = ZONE) -> set[str
 
 
 class ZonePrimary:
-    """A node that holds the zone, as a process (`zone_primary`)."""
+    """An Aspen node that serves the test zone, run as a `zone_primary.py` process."""
 
     def __init__(self, folder: Path, count: int) -> None:
         self.port, self.http_port, self._quic = free_port(), free_port(), free_port()
@@ -102,13 +103,18 @@ def nsupdate(port: int, commands: str, *options: str, key: str | None = KEY_ARGU
 
 
 class Server:
-    """A secondary of the primary at a port. Without that port, a primary that sends NOTIFY to the ports
-    `notified`. It is stopped at the end of a `with`."""
+    """A third-party name server, which is stopped when its `with` block ends.
+
+    If `primary` is a port, the server is a secondary of that port. Otherwise it is a primary that sends
+    NOTIFY to the ports in `notified`.
+    """
 
     command: str
-    """It runs in the folder, where `conf` is what `configuration` returns."""
+    """The command line. It runs in the server's directory, where `conf` holds the result of
+    `configuration`.
+    """
     more = ""
-    """Further settings of the zone."""
+    """Additional settings for the zone."""
 
     def __init__(self, base: Path, primary=0, *, key=True, zone=ZONE, notified=()) -> None:
         if shutil.which(program := self.command.split()[0]) is None:
@@ -116,7 +122,7 @@ class Server:
         self.port, self.primary, self.key, self.zone = free_port(), primary, key, zone
         self.peers = [primary] if primary else notified
         self.address = f"{HOST}:{self.port}" + (f"#{KEY_NAME}" if key else "")
-        """As a zone's settings name it."""
+        """The server's address in the format of zone settings."""
         self.folder = base / str(self.port)
         self.folder.mkdir()
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -138,7 +144,7 @@ class Server:
         self.processes.append(spawn(self.command.format(self.folder).split(), self.folder / "log"))
 
     def publish(self, serial: int, records: Iterable[str]) -> None:
-        """Serve these records from now on. All make differences for IXFR when they read their file again."""
+        """Serve these records from now on. The server computes an IXFR diff when it reloads the file."""
         head = f"$ORIGIN {ZONE}\n$TTL 300\n@ SOA ns1 hostmaster {serial} 3600 600 86400 300\n@ NS ns1"
         (self.folder / "new").write_text("\n".join((head, "ns1 A 192.0.2.1", *records, "")))
         (self.folder / "new").replace(self.folder / "zone")
@@ -265,7 +271,7 @@ zone:
 
 
 class CatalogNsd(Nsd):
-    """Has a script add and remove the zones of the catalog: NSD itself does it from version 4.9 on."""
+    """NSD with a script that adds and removes the catalog's zones. Native support needs NSD 4.9."""
 
     def configuration(self) -> str:
         control = f"control-enable: yes\n  control-interface: {self.folder}/control"
@@ -317,7 +323,7 @@ class SigningBind(Bind):
 
 
 class PowerDns(Server):
-    """With a database of SQLite, which `pdnsutil` fills."""
+    """PowerDNS with an SQLite backend, which is populated with `pdnsutil`."""
 
     command = "pdns_server --config-dir={}"
     schema = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")
@@ -348,7 +354,7 @@ security-poll-suffix=
 
 
 class CatalogPowerDns(PowerDns):
-    """Transfers the zones of the catalog, without the key of the catalog."""
+    """A catalog consumer. It transfers the member zones without the catalog's TSIG key."""
 
     more = "secondary=yes\nxfr-cycle-interval=1"
 

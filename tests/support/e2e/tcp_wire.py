@@ -1,4 +1,4 @@
-"""A wire that the TCP connections between members lead through, so that a test can cut it."""
+"""A TCP proxy between members, which lets a test cut their connections."""
 
 import socket
 import threading
@@ -11,13 +11,13 @@ HOST = "127.0.0.1"
 
 
 def offers_lead_to(port: int) -> None:
-    """Run in a node's process: its peers dial this port instead of its own."""
+    """Patch a node's process so that its peers dial this port instead of the node's own."""
     new = Offer.new
     Offer.new = lambda _: new(port)
 
 
 class TcpWire(threading.Thread):
-    """Carries TCP connections to one port while it `is_open`, and remembers what it `carried`."""
+    """Forwards TCP connections to one port while `is_open` is true, and records the data in `carried`."""
 
     def __init__(self, to: int = 0) -> None:
         super().__init__(daemon=True)
@@ -61,7 +61,7 @@ class TcpWire(threading.Thread):
         return len(self._ends) // 2
 
     def cut(self) -> int:
-        """End all connections. Returns how many there were."""
+        """Shut down all connections and return how many there were."""
         with self._lock:
             for end in self._ends:
                 with suppress(OSError):

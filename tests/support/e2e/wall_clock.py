@@ -1,4 +1,4 @@
-"""A wall clock for node processes that a test can set while they run. The monotonic clock stays right."""
+"""Lets a test offset the wall clock of a running node. The monotonic clock is not affected."""
 
 import os
 import time
@@ -9,20 +9,20 @@ from tests.support.e2e.cluster import NodeProcess
 
 
 class WallClock:
-    """That of one node's main process, from its next start on."""
+    """The wall clock of one node's main process. It takes effect when the node next starts."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._file = node.data_dir.with_name(f"{node.data_dir.name}.clock")
         self.set_error(0)
-        node.enter = partial(_follow, self._file)
+        node.enter = partial(_install_clock, self._file)
 
     def set_error(self, seconds: int) -> None:
-        aside = self._file.with_suffix(".new")
-        aside.write_text(str(seconds))
-        os.replace(aside, self._file)
+        temporary = self._file.with_suffix(".new")
+        temporary.write_text(str(seconds))
+        os.replace(temporary, self._file)
 
 
-def _follow(file: Path) -> None:
+def _install_clock(file: Path) -> None:
     true_ns = time.time_ns
     time.time_ns = lambda: true_ns() + int(file.read_text()) * 1_000_000_000
     time.time = lambda: time.time_ns() / 1e9

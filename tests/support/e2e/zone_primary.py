@@ -1,7 +1,8 @@
-"""A node as a process of its own that holds one zone: `python zone_primary.py DATA_DIR DNS_PORT COUNT`.
+"""A standalone node that serves one zone, for transfer tests that need to kill their primary.
 
-The zone and the key are made at the first start; a later start finds them. For tests of transfers,
-which need a primary that can be killed.
+    python zone_primary.py DATA_DIR DNS_PORT COUNT HTTP_PORT QUIC_PORT [NOTIFY_TARGET…]
+
+The zone and its TSIG key are created on the first start and reused afterwards.
 """
 
 import asyncio
@@ -65,9 +66,9 @@ afsdb 60 AFSDB 1 Afs
 
 
 def records(count: int) -> list[ZoneRecord]:
-    """The zone: odd types, and `count` hosts."""
+    """Return the zone's records: an assortment of types, plus `count` hosts."""
     zone = dns.zone.from_text(RECORDS, origin=ZONE, relativize=False)
-    odd = [
+    assorted = [
         ZoneRecord(name.to_wire().lower(), rdataset.rdtype, rdataset.ttl, rdata.to_wire())
         for name, rdataset in zone.iterate_rdatasets()
         for rdata in rdataset
@@ -76,19 +77,19 @@ def records(count: int) -> list[ZoneRecord]:
         ZoneRecord(b"\x06%06d\x05hosts" % i + APEX, 1, 300, (0x0A00_0000 + i).to_bytes(4, "big"))
         for i in range(count)
     ]
-    return odd + hosts
+    return assorted + hosts
 
 
 async def bring_in(node: Node, zone: list[ZoneRecord], settings: ZoneSettings) -> int:
-    """Import a zone by chunks; its serial."""
+    """Import a zone in chunks and return its serial."""
     stage_id = b"0123456789abcdef"
     chunks = [zone[at : at + STAGE_RECORDS] for at in range(0, len(zone), STAGE_RECORDS)]
     for sequence, chunk in enumerate(chunks):
-        await done(node, ZoneStage(stage_id, APEX, sequence, tuple(chunk)))
-    return (await done(node, ZoneActivate(stage_id, len(chunks), settings))).serial
+        await propose(node, ZoneStage(stage_id, APEX, sequence, tuple(chunk)))
+    return (await propose(node, ZoneActivate(stage_id, len(chunks), settings))).serial
 
 
-async def done(node: Node, command: ZoneStage | ZoneActivate | ZoneConfigure) -> ZoneResult:
+async def propose(node: Node, command: ZoneStage | ZoneActivate | ZoneConfigure) -> ZoneResult:
     result = await node.proposer.propose(command)
     assert isinstance(result, ZoneResult), result
     assert result.status is ZoneStatus.DONE, result
@@ -99,9 +100,9 @@ async def main(data_dir: str, dns_port: int, count: int, http_port: int, quic_po
     ports = {"dns_port": dns_port, "http_addr": f"127.0.0.1:{http_port}", "quic_port": quic_port}
     config = ClusterBootstrapConfig(node_id=1, data_dir=Path(data_dir), cookie=COOKIE, profile="lan", **ports)
     config.dns_server.workers = 1
-    config.dns_server.resolvers = [f"127.0.0.1:{dns_port}"]  # nobody else is to be asked
+    config.dns_server.resolvers = [f"127.0.0.1:{dns_port}"]  # keep lookups on loopback
     async with await bootstrap_node(config) as node:
-        with suppress(ControlPlaneError):  # it was founded before
+        with suppress(ControlPlaneError):  # already bootstrapped
             await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"127.0.0.1:{quic_port}")]))
         keys = {"transfer_keys": (KEY_NAME,), "update_keys": (KEY_NAME,)}
         settings = ZoneSettings(transfer_acl=("127.0.0.0/8",), notify=tuple(notify), **keys)
@@ -110,15 +111,15 @@ async def main(data_dir: str, dns_port: int, count: int, http_port: int, quic_po
             await node.proposer.propose(SettingPut(setting_name(KEY_NAME), encode_key(key)))
             await bring_in(node, records(count), settings)
         else:
-            await done(node, ZoneConfigure(APEX, settings))
+            await propose(node, ZoneConfigure(APEX, settings))
         print("ready", flush=True)
         await node.wait_closed()
 
 
 def shift_clock(seconds: int) -> None:
-    """Have this process's wall clock differ from everybody else's."""
-    right = time.time_ns
-    time.time_ns = lambda: right() + seconds * 1_000_000_000
+    """Offset this process's wall clock."""
+    real_time_ns = time.time_ns
+    time.time_ns = lambda: real_time_ns() + seconds * 1_000_000_000
 
 
 if __name__ == "__main__":

@@ -1,18 +1,19 @@
-"""Machines on one machine: network namespaces with wires between them, and nodes that run there.
+"""Simulates a network of machines with Linux network namespaces, and runs nodes on them.
 
-A `Lab` makes *hosts*, each a network namespace with its own addresses, routes, `/etc/hosts` and
-`/etc/resolv.conf`, and plugs them into *networks* (bridges, so multicast works). A host may be a router
-between networks, or a NAT. Everything can change while nodes run: addresses, links, names.
+A `Lab` creates *hosts* and connects them to *networks*. A host is a network namespace with its own addresses,
+routes, `/etc/hosts` and `/etc/resolv.conf`, and can act as a router or a NAT. A network is a bridge, so
+multicast works. Addresses, links and names can all change while nodes are running.
 
     lan = lab.network("lan")
     one = lab.host("one").plug(lan, "10.9.0.1/24")
     node = one.node(1, init=True)
     node.start()
     node.wait_ready()
-    node.request("GET", "/readyz")        # from inside that host, by a socket made there
+    node.request("GET", "/readyz")  # uses a socket inside that host
 
-Namespaces are held by nothing but file descriptors of this process, and nodes end with it: whatever
-becomes of the test run, nothing is left behind. What the machine doesn't grant raises `NotGranted`.
+Only this process's file descriptors keep the namespaces alive, and nodes die with this process, so even an
+aborted test run leaves nothing behind. If the machine lacks a required privilege or tool, `NotGranted` is
+raised.
 """
 
 from __future__ import annotations
@@ -50,15 +51,15 @@ exec "$@"
 """
 
 QUIC_PORT, HTTP_PORT, DNS_PORT = 7300, 8080, 5300
-"""Every host has all ports to itself."""
+"""The same on every host, since each has its own network namespace."""
 
 
 class NotGranted(pytest.skip.Exception):
-    """What this machine doesn't allow, or doesn't have installed: the test is skipped, with this line."""
+    """Skips the test because this machine lacks a privilege or a tool."""
 
 
 def _in_a_thread(enter: Callable[[], int], action: Callable[[], T]) -> T:
-    """A thread has a network namespace of its own; this one ends afterwards."""
+    """Run `action` in a temporary thread, so that `enter` changes the namespace of that thread only."""
 
     def run() -> T:
         if enter():
@@ -74,7 +75,7 @@ def in_namespace(namespace: int, action: Callable[[], T]) -> T:
 
 
 def _new_namespace() -> int:
-    """A network namespace that lives while the descriptor is open (and while a process is in it)."""
+    """Create a network namespace, which exists while the returned descriptor is open or a process uses it."""
     opens = partial(os.open, "/proc/thread-self/ns/net", os.O_RDONLY)
     try:
         return _in_a_thread(partial(_libc.unshare, _CLONE_NEWNET), opens)
@@ -84,20 +85,20 @@ def _new_namespace() -> int:
 
 @dataclass(frozen=True)
 class Network:
-    """A switch that hosts are plugged into."""
+    """A virtual switch that connects hosts."""
 
     name: str
 
 
 class Host:
-    """A machine of its own, as far as the network is concerned. Made by `Lab.host`."""
+    """A simulated machine with its own network stack. Create one with `Lab.host`."""
 
     def __init__(self, lab: Lab, name: str, folder: Path) -> None:
         self.name = name
         self.namespace = _new_namespace()
         self.folder = folder
         self.addresses: dict[str, str] = {}
-        """Network → address, without the length of the prefix."""
+        """The host's address on each network, without the prefix length."""
         self.processes: list[subprocess.Popen[bytes]] = []
         self._lab = lab
         self._gateway: str | None = None
@@ -111,18 +112,20 @@ class Host:
 
     @property
     def path(self) -> str:
-        """How other processes name the namespace."""
+        """The path by which other processes can refer to the namespace."""
         return f"/proc/{os.getpid()}/fd/{self.namespace}"
 
     @property
     def address(self) -> str:
-        """Of the network it was plugged into first."""
+        """The host's address on the first network that it was connected to."""
         return next(iter(self.addresses.values()))
 
     # --- cables, addresses, routes ----------------------------------------------------------------
 
     def plug(self, network: Network, address: str, *, gateway: str | None = None) -> Host:
-        """Into a network, with an address such as `10.9.0.1/24`; the interface has the network's name."""
+        """Connect to a network with an address such as `10.9.0.1/24`. The interface is named after the
+        network.
+        """
         self._lab.wire(self, network)
         self.ip(f"addr add {address} dev {network.name} nodad", f"link set {network.name} up")
         self.addresses[network.name] = address.partition("/")[0]
@@ -131,14 +134,14 @@ class Host:
         return self
 
     def readdress(self, network: Network, address: str, *, gateway: str | None = None) -> None:
-        """It moves: another address from now on, and none of the old ones."""
+        """Replace all of the host's addresses on this network with a new one."""
         self.ip(f"addr flush dev {network.name} scope global", f"addr add {address} dev {network.name} nodad")
         self.addresses[network.name] = address.partition("/")[0]
-        if gateway or self._gateway:  # routes went with the address
+        if gateway or self._gateway:  # flushing the addresses also removed the routes
             self.route(gateway or self._gateway or "")
 
     def route(self, gateway: str) -> None:
-        """The way to everywhere else."""
+        """Set the default route."""
         self._gateway = gateway
         self.ip(f"route replace default via {gateway}")
 
@@ -151,15 +154,15 @@ class Host:
             self.route(self._gateway)
 
     def forward(self) -> Host:
-        """Be a router between the networks it is plugged into."""
+        """Enable IP forwarding between the host's networks."""
         self.run("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
         return self
 
     def masquerade(self, outside: Network, *, random_ports: bool = False) -> Host:
-        """Be a NAT: whoever is behind it goes out under its address, and only answers come in.
+        """Act as a NAT that masquerades outbound traffic and admits only replies.
 
-        With `random_ports` every destination sees another port, so that one side can't tell the other
-        where to knock ("symmetric" NAT). Raises `NotGranted` without nftables.
+        With `random_ports`, each destination sees a different port (symmetric NAT), which defeats hole
+        punching. Raise `NotGranted` if nftables is unavailable.
         """
         if shutil.which("nft") is None:
             raise NotGranted("nft (nftables) is not installed")
@@ -191,30 +194,30 @@ class Host:
     # --- names ------------------------------------------------------------------------------------
 
     def set_hosts(self, names: dict[str, str]) -> None:
-        """`/etc/hosts`: name → address. Running programs see the change."""
+        """Write `/etc/hosts` from a mapping of names to addresses. Running programs see the change."""
         lines = ["127.0.0.1 localhost", *(f"{address} {name}" for name, address in names.items())]
         self._write("hosts", lines)
 
     def set_resolver(self, *servers: str) -> None:
-        """`/etc/resolv.conf`; without servers, one that isn't there."""
+        """Write `/etc/resolv.conf`. The default server is 127.0.0.1, where nothing listens."""
         lines = [f"nameserver {server}" for server in servers or ("127.0.0.1",)]
         self._write("resolv.conf", [*lines, "options timeout:1 attempts:1"])
 
     def _write(self, name: str, lines: list[str]) -> None:
-        # In place: a bind mount follows the file, not its name.
+        # Write in place, because a bind mount refers to the inode and not to the name.
         (self.folder / name).write_text("\n".join(lines) + "\n")
 
     # --- programs ---------------------------------------------------------------------------------
 
     @property
     def fork_entry(self) -> Callable[[], None]:
-        """What a forked command does first, to run here."""
+        """The function that a forked command calls first to enter this host."""
         mounts = {str(self.folder / name): f"/etc/{name}" for name in _MOUNTED}
         return partial(enter_namespace, self.path, mounts)
 
     @property
     def enter(self) -> list[str]:
-        """How a command begins that is to run here; the pid stays the same."""
+        """The command prefix that runs a program on this host under the same PID."""
         files = ["unshare", "--mount", "--propagation", "private", "sh", "-c", _ENTER_FILES, "sh"]
         return ["nsenter", f"--net={self.path}", *files, str(self.folder)]
 
@@ -223,39 +226,46 @@ class Host:
         self._lab.ip(self.path, commands)
 
     def run(self, *command: str, given: str | None = None, timeout_s: float = 30.0) -> str:
-        """Run to the end; what it printed. Raises `AssertionError` if it failed."""
-        done = self.run_unchecked(*command, given=given, timeout_s=timeout_s)
-        if done.returncode:
-            raise AssertionError(f"{self}: {' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
-        return done.stdout
+        """Run a command and return its stdout. Raise `AssertionError` if it fails."""
+        result = self.run_unchecked(*command, given=given, timeout_s=timeout_s)
+        if result.returncode:
+            raise AssertionError(
+                f"{self}: {' '.join(command)}: {result.stderr.strip() or result.stdout.strip()}"
+            )
+        return result.stdout
 
     def run_unchecked(
         self, *command: str, given: str | None = None, timeout_s: float = 30.0
     ) -> subprocess.CompletedProcess[str]:
-        how = {"input": given, "timeout": timeout_s, "env": _environment()}
-        return subprocess.run([*self.enter, *command], capture_output=True, text=True, check=False, **how)
+        options = {"input": given, "timeout": timeout_s, "env": _environment()}
+        return subprocess.run([*self.enter, *command], capture_output=True, text=True, check=False, **options)
 
     def aspen(self, *arguments: str, timeout_s: float = 30.0) -> subprocess.CompletedProcess[str]:
-        """The command line, here."""
+        """Run an `aspen` command on this host."""
         return run_aspen(*arguments, environment=_environment(), timeout_s=timeout_s, enter=self.fork_entry)
 
     def start(self, *command: str, log: Path) -> subprocess.Popen[bytes]:
-        """A program that runs until the lab ends."""
+        """Start a program that runs until the lab is closed."""
         with open(log, "ab") as log_file:
-            how = {"stdin": subprocess.DEVNULL, "stdout": log_file, "stderr": log_file, "env": _environment()}
-            how |= {"start_new_session": True, "preexec_fn": end_with_parent}
-            process = subprocess.Popen([*self.enter, *command], **how)
+            options = {
+                "stdin": subprocess.DEVNULL,
+                "stdout": log_file,
+                "stderr": log_file,
+                "env": _environment(),
+            }
+            options |= {"start_new_session": True, "preexec_fn": end_with_parent}
+            process = subprocess.Popen([*self.enter, *command], **options)
         self.processes.append(process)
         return process
 
     def open_socket(
         self, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET, protocol: int = 0
     ) -> socket.socket:
-        """A socket of this host, for this process: what it connects to is reached from here."""
+        """Return a socket that belongs to this host's network namespace."""
         return in_namespace(self.namespace, lambda: socket.socket(family, kind, protocol))
 
     def http(self, port: int, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
-        """One request from here to here."""
+        """Send an HTTP request to this host's loopback address."""
         connection = http.client.HTTPConnection("127.0.0.1", port)
         connection.sock = self.open_socket()
         try:
@@ -268,7 +278,7 @@ class Host:
             connection.close()
 
     def node(self, node_id: int, *, init: bool = False, **settings: str) -> HostNode:
-        """A node here; settings as environment variables. It isn't started yet."""
+        """Create a node on this host without starting it. `settings` are environment variables."""
         node = HostNode(self, node_id, self._lab.base / f"node-{node_id}")
         node.init = init
         node.settings = dict(settings)
@@ -285,19 +295,19 @@ class Host:
 
 
 class HostNode(NodeProcess):
-    """A node on a host, told its id and the cookie, and nothing else."""
+    """A node on a lab host. By default, only its node ID and the cluster secret are configured."""
 
     def __init__(self, host: Host, node_id: int, data_dir: Path) -> None:
         super().__init__(node_id, data_dir, workers=0, host=host.address)
         self.on = host
         self.bind: str | None = None
-        """`--host`; without it QUIC binds all addresses and DNS 127.0.0.1."""
+        """The value of `--host`. Without it, QUIC binds all addresses and DNS binds 127.0.0.1."""
         self.dns_port, self.http_port, self.quic_port = DNS_PORT, HTTP_PORT, QUIC_PORT
         self.arguments: list[str] = []
-        """Further flags."""
+        """Additional command-line flags."""
         self.enter = host.fork_entry
         self.told_id = True
-        """Whether it is told its node id."""
+        """If True, `--node-id` is passed."""
 
     @property
     def as_peer(self) -> str:
@@ -305,7 +315,7 @@ class HostNode(NodeProcess):
 
     @property
     def addr(self) -> str:
-        """For the command line on the same host."""
+        """The URL for CLI commands that run on the same host."""
         return f"http://127.0.0.1:{self.http_port}"
 
     def command(self) -> list[str]:
@@ -320,37 +330,39 @@ class HostNode(NodeProcess):
         return _environment() | {name: text for name, text in given.items() if text} | self.settings
 
     def request(self, method: str, path: str, body=None, headers=None, timeout_s=10.0) -> Answer:
-        """One request from its own host."""
+        """Send an HTTP request from the node's own host."""
         return self.on.http(self.http_port, method, path, body, headers, timeout_s)
 
     def known_peers(self) -> dict[str, dict[str, Any]]:
-        """What it knows of others, by endpoint id."""
+        """Return the node's peers, by endpoint ID."""
         return {peer["endpoint_id"]: peer for peer in self.request("GET", "/v1/peers").json["peers"]}
 
     def sources(self, other: NodeProcess) -> set[str]:
-        """Who told it of another's addresses."""
+        """Return the discovery sources from which this node learned the other node's addresses."""
         known = self.known_peers().get(other.identity.z32, {"addresses": []})
         return {source for address in known["addresses"] for source in address["sources"]}
 
     def connected_at(self, other: HostNode) -> set[str]:
-        """Where another node is connected with this one, as the other sees it."""
+        """Return this node's addresses as seen in the other node's connections."""
         known = other.known_peers().get(self.identity.z32, {"connections": []})
         return {connection["address"] for connection in known["connections"]}
 
     def hears(self, *others: NodeProcess) -> bool:
-        """Whether announcements of all of them have come."""
+        """Return True if this node has received gossip announcements from all the others."""
         peers = self.known_peers()
         return all(peers.get(o.identity.z32, {}).get("announced_ms_ago", -1) >= 0 for o in others)
 
 
 def agreed(nodes: Sequence[HostNode]) -> bool:
-    """Whether all follow one leader."""
+    """Return True if all nodes agree on a leader."""
     leaders = {(node.status() or {}).get("leader_id") for node in nodes}
     return len(leaders) == 1 and not leaders & {None, 0}
 
 
 class Lab:
-    """All hosts and networks of a test; `close` ends them. Raises `NotGranted`."""
+    """The hosts and networks of one test. Creating a lab raises `NotGranted` if namespaces are
+    unavailable.
+    """
 
     def __init__(self, base: Path) -> None:
         for tool in ("ip", "nsenter", "unshare", "mount"):
@@ -360,17 +372,17 @@ class Lab:
         self.hosts: list[Host] = []
         self.nodes: list[HostNode] = []
         self._ports = 0
-        self._room = _new_namespace()  # where the switches stand
+        self._room = _new_namespace()  # holds the bridges
         self._path = f"/proc/{os.getpid()}/fd/{self._room}"
         try:
-            self.host("probe").run("true")  # mounts, too, have to be granted
+            self.host("probe").run("true")  # check that mount namespaces are allowed too
         except AssertionError as error:
             self.close()
             raise NotGranted(f"no mount namespaces: {error}") from None
         self.hosts.pop().close()
 
     def network(self, name: str) -> Network:
-        """A switch; at most 15 characters, as it names interfaces."""
+        """Create a network. The name is used for interfaces, so it is limited to 15 characters."""
         try:
             self.ip(self._path, [f"link add {name} type bridge mcast_snooping 0", f"link set {name} up"])
         except AssertionError as error:
@@ -381,12 +393,14 @@ class Lab:
         self.hosts.append(Host(self, name, self.base / "hosts" / name))
         return self.hosts[-1]
 
-    def nat(self, name: str, inside: Network, inner: str, outside: Network, outer: str, **how: bool) -> Host:
-        """A host that hides a network behind its own outer address."""
-        return self.host(name).plug(inside, inner).plug(outside, outer).masquerade(outside, **how)
+    def nat(
+        self, name: str, inside: Network, inner: str, outside: Network, outer: str, **options: bool
+    ) -> Host:
+        """Create a host that masquerades the inside network behind its outer address."""
+        return self.host(name).plug(inside, inner).plug(outside, outer).masquerade(outside, **options)
 
     def wire(self, host: Host, network: Network) -> None:
-        """From a host to a switch."""
+        """Connect a host to a network with a veth pair."""
         self._ports += 1
         port = f"port{self._ports}"
         pair = f"link add {port} type veth peer name {network.name} netns {host.path}"
@@ -397,9 +411,9 @@ class Lab:
 
     def ip(self, namespace: str, commands: list[str] | tuple[str, ...]) -> None:
         batch, lines = ["nsenter", f"--net={namespace}", "ip", "-batch", "-"], "\n".join(commands) + "\n"
-        done = subprocess.run(batch, input=lines, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise AssertionError(f"ip {'; '.join(commands)}: {done.stderr.strip()}")
+        result = subprocess.run(batch, input=lines, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise AssertionError(f"ip {'; '.join(commands)}: {result.stderr.strip()}")
 
     def close(self) -> None:
         for node in self.nodes:

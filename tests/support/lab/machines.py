@@ -1,7 +1,7 @@
-"""Machines as the documentation has them: a host of the lab whose /etc and /var are its own, too.
+"""Lab hosts with a private /etc and /var, on which the manual's commands can run unmodified.
 
-There, commands run as they stand: with the ports, addresses and folders that a page names. What they write
-into /etc and /var is in memory, and gone with the machine; they are run in a folder of its own, `home`.
+The commands can use the ports, addresses and directories that a page names. Writes to /etc and /var are kept
+in memory and discarded with the machine. The working directory is the machine's `home`.
 """
 
 import os
@@ -17,7 +17,7 @@ from tests.support.e2e.processes import end_with_parent, session_members, wait_u
 from tests.support.lab.lab import Host, Lab, NotGranted
 
 BIN = Path(sys.executable).parent
-_ITS_OWN = """
+_MOUNT_SCRIPT = """
 set -e
 mkdir -p "$1/memory"
 mount -t tmpfs tmpfs "$1/memory"
@@ -36,11 +36,11 @@ mkdir -p /var/lib/aspen /etc/aspen /var/backups
 echo up
 exec cat
 """
-"""Waits at its end until this process lets go of it."""
+"""Sets up the private mounts, then blocks until this process closes its stdin."""
 
 
 class Running:
-    """A command that goes on until it is told to end."""
+    """A long-running command on a machine."""
 
     def __init__(self, process: subprocess.Popen[bytes], log_path: Path) -> None:
         self.process = process
@@ -56,7 +56,9 @@ class Running:
             assert text in self.log(), f"“{text}” is not said:\n{self.log()[-4_000:]}"
 
     def stop(self, timeout_s: float = 30) -> None:
-        """Ctrl-C: it must end well. (Make ends as one that was interrupted, whatever its command does.)"""
+        """Send Ctrl-C and expect a clean exit. Death by SIGINT is accepted, because make always exits that
+        way.
+        """
         os.killpg(self.process.pid, signal.SIGINT)
         assert self.process.wait(timeout_s) in (0, -signal.SIGINT), self.log()[-4_000:]
 
@@ -68,7 +70,7 @@ class Running:
 
 
 class Machine:
-    """A host to type commands at. Close it before its lab."""
+    """A host that runs shell scripts. Close it before closing its lab."""
 
     def __init__(self, host: Host, **environment: str) -> None:
         self.host = host
@@ -76,43 +78,54 @@ class Machine:
         self.home.mkdir()
         self.environment = environment
         self._running: list[Running] = []
-        own_mounts = ["unshare", "--mount", "--propagation", "private", "sh", "-c", _ITS_OWN, "sh"]
+        own_mounts = ["unshare", "--mount", "--propagation", "private", "sh", "-c", _MOUNT_SCRIPT, "sh"]
         command = ["nsenter", f"--net={host.path}", *own_mounts, str(host.folder)]
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         self._holder = subprocess.Popen(command, **pipes, preexec_fn=end_with_parent)
         if self._holder.stdout.readline() != b"up\n":
-            said = self._holder.stderr.read().decode(errors="replace").strip()
+            stderr = self._holder.stderr.read().decode(errors="replace").strip()
             self.close()
-            raise NotGranted(f"no machine with an /etc and /var of its own: {said}")
+            raise NotGranted(f"no machine with an /etc and /var of its own: {stderr}")
 
     def _there(self, script: str, more: dict[str, str]) -> dict:
-        """The arguments for a process that runs the script there."""
+        """Return the `subprocess` arguments that run the script on this machine."""
         enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--mount", "env", f"--chdir={self.home}"]
-        ours = ("ASPEN_", "PYTEST_", "MAKE", "ARGS")  # `make test ARGS=…` passes its own on
-        environment = {name: text for name, text in os.environ.items() if not name.startswith(ours)}
+        excluded_prefixes = (
+            "ASPEN_",
+            "PYTEST_",
+            "MAKE",
+            "ARGS",
+        )  # don't inherit from an outer `make test ARGS=…`
+        environment = {
+            name: text for name, text in os.environ.items() if not name.startswith(excluded_prefixes)
+        }
         environment |= {"PATH": f"{BIN}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"}
         environment |= self.environment | more
         command = [*enter, "bash", "-euo", "pipefail", "-c", script]
         return {"args": command, "env": environment, "stdin": subprocess.DEVNULL}
 
     def run(self, script: str, *, code: int = 0, **environment: str) -> str:
-        """Run a block to its end, which must have this exit code; what it printed."""
-        done = subprocess.run(**self._there(script, environment), capture_output=True, text=True, timeout=240)
-        assert done.returncode == code, f"exit code {done.returncode}: {script}\n{done.stdout}\n{done.stderr}"
-        return done.stdout
+        """Run a script, check its exit code and return its stdout."""
+        result = subprocess.run(
+            **self._there(script, environment), capture_output=True, text=True, timeout=240
+        )
+        assert result.returncode == code, (
+            f"exit code {result.returncode}: {script}\n{result.stdout}\n{result.stderr}"
+        )
+        return result.stdout
 
     def start(self, script: str, until: str, **environment: str) -> Running:
-        """A command that goes on, once it has said that it is there."""
+        """Start a long-running script, and wait until its output contains `until`."""
         log_path = self.home / f"{len(self._running)}.log"
         with log_path.open("wb") as log:
-            own = {"stdout": log, "stderr": log, "start_new_session": True, "preexec_fn": end_with_parent}
-            process = subprocess.Popen(**self._there(script, environment), **own)
+            options = {"stdout": log, "stderr": log, "start_new_session": True, "preexec_fn": end_with_parent}
+            process = subprocess.Popen(**self._there(script, environment), **options)
         self._running.append(Running(process, log_path))
         self._running[-1].wait_says(until)
         return self._running[-1]
 
     def write(self, path: str, text: str) -> None:
-        """A file there, its owner's alone."""
+        """Write a file on the machine that only its owner can read."""
         self.run(f"umask 077 && printf %s {shlex.quote(text)} > {shlex.quote(path)}")
 
     def close(self) -> None:
@@ -123,7 +136,7 @@ class Machine:
 
 @contextmanager
 def on_one_lan(folder: Path, count: int, **environment: str) -> Iterator[list[Machine]]:
-    """Machines from 192.0.2.1 on, in a lab of their own."""
+    """Yield machines on one LAN in a new lab, with addresses starting at 192.0.2.1."""
     with closing(Lab(folder)) as lab, ExitStack() as stack:
         lan = lab.network("lan")
         hosts = [lab.host(f"host-{i}").plug(lan, f"192.0.2.{i}/24") for i in range(1, count + 1)]

@@ -1,8 +1,10 @@
-"""Servers that people come from, as far as docs/how-to/migrate.md asks them.
+"""Minimal fakes of the servers that docs/how-to/migrate.md migrates from.
 
-`python other_servers.py consul FILE` lists keys at `/v1/kv/?recurse`; the file has them as Consul's HTTP API
-describes them. `… pkarr FILE CERTIFICATE` answers `/pkarr/<key>` over HTTPS, as an
-iroh-dns-server does; the file is a packet, named by its key.
+`python other_servers.py consul FILE` serves FILE, a key listing in the format of Consul's HTTP API, at
+`/v1/kv/?recurse`.
+
+`python other_servers.py pkarr FILE CERTIFICATE` serves FILE, a packet named after its key, at `/pkarr/<key>`
+over HTTPS, like iroh-dns-server.
 """
 
 import ssl
@@ -15,8 +17,8 @@ KIND, FILE = sys.argv[1], Path(sys.argv[2])
 
 
 def consul(path: str) -> bytes | None:
-    asked = urlsplit(path)
-    if asked.path != "/v1/kv/" or "recurse" not in parse_qs(asked.query, keep_blank_values=True):
+    url = urlsplit(path)
+    if url.path != "/v1/kv/" or "recurse" not in parse_qs(url.query, keep_blank_values=True):
         return None
     return FILE.read_bytes()
 

@@ -1,4 +1,4 @@
-"""Clusters in the lab: on one LAN, or behind NATs and with a relay; and what nodes there say and hold."""
+"""Builds and checks lab clusters, either on one LAN or behind NATs with a NAT relay."""
 
 import base64
 import socket
@@ -21,7 +21,7 @@ def on_lan(lab: Lab, lan: Network, size: int, gateway: str | None = None, **sett
 
 
 def behind_nat(lab: Lab, number: int, internet: Network, *, random_ports: bool = True) -> Host:
-    """A host in a private network of its own; all of them have the same addresses inside."""
+    """Create a host behind its own NAT. All such hosts have the same private address."""
     inside = lab.network(f"in{number}")
     outer = f"203.0.113.{number}/24"
     lab.nat(f"nat{number}", inside, "10.0.0.1/24", internet, outer, random_ports=random_ports)
@@ -29,10 +29,15 @@ def behind_nat(lab: Lab, number: int, internet: Network, *, random_ports: bool =
 
 
 def found(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> None:
-    """Each is told of the others' keys, and where all are, or those `located`; the first founds."""
-    told = {n: n.as_peer if located is None or n in located else n.as_peer.rpartition("@")[0] for n in nodes}
+    """Start the nodes as each other's peers, and bootstrap the cluster on the first one.
+
+    If `located` is given, only the addresses of those nodes are configured. The rest are known by key alone.
+    """
+    peer_specs = {
+        n: n.as_peer if located is None or n in located else n.as_peer.rpartition("@")[0] for n in nodes
+    }
     for node in nodes:
-        node.peers, node.init = [told[other] for other in nodes if other is not node], node is nodes[0]
+        node.peers, node.init = [peer_specs[other] for other in nodes if other is not node], node is nodes[0]
         node.start()
     all_is_well(nodes)
 
@@ -45,7 +50,7 @@ def all_is_well(nodes: list[HostNode]) -> None:
 
 
 def put(node: HostNode, text: str, *others: HostNode) -> None:
-    """The node stores the text under itself as key, and the others come to hold it."""
+    """Store `text` as both key and value through the node, and wait until the others have it."""
 
     def is_stored() -> bool:
         with suppress(OSError):
@@ -86,7 +91,7 @@ def start_relay(host: Host, cookie: str):
 
 @contextmanager
 def captured(host: Host):
-    """Every packet at a host's wire, as its operator may see it."""
+    """Capture every packet on the host's interfaces for the duration of the block."""
 
     def receive(_: int) -> bytes:
         with suppress(TimeoutError):

@@ -1,4 +1,4 @@
-"""systemd itself as process 1, in namespaces of its own, with Aspen installed."""
+"""Boots a real systemd as PID 1 in private namespaces, with Aspen installed."""
 
 import os
 import shutil
@@ -19,21 +19,21 @@ REPOSITORY = HERE.parents[2]
 SYSTEM_PYTHON = "/usr/bin/python3"
 CGROUPS = (Path("/sys/fs/cgroup/unified"), Path("/sys/fs/cgroup"))
 PACKAGES = "/opt/packages"
-"""Where a booted machine has what Aspen depends on."""
+"""The directory of Aspen's dependencies on a booted machine."""
 SOURCES = "/usr/src/aspen"
-"""Where it has this repository."""
+"""The path of this repository on a booted machine."""
 UNCOMPILED = {"HATCH_BUILD_NO_HOOKS": "true"}
-"""Compiling takes a minute, and `make test-installed` does it."""
+"""Skips compilation, which takes a minute and is covered by `make test-installed`."""
 NAMESPACES = ("--mount", "--pid", "--fork", "--cgroup", "--uts", "--ipc", "--kill-child")
 
 
 def skip_without_a_boot() -> None:
-    if reason := _why_not():
+    if reason := _missing_requirement():
         pytest.skip(f"no boot of systemd here: {reason}")
 
 
-def _why_not() -> str:
-    """What this machine lacks for a boot; empty if nothing."""
+def _missing_requirement() -> str:
+    """Return the reason why systemd can't be booted here, or an empty string if it can."""
     for tool in ("systemd-analyze", "unshare", "nsenter", "dig", "make", "ip", "pgrep"):
         if shutil.which(tool) is None:
             return f"no {tool}"
@@ -50,8 +50,8 @@ def _why_not() -> str:
         "mount -t tmpfs t /mnt && mkdir /mnt/u /mnt/w /mnt/r && "
         "mount -t overlay o -o lowerdir=/,upperdir=/mnt/u,workdir=/mnt/w /mnt/r"
     )
-    may = subprocess.run(["unshare", "--net", *NAMESPACES, "sh", "-c", probe], capture_output=True)
-    return "" if may.returncode == 0 else "no right to namespaces or overlays"
+    result = subprocess.run(["unshare", "--net", *NAMESPACES, "sh", "-c", probe], capture_output=True)
+    return "" if result.returncode == 0 else "no right to namespaces or overlays"
 
 
 def _cgroup2() -> Path | None:
@@ -65,18 +65,18 @@ class Machine:
         self._pid = pid
 
     def run(self, *command: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
-        """A command there, whatever it exits with."""
+        """Run a command on the machine without checking its exit code."""
         enter = ["nsenter", "--target", str(self._pid), "--all", "--root", "--wd", "--"]
         return subprocess.run([*enter, *command], capture_output=True, text=True, timeout=timeout_s)
 
     def do(self, *command: str, timeout_s: float = 60) -> str:
-        """A command that must succeed; what it prints."""
-        done = self.run(*command, timeout_s=timeout_s)
-        assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}\n{self.journal()}"
-        return done.stdout.strip()
+        """Run a command that must succeed and return its stdout."""
+        result = self.run(*command, timeout_s=timeout_s)
+        assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}\n{self.journal()}"
+        return result.stdout.strip()
 
     def block(self, script: str, **environment: str) -> str:
-        """Commands of the documentation, typed in by root, in a checkout."""
+        """Run a script from the manual as root, in the checkout."""
         given = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", **environment}
         shell = ["env", "-i", f"--chdir={SOURCES}", *(f"{name}={text}" for name, text in given.items())]
         return self.do(*shell, "bash", "-euo", "pipefail", "-c", script, timeout_s=300)
@@ -85,7 +85,7 @@ class Machine:
         return self.do("systemctl", *words.split())
 
     def answers_dns(self, *options: str) -> bool:
-        """To one query, sent once."""
+        """Return True if the node answers a single query without retries."""
         dig = ["dig", "@127.0.0.1", "+short", "+tries=1", "+time=20", *options, "version.bind", "CH", "TXT"]
         return self.run(*dig).stdout == '"Aspen"\n'
 
@@ -93,7 +93,7 @@ class Machine:
         return self.do("systemctl", "show", "--value", "--property", what, unit)
 
     def journal(self) -> str:
-        """Its end, without the kernel's messages: those are about other tests' networks."""
+        """Return the tail of the journal, without kernel messages, which concern other tests' networks."""
         sources = [f"_TRANSPORT={each}" for each in ("stdout", "journal", "syslog")]
         return self.run("journalctl", "--no-pager", "--output", "cat", "--lines", "60", *sources).stdout
 
@@ -103,9 +103,11 @@ class Machine:
 
 
 def install(into: Path) -> subprocess.CompletedProcess[str]:
-    """`make install`, for `booted`."""
+    """Run `make install` into a directory that can be passed to `booted`."""
     arguments = [f"DESTDIR={into}", f"PYTHON={SYSTEM_PYTHON}"]
-    arguments += [f"PIP_ARGS=--no-deps --find-links={stand_in(into / 'wheels')} aspen-test-packages"]
+    arguments += [
+        f"PIP_ARGS=--no-deps --find-links={write_dependency_wheel(into / 'wheels')} aspen-test-packages"
+    ]
     arguments += [f"{name}={text}" for name, text in UNCOMPILED.items()]
     return make("install", *arguments)
 
@@ -116,19 +118,19 @@ def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def wheels(into: Path) -> str:
-    """What `make install` needs on a machine without network, which is booted with this folder: `/wheels`.
+    """Prepare the wheels that `make install` needs offline, and return the arguments for pip.
 
-    Returns what pip is to be told.
+    A machine that is booted with the directory `into` finds them at `/wheels`.
     """
-    folder = stand_in(into / "wheels")
+    folder = write_dependency_wheel(into / "wheels")
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
     constraints = str(REPOSITORY / "constraints.txt")
     subprocess.run([*pip, "--constraint", constraints, "--dest", str(folder), "hatchling"], check=True)
     return "--no-deps --no-index --find-links=/wheels aspen-test-packages"
 
 
-def stand_in(folder: Path) -> Path:
-    """The folder, with a wheel in it that stands for all that Aspen depends on."""
+def write_dependency_wheel(folder: Path) -> Path:
+    """Write a wheel that stands in for all of Aspen's dependencies, and return its directory."""
     folder.mkdir(parents=True)
     info = "aspen_test_packages-1.dist-info"
     files = {
@@ -145,8 +147,10 @@ def stand_in(folder: Path) -> Path:
 
 @contextmanager
 def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
-    """A machine that runs `test.target`, for the length of a `with`. `network` is the path of its network
-    namespace; without one it has only a loopback."""
+    """Boot a machine into `test.target` for the duration of the block.
+
+    `network` is the path of a network namespace. Without one, the machine has only loopback.
+    """
     group = _cgroup2() / f"aspen-test-{os.getpid()}-{work.name}"
     group.mkdir()
     given = [work, installed, sysconfig.get_path("purelib"), REPOSITORY]
@@ -171,7 +175,7 @@ def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
         wait_until(up, "systemd has booted", 60, 0.2)
         yield machine
     finally:
-        process.kill()  # process 1 with it, and so all there
+        process.kill()  # also kills PID 1, and with it the whole machine
         process.wait()
         wait_until(lambda: _removed(group), "its control group is gone", 30, 0.1)
 

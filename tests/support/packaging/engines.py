@@ -1,9 +1,8 @@
-"""Stand-ins for `docker` and `kubectl`, which don't run where this is tested: `engines.py docker …`.
+"""Fake `docker` and `kubectl` commands, run as `engines.py docker …`, for machines without the real ones.
 
-They know the commands and options that docs/how-to/containers.md uses and no others, and refuse what the
-real ones would refuse: files, services, pods and images that aren't there, variables that compose requires, a
-secret that the pods miss. `exec` runs its command here; what was made so far is kept in the file
-`ENGINE_STATE`.
+They accept only the commands and options used in docs/how-to/containers.md. Like the real tools, they fail on
+missing files, services, pods, images, required Compose variables and secrets. `exec` runs its command
+locally. The objects created so far are recorded in the file that `ENGINE_STATE` names.
 """
 
 import os
@@ -16,17 +15,17 @@ import yaml
 STATE = Path(os.environ["ENGINE_STATE"])
 
 
-def made(what: str) -> None:
+def record(what: str) -> None:
     with STATE.open("a") as state:
         print(what, file=state)
 
 
-def need(what: str) -> None:
+def require(what: str) -> None:
     assert what in STATE.read_text().splitlines(), f"there is no {what}"
 
 
 def services() -> dict[str, dict]:
-    """Of compose.yaml in this folder; each command reads it, and wants its variables."""
+    """Return the services in ./compose.yaml, and check that its required variables are set."""
     text = Path("compose.yaml").read_text()
     for name in re.findall(r"\$\{(\w+):\?", text):
         assert os.environ.get(name), f"required variable {name} is missing a value"
@@ -37,28 +36,28 @@ match sys.argv[1:]:
     case ["docker", "build", "--file", file, "--build-arg", _, "--tag", tag, context]:
         for sources in re.findall(r"^COPY (?!--from)(.+) \S+$", Path(file).read_text(), re.MULTILINE):
             assert all(Path(context, source).exists() for source in sources.split()), sources
-        made(f"image {tag}")
+        record(f"image {tag}")
     case ["docker", "compose", "up", "--wait"]:
         for name, service in services().items():
-            need(f"image {service['image']}")
-            made(f"container {name}")
+            require(f"image {service['image']}")
+            record(f"container {name}")
     case ["docker", "compose", "exec", name, *command] if name in services():
-        need(f"container {name}")
+        require(f"container {name}")
         os.execvp(command[0], command)
     case ["kubectl", "create", "secret", "generic", name, *literal]:
         key = re.fullmatch(r"--from-literal[ =]([^=]+)=.+", " ".join(literal))[1]
-        made(f"secret {name} {key}")
+        record(f"secret {name} {key}")
     case ["kubectl", "apply", "--filename", file]:
-        for one in yaml.safe_load_all(Path(file).read_text()):
-            for secret in re.findall(r"'secretKeyRef': (\{.*?\})", str(one)):
-                need("secret {name} {key}".format(**yaml.safe_load(secret)))
-            made(f"{one['kind'].lower()}/{one['metadata']['name']}")
-            for number in range(one["spec"].get("replicas", 0)):
-                made(f"pod {one['metadata']['name']}-{number}")
+        for manifest in yaml.safe_load_all(Path(file).read_text()):
+            for secret in re.findall(r"'secretKeyRef': (\{.*?\})", str(manifest)):
+                require("secret {name} {key}".format(**yaml.safe_load(secret)))
+            record(f"{manifest['kind'].lower()}/{manifest['metadata']['name']}")
+            for number in range(manifest["spec"].get("replicas", 0)):
+                record(f"pod {manifest['metadata']['name']}-{number}")
     case ["kubectl", "rollout", "status", name]:
-        need(name)
+        require(name)
     case ["kubectl", "exec", pod, "--", *command]:
-        need(f"pod {pod}")
+        require(f"pod {pod}")
         os.execvp(command[0], command)
     case typed:
         sys.exit(f"{typed}: not a command of the documentation")
