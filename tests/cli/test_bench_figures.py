@@ -41,13 +41,15 @@ def test_figures_are_parsed_from_benchmark_output():
 def test_in_flight_and_unanswered_requests_count_as_waiting():
     gets = [size.read_sample(f"get {each}") for each in ("1 0.002", "2 0.5", "3 0.004", "4 0.006")]
     assert size.waited(gets, "get", 2.4, 3.5) == pytest.approx((252, 500))
-    assert size.waited(gets, "get", 3.2, 3.3) == pytest.approx((6, 6)), "the next one"
+    assert size.waited(gets, "get", 3.2, 3.3) == pytest.approx((6, 6)), (
+        "the next request counts if none overlaps"
+    )
     assert size.waited(gets, "get", 4.1, 5.0) is size.waited(gets, "put", 0.0, 5.0) is None
     unanswered = size.unanswered([*gets, Sample("node", 5.0, 100.0)], 10.0)
     assert unanswered == [("get", 4.006, pytest.approx(5.994))]
     both_kinds = [*gets, Sample("put", 2.5, 1.0)]
     assert size.answered_since(both_kinds, 2.2)
-    assert not size.answered_since(both_kinds, 2.7), "this write was sent before"
+    assert not size.answered_since(both_kinds, 2.7), "this write was sent earlier"
 
 
 def test_memory_growth_is_relative_to_the_baseline():
@@ -138,7 +140,8 @@ def test_plot_bars_show_the_ratio_to_the_peer():
 
 
 def test_performance_page_and_readme_match_the_recorded_figures():
-    report, page = json.loads(plots.FIGURES.read_text("utf-8")), plots.PAGE.read_text("utf-8")
+    report = json.loads(plots.FIGURES.read_text("utf-8"))
+    page = plots.PAGE.read_text("utf-8")
     assert plots.update_page(page, report) == page, (
         "run python scripts/plots.py docs/explanation/performance.json"
     )

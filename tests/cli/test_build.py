@@ -46,7 +46,8 @@ def test_dependencies_and_their_lowest_versions_are_pinned():
         return dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / file).read_text().lower(), re.MULTILINE))
 
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-    needed, extras = settings["project"]["dependencies"], settings["project"]["optional-dependencies"]
+    needed = settings["project"]["dependencies"]
+    extras = settings["project"]["optional-dependencies"]
     for requirement in needed + extras["test"] + settings["build-system"]["requires"]:
         assert re.match(r"[\w.-]+", requirement)[0].lower() in pinned("constraints.txt")
     for requirement in needed + extras["acme"]:

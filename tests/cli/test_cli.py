@@ -180,7 +180,7 @@ def test_error_lists_all_unreachable_addresses(closed):
 
 
 @pytest.mark.parametrize(
-    ("status", "error", "code", "asked"),
+    ("status", "error", "code", "request_count"),
     [(503, "no_leader", 4, 2), (503, "outcome_unknown", 5, 1), (404, "unknown_node", 3, 1)],
 )
 def test_failover_happens_only_after_a_definite_failure(status, error, code, request_count, node):

@@ -17,7 +17,8 @@ IDENTITY = Identity.from_seed(b"\2" * 32)
 KEY = IDENTITY.endpoint_id.hex()
 FOUR = f"4@{IDENTITY.z32}@192.0.2.4:7300"
 MEMBER = {"node_id": 4, "endpoint_id": KEY, "addresses": ["192.0.2.4:7300"]}
-V6, LOOK = "[2001:db8::4]:7300", {"timeout_ms": CONTROL_PROGRESS_MS}
+V6 = "[2001:db8::4]:7300"
+LOOK = {"timeout_ms": CONTROL_PROGRESS_MS}
 
 
 @pytest.fixture

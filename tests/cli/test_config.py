@@ -28,7 +28,8 @@ from aspen.identity import Identity
 from tests.support.cli.runner import aspen
 
 PEER, OTHER = (Identity.from_seed(bytes([n]) * 32) for n in (7, 8))
-CLUSTER_SECRET, TOKEN = "correct horse battery", "a-token-of-sixteen-and-more"
+CLUSTER_SECRET = "correct horse battery"
+TOKEN = "a-token-of-sixteen-and-more"
 HTTPS = "[dns_server.https_config]\n"
 FILE = Path("aspen.toml")
 
@@ -444,7 +445,9 @@ def test_secret_file_lists_current_and_accepted_secrets():
         Path(name).touch(0o600)
         Path(name).write_text(f"  the {name} of now  \n\nthe {name} of old\n")
     toml = 'cluster_secret_file = "DIR/cookie"\nadmin_token_file = "DIR/token"'
-    loaded, file = load(toml), Path("cookie").absolute()  # the file overrides the environment
+    # The file overrides the environment.
+    loaded = load(toml)
+    file = Path("cookie").absolute()
     assert loaded.config.all_cluster_secrets == ("the cookie of now", "the cookie of old")
     assert loaded.config.admin_tokens == ("the token of now", "the token of old")
     assert (loaded.origin("cookie"), loaded.validate()) == (f"cluster_secret_file {file}", [])
@@ -507,7 +510,8 @@ def test_check_reports_all_errors_together(monkeypatch):
     toml = 'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\nhttp_addr = "nonsense"\n'
     toml += 'election_timeout_min_ms = 5000\nelection_timeout_max_ms = "a"\ndns_server.origins = ["a..b"]'
     monkeypatch.setenv("ASPEN_COLOUR", "blue")
-    result, shown = check(toml, "--json", code=2), check(toml, code=2)
+    result = check(toml, "--json", code=2)
+    shown = check(toml, code=2)
     problems = json.loads(result.stderr)["problems"]
     names = "COLOUR", "nod_id", "quic_port", "heartbeat", "http_addr", "timeout_max", "origins", "ticket"
     for name in names:
@@ -547,7 +551,9 @@ def test_node_with_invalid_config_does_not_start():
 @pytest.fixture
 def unit_file(tmp_path, monkeypatch):
     """Return the configuration file of a systemd unit that supplies a cluster secret and a data directory."""
-    file, secrets, systemctl = tmp_path / "two.toml", tmp_path / "two.env", tmp_path / "systemctl"
+    file = tmp_path / "two.toml"
+    secrets = tmp_path / "two.env"
+    systemctl = tmp_path / "systemctl"
     file.write_text("node_id = 2\n")
     secrets.write_text("# the cluster's secret\nASPEN_CLUSTER_SECRET='0123456789abcdef0123456789abcdef'\n\n")
     argv = f"/bin/aspen node run --config {file} --data-dir {tmp_path}/state --dns-port 53 --disable-mdns"

@@ -39,7 +39,8 @@ def dev(folder: Path, nodes: int, **ports: int) -> list[str]:
 
 @pytest.mark.usefixtures("fill_disk")
 def test_cluster_layout_is_created_and_reused(tmp_path):
-    folder, ports = tmp_path / 'odd "characters" \\ é', own_ports()
+    folder = tmp_path / 'odd "characters" \\ é'
+    ports = own_ports()
     aspen(*dev(folder, 3), code=Exit.FAILED)
     keys = {n: Identity.load(folder / f"node-{n}" / "identity.key").endpoint_id for n in (1, 2, 3)}
     cookie = (folder / "cookie").read_text().strip()
@@ -99,7 +100,9 @@ def test_overlapping_ports_are_reported(tmp_path):
 @pytest.mark.parametrize(("number", "one_dies"), [(signal.SIGINT, False), (signal.SIGTERM, True)])
 def test_dead_node_is_reported_and_a_signal_stops_all(number, one_dies, stand_in, tmp_path, monkeypatch):
     def shown_with(*texts: str) -> str:
-        wait_until(lambda: all(text in shown.getvalue() for text in texts), f"it shows {texts}", 60)
+        wait_until(
+            lambda: all(text in shown.getvalue() for text in texts), f"the output contains {texts}", 60
+        )
         return shown.getvalue()
 
     def send_signals() -> list[int]:

@@ -35,7 +35,8 @@ def run_with_cluster(tmp_path_factory):
     """Return a function that runs a block. All pages share one cluster, because it is slow to start."""
     if not (shutil.which("dig") and shutil.which("curl")):
         pytest.skip("needs dig and curl")
-    directory, ports = tmp_path_factory.mktemp("documented"), own_ports()
+    directory = tmp_path_factory.mktemp("documented")
+    ports = own_ports()
     with running_cluster(directory, ports):
         yield lambda script: run(script, directory, ports)
 
@@ -106,7 +107,8 @@ def test_documented_commands_and_options_exist():
     root = typer.main.get_command(app)
     assert len(lines) > 10
     for line in lines:
-        command, words = root, shlex.split(re.sub(r"<[^>]*>|…", "x", line).replace("|", " "))
+        command = root
+        words = shlex.split(re.sub(r"<[^>]*>|…", "x", line).replace("|", " "))
         while words and hasattr(command, "commands"):
             command = command.commands[words.pop(0)]
         valid_options = {"--help", *(option for parameter in command.params for option in parameter.opts)}

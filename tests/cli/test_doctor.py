@@ -180,7 +180,8 @@ def test_unreachable_services(outside, closed, monkeypatch):
 def test_services_with_bad_responses(outside, node, monkeypatch):
     assert_only(outside(relay_url=node.url), "problem relay: .*is not a relay")
     monkeypatch.setattr("time.time", lambda: 86_400.0)
-    date_of, most_s = partial(formatdate, usegmt=True), GOSSIP_MAX_SKEW_MS // 1_000
+    date_of = partial(formatdate, usegmt=True)
+    most_s = GOSSIP_MAX_SKEW_MS // 1_000
     for status, date, says in (
         (503, "", "problem pkarr relay: .* answers with status 503"),
         (405, "", "problem pkarr relay: .* PUT with status 405"),
@@ -188,7 +189,8 @@ def test_services_with_bad_responses(outside, node, monkeypatch):
         (404, date_of(86_399 - most_s), f"problem clock: .* {most_s + 1} s ahead of the clock of.* → .*NTP"),
         (404, date_of(90_000), "problem clock: .* 3600 s behind the clock of.* → .*NTP"),
     ):
-        node.problem, node.headers = (status, ""), {"Date": date}
+        node.problem = (status, "")
+        node.headers = {"Date": date}
         assert_only(outside(enable_pkarr=True, pkarr_relay_url=node.url), says)
 
 

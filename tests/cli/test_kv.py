@@ -116,7 +116,8 @@ def test_scan_options(kv, monkeypatch):
 
 
 def test_transactions_come_from_files_and_standard_input(kv, tmp_path):
-    put, get = {"op": "put", "key": "a", "value_base64": "AP8="}, {"op": "get", "key": "a"}
+    put = {"op": "put", "key": "a", "value_base64": "AP8="}
+    get = {"op": "get", "key": "a"}
     txn = json.dumps({"compare": [{"key": "a", "exists": False}], "success": [put], "failure": [get]})
     (tmp_path / "txn.json").write_text(txn)
     assert "succeeded" in kv("txn", str(tmp_path / "txn.json")).stdout

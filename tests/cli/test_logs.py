@@ -29,7 +29,9 @@ def logged_as(monkeypatch, capsys, closed):
         assert "node_failed" in capsys.readouterr().err
         return structlog.get_logger("aspen.node")
 
-    root, configure, uncached = logging.getLogger(), structlog.configure, {"cache_logger_on_first_use": False}
+    root = logging.getLogger()
+    configure = structlog.configure
+    uncached = {"cache_logger_on_first_use": False}
     monkeypatch.setattr(structlog, "configure", lambda **given: configure(**given | uncached))
     monkeypatch.setattr(root, "handlers", root.handlers[:])
     level = root.level

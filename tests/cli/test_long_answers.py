@@ -87,7 +87,8 @@ def test_broken_pipe_exits_silently(words, node):
 
 
 def test_oversized_input_gives_a_short_error(node):
-    too_long, longer = b" " * KV_JSON_BYTES + b"{}", f"longer than {KV_JSON_BYTES} bytes"
+    too_long = b" " * KV_JSON_BYTES + b"{}"
+    longer = f"longer than {KV_JSON_BYTES} bytes"
     for command, stdin, says in (
         ("kv import -", b"\n" + too_long, f"line 2: {longer}"),
         ("kv import -", b"[" * 100_000, "line 1: nested too deeply"),

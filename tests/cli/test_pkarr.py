@@ -71,7 +71,8 @@ def test_key_file_is_private_and_delete_creates_none(node, tmp_path):
 @pytest.mark.parametrize("command", [("publish", "@ A 192.0.2.9"), ("delete",)])
 def test_packet_with_a_future_timestamp_is_superseded(node, command, at_relay, drops_older):
     ahead = packet(later_us=time.time_ns() // 1_000 + 240_000_000 - NOW_US)
-    node.drops_older, node.packets[Z32] = drops_older, ahead.payload
+    node.drops_older = drops_older
+    node.packets[Z32] = ahead.payload
     where = ("--relay", f"{node.url}/pkarr") if at_relay else ("--addr", node.url)
     output = json.loads(pkarr(*command, *where, "--json").stdout)
     assert stored(node).message == build_message(KEY, command[1:])

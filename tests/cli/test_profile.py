@@ -62,6 +62,8 @@ def test_flame_graph_geometry(node, tmp_path):
     groups = ET.parse(tmp_path / "a.svg").findall(".//{*}g")
     bars = {bar.findtext("{*}title").partition(": ")[0]: bar.find("{*}rect") for bar in groups}
     places = {name: [float(bar.get(each)) for each in ("x", "y", "width")] for name, bar in bars.items()}
-    (x, y, width), left, right = places["a:run"], places["b:<left>"], places["c:right"]
+    (x, y, width) = places["a:run"]
+    left = places["b:<left>"]
+    right = places["c:right"]
     assert left[1] < y
     assert (left, right) == ([x, left[1], 0.75 * width], [0.75 * width, left[1], 0.25 * width])

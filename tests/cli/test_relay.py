@@ -32,7 +32,9 @@ def test_usage(monkeypatch, cookie, arguments, says):
 
 
 async def test_allow_accepts_z32_and_hex_endpoint_ids():
-    one, two, address = Identity.generate(), Identity.generate(), f"127.0.0.1:{free_port()}"
+    one = Identity.generate()
+    two = Identity.generate()
+    address = f"127.0.0.1:{free_port()}"
     command = f"relay --listen {address} --allow {one.z32} --allow {two.endpoint_id.hex()}"
     relay = await asyncio.create_subprocess_exec(sys.executable, "-m", "aspen.cli.main", *command.split())
     lines = [RelayPeer(f"http://{address}", key, None) for key in (one, two, Identity.generate())]

@@ -74,7 +74,9 @@ def test_watchdog_variables_are_not_inherited():
 
 
 def test_sockets_are_selected_by_name_and_type(bound):
-    udp, tcp, doq = bound(SOCK_DGRAM), bound(SOCK_STREAM), bound(SOCK_DGRAM)
+    udp = bound(SOCK_DGRAM)
+    tcp = bound(SOCK_STREAM)
+    doq = bound(SOCK_DGRAM)
     inherited = ActivatedSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
     assert (inherited.count("dns"), inherited.address("dns")) == (1, tcp.getsockname())
     assert (inherited.stream("dns"), inherited.datagram("dns")) == (tcp, [udp])
@@ -124,7 +126,7 @@ def service(request, tmp_path):
     def wait_notified(pattern: str) -> None:
         deadline = time.monotonic() + 60
         while not re.search(pattern, notify.recv(65_536).decode()):
-            assert time.monotonic() < deadline, f"{pattern} was not told"
+            assert time.monotonic() < deadline, f"no notification matched {pattern}"
 
     with socket.socket(socket.AF_UNIX, SOCK_DGRAM) as notify:
         notify.bind(str(tmp_path / "notify"))
@@ -134,8 +136,10 @@ def service(request, tmp_path):
 
 @pytest.mark.long
 def test_socket_activation_and_status_notifications(service, bound):
-    port, query = free_port(), dns.message.make_query("version.bind", "TXT", "CH")
-    early, http = bound(SOCK_DGRAM), bound(SOCK_STREAM, host="0.0.0.0")
+    port = free_port()
+    query = dns.message.make_query("version.bind", "TXT", "CH")
+    early = bound(SOCK_DGRAM)
+    http = bound(SOCK_STREAM, host="0.0.0.0")
     sockets = [("dns", bound(SOCK_DGRAM, port)), ("dns", bound(SOCK_STREAM, port)), ("http", http)]
     early.settimeout(60)
     early.sendto(query.to_wire(), ("127.0.0.1", port))  # queued before the node starts
@@ -180,7 +184,10 @@ WITHHELD = "watchdog_keepalive_withheld"
 
 def drop_short_datagrams(sock: socket.socket, below_bytes: int) -> None:
     """Attach a socket filter (socket(7)). The length includes the UDP header of 8 bytes."""
-    load_length, jump_if_at_least, accept_bytes, so_attach_filter = 0x80, 0x35, 0x06, 26
+    load_length = 0x80
+    jump_if_at_least = 0x35
+    accept_bytes = 0x06
+    so_attach_filter = 26
     steps = [
         (load_length, 0, 0, 0),
         (jump_if_at_least, 0, 1, below_bytes),

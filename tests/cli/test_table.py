@@ -49,12 +49,14 @@ def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
 )
 def test_output_matches_rich(node, title, rows, **output):
     if title is None:
-        arguments, columns = list_zones(node, rows), ("zone", "serial", "records", "")
+        arguments = list_zones(node, rows)
+        columns = ("zone", "serial", "records", "")
     else:
         zone = {"serial": 1, "records": 2, "signed": "no"}
         of_zone = {name: value for name, value, _ in rows}
         node.documents[f"/v1/zones/{title}"] = zone | {"name": title, "settings": of_zone}
-        arguments, columns = ["zone", "show", title, "--addr", node.url], ("setting", "value")
+        arguments = ["zone", "show", title, "--addr", node.url]
+        columns = ("setting", "value")
         rows = [*zone.items(), *of_zone.items()]
     columns = [Column(name, overflow="fold") for name in columns]
     table = Table(*columns, title=title, title_justify="left", box=box.SIMPLE_HEAD, pad_edge=False)

@@ -131,7 +131,8 @@ def test_catalog_lists_enabled_zones_and_supplies_default_settings(server, sh):
         return dict(record.split() for record in sh.records("catalog.example", "PTR"))
 
     def may_transfer(zone: str) -> tuple[str, ...]:
-        query, (host, port) = dns.message.make_query(zone, "AXFR"), server.address
+        query = dns.message.make_query(zone, "AXFR")
+        (host, port) = server.address
         sources = ("127.0.0.7", "127.0.0.8")
         return tuple(each for each in sources if dns.query.tcp(query, host, 30, port, each).answer)
 
@@ -142,14 +143,15 @@ def test_catalog_lists_enabled_zones_and_supplies_default_settings(server, sh):
     created = sh("zone catalog catalog.example --transfer-acl 127.0.0.8 --notify 127.0.0.8")
     assert "created catalog.example." in created.stdout
     sh("zone catalog other.example", 1, "the catalog is catalog.example.")
-    before, soa = members(), sh.records("catalog.example", "SOA")
+    before = members()
+    soa = sh.records("catalog.example", "SOA")
     assert set(before.values()) == {"example.com.", "own.example."}
     assert all(name.endswith(".zones.catalog.example.") for name in before)
     assert (members(), sh.records("catalog.example", "SOA")) == (before, soa)
     for line in ("zone delete example.com", CREATE, "zone configure off.example --enable"):
         sh(line)
     after = members()
-    assert len(set(before) & set(after)) == 1, "a zone that was created anew has another label"
+    assert len(set(before) & set(after)) == 1, "a recreated zone gets a new label"
     acls = {name: may_transfer(name) for name in after.values()}
     shared = ("127.0.0.8",)
     assert acls == {"example.com.": shared, "own.example.": ("127.0.0.7",), "off.example.": shared}
@@ -378,7 +380,9 @@ def test_aliases_are_exported_and_imported(sh):
     sh("record set a.example ALIAS ns1")
     assert "IN ALIAS www.example.net." in sh("record get example aname").stdout
     exported = sh("zone export example").stdout
-    assert len(read_master_file(exported.encode(), n("example."))) == 3, "other readers see comments"
+    assert len(read_master_file(exported.encode(), n("example."))) == 3, (
+        "other parsers see ALIAS records as comments"
+    )
     sh("zone delete example")
     for _ in range(2):
         (warning,) = sh.bring(exported).stderr.splitlines()
@@ -510,7 +514,8 @@ def test_unambiguous_provider_exports_are_accepted(sh):
 
 @pytest.mark.skipif(not SHARED.exists(), reason="needs ../shared")
 def test_real_world_zone_files(sh):
-    failure, warned = ("ds-apex", "many-mistakes", "mnemonics"), ("cloudflare", "missing-dot", "rrset-ttls")
+    failure = ("ds-apex", "many-mistakes", "mnemonics")
+    warned = ("cloudflare", "missing-dot", "rrset-ttls")
     for name in (*failure, *warned, "generate", "loc", "ttl-windows", "txt-equals", "utf16"):
         zone = "dot.example" if name == "missing-dot" else "example"
         result = sh(f"zone import {zone} '{SHARED / name}.zone' --replace", int(name in failure))

@@ -30,7 +30,11 @@ def test_unauthorized_peer_is_rejected_logged_once_and_counted(request, cluster,
         before = {node: refusals(node, code) for node in others}
         stranger.start()
         for node, count in before.items():
-            wait_until(lambda node=node, count=count: refusals(node, code) > count, f"{node} counts", 30)
+            wait_until(
+                lambda node=node, count=count: refusals(node, code) > count,
+                f"{node} counts the rejection",
+                30,
+            )
     assert [sum(code in line for line in node.log().splitlines()) for node in others] == [1, 1]
     stranger.wait_answers()
     assert stranger.request("GET", "/readyz").status == 503
@@ -64,12 +68,13 @@ def test_member_with_a_lost_disk_cannot_fork_the_cluster(cluster):
     packet = sign("kept=by the others")
     assert first.put(packet).status == 204
     cluster.wait_stored([packet])
-    cluster_id, written = others[0].status()["cluster_id"], sign("meanwhile=yes")
+    cluster_id = others[0].status()["cluster_id"]
+    written = sign("meanwhile=yes")
     restart_without_disk(first, init=True)
-    wait_until(lambda: refusals(others[0], "foreign_cluster"), "the others refuse it", timeout_s=30)
+    wait_until(lambda: refusals(others[0], "foreign_cluster"), "the other nodes reject it", timeout_s=30)
     first.wait_answers()
     assert (first.put(sign("into=nothing")).status, first.ready()) == (503, False)
-    wait_until(lambda: others[0].put(written).status == 204, "the others take writes", timeout_s=30)
+    wait_until(lambda: others[0].put(written).status == 204, "the other nodes accept writes", timeout_s=30)
     # Without `--init`, it rejoins under its old key and catches up from the others.
     restart_without_disk(first, init=False)
     cluster.wait_ready()

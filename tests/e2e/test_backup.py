@@ -24,19 +24,22 @@ def cluster_command(*arguments):
 @pytest.mark.long
 def test_snapshot_and_backup_include_history_and_deleted_zones(tmp_path):
     path = "/v1/zones/kept.example"
-    settings, limited = {"ASPEN_LOG_KEEP_ENTRIES": "20"}, with_limits(RAFT_COMPACT_ENTRIES=32)
+    settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
+    limited = with_limits(RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, workers=0, settings=settings, enter=limited) as cluster:
         wait_until(
-            lambda: any("feature_level_raised" in each.log() for each in cluster), "the level is raised"
+            lambda: any("feature_level_raised" in each.log() for each in cluster),
+            "the feature level is raised",
         )
         cluster.wait_caught_up()
-        node, lagging = cluster.leader(), cluster.followers()[0]
+        node = cluster.leader()
+        lagging = cluster.followers()[0]
         lagging.kill()
         aspen("zone", "create", "kept.example", "--ns", "ns.other.example.", "--addr", node.addr)
         for number in range(100):
             change = {"op": "set", "name": "www", "type": "TXT", "data": [f"text {number}"]}
             send = partial(node.request, "POST", path + "/records", {"changes": [change]})
-            wait_until(lambda send=send: send().status == 200, "a change")
+            wait_until(lambda send=send: send().status == 200, "the change is accepted")
         assert node.request("DELETE", path).status == 200
         cluster.restore()
         cluster.wait_same_state()
@@ -62,7 +65,8 @@ def old(tmp_path_factory):
         records = ["--ns", "ns", "--record", "ns 300 A 192.0.2.1", "--record", "www 300 A 192.0.2.7"]
         aspen("zone", "create", "made.test", *records, "--addr", node.addr)
         wait_until(
-            lambda: any("feature_level_raised" in each.log() for each in cluster), "the level is raised"
+            lambda: any("feature_level_raised" in each.log() for each in cluster),
+            "the feature level is raised",
         )
         wait_until(
             lambda: b"dns/cookie-secret" in node.tables()["settings"], "the leader has made its first writes"
@@ -89,8 +93,11 @@ def grow(cluster, newcomer):
 
 
 def test_backup_restores_into_a_new_cluster(old, tmp_path):
-    file, data_dir, follower = tmp_path / "aspen.backup", tmp_path / "restored", old.followers()[0]
-    manifest, expected = cluster_command("backup", file, "--addr", follower.addr), follower.tables()
+    file = tmp_path / "aspen.backup"
+    data_dir = tmp_path / "restored"
+    follower = old.followers()[0]
+    manifest = cluster_command("backup", file, "--addr", follower.addr)
+    expected = follower.tables()
     assert (manifest["pairs"], manifest["node_id"]) == (sum(map(len, expected.values())), follower.node_id)
     assert file.stat().st_mode & 0o777 == 0o600
     assert not list(tmp_path.glob("*.part"))
@@ -102,7 +109,8 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     assert f"cluster {manifest['cluster_id']}" in aspen("cluster", "verify", file).stdout
 
     # Restore keeps an existing identity key, but the directory must otherwise be empty.
-    one, two = NodeProcess(7, data_dir), NodeProcess(8, tmp_path / "newcomer", workers=0)
+    one = NodeProcess(7, data_dir)
+    two = NodeProcess(8, tmp_path / "newcomer", workers=0)
     address = f"{one.host}:{one.quic_port}"
     restore = ["restore", file, "--data-dir", data_dir, "--node-id", "7", "--address", address]
     restored = cluster_command(*restore)
@@ -113,7 +121,8 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     assert one.tables() | {"machine": None} == expected | {"machine": None}
 
     new = Cluster(tmp_path, 1)
-    new.nodes[:], two.peers = [one, two], [one.as_peer]
+    new.nodes[:] = [one, two]
+    two.peers = [one.as_peer]
     with started(new):
         one.wait_ready()
         assert_has_all_data(one)
@@ -163,7 +172,7 @@ def test_single_survivor_is_recovered(old, tmp_path):
         node.start()
     for node in (returning, other):
         node.wait_answers()
-    wait_until(lambda: "peer_refused" in survivor.log(), "they have knocked")
+    wait_until(lambda: "peer_refused" in survivor.log(), "the old members have tried to connect")
     assert (survivor.says("leader_id"), survivor.roles()) == (survivor.node_id, {survivor.node_id: "voter"})
     # A lost member that is alone learns that it was removed, and rejects writes.
     other.kill()
@@ -173,7 +182,8 @@ def test_single_survivor_is_recovered(old, tmp_path):
 
     # The cluster can grow again, even with an old node ID and an empty data directory.
     replacement = NodeProcess(returning.node_id, tmp_path / "anew", workers=0)
-    old.nodes[:], replacement.peers = [survivor, replacement], [survivor.as_peer]
+    old.nodes[:] = [survivor, replacement]
+    replacement.peers = [survivor.as_peer]
     replacement.start()
     replacement.wait_answers()
     grow(old, replacement)

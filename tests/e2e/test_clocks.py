@@ -74,7 +74,7 @@ def three(_clocked):
     yield cluster, clocks
     for clock in clocks.values():
         clock.set_error(0)
-    cluster.wait_each(lambda node: clock_check(node)["status"] == "healthy", "finds its clock right")
+    cluster.wait_each(lambda node: clock_check(node)["status"] == "healthy", "reports a healthy clock")
 
 
 @pytest.fixture
@@ -134,20 +134,21 @@ def test_member_starting_with_a_wrong_clock_uses_the_majority_time(three):
     clocks[wrong].set_error(MONTH_S)
     restart(wrong)
     assert wrong.resolves(packet)
-    wait_until(lambda: "ahead of" in clock_check(wrong).get("reason", ""), "it knows that its clock is wrong")
-    wait_until(lambda: validates(wrong, "ns1"), "it serves the signed zone")
+    wait_until(lambda: "ahead of" in clock_check(wrong).get("reason", ""), "the node reports its wrong clock")
+    wait_until(lambda: validates(wrong, "ns1"), "the node serves the signed zone")
 
 
 def test_a_forward_jump_of_a_single_node_deletes_nothing(alone):
     node, clock = alone
     packet = published(node)
     wait_until(
-        lambda: add_record(node, "www") and node.request("GET", PATH + "/history").json["changes"], "history"
+        lambda: add_record(node, "www") and node.request("GET", PATH + "/history").json["changes"],
+        "the history has an entry",
     )
     step(node, clock, 4 * MONTH_S)
     restart(node)
     step(node, clock, 12 * MONTH_S)
-    wait_until(lambda: "signatures_renewed" in node.log(), "the duties have run")
+    wait_until(lambda: "signatures_renewed" in node.log(), "the periodic leader tasks have run")
     assert node.resolves(packet)
     assert node.stored(packet)
     assert node.request("GET", PATH + "/history").json["changes"]

@@ -43,7 +43,8 @@ def put_by_libtorrent(node: dht_nodes.Node, *records: str) -> Identity:
 @pytest.mark.parametrize("tcp", [False, True])
 def test_dht_packet_resolves_over_dns_without_replication(cluster, dht, tcp):
     owner = put_by_libtorrent(dht[3], '_iroh 77 TXT "addr=192.0.2.3:3"', "foo.bar AAAA 2001:db8::1")
-    base, unknown_name = f"{owner.z32}.aspen.local", f"_iroh.{Identity.generate().z32}.aspen.local"
+    base = f"{owner.z32}.aspen.local"
+    unknown_name = f"_iroh.{Identity.generate().z32}.aspen.local"
     for node in cluster:
         for name in (f"_iroh.{base}", f"_iroh.{owner.z32}.example.test"):
             reply = node.dig(name, tcp=tcp)
@@ -71,10 +72,13 @@ def test_dht_packet_resolves_over_http_unless_denied(cluster, dht):
 
 
 def test_published_packet_reaches_the_dht_and_stays_deleted(cluster, dht):
-    packet, node = sign("addr=192.0.2.7:7"), cluster.followers()[0]
+    packet = sign("addr=192.0.2.7:7")
+    node = cluster.followers()[0]
     answer = node.request("PUT", f"/{packet.z32}", packet.payload)
     assert (answer.status, int(answer.headers["pkarr-dht-stored-nodes"]) > 0) == (204, True)
-    number, signature, value = wait_until(lambda: dht[7].get(packet.identity.endpoint_id), "it is there", 30)
+    number, signature, value = wait_until(
+        lambda: dht[7].get(packet.identity.endpoint_id), "the packet is in the DHT", 30
+    )
     assert signature + number.to_bytes(8, "big") + value == packet.payload
     assert node.request("DELETE", f"/v1/packets/{packet.z32}").status == 204
     cluster.wait_caught_up()
@@ -86,5 +90,5 @@ def test_dht_results_are_replicated_if_configured(dht, tmp_path):
     found = put_by_libtorrent(dht[1], "@ A 192.0.2.1")
     with running(tmp_path, 1, workers=0, settings=settings_for(dht, "STORE_DHT_RESULTS")) as (node,):
         assert texts(node.dig(f"{found.z32}.aspen.local", "A"), "A") == ["192.0.2.1"]
-        wait_until(lambda: found.endpoint_id in node.tables()["packets"], "it is stored")
+        wait_until(lambda: found.endpoint_id in node.tables()["packets"], "the packet is stored")
         assert node.request("GET", f"/pkarr/{found.z32}").headers["aspen-source"] == "replica"

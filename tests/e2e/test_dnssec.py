@@ -25,7 +25,9 @@ from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, https_settin
 from tests.support.e2e.processes import wait_until
 from tests.support.e2e.zone_primary import shift_clock
 
-ORIGIN, ZONE, HOUR_S = "example.test", "zone.example", 3_600
+ORIGIN = "example.test"
+ZONE = "zone.example"
+HOUR_S = 3_600
 DOH = {"Content-Type": "application/dns-message"}
 MISSING = encode_key(bytes(32))
 
@@ -52,9 +54,12 @@ def ask(node: NodeProcess, name: str, rrtype: str = "TXT") -> dns.message.Messag
 
 def test_all_nodes_and_transports_give_the_same_signed_answer(tmp_path):
     cluster = Cluster(tmp_path, 3, settings={"ASPEN_DNS_SERVER_KV_PREFIX": "dns/"})
-    first, packet = cluster.nodes[0], sign("relay=https://relay.example./")
-    ports, context = https_settings(first), ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    first = cluster.nodes[0]
+    packet = sign("relay=https://relay.example./")
+    ports = https_settings(first)
+    context = ssl.create_default_context()
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     with started(cluster):
         secure(first)
         assert first.put(packet).status == 204
@@ -86,7 +91,8 @@ def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
     file = give_file(node, "cookie_file", COOKIE)
 
     def stored_keys() -> dict[bytes, bytes]:
-        settings, prefix = node.tables()["settings"], b"dnssec/key/"
+        settings = node.tables()["settings"]
+        prefix = b"dnssec/key/"
         return {name: value for name, value in settings.items() if name.startswith(prefix)}
 
     def served_keys() -> list[str]:
@@ -102,7 +108,7 @@ def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
         before = stored_keys()
         write(file, NEW_COOKIE, COOKIE)
         reload(node)
-        wait_until(lambda: stored_keys() != before, "the key is encrypted anew")
+        wait_until(lambda: stored_keys() != before, "the key is re-encrypted")
         write(file, NEW_COOKIE)
         node.stop()
         cluster.restore()
@@ -111,7 +117,8 @@ def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
 
 
 def test_online_signing_is_enabled_and_disabled(single):
-    node, www = single.leader(), {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"]}
+    node = single.leader()
+    www = {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"]}
     new = {"name": ORIGIN, "nameservers": ["ns1"], "records": [www], "settings": {"transfer_acl": [HOST]}}
 
     def transfer() -> dns.message.Message:
@@ -128,9 +135,9 @@ def test_online_signing_is_enabled_and_disabled(single):
     assert transfer().rcode() == dns.rcode.REFUSED
     assert "online signing" in transfer().options[0].to_text()
     assert "\naspen_zones_signed 1.0\n" in metrics()
-    wait_until(lambda: "aspen_dns_signatures_total 0.0" not in metrics(), "signatures count")
+    wait_until(lambda: "aspen_dns_signatures_total 0.0" not in metrics(), "the signature counter increases")
     assert node.request("DELETE", f"/v1/zones/{ORIGIN}/dnssec?force=true").json["signed"] is False
-    wait_until(lambda: "RRSIG" not in str(ask(node, "www", "A").answer), "it is unsigned")
+    wait_until(lambda: "RRSIG" not in str(ask(node, "www", "A").answer), "the zone is unsigned")
     assert transfer().answer
 
 

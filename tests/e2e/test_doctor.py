@@ -42,7 +42,7 @@ def test_cluster_faults_are_reported(cluster, tmp_path, request):
     stranger.peers = [node.as_peer]
     stranger.start()
     request.addfinalizer(stranger.end_whatever_is_left)
-    finding = wait_until(lambda: doctor(node, "problem").get("peers"), "the dead member is missed", 60, 1)
+    finding = wait_until(lambda: doctor(node, "problem").get("peers"), "the dead member is reported", 60, 1)
     assert finding.startswith(f"node 3 ({socket.gethostname()}) is unreachable at ")
     assert "firewall" in finding.partition("→")[2]
-    wait_until(lambda: "refused" in doctor(node, "problem"), "the stranger shows", 60, 0.5)
+    wait_until(lambda: "refused" in doctor(node, "problem"), "the rejected peer is reported", 60, 0.5)

@@ -25,7 +25,8 @@ def create_token(node) -> str:
 
 @pytest.mark.skipif(not all(map(shutil.which, ("ddclient", "inadyn"))), reason="needs ddclient and inadyn")
 def test_clients_update_their_address_across_a_failover(request, cluster, tmp_path):
-    token, file = create_token(cluster.leader()), tmp_path / "settings"
+    token = create_token(cluster.leader())
+    file = tmp_path / "settings"
     ((ddclient, inadyn),) = blocks_for(request).values()
     file.touch(0o600)
 

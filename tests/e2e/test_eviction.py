@@ -40,7 +40,7 @@ def test_new_leader_evicts_an_earlier_flood(tmp_path):
         cluster.restore()
         for node in cluster:
             users += [publish(node, f"10.{node.node_id}.{number}.1") for number in range(4)]
-        cluster.wait_each(lambda node: len(node.tables()["packets"]) == MAX_PACKETS, "is at the bound")
+        cluster.wait_each(lambda node: len(node.tables()["packets"]) == MAX_PACKETS, "is at the packet limit")
         cluster.wait_stored(users)
         wait_until(lambda: not leader.resolves(flood[-1]), "DNS has dropped the evicted packet")
         cluster.wait_same_state()

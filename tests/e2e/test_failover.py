@@ -31,8 +31,10 @@ def is_refused(answer):
 
 
 def test_survivors_serve_reads_immediately_and_writes_after_failover(cluster):
-    before, after = sign("written=before"), sign("written=after")
-    leader, survivors = cluster.leader(), cluster.followers()
+    before = sign("written=before")
+    after = sign("written=after")
+    leader = cluster.leader()
+    survivors = cluster.followers()
     assert leader.put(before).status == 204
     assert leader.request("PUT", "/v1/kv/before", b"1").status == 200
     cluster.wait_caught_up()
@@ -42,7 +44,7 @@ def test_survivors_serve_reads_immediately_and_writes_after_failover(cluster):
         assert node.resolves(before)
         assert node.stored(before)
         assert node.read("before", "stale") == (200, b"1")
-    cluster.wait_each(lambda node: not is_refused(node.put(after)), "takes writes")
+    cluster.wait_each(lambda node: not is_refused(node.put(after)), "accepts writes")
     assert cluster.leader() in survivors
     cluster.wait_stored([before, after])
     wait_until(lambda: not session_members(leader.pid), "its workers have ended with it")
@@ -55,11 +57,15 @@ def test_survivors_serve_reads_immediately_and_writes_after_failover(cluster):
 
 def test_paused_leader_serves_no_stale_read(cluster):
     """A resumed leader still believes that it leads. Reads queued during the pause must be linearizable."""
-    leader, other = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    other = cluster.followers()[0]
     assert leader.request("PUT", "/v1/kv/slept", b"old").status == 200
     waiting = {each: HTTPConnection(HOST, leader.http_port, timeout=30) for each in ("consistent", "leader")}
     with leader.paused():
-        wait_until(lambda: other.request("PUT", "/v1/kv/slept", b"new").status == 200, "others take writes")
+        wait_until(
+            lambda: other.request("PUT", "/v1/kv/slept", b"new").status == 200,
+            "the other nodes accept writes",
+        )
         for consistency, connection in waiting.items():
             path = f"/v1/kv/slept?consistency={consistency}"
             connection.request("GET", path, headers={"Accept": "application/octet-stream"})
@@ -71,7 +77,8 @@ def test_paused_leader_serves_no_stale_read(cluster):
 
 
 async def test_graceful_stop_under_load_loses_nothing(single):
-    (node,), packets = single, [sign(f"put={i}") for i in range(BURST)]
+    (node,) = single
+    packets = [sign(f"put={i}") for i in range(BURST)]
     outcome = await put_all(packets, [node], kill_after=BURST // 3, kill=node.process.terminate)
     assert node.process.wait(30) == 0
     wait_until(lambda: not session_members(node.pid), "all of the node's processes have ended", 30)
@@ -97,7 +104,8 @@ async def burst(cluster, kill_after, kill):
 
 @pytest.mark.long
 async def test_acknowledged_puts_survive_repeated_leader_kills(cluster):
-    rng, acknowledged = random.Random(2), []
+    rng = random.Random(2)
+    acknowledged = []
     for _ in range(ROUNDS):
         acknowledged += await burst(cluster, rng.randrange(1, BURST // 2), cluster.leader().kill)
     for node in cluster:
@@ -126,9 +134,14 @@ async def test_acknowledged_puts_survive_killing_all_nodes(cluster, kill_after):
 
 def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
     with running(tmp_path, 3, enter=with_limits(LEADERLESS_MS=2_000)) as cluster:
-        packet, last, others = sign("known=yes"), cluster.leader(), cluster.followers()
+        packet = sign("known=yes")
+        last = cluster.leader()
+        others = cluster.followers()
         assert last.put(packet).status == 204
-        wait_until(lambda: all(each.get("name") for each in last.status()["members"]), "all have told names")
+        wait_until(
+            lambda: all(each.get("name") for each in last.status()["members"]),
+            "all members have reported their names",
+        )
         cluster.wait_caught_up()
         for node in others:
             node.kill()
@@ -140,7 +153,7 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
         with ThreadPoolExecutor() as threads:
             # The node remains leader for one more election timeout, when a false 204 is most likely.
             pending = [threads.submit(request) for request in requests[:2]]
-            wait_until(lambda: not last.says("leader_id", 1), "it has stepped down")
+            wait_until(lambda: not last.says("leader_id", 1), "the leader has stepped down")
             pending += [threads.submit(request) for request in requests]
 
             def all_answered():
@@ -158,7 +171,9 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
         assert "no leader is known" in last.request("GET", "/health").json["reasons"]
         unreachable = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
         named = f"nodes {unreachable} are unreachable".encode()
-        wait_until(lambda: named in last.probe("/health").body, "it names them")
-        wait_until(lambda: last.probe("/health").status == 503, "it is no election")
+        wait_until(
+            lambda: named in last.probe("/health").body, "the health report names the unreachable nodes"
+        )
+        wait_until(lambda: last.probe("/health").status == 503, "the outage outlasts an election")
         checks = {check["name"]: check["status"] for check in last.told("health", code=1)["checks"]}
         assert (checks["leader"], checks["writer"], checks["workers"]) == ("unhealthy", "healthy", "healthy")

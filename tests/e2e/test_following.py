@@ -45,7 +45,7 @@ def node(single):
         call(node, "DELETE", zone=zone["name"])
 
 
-@pytest.mark.parametrize(("kind", "hosts"), [(Bind, 2_000), (Knot, 20_000), (Nsd, 2_000)])
+@pytest.mark.parametrize(("server_class", "hosts"), [(Bind, 2_000), (Knot, 20_000), (Nsd, 2_000)])
 def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path):
     def import_from(address: str) -> Answer:
         return call(node, "POST", f"/import?from={address.replace('#', '%23')}")
@@ -66,12 +66,17 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, node, tmp_path)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", [Bind, Knot, Nsd])
+@pytest.mark.parametrize("server_class", [Bind, Knot, Nsd])
 def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, tmp_path):
     def wait_for(serial: int) -> None:
-        wait_until(lambda: {serial_at(each.dns_port) for each in cluster.living} == {serial}, "all have it")
+        wait_until(
+            lambda: {serial_at(each.dns_port) for each in cluster.living} == {serial},
+            "all nodes have the serial",
+        )
 
-    rng, node, earlier = random.Random(1), cluster.followers()[0], transfer_types(*cluster).count("IXFR")
+    rng = random.Random(1)
+    node = cluster.followers()[0]
+    earlier = transfer_types(*cluster).count("IXFR")
     records = {f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(1_000)}
     set_key(node)
     with server_class(tmp_path, notified=[each.dns_port for each in cluster]) as primary:
@@ -116,7 +121,7 @@ def denial(port: int, name: str) -> set[str]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", [others.SigningBind, others.SigningKnot, others.HashingKnot])
+@pytest.mark.parametrize("server_class", [others.SigningBind, others.SigningKnot, others.HashingKnot])
 def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path):
     """A signing primary manages its own serial, so the test compares contents instead."""
 
@@ -125,7 +130,8 @@ def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path
         rows = map(str.split, contents_at(primary.port, signed=True))
         return any(row[0] == ZONE and row[3] in ("nsec", "nsec3param") for row in rows)
 
-    records, ixfr_count = [f"h{i} A 192.0.2.{i}" for i in range(100)], transfer_types(node).count("IXFR")
+    records = [f"h{i} A 192.0.2.{i}" for i in range(100)]
+    ixfr_count = transfer_types(node).count("IXFR")
     with server_class(tmp_path, notified=[node.dns_port]) as primary:
         primary.publish(1, records)
         wait_until(lambda: primary.serial() and is_signed(), "the zone is signed", 60)
@@ -135,15 +141,23 @@ def test_signed_secondary_zone_keeps_its_signatures(server_class, node, tmp_path
         for step in range(2, 6):
             records = [*records[3:], f"x{step} TXT {step}", f"y{step}.sub A 192.0.2.1"]
             primary.publish(step, records)
-            wait_until(lambda new=f"x{step}.{ZONE}": new in str(contents_at(node.dns_port)), "it has come")
-        wait_until(lambda: contents_at(node.dns_port) == contents_at(primary.port, signed=True), "equal")
+            wait_until(
+                lambda new=f"x{step}.{ZONE}": new in str(contents_at(node.dns_port)),
+                "the new record is transferred",
+            )
+        wait_until(
+            lambda: contents_at(node.dns_port) == contents_at(primary.port, signed=True),
+            "the zone contents are equal",
+        )
         for name in (f"a.{ZONE}", f"zz.x3.{ZONE}", f"m.sub.{ZONE}"):
             wait_until(lambda name=name: denial(node.dns_port, name) == denial(primary.port, name), name)
     assert transfer_types(node).count("IXFR") > ixfr_count
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns])
+@pytest.mark.parametrize(
+    "server_class", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns]
+)
 def test_secondary_discovers_zones_from_the_catalog(server_class, node, tmp_path):
     def create(name: str, text: str) -> None:
         records = [{"name": "www", "type": "TXT", "ttl": 60, "data": [text]}]

@@ -27,7 +27,8 @@ QUERIES = dns_queries([PACKET.name(), f"{PACKET.z32}.aspen.local.", "aspen.local
 def node(single):
     """Yield the node. Afterwards, check that the same processes still serve and have logged no crash."""
     (node,) = single
-    pid, workers = node.pid, node.workers_alive()
+    pid = node.pid
+    workers = node.workers_alive()
     files = open_files(pid)
     log_before = len(node.log())
     assert node.stored(PACKET) or node.put(PACKET).status == 204
@@ -96,7 +97,7 @@ def test_dns_garbage_over_tcp(node):
 def test_quic_garbage(node):
     valid = [data for _ in range(20) for data in quic_datagrams()]
     send(node.quic_port, datagrams(4, COUNT // 5, valid), node.status)
-    wait_until(node.ready, "ready amid garbage")
+    wait_until(node.ready, "the node is ready despite the garbage")
     with without_growth(node):
         send(node.quic_port, datagrams(5, COUNT, valid), node.status)
 

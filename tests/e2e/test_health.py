@@ -21,16 +21,16 @@ RECORDS = 3_900
 
 def test_stuck_worker_fails_the_liveness_probe(tmp_path):
     with running(tmp_path, 1, enter=with_limits(DNS_WORKER_STUCK_MS=1_500)) as (node,):
-        wait_until(lambda: node.probe("/healthz").status == 200, "it is alive")
+        wait_until(lambda: node.probe("/healthz").status == 200, "the liveness probe passes")
         with node.paused(*node.workers_alive()):
-            wait_until(lambda: node.probe("/healthz").status == 503, "it isn't alive")
+            wait_until(lambda: node.probe("/healthz").status == 503, "the liveness probe fails")
             answer = node.request("GET", "/health")
             assert answer.status == node.request("GET", "/readyz?for=dns").status == 503
             assert "not responding: 0 (of 1)" in answer.json["reason"]
             result = run_aspen("health", "--addr", node.addr)
             assert result.returncode == 1
             assert "not responding" in result.stdout
-        wait_until(lambda: node.probe("/healthz").status == 200, "it is alive again")
+        wait_until(lambda: node.probe("/healthz").status == 200, "the liveness probe passes again")
 
 
 def fill(node, name):
@@ -48,7 +48,7 @@ def test_concurrent_large_updates_do_not_starve_the_watchdog(tmp_path):
         manager.bind(settings["NOTIFY_SOCKET"])
         manager.settimeout(60)
         with running(tmp_path, 1, settings=settings) as (node,):
-            wait_until(lambda: b"READY=1" in manager.recv(65_536).splitlines(), "it is ready")
+            wait_until(lambda: b"READY=1" in manager.recv(65_536).splitlines(), "the node is ready")
             new = {"name": ZONE, "nameservers": ["ns1"], "settings": {"update_acl": [f"{HOST}/32"]}}
             assert node.request("POST", "/v1/zones", new).status == 201
             names = [f"full{number}" for number in range(7)]
@@ -56,7 +56,9 @@ def test_concurrent_large_updates_do_not_starve_the_watchdog(tmp_path):
                 list(pool.map(partial(fill, node), names))
             while select.select([manager], [], [], 0)[0]:
                 manager.recv(65_536)
-            wait_until(lambda: b"WATCHDOG=1" in manager.recv(65_536).splitlines(), "a new sign of life")
+            wait_until(
+                lambda: b"WATCHDOG=1" in manager.recv(65_536).splitlines(), "a new watchdog keepalive arrives"
+            )
             for name in names:
                 assert len(node.dig(f"{name}.{ZONE}", "A", tcp=True).answer[0]) == RECORDS
 
@@ -66,6 +68,8 @@ def test_one_stuck_worker_stops_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "900000"}
     impatient = with_limits(DNS_WORKER_STUCK_MS=2_000)
     with running(tmp_path, 1, settings=settings, workers=2, enter=impatient) as (node,):
-        wait_until(lambda: "service_ready" in node.log(), "it is ready")
+        wait_until(lambda: "service_ready" in node.log(), "the node is ready")
         with node.paused(min(node.workers_alive())):
-            wait_until(lambda: "UDP workers that don't respond" in node.log(), "it withholds the message")
+            wait_until(
+                lambda: "UDP workers that don't respond" in node.log(), "the watchdog keepalive is withheld"
+            )

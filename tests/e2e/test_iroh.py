@@ -44,8 +44,11 @@ def enter(tmp_path_factory):
 def node(enter, tmp_path_factory):
     """Yield a node that serves DNS on port 53 inside the namespace."""
     node = NodeProcess(1, tmp_path_factory.mktemp("inside") / "node")
-    node.init, node.dns_port, node.settings = True, 53, {"ASPEN_DNS_SERVER_ORIGINS": "dns.iroh.link."}
-    command, ready = [*enter, *node.command()], [*enter, "curl", "-sf", f"{node.addr}/readyz"]
+    node.init = True
+    node.dns_port = 53
+    node.settings = {"ASPEN_DNS_SERVER_ORIGINS": "dns.iroh.link."}
+    command = [*enter, *node.command()]
+    ready = [*enter, "curl", "-sf", f"{node.addr}/readyz"]
     node.command = lambda: command
     with node:
         wait_until(lambda: subprocess.call(ready) == 0, "the node is ready", 60)
@@ -69,7 +72,8 @@ def connect(program: list, endpoint_id: str) -> dict:
 
 @pytest.mark.parametrize(("listener", "dialler"), [("PyPI", "npm"), ("npm", "PyPI")])
 def test_two_iroh_endpoints_connect_by_endpoint_id_alone(enter, node, endpoints, tmp_path, listener, dialler):
-    identity, key_file = Identity.generate(), tmp_path / "endpoint.key"
+    identity = Identity.generate()
+    key_file = tmp_path / "endpoint.key"
     identity.save(key_file)
     with ExitStack() as stack:
         serve = ["timeout", "120", *endpoints[listener], "serve", key_file]

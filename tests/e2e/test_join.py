@@ -19,7 +19,9 @@ class Newcomer(NodeProcess):
 
     def __init__(self, data_dir: Path, ticket: str, *arguments: str) -> None:
         super().__init__(0, data_dir)
-        self.ticket, self.arguments, self.joins = ticket, arguments, True
+        self.ticket = ticket
+        self.arguments = arguments
+        self.joins = True
 
     def command(self) -> list[str]:
         ports = ["--dns-port", str(self.dns_port), "--quic-port", str(self.quic_port)]
@@ -37,7 +39,7 @@ class Newcomer(NodeProcess):
         )
 
     def says(self, line: str, since: int = 0) -> None:
-        wait_until(lambda: line in self.log()[since:] or not self.alive, f"it says {line!r}", 60)
+        wait_until(lambda: line in self.log()[since:] or not self.alive, f"the log contains {line!r}", 60)
         assert line in self.log()[since:], self.log()
 
 
@@ -67,7 +69,7 @@ def test_interrupted_join_resumes_as_the_same_member(home, tmp_path):
             newcomer.kill()
             assert len(home.node(1).roles()) <= 2
         newcomer.start()
-        wait_until(lambda: home.node(1).roles() == {1: "voter", 2: "voter"}, "it votes", 60)
+        wait_until(lambda: home.node(1).roles() == {1: "voter", 2: "voter"}, "the node is a voter", 60)
         newcomer.wait_ready(60)
         newcomer.says("node 2 is one of 2 voters")
         assert newcomer.request("GET", "/v1/kv/state/99").status == 200

@@ -35,11 +35,19 @@ def inject_faults(cluster: Cluster, history: HistoryOfKeys) -> None:
 
     def wait_for_progress() -> None:
         start = len(history.told)
-        wait_until(lambda: sum(one.outcome == "ok" for one in history.told[start:]) > 100, "they go on", 60)
+        wait_until(
+            lambda: sum(one.outcome == "ok" for one in history.told[start:]) > 100,
+            "the clients make progress",
+            60,
+        )
 
     def wait_for_another(victim: NodeProcess) -> None:
         others = [node for node in cluster if node is not victim]
-        wait_until(lambda: any(node.says("leader_id") == node.node_id for node in others), "one leads", 60)
+        wait_until(
+            lambda: any(node.says("leader_id") == node.node_id for node in others),
+            "another node is the leader",
+            60,
+        )
 
     for _ in range(max(1, round(SECONDS / 5))):
         wait_for_progress()
@@ -63,8 +71,10 @@ async def collect_changes(client: Client, start: int) -> list[Changes]:
 
 
 async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, client):
-    history, until = HistoryOfKeys([node.addr for node in cluster], seed=7), asyncio.Event()
-    first, numbers = (await client.kv_scan(count_only=True, limit=None)).revision, itertools.count()
+    history = HistoryOfKeys([node.addr for node in cluster], seed=7)
+    until = asyncio.Event()
+    first = (await client.kv_scan(count_only=True, limit=None)).revision
+    numbers = itertools.count()
 
     async def write_once() -> None:
         while not until.is_set():
@@ -91,24 +101,26 @@ def test_checker_detects_anomalies():
         return Told(1, 1, kind, b"k", called, called + 1, outcome, revision, **more)
 
     changes = [Changes(n, (Change("put", b"k", b"%d" % n),)) for n in (1, 2)]
-    put, swap = entry("put", 0, 1, wrote=b"1"), entry("cas", 4, 2, wrote=b"2", before=b"1")
+    put = entry("put", 0, 1, wrote=b"1")
+    swap = entry("cas", 4, 2, wrote=b"2", before=b"1")
     assert judge([put, entry("read", 2, 1, found=b"1"), swap], changes, 0) == []
-    assert judge([put], [*changes, changes[-1]], 0), "told twice"
+    assert judge([put], [*changes, changes[-1]], 0), "a duplicate watch event is detected"
     for wrong, *history in (
         ("a lost write", put, entry("read", 2, 1, found=b"")),
-        ("a read of the past", swap, entry("read", 6, 1, found=b"1")),
-        ("acknowledged, and not there", entry("put", 0, 3, wrote=b"3")),
-        ("refused, and written", entry("put", 0, 0, "refused", wrote=b"2")),
+        ("a stale read", swap, entry("read", 6, 1, found=b"1")),
+        ("an acknowledged write is missing", entry("put", 0, 3, wrote=b"3")),
+        ("a rejected write was applied", entry("put", 0, 0, "refused", wrote=b"2")),
         ("stale reads go back", entry("stale", 0, 2, stale=True), entry("stale", 2, 1, stale=True)),
-        ("less than its client had seen", entry("monotonic", 0, 1, stale=True, floor=2)),
-        ("swapped for another value", entry("cas", 0, 2, wrote=b"2", before=b"0")),
-        ("of a key that was absent", entry("txn", 0, 1, wrote=b"1", before=PRESENT)),
+        ("a read below the client's revision", entry("monotonic", 0, 1, stale=True, floor=2)),
+        ("a swap with the wrong precondition", entry("cas", 0, 2, wrote=b"2", before=b"0")),
+        ("a conditional write to an absent key", entry("txn", 0, 1, wrote=b"1", before=PRESENT)),
     ):
         assert judge(history, changes, 0), wrong
 
 
 async def test_counters_and_sessions_survive_a_failover(cluster, client):
-    counter, leader = Counter(client, b"n"), cluster.leader()
+    counter = Counter(client, b"n")
+    leader = cluster.leader()
     async with Session(client, 4_000) as session:
         await client.kv_put(b"lease/kept", b"", lease=session.lease)
         start = time.monotonic()
@@ -143,10 +155,10 @@ def test_a_key_is_a_txt_record(tmp_path):
         name = "port.web.kv.aspen.local"
         assert node.dig(name).rcode() == dns.rcode.NXDOMAIN
         assert node.request("PUT", "/v1/kv/dns/web/port", b"8080").status == 200
-        wait_until(lambda: texts(node.dig(name)) == ['"8080"'], "it shows")
+        wait_until(lambda: texts(node.dig(name)) == ['"8080"'], "the value is served")
         assert node.dig("web.kv.aspen.local").rcode() == dns.rcode.NOERROR
         assert node.request("PUT", "/v1/kv/dns/web/port", b"9090").status == 200
-        wait_until(lambda: b"9090" in node.dig(name, tcp=True).to_wire(), "the new one, over TCP")
-        wait_until(lambda: b"9090" in node.dig(name).to_wire(), "the new one, over UDP")
+        wait_until(lambda: b"9090" in node.dig(name, tcp=True).to_wire(), "the new value is served over TCP")
+        wait_until(lambda: b"9090" in node.dig(name).to_wire(), "the new value is served over UDP")
         assert node.request("DELETE", "/v1/kv/dns/web/port").status == 200
-        wait_until(lambda: node.dig(name).rcode() == dns.rcode.NXDOMAIN, "it is gone")
+        wait_until(lambda: node.dig(name).rcode() == dns.rcode.NXDOMAIN, "the name is removed")

@@ -47,21 +47,25 @@ def stranger(tmp_path):
 def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
     """No acknowledged write is lost, and no write waits for an election, which would take a minute here."""
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "50000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "60000"}
-    acknowledged, numbers = set(), itertools.count()
+    acknowledged = set()
+    numbers = itertools.count()
 
     def write():
-        number, start_s, targets = next(numbers), time.monotonic(), serving
+        number = next(numbers)
+        start_s = time.monotonic()
+        targets = serving
         status = targets[number % len(targets)].request("PUT", f"/v1/kv/load-{number}", b"v").status
         if status == 200:
             acknowledged.add(b"load-%d" % number)
-        assert status == 200 or time.monotonic() - start_s < RAFT_PROPOSE_MS / 1_000, "a write was forgotten"
+        assert status == 200 or time.monotonic() - start_s < RAFT_PROPOSE_MS / 1_000, "a write timed out"
 
     def wait_written():
         goal = len(acknowledged) + 20
-        wait_until(lambda: len(acknowledged) >= goal, "writes go on")
+        wait_until(lambda: len(acknowledged) >= goal, "writes make progress")
 
     with running(tmp_path, 1, profile="default", workers=0, settings=settings) as cluster:
-        nodes, serving = cluster.nodes, list(cluster)
+        nodes = cluster.nodes
+        serving = list(cluster)
         with meanwhile(write, write, write, pause_s=0.03):
             for size in (3, 5):
                 for n in (size - 1, size):
@@ -73,7 +77,9 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
                 cluster.wait_ready()
                 wait_written()
             assert cluster.leader() is nodes[0]
-            removed, serving = nodes[:2], nodes[2:]  # stop sending writes to the departing members
+            # Stop sending writes to the departing members.
+            removed = nodes[:2]
+            serving = nodes[2:]
             assert change(nodes[3], "change-membership", 3, 4, 5) == dict.fromkeys((3, 4, 5), "voter")
             wait_written()
         assert nodes[2].told("cluster", "check")["alike"] is True
@@ -91,7 +97,8 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
 def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "1000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "1200"}
     with running(tmp_path, 3, workers=0, settings=settings) as cluster:
-        leader, (other, removed) = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        (other, removed) = cluster.followers()
         removed.stop()
         shutil.copytree(removed.data_dir, tmp_path / "copy")
         cluster.restore()
@@ -202,7 +209,7 @@ def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
                 assert list(away.data_dir.glob("state-*"))
                 away.enter = None
                 away.start()
-            wait_until(lambda: member.roles() == THREE_VOTERS, "it votes again", 60)
+            wait_until(lambda: member.roles() == THREE_VOTERS, "the node is a voter again", 60)
             away.wait_ready()
             (folder,) = away.data_dir.glob("removed-*")
             assert away.says("former_data") == str(folder)

@@ -24,7 +24,8 @@ from tests.support.e2e.processes import wait_until
 from tests.support.state.real_node import real_node
 
 ROOT = Path(__file__).parents[2]
-ALERTS, ALERT_TESTS = ROOT / "deploy/prometheus/alerts.yml", Path(__file__).with_name("alerts_test.yml")
+ALERTS = ROOT / "deploy/prometheus/alerts.yml"
+ALERT_TESTS = Path(__file__).with_name("alerts_test.yml")
 RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
 DASHBOARD = ROOT / "deploy/grafana/aspen.json"
 ROW = re.compile(r"^\| `((?:aspen|process)_[a-z_]+)` \| (\w+) \| ([^|]*) \| [^|]+ \|$", re.MULTILINE)
@@ -38,7 +39,8 @@ class Scrape:
     def __init__(self, http_port: int) -> None:
         answer = http_request(http_port, "GET", "/metrics")
         assert answer.status == 200, answer.body
-        self.page, self.families = answer.body, list(text_string_to_metric_families(answer.body.decode()))
+        self.page = answer.body
+        self.families = list(text_string_to_metric_families(answer.body.decode()))
 
     def samples(self, name: str) -> list:
         return [each for family in self.families for each in family.samples if each.name == name]
@@ -93,7 +95,8 @@ def check_counters(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     wait_until(lambda: counted() == expected, "the UDP worker has published its counters", 30, 0.2)
     after = Scrape(http_port)
     for (transport, rcode), count in expected.items():
-        name, labels = "aspen_dns_response_seconds", {"transport": transport, "rcode": rcode}
+        name = "aspen_dns_response_seconds"
+        labels = {"transport": transport, "rcode": rcode}
         assert after(f"{name}_count", **labels) == after(f"{name}_bucket", **labels, le="+Inf") == count
         assert 0 < after(f"{name}_sum", **labels) < 5 * count
     for outcome in ("stored", "known", "older", "size"):
@@ -129,12 +132,14 @@ async def test_queries_are_counted_per_transport(tmp_path):
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
 def test_standalone_nat_relay_exports_the_documented_metrics(tmp_path):
-    chain, key, port = tmp_path / "chain", tmp_path / "key", free_port()
+    chain = tmp_path / "chain"
+    key = tmp_path / "key"
+    port = free_port()
     make = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost"
     subprocess.run([*make.split(), "-out", chain, "-keyout", key], check=True)
     options = "--open", "--tls-cert", chain, "--tls-key", key, "--admin-addr", f"{HOST}:{port}"
     with running_relay(tmp_path / "log", *options):
-        wait_until(lambda: is_listening(port), "it serves metrics")
+        wait_until(lambda: is_listening(port), "the NAT relay serves metrics")
         scrape = Scrape(port)
     relay_names = {name for name in DOCUMENTED if name.startswith(("process_", "aspen_tls_", "aspen_relay_"))}
     assert scrape.check_form() == relay_names - {"aspen_relay_connected"}
@@ -145,7 +150,8 @@ def test_leader_exports_follower_progress(cluster):
     leader = cluster.leader()
     port = leader.http_port
     for follower in cluster.followers():
-        peer, follower_scrape = str(follower.node_id), Scrape(follower.http_port)
+        peer = str(follower.node_id)
+        follower_scrape = Scrape(follower.http_port)
         wait_until(lambda peer=peer: Scrape(port)("aspen_raft_peer_lag_entries", peer=peer) == 0, "no lag")
         assert Scrape(port)("aspen_raft_peer_match_index", peer=peer) > 0
         assert follower_scrape.samples("aspen_raft_peer_match_index") == []

@@ -24,7 +24,10 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.releases import REPOSITORY, WITH_ROOT, released, tree_of
 from tests.support.state.state_member import Member as State
 
-KEY, START, APPLIED, LAST = b"k" * 32, 511, 700, 720
+KEY = b"k" * 32
+START = 511
+APPLIED = 700
+LAST = 720
 KEYS = {1: KEY, 2: b"l" * 32}
 
 # Programs for `run`. Each uses the API of the version that runs it.
@@ -99,7 +102,8 @@ def entry(index):
 def run(tree, program, data_dir, code=0):
     """Run a program with the modules of another version."""
     program = f"import os, pathlib; data_dir = pathlib.Path({str(data_dir)!r})\n{program}"
-    command, environment = [sys.executable, "-P", "-c", program], os.environ | {"PYTHONPATH": str(tree)}
+    command = [sys.executable, "-P", "-c", program]
+    environment = os.environ | {"PYTHONPATH": str(tree)}
     done = subprocess.run(command, env=environment, cwd=tree, capture_output=True, text=True, timeout=60)
     assert done.returncode == code, done.stderr
     return done
@@ -179,7 +183,8 @@ def test_interrupted_migration_restarts(release, tmp_path, monkeypatch):
 
     changing = {log_files: ("_write", "sync_directory"), storage: ("write_to", "put_schema")}
     for step in itertools.count(1):
-        calls, data_dir = itertools.count(1), shutil.copytree(release / "node", tmp_path / str(step))
+        calls = itertools.count(1)
+        data_dir = shutil.copytree(release / "node", tmp_path / str(step))
         with closing(Store.open(data_dir)) as store, monkeypatch.context() as patch, suppress(Interrupted):
             patch.setattr("aspen.limits.RAFT_LOG_RECORD_BYTES", 20_000)
             patch.setattr(storage, "RAFT_LOG_RECORD_BYTES", 20_000)

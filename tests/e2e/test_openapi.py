@@ -32,7 +32,8 @@ def octets(_context: object, value: object) -> object:
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # raised by schemathesis's dependencies
 def test_responses_conform_to_the_document(tmp_path):
     few = settings(max_examples=EXAMPLES, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
-    no_resolver, cases = {"ASPEN_DNS_SERVER_RESOLVERS": "127.0.0.1:9"}, []
+    no_resolver = {"ASPEN_DNS_SERVER_RESOLVERS": "127.0.0.1:9"}
+    cases = []
     with running(tmp_path, 1, settings=no_resolver) as (node,), requests.Session() as session:
         schema = schemathesis.openapi.from_url(f"{node.addr}/openapi.json").exclude(path_regex=EXCLUDED_PATHS)
         for operation, mode in product(schema.get_all_operations(), GenerationMode):

@@ -24,14 +24,20 @@ def has_discovered_all(node: NodeProcess, everyone: list[NodeProcess]) -> bool:
 
 @pytest.mark.parametrize("with_released", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_gossip_spreads_from_one_known_peer(tmp_path, with_released):
-    cluster, newcomer = Cluster(tmp_path, 3), NodeProcess(9, tmp_path / "newcomer")
+    cluster = Cluster(tmp_path, 3)
+    newcomer = NodeProcess(9, tmp_path / "newcomer")
     one, two, three = cluster
-    newcomer.peers, everyone = [two.as_peer], [*cluster, newcomer]
+    newcomer.peers = [two.as_peer]
+    everyone = [*cluster, newcomer]
     if with_released:
         one.tree = newcomer.tree = tree_of(tmp_path / "old", released)[1]
     with newcomer, started(cluster):
         newcomer.wait_answers()
-        wait_until(lambda: all(has_discovered_all(node, everyone) for node in everyone), "all hear all", 60)
+        wait_until(
+            lambda: all(has_discovered_all(node, everyone) for node in everyone),
+            "all nodes have discovered each other",
+            60,
+        )
         peers = peers_of(three)
         assert {key for key in peers if peers[key]["member"]} == {one.identity.z32, two.identity.z32}
         assert peers[one.identity.z32]["path"] == peers[two.identity.z32]["path"] == "direct"

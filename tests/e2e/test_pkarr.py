@@ -49,7 +49,8 @@ def test_every_shape_of_packet_resolves_under_every_origin(tmp_path):
 
 
 def test_unpublished_or_deleted_packet_cannot_be_replayed(cluster):
-    (one, two, three), identity = cluster, Identity.generate()
+    (one, two, three) = cluster
+    identity = Identity.generate()
     first = sign("first", identity=identity)
     assert (one.put(first).status, two.put(published(identity)).status) == (204, 204)
     for node in cluster:
@@ -58,7 +59,7 @@ def test_unpublished_or_deleted_packet_cannot_be_replayed(cluster):
         assert (answer.status, answer.json["error"]) == (409, "older")
     second = sign("second", identity=identity)
     assert three.put(second).status == 204
-    cluster.wait_each(lambda node: node.resolves(second), "has the new one")
+    cluster.wait_each(lambda node: node.resolves(second), "serves the new packet")
     assert two.request("DELETE", f"/v1/packets/{second.z32}").status == 204
     for node in cluster:
         wait_until(lambda node=node: is_absent(node, second), f"{node} has it deleted")
@@ -72,8 +73,12 @@ class Watcher(threading.Thread):
 
     def __init__(self, nodes: list[NodeProcess], path: str) -> None:
         super().__init__(daemon=True)
-        self.nodes, self.path, self.stopping = nodes, path, False
-        self.ids, self.events, self.statuses = [], [], []
+        self.nodes = nodes
+        self.path = path
+        self.stopping = False
+        self.ids = []
+        self.events = []
+        self.statuses = []
         self.start()
 
     def run(self) -> None:
@@ -115,7 +120,9 @@ def test_packets_and_tombstones_expire(tmp_path):
     settings = {"ASPEN_PKARR_RETENTION_SECS": "3", "ASPEN_PKARR_TOMBSTONE_SECS": "4"}
     with running(tmp_path, 1, settings=settings) as (node,):
         watcher = Watcher([node], "/v1/packets/watch/all?from=0")
-        renewed, abandoned, deleted = sign("kept"), sign("left"), sign("deleted")
+        renewed = sign("kept")
+        abandoned = sign("left")
+        deleted = sign("deleted")
         assert [node.put(packet).status for packet in (renewed, abandoned, deleted)] == [204] * 3
         assert node.request("DELETE", f"/v1/packets/{deleted.z32}").status == 204
 
@@ -123,9 +130,11 @@ def test_packets_and_tombstones_expire(tmp_path):
             assert node.put(renewed).status == 204  # keep republishing the same packet
             return node.request("GET", f"/v1/packets/{packet.z32}").status == 404
 
-        wait_until(lambda: removed(abandoned) and watcher.heard("expired", abandoned.z32), "it expires", 30)
+        wait_until(
+            lambda: removed(abandoned) and watcher.heard("expired", abandoned.z32), "the packet expires", 30
+        )
         assert (node.resolves(renewed), is_absent(node, abandoned)) == (True, True)
-        wait_until(lambda: removed(deleted), "the tombstone goes too", 30)
+        wait_until(lambda: removed(deleted), "the tombstone expires", 30)
         assert watcher.heard("expired", renewed.z32) == watcher.heard("expired", deleted.z32) == []
         # An expired packet is accepted again.
         assert (node.put(abandoned).status, node.resolves(abandoned)) == (204, True)
@@ -134,12 +143,13 @@ def test_packets_and_tombstones_expire(tmp_path):
 
 @pytest.mark.long
 def test_watch_is_exactly_once_across_node_kills(cluster):
-    mine, other = Identity.generate(), Identity.generate()
+    mine = Identity.generate()
+    other = Identity.generate()
     start = cluster.wait_caught_up() + 1
     nodes = [cluster.leader(), *cluster.followers()]
     one = Watcher(nodes, f"/v1/packets/watch?key={mine.z32}&from={start}")
     every = Watcher(nodes[::-1], f"/v1/packets/watch/all?from={start}")
-    wait_until(lambda: one.ids and every.ids, "both watch", 30)
+    wait_until(lambda: one.ids and every.ids, "both watchers are connected", 30)
     statuses: dict[int, int | None] = {}
     for number in range(45):
         packet = sign(str(number), identity=mine)
@@ -155,7 +165,11 @@ def test_watch_is_exactly_once_across_node_kills(cluster):
     acknowledged = [timestamp_us for timestamp_us, status in statuses.items() if status == 204]
     assert len(acknowledged) > 20
     for watcher in (one, every):
-        wait_until(lambda w=watcher: acknowledged[-1] in w.heard("stored", mine.z32), "it heard the last", 30)
+        wait_until(
+            lambda w=watcher: acknowledged[-1] in w.heard("stored", mine.z32),
+            "the watcher received the last write",
+            30,
+        )
         watcher.stop()
     timestamps = one.heard("stored", mine.z32)
     assert set(acknowledged) <= set(timestamps) <= statuses.keys()  # no event is lost or invented
@@ -174,13 +188,19 @@ def test_peers_are_discovered_once_the_pkarr_relay_is_back(single, tmp_path):
     relay.kill()
     try:
         strangers.node(1).start()
-        wait_until(lambda: "pkarr_publish_failed" in strangers.node(1).log(), "the relay is missed", 30)
+        wait_until(
+            lambda: "pkarr_publish_failed" in strangers.node(1).log(),
+            "publishing to the pkarr relay fails",
+            30,
+        )
         single.restore()
         assert strangers.node(1).alive
         strangers.restore()
         for node in strangers:
             key = node.identity.z32
-            wait_until(lambda key=key: relay.request("GET", f"/{key}").status == 200, "it is published", 30)
+            wait_until(
+                lambda key=key: relay.request("GET", f"/{key}").status == 200, "the packet is published", 30
+            )
             packet = SignedPacket.parse(node.identity.endpoint_id, relay.request("GET", f"/{key}").body)
             assert EndpointInfo.of_packet(packet) == EndpointInfo(((node.host, node.quic_port),))
             assert texts(relay.dig(f"_iroh.{key}.aspen.local")) == [f'"addr={node.host}:{node.quic_port}"']

@@ -26,7 +26,8 @@ class Disk:
     """An ext4 file system in a file."""
 
     def __init__(self, folder):
-        self.path, self._image = folder / "disk", folder / "image"
+        self.path = folder / "disk"
+        self._image = folder / "image"
         self.path.mkdir()
         tool("mkfs.ext4", "-q", self._image, "512M")
         self.mount()

@@ -66,7 +66,8 @@ def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
     """The CA validates by DNS. A name and its wildcard put two challenges in one RRset."""
     ((create_token, *scripts),) = blocks_for(request).values()
     (script,) = (each for each in scripts if f"\n{program} " in each)
-    zone, node = "example.com", cluster.leader()
+    zone = "example.com"
+    node = cluster.leader()
     node.request("DELETE", f"/v1/zones/{zone}")  # left over from the other client
     node.told("zone", "create", zone, "--ns", NS)
     script = with_token(node, tmp_path, create_token.replace("certificates", program), script)
@@ -95,7 +96,8 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
     script = with_token(cluster.leader(), tmp_path, create_token, script)
     cluster.leader().told("zone", "defaults", "--ns", NS)
     (tmp_path / "zones").mkdir()
-    zone, https = "example.org", {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."}
+    zone = "example.org"
+    https = {"svcparams": {"alpn": ["h2", "h3"]}, "svcpriority": 1, "targetname": "."}
     records = {
         "": [
             {"type": "ALIAS", "value": f"mail.{zone}."},
@@ -129,7 +131,8 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
 @needs("external-dns")
 def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     ((create_token, script),) = blocks_for(request).values()
-    zone, node = "example.net", cluster.leader()
+    zone = "example.net"
+    node = cluster.leader()
     node.told("zone", "create", zone, "--ns", NS, "--record", "own 60 A 192.0.2.1")
     script = with_token(node, tmp_path, create_token, script)
 

@@ -18,17 +18,18 @@ TOKEN = "e2e-token-0b1946ac92492d23"
 
 
 def test_node_locks_its_data_stops_cleanly_and_restarts(single, node):
-    packet, session = sign("kept=yes"), node.pid
+    packet = sign("kept=yes")
+    session = node.pid
     with closing(StatusPage.open(node.data_dir / "status.page")) as page:
         assert page.worker_count == len(node.workers_alive()) == 1
         generation = page.generation
         assert node.put(packet).status == 204
-        wait_until(lambda: page.generation > generation, "the status page tells of the change")
+        wait_until(lambda: page.generation > generation, "the status page reflects the change")
     assert node.request("PUT", "/v1/kv/kept", b"yes").status in (200, 201, 204)
     second = subprocess.run(node.command(), env=node.environment(), capture_output=True, timeout=60)
     output = (second.stderr + second.stdout).decode()
     assert second.returncode != 0
-    assert str(node.pid) in output, "a second start is told who holds the data"
+    assert str(node.pid) in output, "a second process names the owner of the lock"
     assert "Traceback" not in output
     assert node.ready()
     assert node.stop() == 0
@@ -65,7 +66,9 @@ def test_a_killed_worker_is_replaced(node):
 
 @pytest.mark.long
 def test_ctrl_c_stops_the_dev_cluster(tmp_path):
-    ports, log_path, data_dir = own_ports(), tmp_path / "dev.log", tmp_path / "dev"
+    ports = own_ports()
+    log_path = tmp_path / "dev.log"
+    data_dir = tmp_path / "dev"
     command = [*ASPEN, "dev", "--nodes", "3", "--profile", "lan", "--data-dir", data_dir]
     command += [f"--{use}-port={port}" for use, port in ports.items()]
     environment = without_settings() | {"ASPEN_IROH_ENABLE_MDNS": "false"}
@@ -117,7 +120,8 @@ def test_no_secret_is_in_any_log(cluster, monkeypatch):
     assert node.put(sign("debug=on")).status in (204, 503)
     assert node.stop() == 0
     for each in cluster:
-        text, secret_key = each.log(), (each.data_dir / "identity.key").read_text().strip()
+        text = each.log()
+        secret_key = (each.data_dir / "identity.key").read_text().strip()
         assert text
         for secret in (COOKIE, TOKEN, each.identity.seed.hex(), secret_key):
             assert secret not in text

@@ -57,7 +57,8 @@ def test_member_is_profiled_through_another_member(cluster):
         fields = Path(f"/proc/{other.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / 100
 
-    before_s, report = cpu_s(), json.loads(while_busy(other, entry_node, "--node 2 --seconds 1 --json"))
+    before_s = cpu_s()
+    report = json.loads(while_busy(other, entry_node, "--node 2 --seconds 1 --json"))
     assert report["seconds"] >= 1
     assert "worker 1" in report["cpu"]
     assert report["cpu"]["node"] <= cpu_s() - before_s + 0.02  # the CPU time is the profiled node's
@@ -65,10 +66,12 @@ def test_member_is_profiled_through_another_member(cluster):
     assert "node 99 is not a member" in profile(entry_node, "--node 99", code=3)
     with ThreadPoolExecutor() as pool:  # a node allows one profile at a time
         pool.submit(wait_until, lambda: take(other, seconds=60) == 200, "a long profile")
-        wait_until(lambda: take(other, seconds=0.1) == 503, "it is busy", 30, 0.2)
+        wait_until(lambda: take(other, seconds=0.1) == 503, "the profiler is busy", 30, 0.2)
         assert take(entry_node, seconds=0.1, node_id=2) == 503
         wait_until(
-            lambda: b"aspen-profile/1" not in entry_node.request("GET", "/metrics").body, "it hangs up", 10
+            lambda: b"aspen-profile/1" not in entry_node.request("GET", "/metrics").body,
+            "the profiling connection is closed",
+            10,
         )
         other.kill()
     assert "can't profile node 2: " in profile(entry_node, "--node 2", code=4)
@@ -76,7 +79,8 @@ def test_member_is_profiled_through_another_member(cluster):
 
 async def test_non_members_cannot_request_a_profile(tmp_path):
     async with asyncio.timeout(120), real_node(tmp_path) as node:
-        key, cluster_id = node.identity.endpoint_id, node.consensus.cluster_id
+        key = node.identity.endpoint_id
+        cluster_id = node.consensus.cluster_id
         async with visitor(key, node.quic_address, "aspen-profile/1", 2, cluster_id, cookie=COOKIE) as other:
             with pytest.raises(ConnectionError):  # the cluster secret alone is not enough
                 await other.channel.open_stream(key)

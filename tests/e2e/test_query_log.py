@@ -17,7 +17,9 @@ def test_queries_are_logged_and_counted_by_zone(tmp_path, workers):
         for _ in range(10):
             dns_query(node.dns_port, "aspen.local", "SOA")
             dns_query(node.dns_port, "nothing.aspen.local", "A", tcp=True)
-        wait_until(lambda: file.exists() and len(file.read_text().splitlines()) == 10, "ten lines", 30)
+        wait_until(
+            lambda: file.exists() and len(file.read_text().splitlines()) == 10, "ten queries are logged", 30
+        )
         lines = [json.loads(line) for line in file.read_text().splitlines()]
         logged = {(line["transport"], line["name"], line["type"], line["rcode"]) for line in lines}
         by_udp = ("udp", "aspen.local.", "SOA", "NOERROR")

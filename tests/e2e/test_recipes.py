@@ -87,7 +87,8 @@ class Holders:
 
 @pytest.mark.long
 async def test_mutual_exclusion_holds_under_pauses_and_kills(cluster):
-    nodes, holders = [node.addr for node in cluster], Holders()
+    nodes = [node.addr for node in cluster]
+    holders = Holders()
     async with asyncio.TaskGroup() as group:
         for n in range(3):  # each prefers a different node
             group.create_task(holders.listen(await holders.start(nodes[n:] + nodes[:n])))
@@ -122,13 +123,14 @@ async def test_mutual_exclusion_holds_under_pauses_and_kills(cluster):
                     process.kill()
     for what in ("lock", "office"):
         tokens = [held.token for held in sorted(holders.told) if held.what == what]
-        assert tokens == sorted(tokens), "one had it again after another"
+        assert tokens == sorted(tokens), "a fencing token went backwards"
         assert len({(held.token, held.pid) for held in holders.told if held.what == what}) == len(set(tokens))
 
 
 @pytest.mark.long
 async def test_barrier_releases_full_groups_only(cluster):
-    arrivals, addrs = [], [node.addr for node in cluster]
+    arrivals = []
+    addrs = [node.addr for node in cluster]
     leader = await asyncio.to_thread(cluster.leader)
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(Client(addrs)) for _ in range(2)]
@@ -140,7 +142,7 @@ async def test_barrier_releases_full_groups_only(cluster):
                 if arrivals.count(3) == 1:
                     os.kill(leader.pid, signal.SIGSTOP)
                 await Barrier(session, b"barrier", 4).wait()
-                assert arrivals.count(lap) == 4, "it opened before all had come"
+                assert arrivals.count(lap) == 4, "the barrier opened early"
 
         try:
             async with asyncio.timeout(60):
@@ -166,7 +168,7 @@ async def test_dead_session_releases_its_holdings_when_its_lease_expires(turn_cl
             turn_clock(0.2)
             await client.kv_scan(b"dead/")  # yield to the node
         assert await asyncio.wait_for(candidate, 30) > term
-        assert time.monotonic() >= lives_until, "not while its lease may live"
+        assert time.monotonic() >= lives_until, "leadership passed on before the lease expired"
         assert (await Election(session, b"dead/office").leader()).value == b"two"
         (held,), (waiting,) = await asyncio.wait((second, third), return_when=asyncio.FIRST_COMPLETED)
         assert (await Lock(session, b"dead/lock").holder()).create_revision == held.result() > token
@@ -174,7 +176,7 @@ async def test_dead_session_releases_its_holdings_when_its_lease_expires(turn_cl
         assert await waiting > held.result()
         parties.append(asyncio.create_task(Barrier(session, b"dead/barrier", 3).wait()))
         await wait_for_key_count(2, client, b"dead/barrier/at/")
-        assert not (await asyncio.wait(parties, timeout=0.1))[0], "two living ones are not three"
+        assert not (await asyncio.wait(parties, timeout=0.1))[0], "the dead session must not count as a party"
         await asyncio.wait_for(asyncio.gather(*parties, Barrier(session, b"dead/barrier", 3).wait()), 30)
 
 
@@ -186,7 +188,8 @@ async def test_watches_do_not_exhaust_the_connection_pool(client):
 
 
 async def test_tasks_of_one_session_hold_a_lock_in_turn(session):
-    shared, seen = Lock(session, b"tasks"), []
+    shared = Lock(session, b"tasks")
+    seen = []
 
     async def work(lock: Lock) -> None:
         async with lock as token:
@@ -232,7 +235,7 @@ async def test_cancelled_waiter_leaves_the_queue(client, session):
         await lock.acquire()
         await other.abandon()
         await lock.release()
-        assert await lock.holder() is None, "let go before its lease has ended"
+        assert await lock.holder() is None, "the lock is released before the lease expires"
 
 
 async def test_unrelated_keys_do_not_block_a_lock(client, session):

@@ -34,7 +34,7 @@ def split(tmp_path):
         with one.paused(), two.paused():
             recover(recovered)
         cluster.nodes.remove(recovered)
-        wait_until(lambda: one.request("PUT", "/v1/kv/kept", b"1").status == 200, "a write")
+        wait_until(lambda: one.request("PUT", "/v1/kv/kept", b"1").status == 200, "a write succeeds")
         with recovered:
             recovered.wait_ready()
             yield cluster
@@ -42,9 +42,10 @@ def split(tmp_path):
 
 @pytest.mark.long
 def test_a_majority_outlasts_a_leader_outage(split):
-    leader, [follower] = split.leader(), split.followers()
+    leader = split.leader()
+    [follower] = split.followers()
     leader.stop()
-    wait_until(lambda: "member_recovered_elsewhere" in follower.log(), "it is told that it was removed")
+    wait_until(lambda: "member_recovered_elsewhere" in follower.log(), "the follower learns of the recovery")
     split.restore()
     assert "this node was removed" not in follower.log()
     assert follower.read("kept") == (200, b"1")

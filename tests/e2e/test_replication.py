@@ -50,11 +50,17 @@ def test_put_reaches_dns_on_all_nodes_within_100_ms(cluster):
         acknowledged = time.monotonic()
         assert node.resolves(packet)
         for member in cluster:
-            wait_until(partial(member.resolves, packet), f"{member} answers what {node} got", poll_s=0.002)
+            wait_until(
+                partial(member.resolves, packet), f"{member} serves the packet sent to {node}", poll_s=0.002
+            )
         return time.monotonic() - acknowledged <= 0.100
 
     for node in cluster:
-        wait_until(lambda node=node: all(map(propagates_in_time, [node] * 5)), "five in a row are soon", 60)
+        wait_until(
+            lambda node=node: all(map(propagates_in_time, [node] * 5)),
+            "five PUTs in a row propagate in time",
+            60,
+        )
 
 
 def test_every_node_serves_the_most_recent_packet_over_both_relay_paths(cluster):
@@ -70,14 +76,16 @@ def test_every_node_serves_the_most_recent_packet_over_both_relay_paths(cluster)
         assert node.put(newer).status == 204  # republishing is not a conflict
         assert node.resolves(newer)
         for path, kind in kinds.items():
-            answer, head = node.request("GET", path), node.request("HEAD", path)
+            answer = node.request("GET", path)
+            head = node.request("HEAD", path)
             assert (answer.status, answer.body, head.status, head.body) == (200, newer.payload, 200, b"")
             assert answer.headers["content-type"] == f"application/{kind}"
 
 
 @pytest.mark.parametrize("tcp", [False, True])
 def test_an_independent_decoder_accepts_every_answer(cluster, packet, tcp):
-    dig, below = partial(cluster.nodes[2].dig, tcp=tcp), f"{packet.z32}.aspen.local."
+    dig = partial(cluster.nodes[2].dig, tcp=tcp)
+    below = f"{packet.z32}.aspen.local."
     for key, data in RECORDS.items():
         owner, rtype = key.split()
         answer = dig(f"{owner}.{below}".removeprefix("@."), rtype)

@@ -45,7 +45,7 @@ def write(secret: Path, *lines: str) -> None:
 def reload(node: NodeProcess, says: str = "configuration_reloaded") -> None:
     before = node.log().count(says)
     os.kill(node.pid, signal.SIGHUP)
-    wait_until(lambda: node.log().count(says) > before, f"{node} says: {says}")
+    wait_until(lambda: node.log().count(says) > before, f"{node} logs {says}")
 
 
 @pytest.mark.long
@@ -75,7 +75,9 @@ def test_cluster_secret_is_rotated_under_load(tmp_path):
         write(files[2], COOKIE)
         last.stop()
         last.start()
-        wait_until(lambda: refusals(cluster.nodes[0], "wrong_cookie") > 0, "the old cookie is refused", 40)
+        wait_until(
+            lambda: refusals(cluster.nodes[0], "wrong_cookie") > 0, "the old cluster secret is rejected", 40
+        )
         write(files[2], NEW_COOKIE)
         last.stop()
         last.start()
@@ -101,8 +103,12 @@ def test_admin_token_is_reloaded_and_invalid_changes_are_ignored(tmp_path):
         return [token for token, answer in responses.items() if answer.status == 200]
 
     node = NodeProcess(1, tmp_path / "node")
-    new, old, short = "the-token-to-come-e2e", "the-token-of-old-e2e", "short"
-    node.init, file, toml = True, give_file(node, "admin_token_file", old), node.data_dir / "aspen.toml"
+    new = "the-token-to-come-e2e"
+    old = "the-token-of-old-e2e"
+    short = "short"
+    node.init = True
+    file = give_file(node, "admin_token_file", old)
+    toml = node.data_dir / "aspen.toml"
     with node:
         node.wait_ready()
         assert accepted_tokens() == [old]
@@ -126,21 +132,25 @@ def wait_for_new_key(cluster: Cluster, node: NodeProcess, key: str) -> None:
     def as_seen_by(other: NodeProcess) -> list[str]:
         return [each["endpoint_id"] for each in other.says("members", ()) if each["node_id"] == node.node_id]
 
-    wait_until(lambda: node.says("endpoint_id") == key, "it has its new key", 60)
+    wait_until(lambda: node.says("endpoint_id") == key, "the node uses its new key", 60)
     cluster.wait_ready()
-    wait_until(lambda: all(as_seen_by(other) == [key] for other in cluster), "all know it", 60)
+    wait_until(
+        lambda: all(as_seen_by(other) == [key] for other in cluster), "all members know the new key", 60
+    )
 
 
 @pytest.mark.long
 def test_identity_keys_rotate_online_and_old_keys_are_rejected(cluster, tmp_path):
-    (first, second), leader = cluster.followers(), cluster.leader()
+    (first, second) = cluster.followers()
+    leader = cluster.leader()
     for node in (first, leader):
         with background_writes([other for other in cluster if other is not node]) as outcomes:
             completed = run_aspen("cluster", "rotate-identity", "--addr", node.addr, "--json", check=True)
             outcomes.wait_for_more(2)
         # A leader change can leave an outcome unknown.
         assert set(outcomes) - {"outcome_unknown"} == {"written"}
-        rotation, key_file = json.loads(completed.stdout), node.data_dir / "identity.key"
+        rotation = json.loads(completed.stdout)
+        key_file = node.data_dir / "identity.key"
         assert (rotation["node_id"], rotation["was"]) == (node.node_id, node.identity.z32)
         assert Identity.load(key_file).z32 == rotation["becomes"] != rotation["was"]
         assert key_file.stat().st_mode & 0o777 == 0o600
@@ -159,5 +169,5 @@ def test_identity_keys_rotate_online_and_old_keys_are_rejected(cluster, tmp_path
     thief.peers = [f"{leader.node_id}@{rotation['becomes']}@{leader.host}:{leader.quic_port}"]
     before = refusals(leader, "removed")
     with thief:
-        wait_until(lambda: refusals(leader, "removed") > before, "the thief is refused", 40)
+        wait_until(lambda: refusals(leader, "removed") > before, "the old key is rejected", 40)
         assert not thief.ready()

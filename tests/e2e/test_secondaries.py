@@ -68,7 +68,10 @@ def replicate(
             secondary.wait_serial(new_serial)
     ours = contents_at(primary.port)
     assert [contents_at(secondary.port) == ours for secondary in secondaries] == [True] * len(secondaries)
-    wait_until(lambda: primary.log().count("form=IXFR") == len(changes) * len(secondaries), "all by IXFR")
+    wait_until(
+        lambda: primary.log().count("form=IXFR") == len(changes) * len(secondaries),
+        "all changes were sent by IXFR",
+    )
     return contents
 
 
@@ -102,12 +105,16 @@ def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(prima
     assert len(replicate(primary, secondaries, call(primary, "POST")["serial"], changes)) > 3 * len(unsigned)
     assert secondaries[0].log().count("incremental validation successful") == len(changes)
     assert [zone["signed"] for zone in call(primary, "GET", "")["zones"]] == [True]
-    before, downtime_s = call(primary, "GET"), 30 * 86_400
+    before = call(primary, "GET")
+    downtime_s = 30 * 86_400
     assert before["signed"]
     assert before["expires_at_ms"] < (time.time() + downtime_s) * 1_000
     primary.stop()
     primary.start(clock_shift_s=downtime_s)
-    wait_until(lambda: call(primary, "GET")["renews_at_ms"] > (time.time() + downtime_s) * 1_000, "renewed")
+    wait_until(
+        lambda: call(primary, "GET")["renews_at_ms"] > (time.time() + downtime_s) * 1_000,
+        "the signatures are renewed",
+    )
     after = call(primary, "GET")
     assert (after["serial"] > before["serial"], after["ds"]) == (True, before["ds"])
 
@@ -158,7 +165,9 @@ class CuttingProxy(socketserver.ThreadingTCPServer):
 
     def __init__(self, primary: ZonePrimary) -> None:
         super().__init__((HOST, 0), socketserver.BaseRequestHandler)
-        self.primary, self.left, self.has_cut = primary, sys.maxsize, threading.Event()
+        self.primary = primary
+        self.left = sys.maxsize
+        self.has_cut = threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def finish_request(self, client: Any, _address: Any) -> None:
@@ -185,7 +194,7 @@ def test_interrupted_transfer_leaves_the_secondary_intact(kind, primary, stack, 
     proxy.left = 20_000
     nsupdate(primary.port, "\n".join(f"add many-{i}.{ZONE} A 192.0.2.1" for i in range(1_200)), "-v")
     assert proxy.has_cut.wait(60)
-    assert contents_at(secondary.port) == before, "with its SOA"
+    assert contents_at(secondary.port) == before, "the zone and its SOA are unchanged"
     primary.start(secondary.address)
     secondary.wait_serial(2)
     after = contents_at(secondary.port)

@@ -23,7 +23,8 @@ def single_node(folder, host: str, **settings: str):
     node = NodeProcess(1, folder / "node", cookie=f"e2e-security-{os.urandom(8).hex()}")
     command = [*node.command(), "--init"]
     command[command.index("--http-addr") + 1] = f"{host}:{node.http_port}"
-    node.command, node.settings = lambda: command, settings
+    node.command = lambda: command
+    node.settings = settings
     with node:
         node.wait_ready()
         yield node
@@ -60,7 +61,9 @@ async def test_peer_protocols_reject_a_wrong_cluster_secret(node, alpn):
 
 async def test_replayed_handshake_is_rejected(node):
     """All datagrams of a successful connection are replayed from another socket."""
-    key, target, captured = node.identity.endpoint_id, (HOST, node.quic_port), []
+    key = node.identity.endpoint_id
+    target = (HOST, node.quic_port)
+    captured = []
 
     class Tap(asyncio.DatagramProtocol):
         def datagram_received(self, data: bytes, sender) -> None:
@@ -71,9 +74,9 @@ async def test_replayed_handshake_is_rejected(node):
 
     tap, _ = await asyncio.get_running_loop().create_datagram_endpoint(Tap, local_addr=(HOST, 0))
     async with visitor(key, tap.get_extra_info("sockname"), "aspen-gossip/1", cookie=node.cookie) as friend:
-        await until(lambda: friend.channel.dial(key) and friend.paths(), "the friend is let in")
+        await until(lambda: friend.channel.dial(key) and friend.paths(), "the authorized peer is connected")
     z32 = friend.identity.z32
-    await until(lambda: not peers(node).get(z32), "the friend has gone")
+    await until(lambda: not peers(node).get(z32), "the authorized peer has disconnected")
     tap.close()
     with socket.socket(type=socket.SOCK_DGRAM) as elsewhere:
         elsewhere.connect(target)

@@ -36,12 +36,13 @@ class Registration(ForkedAspen):
         environment = os.environ | {"ASPEN_ADDR": ",".join(node.addr for node in cluster)}
         output.touch()
         super().__init__(command, environment, stdout=output, stderr=output.with_suffix(".log"))
-        self._output, self._read = output, count()
+        self._output = output
+        self._read = count()
 
     def said(self) -> dict[str, object]:
         """Wait for the next line of output and return it as JSON."""
         at = next(self._read)
-        wait_until(lambda: self._output.read_text().count("\n") > at, "it says more")
+        wait_until(lambda: self._output.read_text().count("\n") > at, "the process prints another line")
         return json.loads(self._output.read_text().splitlines()[at])
 
     def end(self, by: int = signal.SIGTERM) -> None:
@@ -126,7 +127,8 @@ def test_answers_rotate_and_are_the_same_by_tcp(node):
         assert node.request("PUT", f"/v1/services/many/i{address[-1]}?ttl_ms=60000", body).status == 200
     for tcp in (False, True):
         wait_until(
-            lambda tcp=tcp: texts(node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp), "A") == addresses, "all"
+            lambda tcp=tcp: texts(node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp), "A") == addresses,
+            "all addresses are served",
         )
     replies = [node.dig(f"many.{SERVICE_DOMAIN}", "A", tcp=tcp) for tcp in (False, True) * 40]
     for reply in replies:
@@ -137,7 +139,7 @@ def test_answers_rotate_and_are_the_same_by_tcp(node):
 @pytest.mark.long
 def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, register):
     twins = [register(single, f"twin --address {address}") for address in (ONE, TWO)]
-    assert str(twins[0].pid) in twins[0].said()["id"], "without an id, each has an instance of its own"
+    assert str(twins[0].pid) in twins[0].said()["id"], "the default instance ID is unique per process"
     wait_for(single, "twin", ONE, TWO)
     twins[0].kill()
     first = register(single, f"shop --id a --address {ONE}")
@@ -149,16 +151,21 @@ def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, 
     twins[1].end()
     wait_for(single, "twin")
     first.kill()
-    assert wait_until(lambda: {(*answer(single.nodes[0], "shop"),)} - {(ONE,)}, "it changes") == {(TWO,)}
+    assert wait_until(lambda: {(*answer(single.nodes[0], "shop"),)} - {(ONE,)}, "the address changes") == {
+        (TWO,)
+    }
     assert second.said()["passing"] is True
     second.end(signal.SIGHUP)
-    assert register(single, f"shop --id a --address {THREE}").said()["passing"] is True, "it needn't wait"
+    assert register(single, f"shop --id a --address {THREE}").said()["passing"] is True, (
+        "a released instance is taken over immediately"
+    )
     wait_for(single, "shop", THREE)
 
 
 @pytest.mark.long
 def test_instances_survive_an_unreachable_node_and_a_failover(cluster, register):
-    leader, (paused, other) = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    (paused, other) = cluster.followers()
     register([paused, leader, other], f"api --id a --address {ONE}")
     wait_for(cluster, "api", ONE)
     with paused.paused():
@@ -180,7 +187,7 @@ def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
     text = (DEPLOYED / "prometheus.yml").read_text().replace("15s", "1s") + indent(part, "  ")
     text = text.replace("/etc/prometheus/aspen-token", str(tmp_path / "token"))
     text = text.replace("relay.example:3341", f"{HOST}:{third.http_port}")
-    assert text.count(".example") == 3, "this test asks no other machine"
+    assert text.count(".example") == 3, "this test must not contact other machines"
     for number, node in enumerate((first, second), start=1):
         text = text.replace(f"http://node-{number}.example:8080", node.addr)
     (tmp_path / "prometheus.yml").write_text(text)

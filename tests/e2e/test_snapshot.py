@@ -23,7 +23,8 @@ CANARY = Identity.generate()
 @pytest.fixture(scope="module")
 def short_log_cluster(tmp_path_factory):
     """Yield three nodes that compact their logs aggressively."""
-    base, settings = tmp_path_factory.mktemp("forgetful"), {"ASPEN_LOG_KEEP_ENTRIES": "20"}
+    base = tmp_path_factory.mktemp("forgetful")
+    settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     with running(base, 3, settings=settings, enter=with_limits(RAFT_COMPACT_ENTRIES=32)) as cluster:
         yield cluster
 
@@ -36,7 +37,9 @@ class LaggingFollower:
 
     def __init__(self, cluster):
         cluster.restore()
-        self.cluster, self.leader, self.node = cluster, cluster.leader(), cluster.followers()[0]
+        self.cluster = cluster
+        self.leader = cluster.leader()
+        self.node = cluster.followers()[0]
         self.before, self.after = (sign(f"canary={when}", identity=CANARY) for when in ("before", "after"))
         self.packets = [*(sign(f"n={n}") for n in range(100)), self.after]
         self._write("PUT", self.before.path, self.before.payload)
@@ -44,7 +47,7 @@ class LaggingFollower:
         self._log_start = len(self.node.log())
 
     def _write(self, *request):
-        wait_until(lambda: self.leader.request(*request).status in (200, 204), "it is stored, whoever leads")
+        wait_until(lambda: self.leader.request(*request).status in (200, 204), "the write succeeds")
 
     def miss(self, megabytes=0):
         for number in range(megabytes):
@@ -88,7 +91,8 @@ def test_lagging_node_receives_a_snapshot(short_log_cluster):
 
 @pytest.mark.long
 def test_dns_is_uninterrupted_by_a_snapshot_install(short_log_cluster):
-    lag, answers = LaggingFollower(short_log_cluster), []
+    lag = LaggingFollower(short_log_cluster)
+    answers = []
     wait_until(lambda: lag.node.resolves(lag.before), "the worker answers")
     workers = lag.node.workers_alive()
     with meanwhile(lambda: answers.append(tuple(texts(lag.node.dig(lag.before.name())))), pause_s=0.01):

@@ -42,7 +42,8 @@ def test_dropped_connections_lose_no_writes(tmp_path):
             node.enter = partial(offers_lead_to, wire.port)
         stack.enter_context(started(cluster))
         wait_until(all_use_tcp, "all reach each other by TCP")
-        leader, follower = cluster.leader(), cluster.followers()[0]
+        leader = cluster.leader()
+        follower = cluster.followers()[0]
         term = leader.status()["term"]
         assert b"\naspen_tcp_connections 2.0\n" in leader.request("GET", "/metrics").body
         with repeated(increment, pause_s=0) as increments, repeated(write) as written:

@@ -60,7 +60,8 @@ def test_every_transport_answers(encrypted, address):
 def test_transfers_and_consistent_reads_on_every_transport(encrypted, address):
     """See RFC 9103 for transfers over TLS, and RFC 9250 §5.3.3 for transfers over QUIC."""
     node, ports = encrypted
-    name, packet = f"example{len(address)}.com", sign("relay=https://relay.example./")
+    name = f"example{len(address)}.com"
+    packet = sign("relay=https://relay.example./")
     zone = {
         "name": name,
         "nameservers": ["ns1"],
@@ -115,7 +116,7 @@ def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
         sections = [configure_acme(node, pebble) for node in cluster]
         ports = [section[kind] for section in sections for kind in ("port", "dot_port")]
         with started(cluster):
-            wait_until(lambda: all(map(is_issued, ports)), "all nodes serve it", 60)
+            wait_until(lambda: all(map(is_issued, ports)), "all nodes serve the certificate", 60)
             (issued,) = set(map(served_certificate, ports))
             cluster.wait_same_state()
             assert "PRIVATE KEY" not in repr(asked.tables())
@@ -139,18 +140,19 @@ def test_members_with_different_names_share_a_certificate(tmp_path):
             return {str(name.value) for name in found}
 
         with started(cluster):
-            wait_until(lambda: names() == {"localhost", "127.0.0.1"}, "it covers both", 60)
+            wait_until(lambda: names() == {"localhost", "127.0.0.1"}, "the certificate covers both names", 60)
 
 
 @needs_pebble
 @pytest.mark.long
 def test_port_443_is_enough_for_acme(tmp_path):
     """With TLS-ALPN-01 (RFC 8737), the CA connects to the HTTPS listener."""
-    cluster, port = Cluster(tmp_path, 1), free_port()
+    cluster = Cluster(tmp_path, 1)
+    port = free_port()
     with running_pebble(tmp_path, tls_port=port) as pebble:
         configure_acme(cluster.nodes[0], pebble, port=str(port), acme_challenge="tls-alpn-01")
         with started(cluster):
-            wait_until(lambda: is_issued(port), "the node serves it", 60)
+            wait_until(lambda: is_issued(port), "the node serves the certificate", 60)
 
 
 @needs_pebble
@@ -165,8 +167,11 @@ def test_dns_01_issues_a_wildcard_certificate(tmp_path):
         assert node.stop() == 0
         port = configure_acme(node, pebble, "wild.test,*.wild.test", acme_challenge="dns-01")["port"]
         cluster.restore()
-        wait_until(lambda: is_issued(port), "the node serves it", 60)
+        wait_until(lambda: is_issued(port), "the node serves the certificate", 60)
         names = served_certificate(port).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert set(names.get_values_for_type(x509.DNSName)) == {"wild.test", "*.wild.test"}
         records = "/v1/zones/wild.test/records"
-        wait_until(lambda: b"_acme-challenge" not in node.request("GET", records).body, "they are gone")
+        wait_until(
+            lambda: b"_acme-challenge" not in node.request("GET", records).body,
+            "the challenge records are removed",
+        )

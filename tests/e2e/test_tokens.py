@@ -25,7 +25,8 @@ ADMIN = "admin-token-of-this-test"
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     node = NodeProcess(1, tmp_path_factory.mktemp("tokens") / "node")
-    node.init, node.settings = True, {"ASPEN_ADMIN_TOKEN": ADMIN}
+    node.init = True
+    node.settings = {"ASPEN_ADMIN_TOKEN": ADMIN}
     with node:
         node.wait_ready()
         for zone in ("one.test", "sub.one.test", "KK.test", "two.test"):
@@ -46,7 +47,9 @@ def create(node: NodeProcess, name: str, **permissions: Any) -> str:
 
 RECORD = {"changes": [{"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"], "ttl": 60}]}
 INSIDE, OUTSIDE = ({"key": base64.b64encode(key).decode(), "value": ""} for key in (b"app/b", b"b"))
-ONE, ALL_ZONES, REFUSED = "/zones/one.test", ["zone:*"], (403, "no_right")
+ONE = "/zones/one.test"
+ALL_ZONES = ["zone:*"]
+REFUSED = (403, "no_right")
 
 
 @pytest.fixture
@@ -73,7 +76,8 @@ def token_with(node):
 
 
 def test_key_permissions(token_with):
-    reader, writer = token_with(read=["keys:app/"]), token_with(write=["keys:app/"])
+    reader = token_with(read=["keys:app/"])
+    writer = token_with(write=["keys:app/"])
     assert writer("PUT", "/kv/", "app%2Fa", "other") + reader("PUT", "/kv/app%2Fa") == [True, False, False]
     assert reader("GET", "/kv", "?prefix=app%2F", "?prefix=app", "") == [True, False, False]
     assert reader("GET", "/kv?start=app%2Fa", "&end=app%2Fz", "") == [True, False]
@@ -88,7 +92,8 @@ def test_key_permissions(token_with):
 
 
 def test_zone_permissions(node, token_with):
-    reader, writer = token_with(read=["zone:one.test"]), token_with(write=["zone:One.Test."])
+    reader = token_with(read=["zone:one.test"])
+    writer = token_with(write=["zone:One.Test."])
     for zone, allowed in (("one.test", True), ("ONE.test.", True), ("two.test", False)):
         assert writer("POST", f"/zones/{zone}/records", RECORD) == [allowed]
     assert reader("POST", f"{ONE}/records", RECORD) == [False]
@@ -113,8 +118,10 @@ def test_notify_and_catalog_changes_require_access_to_all_zones(node, token_with
     A NOTIFY can be sent to any address and signed with any key. The catalog's settings are the defaults of
     other zones, and secondaries drop the zones that it doesn't list.
     """
-    some, every = token_with(write=["zone:two.test", "zone:catalog.test"]), token_with(write=ALL_ZONES)
-    notify, other = {"settings": {"notify": ["127.0.0.1:9#some-key"]}}, {"settings": {"default_ttl_s": 60}}
+    some = token_with(write=["zone:two.test", "zone:catalog.test"])
+    every = token_with(write=ALL_ZONES)
+    notify = {"settings": {"notify": ["127.0.0.1:9#some-key"]}}
+    other = {"settings": {"default_ttl_s": 60}}
     assert some("PATCH", "/zones/two.test", notify, other) == [False, True]
     assert every("PATCH", "/zones/two.test", notify) == [True]
     assert ask(node, ADMIN, "POST", "/v1/zones/catalog.test/catalog", {"settings": {}}).status == 201

@@ -26,12 +26,14 @@ def lines(node: NodeProcess, **fields: Any) -> list[dict[str, Any]]:
 
 
 def test_client_request_id_is_traced_on_every_node(slow_cluster):
-    leader, follower = slow_cluster.leader(), slow_cluster.followers()[0]
-    packet, request_id = sign("traced"), "order-66/a:b"
+    leader = slow_cluster.leader()
+    follower = slow_cluster.followers()[0]
+    packet = sign("traced")
+    request_id = "order-66/a:b"
     answer = follower.request("PUT", packet.path, packet.payload, {"X-Request-Id": request_id})
     assert (answer.status, answer.headers["x-request-id"]) == (204, request_id)
     slow_cluster.wait_caught_up()
-    (answered,) = wait_until(lambda: lines(follower, event="request_answered"), "it is logged")
+    (answered,) = wait_until(lambda: lines(follower, event="request_answered"), "the request is logged")
     assert (answered["request_id"], answered["method"], answered["status"]) == (request_id, "PUT", 204)
     stages = answered["stages_ms"]
     assert list(stages) == ["receive", "verify", "queue", "commit", "writer", "apply", "sync", "answer"]
@@ -42,7 +44,7 @@ def test_client_request_id_is_traced_on_every_node(slow_cluster):
     (forwarded,) = lines(leader, event="write_forwarded", request_id=request_id)
     assert forwarded["sender"] == follower.node_id
     applied = [partial(lines, node, event="write_applied", request_id=request_id) for node in slow_cluster]
-    applied = [line for found in applied for line in wait_until(found, "it is applied")]
+    applied = [line for found in applied for line in wait_until(found, "the write is applied")]
     entries = [(line["index"], line["term"], line["result"]) for line in applied]
     assert entries == 3 * [(*entries[0][:2], "PacketResult")]
     # A write sent directly to the leader is traced too, but not forwarded.
@@ -62,7 +64,7 @@ def test_generated_request_ids_are_not_replicated(slow_cluster):
             assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]+", answer.headers["x-request-id"])
         return node.status()["applied_index"] - before
 
-    wait_until(lambda: entries_of_three_writes() == 3, "the members write nothing of their own")
+    wait_until(lambda: entries_of_three_writes() == 3, "no background write interferes")
     slow_cluster.wait_caught_up()
     traced_ids = {line["request_id"] for one in slow_cluster for line in lines(one, event="write_applied")}
     assert traced_ids <= {"order-66/a:b", "second"}

@@ -47,7 +47,8 @@ def run(*command: object, stdin: str = "", **settings: str) -> subprocess.Comple
 @pytest.mark.parametrize(("program", "form"), [("nsupdate", ()), ("knsupdate", ("--knot",))])
 def test_printed_key_file_is_accepted(node, tmp_path, program, form):
     for algorithm in ("hmac-sha256", "hmac-sha224", "hmac-sha1", "hmac-md5"):
-        file, name = tmp_path / "key", f"{algorithm}.{ZONE}."
+        file = tmp_path / "key"
+        name = f"{algorithm}.{ZONE}."
         file.write_text(aspen(node, "zone", "key", "add", "k", "--replace", "--algorithm", algorithm, *form))
         changes = f"server 127.0.0.1 {node.dns_port}\nzone {ZONE}.\nupdate add {name} 60 A 192.0.2.1\nsend\n"
         result = run(program, "-k", file, stdin=changes)
@@ -163,7 +164,8 @@ def test_ansible_sets_a_record_once(node):
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("kea-dhcp-ddns"), reason="needs kea-dhcp-ddns-server")
 def test_kea_registers_a_lease(node, tmp_path):
-    host, port = f"host.{ZONE}.", free_port()
+    host = f"host.{ZONE}."
+    port = free_port()
     key = {"name": "k", "algorithm": "HMAC-SHA256", "secret": create_key(node)}
     server = {"ip-address": "127.0.0.1", "port": node.dns_port}
     domain = {"name": f"{ZONE}.", "key-name": "k", "dns-servers": [server]}

@@ -27,7 +27,9 @@ class OldCluster(Cluster):
         _, self.tree = tree_of(base / "old", find)
         for node in self:
             node.tree = self.tree
-        self.acknowledged, self.counted, self.unknown = [], 0, 0
+        self.acknowledged = []
+        self.counted = 0
+        self.unknown = 0
 
     def _count(self):
         for node in self:
@@ -55,8 +57,11 @@ class OldCluster(Cluster):
             assert self.counted <= int(node.read("counter")[1]) <= self.counted + self.unknown
 
     def wait_written(self):
-        count, packets = self.counted + 5, len(self.acknowledged) + 15
-        wait_until(lambda: self.counted >= count and len(self.acknowledged) >= packets, "writes go on", 60)
+        count = self.counted + 5
+        packets = len(self.acknowledged) + 15
+        wait_until(
+            lambda: self.counted >= count and len(self.acknowledged) >= packets, "writes make progress", 60
+        )
 
     def replace(self, node, *, back=False):
         """Move leadership away, restart the node with the other version, and wait until it has caught up."""
@@ -115,7 +120,10 @@ def test_rolling_upgrade_from_the_release_raises_the_feature_level(tmp_path):
             cluster.replace(first)
             cluster.replace(second)
         versions = [first.says("version")] * 2 + [""]
-        wait_until(lambda: [each["version"] for each in first.says("members")] == versions, "it tells them")
+        wait_until(
+            lambda: [each["version"] for each in first.says("members")] == versions,
+            "the status lists the members' versions",
+        )
         for node in (first, second):
             replace_packet(node)
             import_zone(node, 90, 120)
@@ -128,7 +136,11 @@ def test_rolling_upgrade_from_the_release_raises_the_feature_level(tmp_path):
         with cluster.under_load():
             cluster.replace(last)
         for node in cluster:
-            wait_until(lambda node=node: change(node, "192.0.2.4", ttl=5).status == 200, "the new level", 60)
+            wait_until(
+                lambda node=node: change(node, "192.0.2.4", ttl=5).status == 200,
+                "the feature level is raised",
+                60,
+            )
             assert change(node, f"192.0.2.{10 + node.node_id}").status == 200
             assert ttls(node) == [5]
             import_zone(node, 90, 1)

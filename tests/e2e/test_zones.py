@@ -50,7 +50,8 @@ def cluster(tmp_path_factory):
 def _zone(cluster):
     """Start all nodes and create a fresh zone that a TSIG key may update."""
     cluster.restore()
-    node, secret = cluster.leader(), KEY_ARGUMENT.rpartition(":")[2]
+    node = cluster.leader()
+    secret = KEY_ARGUMENT.rpartition(":")[2]
     node.request("PUT", "/v1/tsig-keys/transfer.example", {"secret": secret})
     node.request("DELETE", PATH)
     settings = {"update_keys": ["transfer.example"], "transfer_acl": ["127.0.0.0/8"]}
@@ -75,7 +76,8 @@ def test_zone_at_a_pkarr_origin_coexists_with_packets(cluster):
                 wait_until(lambda ask=ask: responsible in str(ask().authority[0]), f"SOA of {responsible}")
         assert all(node.resolves(packet) for node in cluster)
 
-    (one, two, three), packet = cluster, sign("relay=https://relay.example./")
+    (one, two, three) = cluster
+    packet = sign("relay=https://relay.example./")
     assert one.put(packet).status == 204
     www = {"name": "www", "type": "TXT", "ttl": 60, "data": ["static"]}
     new = {"name": "aspen.local", "nameservers": ["ns1"], "responsible": "author", "records": [www]}
@@ -88,10 +90,16 @@ def test_zone_at_a_pkarr_origin_coexists_with_packets(cluster):
 
 @pytest.mark.long
 def test_apex_alias_tracks_a_pkarr_key_across_failover_and_signing(cluster):
-    key, leader, others = Identity.generate(), cluster.leader(), cluster.followers()
+    key = Identity.generate()
+    leader = cluster.leader()
+    others = cluster.followers()
 
     def publish(*records: str) -> None:
-        wait_until(lambda: others[0].put(sign("x", identity=key, more=records)).status == 204, "put", 30)
+        wait_until(
+            lambda: others[0].put(sign("x", identity=key, more=records)).status == 204,
+            "the packet is accepted",
+            30,
+        )
         for rrtype in ("A", "AAAA"):
             data = [record.split()[2] for record in records if record.split()[1] == rrtype]
             wait_served(cluster.living, ZONE, rrtype, *data)
@@ -125,7 +133,9 @@ def test_concurrent_conditional_updates_have_one_winner(cluster):
         commands = f"prereq nxdomain {name}.{ZONE}\nadd {name}.{ZONE} TXT owner-{who}"
         result = nsupdate(node.dns_port, commands, *(("-v",) if who % 2 else ()))
         assert result.returncode == 0 or "YXDOMAIN" in result.stderr, result.stderr
-        assert result.returncode or texts(node.dig(f"{name}.{ZONE}")) == [f'"owner-{who}"'], "at once"
+        assert result.returncode or texts(node.dig(f"{name}.{ZONE}")) == [f'"owner-{who}"'], (
+            "the update is visible immediately"
+        )
         return result.returncode == 0
 
     follower = cluster.followers()[0]
@@ -141,15 +151,18 @@ def test_concurrent_conditional_updates_have_one_winner(cluster):
 @pytest.mark.long
 @needs_nsupdate
 def test_update_without_a_quorum_is_servfail(cluster):
-    leader, name = cluster.leader(), f"lonely.{ZONE}"
+    leader = cluster.leader()
+    name = f"lonely.{ZONE}"
     for node in cluster.followers():
         node.kill()
     result = nsupdate(leader.dns_port, f"add {name} A 192.0.2.9", "-v", "-t", "15")
     assert (result.returncode, "SERVFAIL" in result.stderr) == (2, True), result.stderr
-    assert leader.dig(name, "A").rcode() == dns.rcode.NXDOMAIN, "nothing is shown that isn't committed"
+    assert leader.dig(name, "A").rcode() == dns.rcode.NXDOMAIN, "uncommitted data must not be served"
     cluster.restore()
     # The outcome was unknown, so either result is valid as long as all nodes agree.
-    wait_until(lambda: len({node.dig(name, "A").rcode() for node in cluster}) == 1, "all agree")
+    wait_until(
+        lambda: len({node.dig(name, "A").rcode() for node in cluster}) == 1, "all nodes return the same rcode"
+    )
 
 
 # --- imports --------------------------------------------------------------------------------------
@@ -171,7 +184,8 @@ def version_at(node: NodeProcess) -> int:
 
 @pytest.mark.long
 def test_import_is_atomic_and_monotonic(cluster):
-    (one, *others), rng = cluster, random.Random(4)
+    (one, *others) = cluster
+    rng = random.Random(4)
     assert import_version(one, 1).status == 200
     cluster.wait_caught_up()
     seen = {node: [] for node in others}
@@ -190,7 +204,9 @@ def test_import_is_atomic_and_monotonic(cluster):
 @pytest.mark.long
 @pytest.mark.parametrize("who", ["the node that imports", "the leader"])
 def test_kill_during_import_leaves_the_old_or_the_new_zone(cluster, who):
-    leader, (importer, other), status = cluster.leader(), cluster.followers(), 0
+    leader = cluster.leader()
+    (importer, other) = cluster.followers()
+    status = 0
     assert import_version(leader, 1).status == 200
 
     def is_staging() -> bool:
@@ -198,12 +214,12 @@ def test_kill_during_import_leaves_the_old_or_the_new_zone(cluster, who):
 
     with ThreadPoolExecutor() as pool:
         importing = pool.submit(import_version, importer, 3)
-        wait_until(lambda: is_staging() or importing.done(), "a part of it is staged", 60)
+        wait_until(lambda: is_staging() or importing.done(), "part of the import is staged", 60)
         (leader if who == "the leader" else importer).kill()
         with suppress(OSError, HTTPException):
             status = importing.result().status
     cluster.restore()
     cluster.wait_caught_up()
-    assert status == 200 or who != "the leader", "whoever takes over goes on with it"
+    assert status == 200 or who != "the leader", "the import continues under the new leader"
     assert {version_at(node) for node in cluster} in ([{3}] if status == 200 else [{1}, {3}])
     cluster.wait_same_state()

@@ -24,7 +24,8 @@ from aspen.state.zones.commands import ZoneEdit, ZoneStatus
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SignedWorld, random_changes
 from tests.support.lab.lab import Host, in_namespace
 
-ZONE, SERVER = "example.com.", "ns1.com."
+ZONE = "example.com."
+SERVER = "ns1.com."
 
 
 async def changed_zone(world: SignedWorld) -> None:
@@ -84,7 +85,8 @@ def find_values(report: Any, name: str) -> Iterator[Any]:
 @pytest.mark.skipif(shutil.which("dnsviz") is None, reason="dnsviz is not installed")
 async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
     world = SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S)
-    host, anchor = lab.host("alone"), tmp_path / "anchor"
+    host = lab.host("alone")
+    anchor = tmp_path / "anchor"
     await changed_zone(world)
     # dnsviz uses real time, at which the signatures of the last few days are still valid.
     assert 0 < time.time() - world.now_s < 3 * DAY_S

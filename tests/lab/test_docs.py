@@ -101,4 +101,4 @@ def test_five_machines_bootstrap_a_cluster(request, tmp_path):
         script = filled_in(together, your_secret=shlex.quote(CLUSTER_SECRET))
         for each in machines:
             each.start(script, " of 5 nodes")
-        wait_until(lambda: len(voters(machines[0])) == 5, "the five are a cluster", 60, 0.2)
+        wait_until(lambda: len(voters(machines[0])) == 5, "the five nodes form a cluster", 60, 0.2)

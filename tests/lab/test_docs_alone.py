@@ -140,7 +140,8 @@ def test_iroh_dns_server_is_replaced(request, tmp_path):
         one.run(zone)
         one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
         key = one.run("aspen pkarr show a.key").strip()
-        curl, dig = "curl --insecure --fail https://192.0.2.1", "dig @192.0.2.1 +short"
+        curl = "curl --insecure --fail https://192.0.2.1"
+        dig = "dig @192.0.2.1 +short"
         client.run(f"{curl}/pkarr/{key} --request PUT --data-binary @{one.home}/packet")
         for name in (f"_iroh.{key}.irohdns.example.org", f"_iroh.{key}"):
             assert "relay=https" in client.run(f"{dig} {name} TXT")

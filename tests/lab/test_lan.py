@@ -18,7 +18,8 @@ def lan(lab):
 
 @pytest.mark.long
 def test_rfc6762_6_2_mdns_announces_the_address_of_each_link(lab, lan):
-    office, gateway = lab.network("office"), lab.host("gateway").plug(lan, "10.9.0.254/24")
+    office = lab.network("office")
+    gateway = lab.host("gateway").plug(lan, "10.9.0.254/24")
     multihomed, two = on_lan(lab, lan, 2, gateway.address)
     multihomed.on.plug(office, "10.8.0.1/24")
     three = lab.host("three").plug(office, "10.8.0.3/24").node(3)
@@ -27,7 +28,11 @@ def test_rfc6762_6_2_mdns_announces_the_address_of_each_link(lab, lan):
             node.start()
         for node in lab.nodes:
             node.wait_answers()
-        wait_until(lambda: multihomed.hears(two, three) and two.hears(multihomed), "they hear each other", 60)
+        wait_until(
+            lambda: multihomed.hears(two, three) and two.hears(multihomed),
+            "the nodes discover each other",
+            60,
+        )
         for other, address in ((two, "10.9.0.1:7300"), (three, "10.8.0.1:7300")):
             wait_until(
                 lambda other=other: "mdns" in other.sources(multihomed), f"{other} finds {multihomed}", 60
@@ -74,9 +79,14 @@ def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan)
 
     nodes = on_lan(lab, lan, 4)
     for node in nodes:
-        node.arguments, node.told_id = ["--auto-cluster", "3"], False
+        node.arguments = ["--auto-cluster", "3"]
+        node.told_id = False
         node.start()
-    wait_until(lambda: all(roles(node) == ["learner", *["voter"] * 3] for node in nodes), "all see all", 120)
+    wait_until(
+        lambda: all(roles(node) == ["learner", *["voter"] * 3] for node in nodes),
+        "all nodes list all members",
+        120,
+    )
     before = identities()
     node_ids, cluster_ids, keys = zip(*before, strict=True)
     assert (node_ids, len(set(cluster_ids))) == ((1, 2, 3, 4), 1)
@@ -104,7 +114,11 @@ def test_containers_are_recreated_with_new_addresses(lab, lan):
         node.on.set_hosts(names | {"aspen-2.aspen": "10.9.0.77"})
     moved.start()
     all_is_well(nodes)
-    wait_until(lambda: moved.connected_at(nodes[0]) == {"10.9.0.77:7300"}, "it is reached where it is", 60)
+    wait_until(
+        lambda: moved.connected_at(nodes[0]) == {"10.9.0.77:7300"},
+        "the node is reached at its new address",
+        60,
+    )
 
 
 @pytest.mark.long
@@ -132,7 +146,9 @@ def test_cluster_reconnects_after_address_changes(lab, lan):
         for node in nodes:
             node.stop()
         for node in nodes:
-            node.peers, node.init, node.settings = [], False, QUIET | settings
+            node.peers = []
+            node.init = False
+            node.settings = QUIET | settings
             node.on.readdress(lan, f"10.9.{step}.{node.node_id + 100}/24")
             node.on.set_hosts({name: nodes[0].on.address})
             node.start()

@@ -104,7 +104,8 @@ def test_public_node_is_discovered_as_nat_relay(lab, internet):
 
 def test_multi_region_discovery_through_one_public_node(lab, internet):
     """As in docs/how-to/discovery.md, node 1 is the public DNS server, pkarr relay and NAT relay."""
-    public, url = lab.host("public").plug(internet, "203.0.113.1/24"), "http://dns-node.example.com:8080"
+    public = lab.host("public").plug(internet, "203.0.113.1/24")
+    url = "http://dns-node.example.com:8080"
     settings = NO_MDNS | {
         "ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true",
         "ASPEN_IROH_DNS_DISCOVERY_URL": "dns://dns-node.example.com:5300",
@@ -123,7 +124,9 @@ def test_multi_region_discovery_through_one_public_node(lab, internet):
         node.on.set_hosts({"dns-node.example.com": public.address})
     found([one, two, three], located=[])
     meet(two, three, "relay")
-    wait_until(lambda: two.known_peers()[one.identity.z32]["path"] == "direct", "1 is reached directly", 60)
+    wait_until(
+        lambda: two.known_peers()[one.identity.z32]["path"] == "direct", "node 1 is reached directly", 60
+    )
     packet = f"/pkarr/{three.identity.z32}"
     wait_until(lambda: public.http(8080, "GET", packet).status == 200, "node 3 has published itself", 60)
 
@@ -132,7 +135,8 @@ def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
     """The learner starts without a network. It never campaigns, so only gossip makes it dial again."""
     leader = lab.host("one").plug(internet, "203.0.113.1/24").node(1, **QUIET)
     gossiping = lab.host("two").plug(internet, "203.0.113.2/24").node(2, **NO_MDNS)
-    learner, home = behind_nat(lab, 3, internet, random_ports=False).node(3, **NO_MDNS), Network("in3")
+    learner = behind_nat(lab, 3, internet, random_ports=False).node(3, **NO_MDNS)
+    home = Network("in3")
     learner.peers = [leader.as_peer, gossiping.as_peer]
     found([leader, gossiping])
 
@@ -146,7 +150,7 @@ def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
 
     add(3, learner.identity.z32)
     learner.start()
-    wait_until(lambda: members() == {1, 2, 3}, "the learner has been taken in", 60)
+    wait_until(lambda: members() == {1, 2, 3}, "the learner has joined", 60)
     learner.stop()
     learner.on.readdress(home, "10.0.0.4/24")  # invalidates the NAT's existing mapping
     learner.on.unplug(home)
@@ -171,7 +175,7 @@ def test_writes_fall_back_to_quic_while_tcp_is_blocked(lab):
         set_drop_rule(node, f"tcp dport {node.quic_port}")
     put(nodes[0], "by-quic")
     assert nodes[0].status()["term"] == term  # no election took place
-    wait_until(lambda: by_tcp() == 2, "only the followers, who say nothing to each other, count on TCP")
+    wait_until(lambda: by_tcp() == 2, "only the idle links between followers still use TCP")
     put(nodes[0], "by-quic-again", *nodes)
     for node in nodes:
         set_drop_rule(node, None)

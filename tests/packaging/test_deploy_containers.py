@@ -27,7 +27,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import wait_until
 
 SECRET = "0f5ac8d1e2b3a49687c5d4e3f2a1b0c9"
-DOCKERFILE, COMPOSE = ROOT / "deploy/docker/Dockerfile", ROOT / "deploy/docker/compose.yaml"
+DOCKERFILE = ROOT / "deploy/docker/Dockerfile"
+COMPOSE = ROOT / "deploy/docker/compose.yaml"
 KUBERNETES = ROOT / "deploy/kubernetes/aspen.yaml"
 
 INSTRUCTIONS = re.findall(r"^([A-Z]+) (.*)", re.sub(r"\\\n\s*", " ", DOCKERFILE.read_text()), re.MULTILINE)
@@ -165,7 +166,8 @@ def run_block(block: str, node: ContainerNode, state: Path) -> str:
 def test_compose_variables_form_a_cluster(request, tmp_path):
     nodes = [ContainerNode(number, tmp_path / f"node-{number}") for number in (1, 2, 3)]
     for node in nodes:
-        node.peers, node.public_port = [f"{each.host}:{each.quic_port}" for each in nodes], free_port()
+        node.peers = [f"{each.host}:{each.quic_port}" for each in nodes]
+        node.public_port = free_port()
         node.start()
         request.addfinalizer(node.end_whatever_is_left)
     for node in nodes:

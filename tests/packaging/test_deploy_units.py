@@ -81,7 +81,8 @@ def test_service_and_socket_settings():
 
 
 def test_example_settings_and_their_commented_options_are_valid(tmp_path):
-    example, cookie = SYSTEMD / "aspen.toml", {"ASPEN_COOKIE": "0f" * 32}
+    example = SYSTEMD / "aspen.toml"
+    cookie = {"ASPEN_COOKIE": "0f" * 32}
     for join_method in ({"ASPEN_INIT": "true"}, {"ASPEN_AUTO_CLUSTER": "3"}, {"ASPEN_TICKET": "aspen…"}):
         loaded = load_config(config_file=example, environment=cookie | join_method, flags={})
         assert [text for text in loaded.validate() if "% full" not in text] == []

@@ -57,7 +57,8 @@ def test_pip_is_the_fallback_for_custom_indexes_and_uv_failures(run):
 
 
 def test_missing_programs_are_installed_by_root_and_listed_otherwise(run, tmp_path):
-    output, apt_log = run("test-programs.sh"), tmp_path / "bin" / "asked"
+    output = run("test-programs.sh")
+    apt_log = tmp_path / "bin" / "asked"
     if os.geteuid() != 0:
         assert (output[-1].endswith(": nsd jq"), apt_log.exists()) == (True, False)
         return

@@ -88,8 +88,9 @@ def test_documented_upgrade(request, fresh_machine):
     settings = 'host = "127.0.0.1"\nquic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_server.port = 5302\n'
     machine.write("/etc/aspen/two.toml", settings)
     machine.do("systemctl", "start", "aspen@two.service")
-    wait_until(lambda: "2 voters" in machine.journal(), "the second has its vote", 60, 0.3)
-    old_program, old_pid = "/usr/local/lib/aspen/of-before", machine.show(SERVICE, "MainPID")
+    wait_until(lambda: "2 voters" in machine.journal(), "the second node is a voter", 60, 0.3)
+    old_program = "/usr/local/lib/aspen/of-before"
+    old_pid = machine.show(SERVICE, "MainPID")
     machine.do("touch", old_program)
     assert "ready" in machine.block(upgrade, **environment)
     assert machine.show(SERVICE, "MainPID") != old_pid

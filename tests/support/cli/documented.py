@@ -67,7 +67,7 @@ def filled_in(script: str, **values: str | list[str]) -> str:
     """Replace the script's <placeholders>. A list supplies one value for each occurrence."""
     remaining = {name: [text] if isinstance(text, str) else list(text) for name, text in values.items()}
     script = _TO_FILL_IN.sub(lambda found: remaining[found[1].replace(" ", "_")].pop(0), script)
-    assert not any(remaining.values()), f"nowhere to fill in {remaining}"
+    assert not any(remaining.values()), f"no placeholders for {remaining}"
     return script
 
 
@@ -85,7 +85,9 @@ def running_cluster(directory: Path, ports: dict[str, int]) -> Iterator[Path]:
     with (log := directory / "dev.log").open("wb") as output:
         process = subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output)
     try:
-        wait_until(lambda: b"Aspen is ready" in log.read_bytes() or process.poll(), "it has started", 120)
+        wait_until(
+            lambda: b"Aspen is ready" in log.read_bytes() or process.poll(), "the cluster has started", 120
+        )
         assert process.poll() is None
         yield directory
     finally:

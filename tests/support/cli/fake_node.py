@@ -29,7 +29,8 @@ class FakeNode:
         app.router.add_post("/v1/cluster/{action}", self._change)
         app.router.add_get("/v1/zones", self._list_zones)
         app.router.add_get("/v1/zones/{zone}/records", self._list_records)
-        self._server, self._loop = TestServer(app), asyncio.new_event_loop()
+        self._server = TestServer(app)
+        self._loop = asyncio.new_event_loop()
         self._loop.run_until_complete(self._server.start_server())
         self.url = f"http://127.0.0.1:{self._server.port}"
         self._thread = threading.Thread(target=self._loop.run_forever)

@@ -52,13 +52,19 @@ class NodeProcess:
     def __init__(
         self, node_id, data_dir, *, cookie=COOKIE, profile="lan", workers=1, identity=None, host=HOST
     ):
-        self.node_id, self.host, self.data_dir = node_id, host, data_dir
-        self.cookie, self.profile, self.workers = cookie, profile, workers
+        self.node_id = node_id
+        self.host = host
+        self.data_dir = data_dir
+        self.cookie = cookie
+        self.profile = profile
+        self.workers = workers
         self.own_session = True
         """If True, the node runs in a new session, by which its children can be found. This has a cost on a
         busy machine, because the kernel schedules each session as one group (sched(7), "autogroup").
         """
-        self.dns_port, self.http_port, self.quic_port = free_port(), free_port(), free_port()
+        self.dns_port = free_port()
+        self.http_port = free_port()
+        self.quic_port = free_port()
         self.peers: list[str] = []
         self.init = False
         self.settings: dict[str, str] = {}
@@ -123,7 +129,8 @@ class NodeProcess:
 
     def start(self) -> None:
         assert not self.alive, f"{self} runs already"
-        command, environment = self.command(), self.environment()
+        command = self.command()
+        environment = self.environment()
         options = {"start_new_session": self.own_session}
         if self.tree is None and can_fork(command, environment):
             options |= {"stdout": self.log_path, "stderr": self.log_path, "enter": self.enter}
@@ -274,7 +281,9 @@ class Cluster:
         """Create the nodes without starting them. `options` are passed to each `NodeProcess`."""
         self.nodes = [NodeProcess(i, base / f"node-{i}", **options) for i in range(1, size + 1)]
         for node in self.nodes:
-            node.own_session, node.settings, node.enter = own_sessions, dict(settings or {}), enter
+            node.own_session = own_sessions
+            node.settings = dict(settings or {})
+            node.enter = enter
             node.peers = [other.as_peer for other in self.nodes if other is not node]
         self.nodes[0].init = found
 
@@ -317,7 +326,7 @@ class Cluster:
             seen = {node.says("leader_id") for node in self.living}
             return next((node for node in self.living if seen == {node.node_id}), None)
 
-        return wait_until(agreed, "the living nodes agree on a leader", timeout_s)
+        return wait_until(agreed, "the running nodes agree on a leader", timeout_s)
 
     def followers(self) -> list[NodeProcess]:
         leader = self.leader()

@@ -101,8 +101,11 @@ def _set_limits(limits: Mapping[str, float]) -> None:
             vars(module).update({limit: value for limit, value in limits.items() if limit in vars(module)})
 
 
-_CLONE_NEWNS, _CLONE_NEWNET = 0x2_0000, 0x4000_0000
-_MS_BIND, _MS_REC, _MS_PRIVATE = 0x1000, 0x4000, 0x4_0000
+_CLONE_NEWNS = 0x2_0000
+_CLONE_NEWNET = 0x4000_0000
+_MS_BIND = 0x1000
+_MS_REC = 0x4000
+_MS_PRIVATE = 0x4_0000
 
 
 def enter_namespace(network: str, files: Mapping[str, str]) -> None:

@@ -57,7 +57,9 @@ class HistoryOfKeys:
 
         With `reads="stale"`, consistent reads are downgraded to stale reads, which the checker must detect.
         """
-        self._addrs, self._token, self._pause_s = addrs, token, pause_s
+        self._addrs = addrs
+        self._token = token
+        self._pause_s = pause_s
         self._asked = READS | {"read": reads}
         self._rng = random.Random(seed)
         self._values = itertools.count(1)
@@ -95,11 +97,13 @@ class HistoryOfKeys:
         return told.outcome == "ok"
 
     async def _write(self, told: Told, node: NodeClient) -> None:
-        key, told.wrote = told.key, b"%d" % next(self._values)
+        key = told.key
+        told.wrote = b"%d" % next(self._values)
         if told.kind == "put":
             told.revision = (await node.kv_put(key, told.wrote)).revision
         elif told.kind == "delete":
-            told.wrote, told.before = ABSENT, PRESENT
+            told.wrote = ABSENT
+            told.before = PRESENT
             try:
                 told.revision = (await node.kv_delete(key)).revision
             except ClientNotFound:
@@ -108,9 +112,11 @@ class HistoryOfKeys:
             await self._compare_and_swap(told, node)
         else:
             result = await node.kv_txn([compare(key, exists=True)], [op_put(key, told.wrote)], [op_get(key)])
-            told.revision, told.before = result.revision, PRESENT
+            told.revision = result.revision
+            told.before = PRESENT
             if not result.succeeded:
-                told.wrote, told.found = None, ABSENT
+                told.wrote = None
+                told.found = ABSENT
 
     async def _read(self, told: Told, node: NodeClient) -> None:
         """Read with a scan, which returns the revision even if the key is absent."""
@@ -121,7 +127,7 @@ class HistoryOfKeys:
         try:
             answer = await node.call("GET", "/v1/kv", query)
         except ClientNotFound:
-            raise AssertionError("a scan finds nothing, but is there") from None
+            raise AssertionError("a scan must not return 404") from None
         told.revision = answer.revision
         entries = answer.read(KvScan).entries
         told.found = entries[0].value if entries else ABSENT
@@ -162,7 +168,7 @@ def _check_result(
     operation: Told, states: dict[int, dict[bytes, bytes]], written: dict[bytes, int]
 ) -> list[str]:
     if operation.outcome == "refused" and operation.wrote and operation.wrote in written:
-        return [f"{operation}: refused, and written all the same"]
+        return [f"{operation}: rejected but applied"]
     if operation.outcome != "ok" or not operation.revision:
         return []
     state = states.get(operation.revision)
@@ -189,13 +195,14 @@ def _check_real_time_order(told: list[Told]) -> list[str]:
     ]
     ends = sorted(done, key=lambda operation: operation.ended)
     problems: list[str] = []
-    newest, at = 0, 0
+    newest = 0
+    at = 0
     for operation in sorted(done, key=lambda each: each.called):
         while at < len(ends) and ends[at].ended < operation.called:
             newest = max(newest, ends[at].revision)
             at += 1
         if operation.revision < newest or (operation.revision == newest and operation.wrote is not None):
-            problems.append(f"{operation}: something that had ended before is at revision {newest}")
+            problems.append(f"{operation}: an earlier operation finished at revision {newest}")
     return problems
 
 
@@ -210,5 +217,5 @@ def _check_monotonic_reads(told: list[Told]) -> list[str]:
                 problems.append(f"{operation}: an earlier stale read through the same node saw more")
             newest[client_and_node] = operation.revision
             if operation.revision < operation.floor:
-                problems.append(f"{operation}: its client had seen more, and said so")
+                problems.append(f"{operation}: the revision is below the requested minimum")
     return problems

@@ -41,7 +41,8 @@ async def put_all(packets: Sequence[Published], nodes, *, kill_after=None, kill=
             if len(outcome.acknowledged) == kill_after:
                 kill()
 
-    connector, timeout = aiohttp.TCPConnector(limit=0), aiohttp.ClientTimeout(total=15)
+    connector = aiohttp.TCPConnector(limit=0)
+    timeout = aiohttp.ClientTimeout(total=15)
     async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
         await asyncio.gather(*(put(session, each, nodes[i % len(nodes)]) for i, each in enumerate(packets)))
     return outcome
@@ -91,7 +92,8 @@ class Results(list):
 @contextmanager
 def repeated(action: Callable[[int], object], pause_s: float = 0.02):
     """Call `action` with 0, 1, 2, … in a thread and collect the results. An exception fails the test."""
-    results, ended = Results(), threading.Event()
+    results = Results()
+    ended = threading.Event()
 
     def repeat() -> None:
         while not ended.wait(pause_s):

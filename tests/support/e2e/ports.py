@@ -10,7 +10,8 @@ import socket
 from collections import deque
 
 HOST = "127.0.0.1"
-FIRST, END = 20_000, 32_000
+FIRST = 20_000
+END = 32_000
 
 
 def _worker_range() -> range:

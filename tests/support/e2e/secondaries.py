@@ -25,7 +25,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import end_with_parent, wait_until
 from tests.support.e2e.zone_primary import KEY_NAME, SECRET, ZONE
 
-HOST, CATALOG = "127.0.0.1", "catalog.example."
+HOST = "127.0.0.1"
+CATALOG = "catalog.example."
 _SECRET = base64.b64encode(SECRET).decode()
 KEYRING = dns.tsig.Key(KEY_NAME, SECRET, "hmac-sha256.")
 KEY_ARGUMENT = f"hmac-sha256:{KEY_NAME}:{_SECRET}"
@@ -71,9 +72,13 @@ class ZonePrimary:
     """An Aspen node that serves the test zone, run as a `zone_primary.py` process."""
 
     def __init__(self, folder: Path, count: int) -> None:
-        self.port, self.http_port, self._quic = free_port(), free_port(), free_port()
+        self.port = free_port()
+        self.http_port = free_port()
+        self._quic = free_port()
         self.http = f"http://{HOST}:{self.http_port}"
-        self._folder, self._log, self._count = folder, folder.with_suffix(".log"), count
+        self._folder = folder
+        self._log = folder.with_suffix(".log")
+        self._count = count
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, *notify: str, clock_shift_s: int = 0) -> None:
@@ -119,7 +124,10 @@ class Server:
     def __init__(self, base: Path, primary=0, *, key=True, zone=ZONE, notified=()) -> None:
         if shutil.which(program := self.command.split()[0]) is None:
             pytest.skip(f"{program} is not installed")
-        self.port, self.primary, self.key, self.zone = free_port(), primary, key, zone
+        self.port = free_port()
+        self.primary = primary
+        self.key = key
+        self.zone = zone
         self.peers = [primary] if primary else notified
         self.address = f"{HOST}:{self.port}" + (f"#{KEY_NAME}" if key else "")
         """The server's address in the format of zone settings."""

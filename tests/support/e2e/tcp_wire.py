@@ -21,9 +21,14 @@ class TcpWire(threading.Thread):
 
     def __init__(self, to: int = 0) -> None:
         super().__init__(daemon=True)
-        self.to, self._listener = to, socket.create_server((HOST, 0))
-        self.port, self.is_open, self.carried, self.onward = self._listener.getsockname()[1], True, [], []
-        self._lock, self._ended = threading.Lock(), threading.Event()
+        self.to = to
+        self._listener = socket.create_server((HOST, 0))
+        self.port = self._listener.getsockname()[1]
+        self.is_open = True
+        self.carried = []
+        self.onward = []
+        self._lock = threading.Lock()
+        self._ended = threading.Event()
         self._ends: dict[socket.socket, socket.socket] = {}
         self.start()
 

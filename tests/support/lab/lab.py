@@ -50,7 +50,9 @@ shift
 exec "$@"
 """
 
-QUIC_PORT, HTTP_PORT, DNS_PORT = 7300, 8080, 5300
+QUIC_PORT = 7300
+HTTP_PORT = 8080
+DNS_PORT = 5300
 """The same on every host, since each has its own network namespace."""
 
 
@@ -302,7 +304,9 @@ class HostNode(NodeProcess):
         self.on = host
         self.bind: str | None = None
         """The value of `--host`. Without it, QUIC binds all addresses and DNS binds 127.0.0.1."""
-        self.dns_port, self.http_port, self.quic_port = DNS_PORT, HTTP_PORT, QUIC_PORT
+        self.dns_port = DNS_PORT
+        self.http_port = HTTP_PORT
+        self.quic_port = QUIC_PORT
         self.arguments: list[str] = []
         """Additional command-line flags."""
         self.enter = host.fork_entry
@@ -410,7 +414,8 @@ class Lab:
             raise NotGranted(f"no wires (veth): {error}") from None
 
     def ip(self, namespace: str, commands: list[str] | tuple[str, ...]) -> None:
-        batch, lines = ["nsenter", f"--net={namespace}", "ip", "-batch", "-"], "\n".join(commands) + "\n"
+        batch = ["nsenter", f"--net={namespace}", "ip", "-batch", "-"]
+        lines = "\n".join(commands) + "\n"
         result = subprocess.run(batch, input=lines, capture_output=True, text=True, check=False)
         if result.returncode:
             raise AssertionError(f"ip {'; '.join(commands)}: {result.stderr.strip()}")

@@ -53,7 +53,7 @@ class Running:
         try:
             wait_until(lambda: text in self.log() or self.process.poll() is not None, text, timeout_s, 0.05)
         finally:
-            assert text in self.log(), f"“{text}” is not said:\n{self.log()[-4_000:]}"
+            assert text in self.log(), f"{text!r} is not in the output:\n{self.log()[-4_000:]}"
 
     def stop(self, timeout_s: float = 30) -> None:
         """Send Ctrl-C and expect a clean exit. Death by SIGINT is accepted, because make always exits that

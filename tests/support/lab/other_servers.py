@@ -13,7 +13,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
-KIND, FILE = sys.argv[1], Path(sys.argv[2])
+KIND = sys.argv[1]
+FILE = Path(sys.argv[2])
 
 
 def consul(path: str) -> bytes | None:

@@ -37,7 +37,8 @@ def found(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> No
         n: n.as_peer if located is None or n in located else n.as_peer.rpartition("@")[0] for n in nodes
     }
     for node in nodes:
-        node.peers, node.init = [peer_specs[other] for other in nodes if other is not node], node is nodes[0]
+        node.peers = [peer_specs[other] for other in nodes if other is not node]
+        node.init = node is nodes[0]
         node.start()
     all_is_well(nodes)
 
@@ -45,7 +46,7 @@ def found(nodes: list[HostNode], *, located: list[HostNode] | None = None) -> No
 def all_is_well(nodes: list[HostNode]) -> None:
     for node in nodes:
         node.wait_ready(60)
-    wait_until(lambda: agreed(nodes), "all follow one leader", 60)
+    wait_until(lambda: agreed(nodes), "all nodes agree on a leader", 60)
     put(nodes[-1], "greeting", nodes[0])
 
 
@@ -74,7 +75,8 @@ def meet(one: HostNode, other: HostNode, path: str) -> None:
 
 
 def start_relay(host: Host, cookie: str):
-    cookie_file, log = host.folder / "cookie", host.folder / "relay.log"
+    cookie_file = host.folder / "cookie"
+    log = host.folder / "relay.log"
     cookie_file.touch(0o600)
     cookie_file.write_text(cookie)
     options = ["--listen", "0.0.0.0:3340", "--cookie-file", str(cookie_file)]

@@ -51,7 +51,7 @@ def _missing_requirement() -> str:
         "mount -t overlay o -o lowerdir=/,upperdir=/mnt/u,workdir=/mnt/w /mnt/r"
     )
     result = subprocess.run(["unshare", "--net", *NAMESPACES, "sh", "-c", probe], capture_output=True)
-    return "" if result.returncode == 0 else "no right to namespaces or overlays"
+    return "" if result.returncode == 0 else "no permission to create namespaces or overlays"
 
 
 def _cgroup2() -> Path | None:
@@ -165,7 +165,7 @@ def booted(work: Path, installed: Path, network: str = "") -> Iterator[Machine]:
         streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
         process = subprocess.Popen(command, **streams, preexec_fn=enter_group)
     try:
-        (init,) = wait_until(lambda: children(process.pid), "the namespaces are there", 30)
+        (init,) = wait_until(lambda: children(process.pid), "the namespaces exist", 30)
         machine = Machine(init)
 
         def up() -> bool:
