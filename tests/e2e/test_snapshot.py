@@ -110,10 +110,10 @@ def test_snapshot_install_is_atomic_under_crashes(short_log_cluster):
     lag = LaggingFollower(short_log_cluster)
     assert lag.node.stop() == 0
     lag.miss(MEGABYTES_IN_FLIGHT)
-    moments = [("transfer begins", 0.02), ("transfer begins", 0.1), ("received", 0.001), ("received", 0.03)]
+    moments = [("fetch_started", 0.02), ("fetch_started", 0.1), ("received", 0.001), ("received", 0.03)]
     for event, at_most_s in (*moments, ("installed", 0)):
         lag.start()
-        lag.wait_logged(f"snapshot {event}")
+        lag.wait_logged(f"snapshot_{event}")
         time.sleep(random.uniform(0, at_most_s))
         lag.node.kill()
         stored = lag.node.tables()["packets"][CANARY.endpoint_id]
