@@ -63,11 +63,13 @@ def register(
     import signal
 
     from aspen.client.services import parse_check, process_label
-    from aspen.operations.registry import ServiceInstance, checked, service_key
+    from aspen.operations.registry import ServiceInstance, service_key, validate_instance
 
     name = instance_id or process_label()
     service_key(service, name)
-    instance = checked(ServiceInstance(tuple(address), port, tuple(tag or ()), weight, ttl_s=dns_ttl))
+    instance = validate_instance(
+        ServiceInstance(tuple(address), port, tuple(tag or ()), weight, ttl_s=dns_ttl)
+    )
     checks = None if check is None else parse_check(check, instance)
 
     def print_status(text: str, **fields: object) -> None:

@@ -288,7 +288,7 @@ class KvCalls:
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
         if idempotency_key is not None:
-            headers = {**(headers or {}), kv.ONCE.name: idempotency_key}
+            headers = {**(headers or {}), kv.IDEMPOTENCY_KEY.name: idempotency_key}
         response = await self.call(
             operation.method,
             build_path(operation, *names),

@@ -57,7 +57,7 @@ class ClusterCalls(KvCalls):
         repeat: bool = False,
         timeout_ms: int | None = None,
     ) -> HttpResponse:
-        may_repeat = repeat or method == "GET" or kv.ONCE.name in (headers or {})
+        may_repeat = repeat or method == "GET" or kv.IDEMPOTENCY_KEY.name in (headers or {})
         is_monotonic = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)
         backoff_ms = limits.CLIENT_RETRY_MIN_MS

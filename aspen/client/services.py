@@ -29,8 +29,8 @@ from aspen.operations.registry import (
     ServiceList,
     ServiceRegistered,
     ServiceRemoved,
-    checked,
     service_key,
+    validate_instance,
 )
 
 _RENEWALS_PER_TTL: Final = 3
@@ -97,7 +97,7 @@ class Services:
             ServiceRegistered,
             service,
             instance_id,
-            body=checked(instance),
+            body=validate_instance(instance),
             headers=_owner_header(owner),
             timeout_ms=timeout_ms,
             ttl_ms=ttl_ms,

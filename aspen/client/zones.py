@@ -159,7 +159,7 @@ class NodeZones:
         an existing primary zone.
         """
         body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
-        return await self._import(zones.FOLLOW, zone, {}, body, lambda: 0)
+        return await self._import(zones.MAKE_SECONDARY, zone, {}, body, lambda: 0)
 
     async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Create a catalog zone, from which secondary servers learn about all other zones."""
@@ -167,7 +167,7 @@ class NodeZones:
 
     async def promote(self, zone: str) -> dict[str, Any]:
         """Turn a secondary zone into a primary zone, keeping its current records."""
-        return await self._call(zones.UNFOLLOW, zone)
+        return await self._call(zones.PROMOTE_SECONDARY, zone)
 
     async def _import(
         self,

@@ -136,7 +136,7 @@ class PacketExpiry:
         self._cutoff_ms = cutoff_ms
         self._packets_ms = packets_ms
         self._tombstones_ms = tombstones_ms
-        fraction_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_PART
+        fraction_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_DIVISOR
         self.interval_ms = min(max(fraction_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:

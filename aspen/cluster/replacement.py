@@ -24,7 +24,7 @@ from aspen.cluster.level import member_process
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ControlPlaneError
 from aspen.http.admin.cluster import Replacement
-from aspen.operations.member_names import with_names
+from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.disk_faults import DiskFault
@@ -59,7 +59,7 @@ def pending_replacement(
         message = f"node {plan.node_id} has a {disk_faults[plan.node_id]} disk: {action}, unless it recovers"
     else:
         message = f"node {plan.node_id} is unreachable: {action}, unless it returns"
-    message = with_names(message, names)
+    message = add_member_names(message, names)
     return msgspec.structs.replace(plan, message=message, says=message)
 
 

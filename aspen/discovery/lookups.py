@@ -29,7 +29,7 @@ from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, read_name
 from aspen.errors import IdentityError, NetworkError
 from aspen.identity import Address
 from aspen.pkarr.client import DnsSource
-from aspen.pkarr.core.records import parse_address, strings_of
+from aspen.pkarr.core.records import parse_address, txt_strings
 
 SERVICE: Final = "_aspen._udp"
 _SRV_FIXED_BYTES: Final = 6  # priority, weight, port
@@ -42,7 +42,7 @@ def read_nodes(message: bytes) -> list[Peer]:
     for record in _answers(message, TXT):
         endpoint_id = None
         addresses = []
-        for text in strings_of(message, record):
+        for text in txt_strings(message, record):
             name, _, value = text.decode("utf-8", "replace").partition("=")
             if name == "id":
                 try:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
-from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ, LEASE_RETRY_MS
+from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RETRY_MS
 from aspen.state.kv.commands import LeaseExpire
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.ports import Proposer
@@ -41,7 +41,7 @@ class LeaseClock:
             self._renewals.clear()
             self._queue.clear()
         self._now_ms = now_ms
-        renewed = self._leases.renewed_after(self._seen_index, LEASE_READ)
+        renewed = self._leases.renewed_after(self._seen_index, LEASE_READ_BATCH)
         for lease in renewed:
             deadline_ms = now_ms + (0 if lease.ending else lease.ttl_ms)
             renewal = self._renewals.get(lease.lease)
@@ -50,7 +50,7 @@ class LeaseClock:
                 heapq.heappush(self._queue, (deadline_ms, lease.lease))
             self._seen_index = lease.renewed_index
         expired = self._pop_expired(now_ms)
-        has_more = len(renewed) >= LEASE_READ or len(expired) == LEASE_BATCH
+        has_more = len(renewed) >= LEASE_READ_BATCH or len(expired) == LEASE_BATCH
         return (LeaseExpire(tuple(expired)) if expired else None), has_more
 
     def _pop_expired(self, now_ms: int) -> list[tuple[int, int]]:

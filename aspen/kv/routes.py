@@ -51,7 +51,7 @@ class KvRoutes:
         router.add({kv.SCAN: self.scan, kv.BATCH: self.batch, kv.DELETE_RANGE: self.delete_range})
         router.add({kv.TXN: self.txn, kv.WATCH: self.watch})
         router.add({kv.LEASES: self.list_leases, kv.GRANT: self.grant_lease, kv.LEASE: self.get_lease})
-        router.add({kv.KEEP_ALIVE: self.keep_lease_alive, kv.KEEP_SEVERAL_ALIVE: self.keep_leases_alive})
+        router.add({kv.KEEP_ALIVE: self.keep_lease_alive, kv.KEEP_ALIVE_BATCH: self.keep_leases_alive})
         router.add({kv.REVOKE: self.revoke_lease})
 
     # --- Single keys --------------------------------------------------------------------------
@@ -286,7 +286,7 @@ class KvRoutes:
         If the request has an `Idempotency-Key`, the command is applied at most once. Raises
         `KeyValueStoreError`, `ProposalError` or `HttpError`.
         """
-        idempotency_key = call.request.headers.get(kv.ONCE.name)
+        idempotency_key = call.request.headers.get(kv.IDEMPOTENCY_KEY.name)
         request_id = None if idempotency_key is None else idempotency_key.encode("utf-8", "surrogateescape")
         result, replayed = await propose_kv(self.proposer, command, request_id)
         if isinstance(result, Rejected):
@@ -316,7 +316,7 @@ class KvRoutes:
             stale = call.query.get("consistency") == Consistency.STALE
             try:
                 async with asyncio.timeout(limits.KV_MIN_REVISION_MS / 1_000 if stale else 0):
-                    await self.hub.beyond(min_revision - 1)
+                    await self.hub.wait_past(min_revision - 1)
             except TimeoutError:
                 raise KeyValueStoreError.FutureRevision(
                     f"this node hasn't reached revision {min_revision}"

@@ -99,7 +99,7 @@ class ServiceRoutes:
         chunks = self._reader.slices(prefix_range(registry.PREFIX), limits.LEASES, max_bytes)
         async for [chunk] in Pace().batches(chunks, 1):
             revision = chunk.revision
-            registry.add_listed(services, chunk.entries)
+            registry.collect_instances(services, chunk.entries)
         return revision, services
 
     async def show(self, call: Call, service: str) -> dict[str, object]:
@@ -128,7 +128,7 @@ class ServiceRoutes:
             entries = [entry for chunk in chunks for entry in chunk.entries]
             if cached is None or cached.entries != entries:
                 cached = _CachedInstances(entries)
-        keep_latest(self._cache, prefix, (revision, cached), limits.SERVICE_ANSWERS_KEPT)
+        keep_latest(self._cache, prefix, (revision, cached), limits.SERVICE_RESPONSE_CACHE_SIZE)
         return revision, cached
 
     async def register(
@@ -137,7 +137,7 @@ class ServiceRoutes:
         service, instance_id, key = instance
         ttl_ms = call.query["ttl_ms"]
         owner = _parse_owner(call.request)
-        fields = msgspec.structs.asdict(registry.checked(body))
+        fields = msgspec.structs.asdict(registry.validate_instance(body))
         value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:
@@ -310,7 +310,7 @@ class _CachedInstances:
         encoded = self._encoded.get((passing, tag))
         if encoded is None:
             services: dict[str, dict[str, ListedInstance]] = {}
-            registry.add_listed(services, self.entries)
+            registry.collect_instances(services, self.entries)
             listed = [
                 instance
                 for instances in services.values()
@@ -318,6 +318,6 @@ class _CachedInstances:
                 if (instance.passing or not passing) and (tag is None or tag in instance.tags)
             ]
             encoded = msgspec.json.encode(listed)
-            if len(self._encoded) < limits.SERVICE_ANSWERS_KEPT:
+            if len(self._encoded) < limits.SERVICE_RESPONSE_CACHE_SIZE:
                 self._encoded[passing, tag] = encoded
         return encoded

@@ -136,7 +136,7 @@ class WatchHub:
             self._watches.discard(watch)
             self._idle.discard(watch)
 
-    async def beyond(self, revision: int) -> None:
+    async def wait_past(self, revision: int) -> None:
         """Wait until the replica's revision is greater than `revision`."""
         if self._history.revision() > revision:
             return

@@ -19,7 +19,7 @@ SERVICE_KEYS: Final = 2 * SERVICE_INSTANCES
 # A DNS response includes at most this many instances.
 SERVICE_ANSWERS: Final = 20
 # The HTTP API caches encoded responses for this many services, and for this many filters per service.
-SERVICE_ANSWERS_KEPT: Final = 8
+SERVICE_RESPONSE_CACHE_SIZE: Final = 8
 # A long poll waits at most this long for a service to change.
 SERVICE_WAIT_MS: Final = 300_000
 # The DNS server caches the instances of a service for this long.
@@ -44,9 +44,9 @@ KV_MIN_REVISION_MS: Final = 4_000
 # --- Restore and import -----------------------------------------------------------------------
 
 # A restore skips this many revisions and log indexes. That is more than it can have lost, so none is reused.
-SET_BACK_GAP: Final = 10_000_000_000
+ROLLBACK_GAP: Final = 10_000_000_000
 # The store remembers this many such gaps.
-SET_BACKS: Final = 64
+ROLLBACKS_KEPT: Final = 64
 # `aspen kv import` writes up to this many bytes of keys and values in one command.
 KV_IMPORT_BYTES: Final = 1_048_576
 # This is the maximum size of an input line of `aspen kv import`, and of the JSON body of a transaction.
@@ -70,7 +70,7 @@ LEASE_CHECK_MS: Final = 200
 # If an expiry fails to commit, the leader proposes it again after this delay.
 LEASE_RETRY_MS: Final = 1_000
 # The leader reads this many lease renewals before it yields to the event loop.
-LEASE_READ: Final = 1_000
+LEASE_READ_BATCH: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 # An exported line may contain its key and value twice: as text, where each byte may need a six-character

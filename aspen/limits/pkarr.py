@@ -11,7 +11,7 @@ PKARR_FUTURE_MS: Final = 300_000
 # By default, a packet expires this long after it was last published.
 PKARR_RETENTION_MS: Final = 7 * 86_400_000
 # Republishing an identical packet within the first tenth of its lifetime doesn't need a log entry.
-PKARR_RENEW_PART: Final = 10
+PKARR_RENEW_DIVISOR: Final = 10
 # The interval between the leader's checks for expired packets is clamped to this range.
 PKARR_EXPIRE_MIN_MS: Final = 100
 PKARR_EXPIRE_MAX_MS: Final = 60_000
@@ -23,9 +23,9 @@ PKARR_RENEWAL_BATCH_MS: Final = 500
 # New packets wait at most this long for the previous log entry to be applied.
 PKARR_ENTRY_WAIT_MS: Final = 20
 # Packets are verified in batches of this size. Larger batches would leave the log writer waiting.
-PKARR_VERIFIED_TOGETHER: Final = 32
+PKARR_VERIFY_BATCH: Final = 32
 # The verifier subprocess is started when this many packets arrive in one iteration of the event loop.
-PKARR_VERIFIER_FROM: Final = 8
+PKARR_VERIFIER_MIN_BATCH: Final = 8
 # The subprocess is killed if it takes longer than this to verify a batch.
 PKARR_VERIFIER_TIMEOUT_MS: Final = 2_000
 # After the subprocess has exited, no new one is started for this long.
@@ -40,7 +40,7 @@ PKARR_MAX_MIB: Final = 8_192
 # While the leader evicts, the store may exceed `max_packets` by a tenth and `max_mib` by twice its value,
 # or by these minima if they are larger. Pages that were two thirds full can split until they are a quarter
 # full, so gaps alone can make the table 2.7 times as large.
-PKARR_HEADROOM_PART: Final = 10
+PKARR_HEADROOM_DIVISOR: Final = 10
 PKARR_HEADROOM_BYTES_FACTOR: Final = 2
 PKARR_HEADROOM_MIN_PACKETS: Final = 4_096
 PKARR_HEADROOM_MIN_BYTES: Final = 2 * 1024**2
@@ -66,9 +66,9 @@ PKARR_PAGE_FILL: Final = 2 / 3
 # The sample contains this many packets, or up to twice as many.
 PKARR_SAMPLED_PACKETS: Final = 4_096
 # A new sample is taken when the table has changed by a hundredth.
-PKARR_RESAMPLE_PART: Final = 100
+PKARR_RESAMPLE_DIVISOR: Final = 100
 # Eviction spares a network's first key while that key is among the newest tenth of the store.
-PKARR_NEWCOMER_PART: Final = 10
+PKARR_NEWCOMER_DIVISOR: Final = 10
 # In the eviction ranking, the newest key weighs this many times as much as the oldest.
 PKARR_NEWEST_WEIGHT: Final = 64
 # A scan reads this many rows of the admission list per transaction.
@@ -78,7 +78,7 @@ PKARR_EVICTED_PER_SCAN: Final = 1_000_000
 # After a scan, the leader waits for this multiple of the scan's duration.
 PKARR_EVICTION_IDLE_FACTOR: Final = 1
 # While the table exceeds `max_mib`, one command evicts at most a hundredth of the packets.
-PKARR_EVICTION_STEP_PART: Final = 100
+PKARR_EVICTION_STEP_DIVISOR: Final = 100
 # Evictions are logged at most once per this interval.
 PKARR_EVICTION_LOG_MS: Final = 60_000
 
@@ -114,7 +114,7 @@ PKARR_RESIGN_MS: Final = 86_400_000
 # An item is stored on this many nodes (Kademlia's k).
 DHT_CLOSEST: Final = 20
 # A lookup has at most this many queries in flight.
-DHT_ASKED_AT_ONCE: Final = 16
+DHT_LOOKUP_CONCURRENCY: Final = 16
 # This is the timeout for a single query.
 DHT_QUERY_MS: Final = 1_000
 # After this time, a lookup returns the best result that it has so far.
@@ -127,7 +127,7 @@ DHT_LOOKUP_CANDIDATES: Final = 256
 # At most this many contacts are used from one response.
 DHT_CONTACTS_PER_ANSWER: Final = 20
 # The client trusts a report of its public address once this many nodes agree on it.
-DHT_ADDRESS_TELLERS: Final = 5
+DHT_ADDRESS_REPORTERS: Final = 5
 # At most this many lookups run concurrently. Further ones are rejected.
 DHT_LOOKUPS: Final = 64
 # The client remembers this many responsive nodes as starting points for later lookups.
@@ -156,7 +156,7 @@ DHT_PUBLISH_MAX_PER_S: Final = 1_000
 # At most this many seconds' worth of publications may be in progress concurrently.
 DHT_PUBLISH_OVERLAP_S: Final = 8
 # Each lane of the publication queue holds at most this many packets.
-DHT_PUBLISH_WAITING: Final = 8_192
+DHT_PUBLISH_LANE_SIZE: Final = 8_192
 # Publications that a client is waiting for may start this far ahead of schedule.
 DHT_PUBLISH_BORROW_MS: Final = 1_000
 # If a busy event loop delays the schedule, the publisher catches up on at most this much time.
@@ -182,9 +182,9 @@ DHT_REPUBLISH_PENDING_S: Final = 20
 # The leader saves the round's position to the log at this interval.
 DHT_REPUBLISH_SAVE_MS: Final = 10_000
 # A new leader saves it more often: its time as the leader, divided by this number, caps the interval.
-DHT_REPUBLISH_SAVE_PART: Final = 4
+DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
 # The leader queues more packets for the round at this interval.
 DHT_REPUBLISH_TICK_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
-assert PKARR_VERIFIED_TOGETHER <= PKARR_PUT_BATCH
+assert PKARR_VERIFY_BATCH <= PKARR_PUT_BATCH

@@ -26,11 +26,11 @@ from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
-from aspen.pkarr.client import DhtSource, PkarrPlace, PkarrRelayClient, Publisher, Resolver
+from aspen.pkarr.client import DhtSource, PkarrRelayClient, PkarrTarget, Publisher, Resolver
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
-from aspen.pkarr.dht_network import DhtNetwork, Found
+from aspen.pkarr.dht_network import DhtItem, DhtNetwork
 from aspen.pkarr.dht_publisher import DhtPublisher
 from aspen.pkarr.dht_republish import DhtRepublish
 from aspen.pkarr.eviction import PacketEviction
@@ -195,35 +195,35 @@ class Dht(Part):
         help_text = "Longest time between two republications of a packet; 0 if publishing is off."
         yield gauge("aspen_dht_republish_interval_seconds", help_text, self._republish_interval_s())
 
-    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
-        is_admitted = self._pkarr.intake.admits(public_key)
+    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
+        is_admitted = self._pkarr.intake.is_allowed(public_key)
         return await self._dht.resolve(public_key, client, anew=anew) if is_admitted else None
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
         if self.publishes:
             self._publisher.publish(packet, is_renewal=is_renewal)
 
-    def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
+    def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
         stored = self.node.packets.get(public_key)
-        if (stored is not None and stored.tombstone) or not self._pkarr.intake.admits(public_key):
+        if (stored is not None and stored.tombstone) or not self._pkarr.intake.is_allowed(public_key):
             return True, None
-        return self._dht.known(public_key)
+        return self._dht.cached_result(public_key)
 
     def served(self, public_key: bytes) -> None:
-        if self._overdue.is_due(public_key) and self._pkarr.intake.admits(public_key):
-            self._dht.look_again(public_key)
+        if self._overdue.is_due(public_key) and self._pkarr.intake.is_allowed(public_key):
+            self._dht.refresh(public_key)
 
     async def _store(self, packet: SignedPacket) -> None:
         """Replicate a packet found in the DHT, if `store_dht_results` is set or its key is already served."""
         stored = self.node.packets.get(packet.public_key)
         if (stored is not None and not stored.tombstone) or self.node.config.dns_server.store_dht_results:
-            await self._pkarr.intake.take_found(packet)
+            await self._pkarr.intake.store_from_dht(packet)
 
     async def _adopt(self, newer: SignedPacket) -> None:
         """Replace a stored packet, even an empty one, with a newer one that was found while publishing it."""
         self._dht.remember(newer.public_key, newer)
         try:
-            await self._pkarr.intake.take_found(newer)
+            await self._pkarr.intake.store_from_dht(newer)
         except AspenError as error:
             log.info("dht_packet_not_stored", key=newer.z32, reason=str(error))
 
@@ -244,7 +244,7 @@ class OwnPacket(Part):
         if iroh.enable_pkarr and iroh.enable_pkarr_relay:
             urls = iroh.pkarr_relays or [DEFAULT_RELAY]
         self._relays = [PkarrRelayClient(url) for url in dict.fromkeys(urls)]
-        self._destinations: list[PkarrPlace] = [*self._relays]
+        self._destinations: list[PkarrTarget] = [*self._relays]
         if dht is not None and iroh.enable_pkarr and iroh.enable_pkarr_dht:
             self._destinations.append(DhtSource(dht.client))
         self.resolver = Resolver(self._destinations)

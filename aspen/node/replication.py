@@ -16,7 +16,7 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
-from aspen.operations.member_names import with_names
+from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
 from aspen.state.level import LEVEL, check_level
@@ -79,7 +79,7 @@ class Replication(Part):
                 for node_id in sorted(divergence.diverged)
             }
             nodes = ", ".join(f"node {node_id}" for node_id in names)
-            reason = with_names(f"the data of {nodes} has diverged from the majority", names)
+            reason = add_member_names(f"the data of {nodes} has diverged from the majority", names)
             yield Check("state", HealthState.DEGRADED, reason)
         elif divergence.is_split:
             reason = "the members' data differs, and no majority agrees: see `aspen cluster check`"

@@ -33,7 +33,7 @@ from aspen.limits import NET_MEMBER_TIMEOUT_MS
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
-from aspen.operations.member_names import with_names
+from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
 from aspen.telemetry.metrics import counter, gauge, gauges
@@ -234,7 +234,7 @@ class Reachability(NamedTuple):
         else:
             verb = "is" if self.voters_reachable == 1 else "are"
             summary = f"{self.voters_reachable} of {self.voters} voters {verb} reachable"
-        return with_names(f"{', '.join(failures)}: {summary}, {self.quorum_summary}", self.names)
+        return add_member_names(f"{', '.join(failures)}: {summary}, {self.quorum_summary}", self.names)
 
     @property
     def quorum_summary(self) -> str:

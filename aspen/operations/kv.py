@@ -42,7 +42,7 @@ _LEASE: Final = PathParameter(
     {"type": "integer", "minimum": 1, "maximum": 10**18},
     "aspen.kv.requests:parse_lease_id",
 )
-ONCE: Final = Parameter(
+IDEMPOTENCY_KEY: Final = Parameter(
     "Idempotency-Key",
     "Makes the request safe to retry. Requests with the same key within ten minutes are applied only once.",
     where="header",
@@ -84,7 +84,7 @@ _NOT_REACHED: Final = {409: "`future_revision`: this node has not reached `min_r
 _NO_LEASE: Final = {404: "`lease_not_found`: the lease has expired, was revoked, or never existed."}
 
 _read: Final = partial(Operation, tag="kv", right=Right.ANY_KEYS)
-_write: Final = partial(_read, headers=_WRITE_HEADERS, parameters=(ONCE,))
+_write: Final = partial(_read, headers=_WRITE_HEADERS, parameters=(IDEMPOTENCY_KEY,))
 _write_key: Final = partial(_write, in_path=(_KEY,), right=Right.KEY)
 
 GET: Final = _read(
@@ -114,7 +114,7 @@ PUT: Final = _write_key(
             0,
             limits.LEASE_TTL_MAX_MS,
         ),
-        ONCE,
+        IDEMPOTENCY_KEY,
     ),
     body=Body({OCTETS: BINARY, "*/*": BINARY}, limits.KV_VALUE_BYTES, False, too_large="value_too_large"),
 )
@@ -132,7 +132,7 @@ DELETE: Final = _write_key(
     "The key was deleted, or didn't exist.",
     _RESPONSES + "WRITTEN",
     _CONFLICTS,
-    parameters=(*_CONDITIONS, ONCE),
+    parameters=(*_CONDITIONS, IDEMPOTENCY_KEY),
 )
 
 
@@ -187,7 +187,7 @@ DELETE_RANGE: Final = _write(
     "The keys were deleted. `more` is true if the range was too large for one request, and keys remain.",
     _RESPONSES + "RANGE_DELETED",
     _REUSED,
-    parameters=(*RANGE, ONCE),
+    parameters=(*RANGE, IDEMPOTENCY_KEY),
     right=Right.KEY_RANGE,
 )
 TXN: Final = _write(
@@ -263,7 +263,7 @@ REVOKE: Final = _write(
     _NO_LEASE | _REUSED,
     in_path=(_LEASE,),
 )
-KEEP_SEVERAL_ALIVE: Final = _write(
+KEEP_ALIVE_BATCH: Final = _write(
     "POST /v1/leases/keepalive",
     "Renew several leases",
     "The leases that were renewed. Leases that don't exist are omitted.",

@@ -10,7 +10,7 @@ from typing import Final
 _NODE_IDS: Final = re.compile(r"\b[Nn]odes? \d+(, \d+)*\b(?! \()")
 
 
-def with_names(text: str, names: Mapping[int, str]) -> str:
+def add_member_names(text: str, names: Mapping[int, str]) -> str:
     """Return `text` with each node ID followed by the member's name. `names` maps node IDs to names."""
 
     def add_name(match: re.Match[str]) -> str:

@@ -77,7 +77,7 @@ def check_label(kind: str, text: str) -> None:
         raise InputError(f"{kind} {text[:DNS_LABEL_BYTES]!r}: use a-z, 0-9 and - (1 to 63 characters)")
 
 
-def checked(instance: T) -> T:
+def validate_instance(instance: T) -> T:
     """Validate an instance and return it in canonical form. Raise `InputError` if it is invalid.
 
     Addresses are normalized and deduplicated, and the health check's output is truncated.
@@ -114,7 +114,7 @@ def read_instances(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, Owne
             service, _, instance_id = key[len(PREFIX) :].decode("ascii").partition("/")
             check_label("service", service)
             check_label("id", instance_id)
-            instances.append((instance_id, checked(_decoder.decode(value))))
+            instances.append((instance_id, validate_instance(_decoder.decode(value))))
         except (InputError, *DECODE_ERRORS):
             continue
     return instances
@@ -170,7 +170,7 @@ class ListedInstance(OwnedInstance, frozen=True, kw_only=True, omit_defaults=Fal
     drained: bool = False
 
 
-def add_listed(services: dict[str, dict[str, ListedInstance]], entries: Iterable[KvEntry]) -> None:
+def collect_instances(services: dict[str, dict[str, ListedInstance]], entries: Iterable[KvEntry]) -> None:
     """Add the instances in `entries` to `services`, which is indexed by service name and then by ID.
 
     The entries must be in key order, so that each drain marker comes after the instance that it applies to.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, PathParameter, Right
 
-MASTER_FILE: Final = "text/dns"
+ZONE_FILE_MEDIA_TYPE: Final = "text/dns"
 """The media type of zone files (RFC 4027)."""
 _TYPES: Final = "aspen.zones.routes.types:"
 _ROUTES: Final = "aspen.zones.routes.routes:"
@@ -136,10 +136,10 @@ IMPORT: Final = _zone(
             right=Right.ALL_ZONES,
         ),
     ),
-    Body({MASTER_FILE: TEXT}, 0, required=False),
+    Body({ZONE_FILE_MEDIA_TYPE: TEXT}, 0, required=False),
     description="The body is streamed. The import is atomic: no record is visible until all are stored.",
 )
-FOLLOW: Final = _cluster_wide_zone(
+MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
     "Create a secondary zone, or change its primaries",
     "The zone. It has been transferred, unless it was already a secondary zone.",
@@ -151,7 +151,7 @@ FOLLOW: Final = _cluster_wide_zone(
     },
     body=Body(_TYPES + "Primaries"),
 )
-UNFOLLOW: Final = _cluster_wide_zone(
+PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/primaries",
     "Promote a secondary zone to a primary zone, so that it can be edited",
     "The updated zone.",
@@ -171,7 +171,7 @@ EXPORT: Final = _zone(
     "GET /v1/zones/{zone}/export",
     "Export a zone as a zone file",
     "A consistent snapshot of all records.",
-    {MASTER_FILE: TEXT},
+    {ZONE_FILE_MEDIA_TYPE: TEXT},
     _NO_ZONE,
     (CONSISTENCY,),
 )
@@ -295,7 +295,7 @@ DRY_RUNS: Final = {
         status=200,
         description="",
     )
-    for operation in (CREATE, DELETE, CHANGE, IMPORT, FOLLOW, UNDO)
+    for operation in (CREATE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, UNDO)
 }
 """Maps an operation to its dry run.
 

@@ -224,7 +224,7 @@ class DhtSource:
         return stored.newer
 
 
-PkarrPlace = PkarrRelayClient | DhtSource
+PkarrTarget = PkarrRelayClient | DhtSource
 """A service that stores signed packets, and so supports both publishing and resolving."""
 
 
@@ -238,7 +238,7 @@ class Resolver:
 
     def __init__(
         self,
-        sources: Sequence[PkarrPlace],
+        sources: Sequence[PkarrTarget],
         dns: Sequence[DnsSource] = (),
         *,
         timeout_ms: int = limits.PKARR_RESOLVE_MS,
@@ -305,7 +305,7 @@ class Publisher:
     def __init__(
         self,
         identity: Identity,
-        targets: Sequence[PkarrPlace],
+        targets: Sequence[PkarrTarget],
         records: Callable[[], Sequence[str]],
         *,
         wall_us: Callable[[], int],
@@ -363,7 +363,7 @@ class Publisher:
             self._packet = packet
         return packet
 
-    async def publish_once(self, target: PkarrPlace) -> bool:
+    async def publish_once(self, target: PkarrTarget) -> bool:
         """Publish to a single target, and return True if it accepted the packet."""
         progress = self.progress[target.name]
         try:
@@ -398,7 +398,7 @@ class Publisher:
         if self._packet is not None and self._packet.timestamp_us > latest_us:
             self._packet = None
 
-    async def _publish_forever(self, target: PkarrPlace) -> None:
+    async def _publish_forever(self, target: PkarrTarget) -> None:
         while True:
             changed = self._changed
             try:
@@ -416,7 +416,7 @@ class Publisher:
                 async with asyncio.timeout(delay_s):
                     await changed.wait()
 
-    def _record_failure(self, progress: PublishProgress, target: PkarrPlace, reason: str) -> None:
+    def _record_failure(self, progress: PublishProgress, target: PkarrTarget, reason: str) -> None:
         progress.failures += 1
         if progress.error != reason:  # Log a recurring failure only once.
             log.warning("pkarr_publish_failed", target=target.name, reason=reason)

@@ -39,7 +39,7 @@ DEFAULT_BOOTSTRAP: Final = (
 )
 _TRANSACTION_BYTES: Final = 4
 
-_Reply = krpc.DhtAnswer | krpc.DhtError | None
+_Reply = krpc.DhtResponse | krpc.DhtError | None
 """The outcome of a query. None means that the node didn't respond in time."""
 
 
@@ -76,7 +76,7 @@ class DhtLookup(NamedTuple):
         return self.packet
 
 
-class Stored(NamedTuple):
+class DhtPutResult(NamedTuple):
     """The result of publishing a packet to the DHT."""
 
     nodes: int
@@ -142,21 +142,21 @@ class DhtClient(asyncio.DatagramProtocol):
         packet = search.packet if search.invalid is None else None
         return DhtLookup(packet, lookup.answers, not lookup.done, search.invalid)
 
-    async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> Stored:
+    async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
         """Store a packet on the nodes closest to its key, unless one of them has a newer item."""
         return await DhtPut(self, packet).run(timeout_ms)
 
-    async def ask_for(self, address: Address, target: bytes) -> krpc.DhtAnswer | None:
+    async def ask_for(self, address: Address, target: bytes) -> krpc.DhtResponse | None:
         """Send a `get` query to a single node. Return its response, or None if the query fails."""
         return self._record_reply(address, await self._send_get(address, target))
 
     def _send_get(self, address: Address, target: bytes) -> asyncio.Future[_Reply]:
         return self._send(address, partial(krpc.get_query, self.own_id, target))
 
-    def _record_reply(self, address: Address, reply: _Reply) -> krpc.DhtAnswer | None:
+    def _record_reply(self, address: Address, reply: _Reply) -> krpc.DhtResponse | None:
         """Remember a node that responded to a `get`, or forget a node that didn't. Return the response."""
         self._nodes.pop(address, None)
-        if not isinstance(reply, krpc.DhtAnswer):
+        if not isinstance(reply, krpc.DhtResponse):
             return None
         if reply.own_host is not None:
             self._record_own_host(reply.own_host, address[0])
@@ -169,11 +169,11 @@ class DhtClient(asyncio.DatagramProtocol):
             return
         reporters = self._own_host_reports.setdefault(host, set())
         reporters.add(reporter)
-        if len(reporters) >= limits.DHT_ADDRESS_TELLERS:
+        if len(reporters) >= limits.DHT_ADDRESS_REPORTERS:
             self.own_id = krpc.make_id(host, secrets.token_bytes(krpc.ID_BYTES))
         if (
-            len(reporters) >= limits.DHT_ADDRESS_TELLERS
-            or len(self._own_host_reports) > limits.DHT_ADDRESS_TELLERS
+            len(reporters) >= limits.DHT_ADDRESS_REPORTERS
+            or len(self._own_host_reports) > limits.DHT_ADDRESS_REPORTERS
         ):
             self._own_host_reports.clear()
 
@@ -285,7 +285,7 @@ class _Search:
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline) as timeout:
                 while not lookup.done:
-                    for address in lookup.next_to_ask(limits.DHT_ASKED_AT_ONCE):
+                    for address in lookup.next_to_query(limits.DHT_LOOKUP_CONCURRENCY):
                         reply = self._client._send_get(address, self._target)
                         reply.add_done_callback(partial(self._on_reply, address))
                     self._progressed.clear()
@@ -341,12 +341,12 @@ class DhtPut:
         return self._search.lookup.answers > 0
 
     @property
-    def stored(self) -> Stored:
+    def stored(self) -> DhtPutResult:
         """The result so far."""
         replies = [
             reply.result() for reply in self._replies.values() if reply.done() and not reply.cancelled()
         ]
-        nodes = sum(isinstance(reply, krpc.DhtAnswer) for reply in replies)
+        nodes = sum(isinstance(reply, krpc.DhtResponse) for reply in replies)
         errors = [reply for reply in replies if isinstance(reply, krpc.DhtError)]
         refusals = tuple(
             "the node has a more recent packet"
@@ -357,9 +357,9 @@ class DhtPut:
         # Unlike an item, an error isn't signed, so we believe it only if a majority of the nodes sends it.
         too_old = sum(reply.code == krpc.TOO_OLD for reply in errors)
         is_outdated = self._has_found_newer() or 2 * too_old > len(self._replies)
-        return Stored(nodes, self._newer_packet(), refusals, is_outdated)
+        return DhtPutResult(nodes, self._newer_packet(), refusals, is_outdated)
 
-    async def run(self, timeout_ms: int = limits.DHT_LOOKUP_MS) -> Stored:
+    async def run(self, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
         await self._search.run(timeout_ms, has_found=self._has_found_newer)
         self.store_at_closest()
         if self._replies:

@@ -30,14 +30,14 @@ from aspen.state.packets.table import answer_ttls
 
 log = structlog.get_logger("aspen.pkarr.network")
 
-Found = SignedPacket | InvalidItem | None
+DhtItem = SignedPacket | InvalidItem | None
 """The newest item that the DHT has for a key, if any."""
 
 
 class _CacheEntry(NamedTuple):
     """The result of the last lookup of a key."""
 
-    item: Found
+    item: DhtItem
     answers: bytes | None
     """The packet's precomputed DNS answers."""
     expires_ms: int
@@ -56,7 +56,7 @@ class DhtNetwork:
         self._now = now_ms
         self._store = store
         self._cache: dict[bytes, _CacheEntry] = {}
-        self._lookups: dict[bytes, asyncio.Task[Found]] = {}
+        self._lookups: dict[bytes, asyncio.Task[DhtItem]] = {}
         self._clients: dict[bytes, str | None] = {}
         """Maps the key of each running lookup to the client that started it."""
         self._unreachable_until_ms = -1
@@ -67,12 +67,12 @@ class DhtNetwork:
     async def close(self) -> None:
         await self._tasks.stop()
 
-    def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
+    def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
         """Return whether the cache has a result for a key, and the DNS answers if the result is a packet."""
         entry = self._get_cached(public_key)
         return (entry is not None, entry.answers if entry is not None else None)
 
-    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
+    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
         """Return the newest item for a key. With `anew`, bypass the cache and start a new lookup.
 
         Raises `NetworkError` if the DHT is unreachable or too many lookups are running.
@@ -96,13 +96,13 @@ class DhtNetwork:
             self._clients[public_key] = client
         return await asyncio.shield(task)  # Other requests may be waiting for the same lookup.
 
-    def look_again(self, public_key: bytes) -> None:
+    def refresh(self, public_key: bytes) -> None:
         """Refresh a key in the background, unless the DHT is unreachable or half of the slots are in use."""
         if len(self._lookups) < limits.DHT_LOOKUPS // 2 and self._now() >= self._unreachable_until_ms:
             self._start_lookup(public_key)
 
     async def look_up(self, public_key: bytes, client: str) -> None:
-        """Look up a key so that `known` has a result for it. Errors are logged instead of raised."""
+        """Look up a key so that `cached_result` has a result for it. Errors are logged instead of raised."""
         try:
             await self.resolve(public_key, client)
         except NetworkError as error:
@@ -112,25 +112,25 @@ class DhtNetwork:
         entry = self._cache.get(public_key)
         return entry if entry is not None and self._now() < entry.expires_ms else None
 
-    def _start_lookup(self, public_key: bytes) -> asyncio.Task[Found]:
+    def _start_lookup(self, public_key: bytes) -> asyncio.Task[DhtItem]:
         if (task := self._lookups.get(public_key)) is None:
             task = self._tasks.start(self._lookup(public_key))
             self._lookups[public_key] = task
             task.add_done_callback(lambda done: self._on_lookup_done(public_key, done))
         return task
 
-    def _on_lookup_done(self, public_key: bytes, task: asyncio.Task[Found]) -> None:
+    def _on_lookup_done(self, public_key: bytes, task: asyncio.Task[DhtItem]) -> None:
         self._lookups.pop(public_key, None)
         self._clients.pop(public_key, None)
         if not task.cancelled():
             task.exception()  # Mark the exception as retrieved, in case all waiters have left.
 
-    async def _lookup(self, public_key: bytes) -> Found:
+    async def _lookup(self, public_key: bytes) -> DhtItem:
         self.lookups += 1
         lookup = await self._dht.get(public_key)
         if not lookup.nodes_answered:
             self._unreachable_until_ms = self._now() + limits.DHT_UNREACHABLE_MS
-        item: Found = lookup.result() or lookup.invalid
+        item: DhtItem = lookup.result() or lookup.invalid
         cached = self._cache[public_key].item if public_key in self._cache else None
         if item is not None and cached is not None and _order(cached) > _order(item):
             item = cached  # The nodes that store the newer item didn't respond this time.
@@ -140,7 +140,7 @@ class DhtNetwork:
             await self._store_found(item)
         return item
 
-    def remember(self, public_key: bytes, item: Found) -> None:
+    def remember(self, public_key: bytes, item: DhtItem) -> None:
         """Cache the DHT's item for a key, or the absence of one."""
         answers = None
         cache_ms = limits.DHT_NEGATIVE_MS

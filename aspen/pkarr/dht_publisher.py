@@ -33,11 +33,11 @@ from aspen import limits
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import SignedPacket
-from aspen.pkarr.dht import DhtClient, DhtPut, Stored
+from aspen.pkarr.dht import DhtClient, DhtPut, DhtPutResult
 
 log = structlog.get_logger("aspen.pkarr.network")
 
-_NOT_STORED: Final = Stored(0, None, ())
+_NOT_STORED: Final = DhtPutResult(0, None, ())
 
 
 class Lane(Enum):
@@ -66,7 +66,7 @@ class Publication:
         self._result = _NOT_STORED
 
     @property
-    def stored(self) -> Stored:
+    def stored(self) -> DhtPutResult:
         """The result so far."""
         return self._result if self.put is None else self.put.stored
 
@@ -95,7 +95,7 @@ class DhtPublisher:
         self._started: OrderedDict[bytes, Publication] = OrderedDict()
         """The last publication that was started for each of the most recent keys."""
         repeats = Rate(1_000 / limits.DHT_REPEAT_MS, limits.DHT_REPEAT_BURST)
-        self._repeats = RateLimiter(repeats, limits.DHT_PUBLISH_WAITING)
+        self._repeats = RateLimiter(repeats, limits.DHT_PUBLISH_LANE_SIZE)
         self._in_progress = 0
         self._is_republish_slot = False
         self._has_work = asyncio.Event()
@@ -144,7 +144,7 @@ class DhtPublisher:
                 return last
         return self._enqueue(packet, Lane.ROUND)
 
-    async def report(self, packet: SignedPacket, wait_s: float) -> Stored:
+    async def report(self, packet: SignedPacket, wait_s: float) -> DhtPutResult:
         """Wait for the publication of a packet that was just passed to `publish`, and return its result.
 
         If the publication takes longer than `wait_s`, return the partial result.
@@ -156,7 +156,7 @@ class DhtPublisher:
                 return _NOT_STORED
             publication = self._enqueue(packet, Lane.AWAITED)
         if publication.packet != packet:
-            return Stored(0, publication.packet, (), is_outdated=True)  # Another PUT has superseded it.
+            return DhtPutResult(0, publication.packet, (), is_outdated=True)  # Another PUT has superseded it.
         store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
         await _wait(publication.ended, wait_s - store_s)
         if publication.put is not None:
@@ -167,7 +167,7 @@ class DhtPublisher:
         return publication.stored
 
     def _has_room(self, lane: Lane) -> bool:
-        return len(self._lanes[lane]) < limits.DHT_PUBLISH_WAITING
+        return len(self._lanes[lane]) < limits.DHT_PUBLISH_LANE_SIZE
 
     def _enqueue(self, packet: SignedPacket, lane: Lane) -> Publication:
         """Add a key to a lane and return its publication. A newer packet takes an older one's place."""
@@ -221,7 +221,7 @@ class DhtPublisher:
         self._in_progress += 1
         publication.put = DhtPut(self._client, publication.packet)
         publication.started_s = time.monotonic()
-        keep_latest(self._started, publication.packet.public_key, publication, limits.DHT_PUBLISH_WAITING)
+        keep_latest(self._started, publication.packet.public_key, publication, limits.DHT_PUBLISH_LANE_SIZE)
         self._tasks.start(self._run(publication, publication.put))
 
     async def _run(self, publication: Publication, put: DhtPut) -> None:

@@ -157,7 +157,7 @@ class DhtRepublish:
         saved = self._load()
         if current == saved or (saved is None and not self._packets.count()):
             return
-        interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_PART)
+        interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_DIVISOR)
         if current.after is None or led_for_ms - self._saved_at_ms >= interval_ms:
             await propose_setting(self._proposer, SettingPut(_SETTING, msgspec.json.encode(current)))
             self._saved_at_ms = led_for_ms

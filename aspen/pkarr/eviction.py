@@ -190,7 +190,7 @@ class PacketEviction:
             return False
         pairs = zip(usage, self._sampled_at, strict=True)
         return any(
-            abs(current - sampled) > current // limits.PKARR_RESAMPLE_PART for current, sampled in pairs
+            abs(current - sampled) > current // limits.PKARR_RESAMPLE_DIVISOR for current, sampled in pairs
         )
 
     def _excess(self, usage: PacketUsage, live_bytes: int) -> int:
@@ -240,7 +240,7 @@ class PacketEviction:
         `survivors` is the number of packets that will remain in the store.
         """
         pace = Pace()
-        newcomers = survivors // limits.PKARR_NEWCOMER_PART
+        newcomers = survivors // limits.PKARR_NEWCOMER_DIVISOR
         ranking = Ranking(rows, newcomers, max_victims, self._allowed_keys())
         async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
             ranking.add(page)
@@ -258,7 +258,7 @@ class PacketEviction:
             count = min(self._excess(usage, live_bytes), limits.PKARR_EXPIRE_BATCH)
             if 0 < self._capacity.max_bytes < usage.disk_bytes:
                 # The victims may be far larger than the average, so take small steps.
-                count = min(count, 1 + usage.packets // limits.PKARR_EVICTION_STEP_PART)
+                count = min(count, 1 + usage.packets // limits.PKARR_EVICTION_STEP_DIVISOR)
             if not count:
                 break
             allowed = self._allowed_keys()  # The allow list may have changed during the scan.

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from aspen.identity import Identity
-from aspen.limits import SET_BACK_GAP
+from aspen.limits import ROLLBACK_GAP
 from aspen.raft.core import messages
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind, HardState
 from aspen.raft.core.ports import MARKER, open_envelope, seal
@@ -131,7 +131,7 @@ def test_recovery_keeps_the_log_and_removes_other_members(survivor, outgoing):
     assert (told["commit_index"], told["applied_index"]) == (6, 4)
     assert told["newest_write"] == "1970-01-01T00:00:04+00:00"
     with opened(survivor) as store:
-        log, end = RaftStorage(store), 10 + SET_BACK_GAP
+        log, end = RaftStorage(store), 10 + ROLLBACK_GAP
         assert (log.hard_state, log.applied_index, log.applied_term) == (HardState(6, 0, end), end, 2)
         assert (log.first_index(), log.last_index()) == (end + 1, end)
     roster = log.roster

@@ -319,10 +319,10 @@ async def test_client_recovers_from_a_revision_of_another_history(node, monkeypa
     monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
     await node.set(a=b"1")
     async with Client([node.url], monotonic=True) as long_lived:
-        long_lived.revision = limits.SET_BACK_GAP + 1  # As if received from that node.
+        long_lived.revision = limits.ROLLBACK_GAP + 1  # As if received from that node.
         assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
         with pytest.raises(ClientCompacted):
-            await anext(long_lived.kv_watch(start=limits.SET_BACK_GAP + 2))
+            await anext(long_lived.kv_watch(start=limits.ROLLBACK_GAP + 2))
         # This route doesn't accept `min_revision`.
         assert (await Services(long_lived).instances("web")).revision == 1
 

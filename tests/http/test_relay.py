@@ -7,7 +7,7 @@ import pytest
 
 from aspen.api import Consistency
 from aspen.errors import LevelTooLow, NoLeader, OutcomeUnknown, Overloaded, StorageError
-from aspen.limits import PKARR_FUTURE_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
+from aspen.limits import PKARR_FUTURE_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_MS
 from aspen.pkarr.core.records import build_message
 from aspen.state.commands import Rejected
 from aspen.state.packets.commands import PacketPut, PacketReplace, PacketsExpire
@@ -78,7 +78,7 @@ async def test_rare_types_are_accepted_and_unreadable_records_rejected(client):
 
 
 async def test_identical_packet_is_logged_only_when_renewal_is_due(seeded):
-    renew_ms = PKARR_RETENTION_MS // PKARR_RENEW_PART
+    renew_ms = PKARR_RETENTION_MS // PKARR_RENEW_DIVISOR
     for seeded.later_ms, entries in ((0, 1), (renew_ms - 1, 1), (renew_ms, 2)):
         assert (await seeded.put(PATH, PAYLOAD)).status == 204
         assert len(seeded.commands) == entries

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from aspen.errors import NetworkError
-from aspen.limits import DHT_ADDRESS_TELLERS, DHT_CLOSEST
+from aspen.limits import DHT_ADDRESS_REPORTERS, DHT_CLOSEST
 from aspen.pkarr.core.krpc import TOO_OLD, InvalidItem, encode, is_valid, item_fields, target
 from aspen.pkarr.dht import DhtClient
 from tests.support.pkarr.small_dht import HOST, running, signed_item
@@ -31,10 +31,10 @@ async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
 
 
 async def test_node_id_is_derived_once_enough_nodes_agree_on_our_address():
-    async with running(*(f"127.0.0.{1 + n}" for n in range(DHT_ADDRESS_TELLERS))) as (client, nodes):
+    async with running(*(f"127.0.0.{1 + n}" for n in range(DHT_ADDRESS_REPORTERS))) as (client, nodes):
         for node in nodes:
             assert not is_valid(client.own_id, "9.8.7.6")
-            for _ in range(2 * DHT_ADDRESS_TELLERS):  # repeated reports from one node count once
+            for _ in range(2 * DHT_ADDRESS_REPORTERS):  # repeated reports from one node count once
                 assert await client.ask_for(node.address, TARGET) is not None
         assert is_valid(client.own_id, "9.8.7.6")
 

@@ -24,7 +24,7 @@ def walk(lookup: Lookup, living: dict[Address, bytes], known_to: Callable) -> li
     """Answer the lookup's queries until it is done, and return the closest nodes."""
     asked = 0
     while not lookup.done:
-        for address in lookup.next_to_ask(8):
+        for address in lookup.next_to_query(8):
             asked += 1
             if address in living:
                 lookup.answered(address, living[address], known_to(living[address]), b"token")
@@ -60,10 +60,10 @@ def test_lookup_finds_the_closest_nodes_despite_dead_ones(seed):
 
 def test_concurrency_is_limited_and_no_node_is_queried_twice():
     lookup = Lookup(TARGET, contacts(60), [])
-    first = lookup.next_to_ask(3)
-    assert (len(first), lookup.next_to_ask(3)) == (3, [])
+    first = lookup.next_to_query(3)
+    assert (len(first), lookup.next_to_query(3)) == (3, [])
     lookup.failed(first[0])
-    (second,) = lookup.next_to_ask(3)
+    (second,) = lookup.next_to_query(3)
     assert second not in first
 
 
@@ -72,7 +72,7 @@ def test_unsolicited_response_is_ignored():
     lookup = Lookup(TARGET, nodes[:2], [])
     for unasked in (nodes[9], nodes[0]):
         lookup.answered(unasked.address, unasked.node_id, nodes, b"t")
-    assert (lookup.answers, len(lookup.next_to_ask(99))) == (0, 2)
+    assert (lookup.answers, len(lookup.next_to_query(99))) == (0, 2)
 
 
 def test_lookup_without_nodes_or_with_a_wrong_node_id_ends():
@@ -102,9 +102,9 @@ def test_lookup_terminates_despite_ever_closer_nodes():
 
 def led_to(referrer: str, named: str) -> bool:
     lookup = Lookup(TARGET, [DhtContact(b"\xff" * 20, (referrer, 6881))], [])
-    (asked,) = lookup.next_to_ask(1)
+    (asked,) = lookup.next_to_query(1)
     lookup.answered(asked, b"\xff" * 20, [DhtContact(b"\x01" * 20, (named, 80))], None)
-    return bool(lookup.next_to_ask(1))
+    return bool(lookup.next_to_query(1))
 
 
 def test_public_node_cannot_refer_to_private_addresses():
@@ -147,4 +147,4 @@ def test_chosen_ids_near_the_target_lose_to_honest_nodes():
 @pytest.mark.parametrize(("host", "asked"), [("9.9.9.9", 1), ("10.9.9.9", 4)])
 def test_one_node_per_public_address(host, asked):
     nodes = [DhtContact(make_id(host, bytes([min(port, 3)]) * 20), (host, port)) for port in (1, 2, 3, 99)]
-    assert len(Lookup(TARGET, nodes, []).next_to_ask(8)) == asked
+    assert len(Lookup(TARGET, nodes, []).next_to_query(8)) == asked

@@ -92,11 +92,11 @@ async def test_only_the_newest_queued_packet_is_published(dht):
 
 async def test_queue_is_bounded(dht):
     publisher = dht.publisher()
-    for number in range(limits.DHT_PUBLISH_WAITING + 1):
+    for number in range(limits.DHT_PUBLISH_LANE_SIZE + 1):
         other = copy.copy(PACKET)  # signing this many packets would be slow
         other.public_key = number.to_bytes(32)
         publisher.publish(other, is_renewal=True)
-    assert (publisher.waiting, publisher.dropped) == (limits.DHT_PUBLISH_WAITING, 1)
+    assert (publisher.waiting, publisher.dropped) == (limits.DHT_PUBLISH_LANE_SIZE, 1)
     publisher.publish(PACKET, is_renewal=False)
     assert publisher.dropped == 1, "renewals leave room for new records"
     await publisher.close()

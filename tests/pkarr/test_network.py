@@ -65,14 +65,14 @@ async def world():
 
 @pytest.mark.parametrize(("there", "life_ms"), [*LIVES, (None, limits.DHT_NEGATIVE_MS)])
 async def test_result_is_proposed_and_cached_for_its_ttl(world, there, life_ms):
-    assert world.network.known(KEY) == UNKNOWN
+    assert world.network.cached_result(KEY) == UNKNOWN
     assert await world.resolve(there) == (there, 1)
     assert world.proposed == ([there] if there else [])
-    known, answers = world.network.known(KEY)
+    known, answers = world.network.cached_result(KEY)
     assert (known, answers is None) == (True, there is None)
     assert await world.resolve(NEW, life_ms - 1) == (there, 1)
     world.now_ms += 1
-    assert world.network.known(KEY) == UNKNOWN
+    assert world.network.cached_result(KEY) == UNKNOWN
     assert await world.resolve(NEW) == (NEW, 2)
 
 
@@ -98,7 +98,7 @@ async def test_forced_refresh_uses_a_lookup_started_afterwards(world):
 async def test_key_is_refreshed_only_while_few_lookups_run(world):
     world.found = DhtLookup(OLD, 8)
     for key in KEYS[:DHT_LOOKUPS]:
-        world.network.look_again(key)
+        world.network.refresh(key)
     await asyncio.sleep(0)
     assert world.proposed == [OLD] * (DHT_LOOKUPS // 2)
     (waiting,) = await world.begin(KEY)
@@ -138,16 +138,19 @@ async def test_unresponsive_dht_is_reported_and_backed_off(world):
     for _ in range(3):
         with refused(NetworkError, "network_unreachable"):
             await world.network.resolve(KEY)
-    assert (world.gets, world.network.known(KEY)) == (1, UNKNOWN)  # a failure is not a negative result
+    assert (world.gets, world.network.cached_result(KEY)) == (
+        1,
+        UNKNOWN,
+    )  # a failure is not a negative result
     world.now_ms += limits.DHT_UNREACHABLE_MS
     world.found = DhtLookup(None, 8, timed_out=True)
     with pytest.raises(NetworkError):
         await world.network.resolve(KEY)
-    assert world.network.known(KEY) == UNKNOWN
+    assert world.network.cached_result(KEY) == UNKNOWN
     assert await world.resolve(None) == (None, 3)
 
 
 async def test_cache_is_bounded(world):
     for key in KEYS[: limits.DHT_CACHE_ENTRIES + 10]:
         await world.network.resolve(key)
-    assert sum(world.network.known(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES
+    assert sum(world.network.cached_result(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES

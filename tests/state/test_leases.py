@@ -3,7 +3,7 @@
 import pytest
 
 from aspen.api import TxnGet, TxnPut
-from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ, LEASE_RETRY_MS
+from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH, LEASE_RETRY_MS
 from aspen.state.kv import commands as kv
 from aspen.state.kv.commands import KvIncrement, KvSet, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke
 from tests.support.state.state_member import Member
@@ -108,7 +108,7 @@ def test_a_new_leadership_gives_every_lease_its_full_time(log):
 
 
 def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log):
-    log.apply(*(count := LEASE_READ + LEASE_BATCH + 1) * [LeaseGrant(1_000)])
+    log.apply(*(count := LEASE_READ_BATCH + LEASE_BATCH + 1) * [LeaseGrant(1_000)])
     assert [log.due(now_ms) for now_ms in (0, 1)] == [(None, True), (None, False)]
     ended, more = [], True
     while more:

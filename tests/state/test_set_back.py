@@ -5,11 +5,11 @@ from itertools import pairwise
 import pytest
 
 from aspen.errors import KeyValueStoreError
-from aspen.limits import SET_BACK_GAP, SET_BACKS
+from aspen.limits import ROLLBACK_GAP, ROLLBACKS_KEPT
 from aspen.state.kv.commands import LeaseGrant
 from tests.support.state.state_member import Member, packet
 
-NEW = 3 + SET_BACK_GAP + 1
+NEW = 3 + ROLLBACK_GAP + 1
 
 
 class State(Member):
@@ -65,7 +65,7 @@ def test_who_watched_packets_is_told():
 
 
 def test_each_time_is_remembered_up_to_a_number(state):
-    *_, known = (state.set_back() for _ in range(SET_BACKS))
-    assert len(known) == SET_BACKS
+    *_, known = (state.set_back() for _ in range(ROLLBACKS_KEPT))
+    assert len(known) == ROLLBACKS_KEPT
     assert known[0].revision == NEW
     assert all(one.next_revision == two.revision for one, two in pairwise(known))

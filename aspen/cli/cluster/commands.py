@@ -20,7 +20,7 @@ from aspen.cli.common import Advance, DataDir, Nodes, Output, open_output, print
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
-from aspen.operations.member_names import with_names
+from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
@@ -599,10 +599,10 @@ async def _poll_hash_check(
         for member in report.get("members", ()):
             if member not in pending and member["node_id"] not in announced:
                 announced.add(member["node_id"])
-                output.note(with_names(f"node {member['node_id']} has hashed its state", names))
+                output.note(add_member_names(f"node {member['node_id']} has hashed its state", names))
         waiting = ", ".join(_describe_pending(member) for member in pending)
         line = f"waiting for {waiting}: {waited_ms / 1000:.0f} of {max_wait_ms / 1000:g} s"
-        output.note(with_names(line, names))
+        output.note(add_member_names(line, names))
         request = {"index": report["index"]}  # Continue this check instead of starting a new one.
         await asyncio.sleep(polled_at + poll_ms / 1000 - time.monotonic())
 

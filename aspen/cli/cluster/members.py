@@ -13,7 +13,7 @@ from aspen import limits
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes
 from aspen.errors import ClientError, ClientNotFound, InputError
-from aspen.operations.member_names import with_names
+from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
@@ -106,7 +106,7 @@ class Members:
                     if first_attempt_ms == timeout_ms or error.code not in ("failed", "timeout"):
                         raise
                     # Drop the prefix "the membership is unchanged: " or "nothing was changed: ".
-                    reason = with_names(str(error).rpartition("changed: ")[2], self.names)
+                    reason = add_member_names(str(error).rpartition("changed: ")[2], self.names)
                     self._nodes.note(f"waiting up to {(timeout_ms - first_attempt_ms) / 1000:g} s: {reason}")
                 return await client.control(action, request, timeout_ms=timeout_ms - first_attempt_ms)
             except ClientError as error:
@@ -126,7 +126,7 @@ class Members:
         message = str(error)
         if old_leader_id and self._leader_id not in (0, old_leader_id):
             message += f"; the leader changed from node {old_leader_id} to node {self._leader_id}"
-        error.args = (with_names(message, self.names),)
+        error.args = (add_member_names(message, self.names),)
 
 
 def _is_healthy(member: Member) -> bool:

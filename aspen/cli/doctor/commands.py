@@ -29,7 +29,7 @@ from aspen.cli.findings import (
 )
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.limits import CONFIG_TEXT_CHARS
-from aspen.operations.member_names import with_names
+from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
     from aspen.config import ClusterBootstrapConfig
@@ -201,7 +201,7 @@ async def _check_running_node(
         return {}, [*health_findings(health), warning("node", f"cannot read its status: {error}", hint)]
     names = {member["node_id"]: member.get("name", "") for member in status.get("members", ())}
     findings = [
-        replace(f, message=with_names(f.message, names)) for f in node_findings(status, peers, health)
+        replace(f, message=add_member_names(f.message, names)) for f in node_findings(status, peers, health)
     ]
     if status.get("dns"):
         findings.append(await _check_dns(client.base.host or "127.0.0.1", status["dns"]))

@@ -42,7 +42,7 @@ class UnknownKey(Exception):
 class ExternalSource(Protocol):
     """Looks up keys that aren't in the replica."""
 
-    def known(self, public_key: bytes) -> tuple[bool, bytes | None]:
+    def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
         """Return whether a recent lookup result is cached, and the answer block if it found a packet."""
         ...
 
@@ -53,7 +53,8 @@ class ExternalSource(Protocol):
     async def look_up(self, public_key: bytes, client: str) -> None:
         """Look up a key on behalf of a client, as identified by `rate_limit_key`. This method never raises.
 
-        Afterwards `known` has a result, unless the source was unreachable or the client was rate limited.
+        Afterwards `cached_result` has a result, unless the source was unreachable or the client was rate
+        limited.
         """
         ...
 
@@ -90,7 +91,7 @@ class FallbackPacketSource:
         if block is not None:
             self._source.served(public_key)
             return block
-        known, block = self._source.known(public_key)
+        known, block = self._source.cached_result(public_key)
         state = _lookup_state.get()
         if state is None:
             # Outside `answer_with_lookups`, we can neither wait for a lookup nor mark the answer as external.

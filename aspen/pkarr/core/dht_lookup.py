@@ -47,7 +47,7 @@ class Candidate:
 class Lookup:
     """The state machine of one lookup.
 
-    Until `done` is true, query the nodes that `next_to_ask` returns, and report each outcome by calling
+    Until `done` is true, query the nodes that `next_to_query` returns, and report each outcome by calling
     `answered` or `failed`.
     """
 
@@ -65,7 +65,7 @@ class Lookup:
             # A bootstrap node sorts first until its response reveals its ID.
             self._candidates.setdefault(address, Candidate(address, None, -1))
 
-    def next_to_ask(self, max_in_flight: int) -> list[Address]:
+    def next_to_query(self, max_in_flight: int) -> list[Address]:
         """Return the nodes to query next, and mark them as queried."""
         in_flight = sum(node.state is _State.QUERIED for node in self._candidates.values())
         budget = max(0, min(max_in_flight - in_flight, DHT_LOOKUP_QUERIES - self.asked))

@@ -51,7 +51,7 @@ class DhtContact(NamedTuple):
     address: Address
 
 
-class DhtAnswer(NamedTuple):
+class DhtResponse(NamedTuple):
     """A successful response to a query."""
 
     transaction: bytes
@@ -105,7 +105,7 @@ def _query(transaction: bytes, method: bytes, arguments: dict[bytes, Value]) -> 
     return b"d1:a%b1:q%b2:roi1e1:t%b1:y1:qe" % (encode(arguments), encode(method), encode(transaction))
 
 
-def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
+def parse(datagram_untrusted: bytes) -> DhtResponse | DhtError:
     """Decode a datagram. Raises `InputError` unless it is a response or an error."""
     message = decode(datagram_untrusted)
     if not isinstance(message, Mapping):
@@ -134,7 +134,7 @@ def parse(datagram_untrusted: bytes) -> DhtAnswer | DhtError:
     own_host = None
     if isinstance(own_address, bytes) and len(own_address) == _ADDRESS_BYTES:
         own_host = str(IPv4Address(own_address[:4]))  # The last two bytes are the port.
-    return DhtAnswer(transaction, node_id, contacts, token, fields, own_host)
+    return DhtResponse(transaction, node_id, contacts, token, fields, own_host)
 
 
 def _decode_contacts(compact: bytes) -> tuple[DhtContact, ...]:

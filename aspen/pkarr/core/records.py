@@ -257,7 +257,7 @@ def texts_at(message: bytes, name: str) -> Sequence[str]:
     texts = []
     for record in read_records(message):
         if record.rrtype == TXT and record.rrclass == CLASS_IN and record.owner.lower() == owner.lower():
-            texts.append(b"".join(strings_of(message, record)).decode("utf-8", "replace"))
+            texts.append(b"".join(txt_strings(message, record)).decode("utf-8", "replace"))
     return texts
 
 
@@ -277,7 +277,7 @@ def parse_address(text_untrusted: str) -> Address | None:
     return str(ip), int(port)
 
 
-def strings_of(message: bytes, record: RecordView) -> Iterator[bytes]:
+def txt_strings(message: bytes, record: RecordView) -> Iterator[bytes]:
     """Yield the character strings of a TXT record in a valid message."""
     rdata = message[record.rdata_start : record.rdata_end]
     while rdata:

@@ -50,9 +50,9 @@ class Capacity:
 
     @property
     def headroom_packets(self) -> int:
-        if self.max_packets < limits.PKARR_NEWCOMER_PART:
+        if self.max_packets < limits.PKARR_NEWCOMER_DIVISOR:
             return 0  # No newcomer would be spared, so a new key would be evicted immediately.
-        return max(self.max_packets // limits.PKARR_HEADROOM_PART, limits.PKARR_HEADROOM_MIN_PACKETS)
+        return max(self.max_packets // limits.PKARR_HEADROOM_DIVISOR, limits.PKARR_HEADROOM_MIN_PACKETS)
 
     @property
     def headroom_bytes(self) -> int:

@@ -24,8 +24,8 @@ from typing import NamedTuple, Protocol, cast
 from aspen import errors, limits
 from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order
-from aspen.pkarr.dht import Stored
-from aspen.pkarr.dht_network import Found
+from aspen.pkarr.dht import DhtPutResult
+from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.pkarr.relay.verifier import Verifier
@@ -64,7 +64,7 @@ class PacketNetwork(Protocol):
         """True if packets are published to the DHT."""
         ...
 
-    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> Found:
+    async def resolve(self, public_key: bytes, client: str | None = None, *, anew: bool = False) -> DhtItem:
         """Return the newest verified item for a key, or None if there is none.
 
         The result may be cached, unless `anew` is set. Raises `NetworkError` if no node responds, or if too
@@ -83,7 +83,7 @@ class PacketNetwork(Protocol):
         """
         ...
 
-    async def report(self, packet: SignedPacket, wait_s: float) -> Stored:
+    async def report(self, packet: SignedPacket, wait_s: float) -> DhtPutResult:
         """Wait up to `wait_s`, and return the publication result of a packet that was just queued."""
         ...
 
@@ -177,8 +177,8 @@ class Intake:
         puts = self._arrived
         self._arrived = []
         # Use small batches, so that the first can be replicated while the rest are still being verified.
-        for start in range(0, len(puts), limits.PKARR_VERIFIED_TOGETHER):
-            batch = puts[start : start + limits.PKARR_VERIFIED_TOGETHER]
+        for start in range(0, len(puts), limits.PKARR_VERIFY_BATCH):
+            batch = puts[start : start + limits.PKARR_VERIFY_BATCH]
             payloads = [(put.public_key, put.payload_untrusted) for put in batch]
             self._verifier.verify(payloads, partial(self._dispatch, batch))
 
@@ -221,7 +221,7 @@ class Intake:
         # While an entry is in flight, new packets wait briefly for it, so that they form a larger batch.
         if (
             not self._has_entry_in_flight
-            or len(self._new) + limits.PKARR_VERIFIED_TOGETHER > limits.PKARR_PUT_BATCH
+            or len(self._new) + limits.PKARR_VERIFY_BATCH > limits.PKARR_PUT_BATCH
         ):
             self._publish_new()
         elif self._new and self._timer is None:
@@ -401,7 +401,7 @@ class Intake:
 
     # --- Packets from the DHT -----------------------------------------------------------------
 
-    async def take_found(self, packet: SignedPacket) -> None:
+    async def store_from_dht(self, packet: SignedPacket) -> None:
         """Replicate a packet that was found in the DHT, subject to the same rules as a PUT.
 
         Raises `AspenError` if the packet is rejected or can't be proposed now.
@@ -413,7 +413,7 @@ class Intake:
             put = PacketPut(packet.public_key, packet.payload)
             await self._proposer.propose(self.policy.admission.with_sources(put, []))
 
-    def admits(self, public_key: bytes) -> bool:
+    def is_allowed(self, public_key: bytes) -> bool:
         """Return True if a key may publish. Other keys aren't looked up in the DHT either."""
         try:
             self.policy.check(public_key)

@@ -32,8 +32,8 @@ from aspen.operations import pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_key
-from aspen.pkarr.dht import Stored
-from aspen.pkarr.dht_network import Found
+from aspen.pkarr.dht import DhtPutResult
+from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, AnyPacket, Conditions, etag
 from aspen.pkarr.relay.intake import Intake, Put
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
@@ -147,7 +147,7 @@ class Relay:
         self._policy.limit_gets(client)
         public_key = parse_key(key_untrusted)
         policy = call.query["policy"]
-        dht_item: Found = None
+        dht_item: DhtItem = None
         failure: errors.AspenError | None = None
         if policy == GetPolicy.NETWORK_ONLY:
             dht_item, failure = await self._query_all_sources(public_key, client)
@@ -177,7 +177,7 @@ class Relay:
 
     async def _query_all_sources(
         self, public_key: bytes, client: str | None
-    ) -> tuple[Found, errors.AspenError | None]:
+    ) -> tuple[DhtItem, errors.AspenError | None]:
         """Wait until the replica is up to date, and query the DHT if lookups are enabled.
 
         Return the DHT's item and, if one of the two steps failed, its error. Raises `ProposalError` or
@@ -231,7 +231,7 @@ class Relay:
         return max(0, remaining_ms) // 1_000
 
 
-def _outdated_error(stored: Stored) -> errors.HttpError:
+def _outdated_error(stored: DhtPutResult) -> errors.HttpError:
     if stored.newer is None:
         return errors.HttpError(409, "older", "the DHT has a more recent item for this key")
     details = {"stored_timestamp_us": stored.newer.timestamp_us}

@@ -49,7 +49,7 @@ class Verifier:
 
     def verify(self, batch: Sequence[Unverified], callback: Callback) -> None:
         """Verify a batch, and call `callback` with the packet or the error for each item."""
-        if len(batch) >= limits.PKARR_VERIFIER_FROM and self._may_start:
+        if len(batch) >= limits.PKARR_VERIFIER_MIN_BATCH and self._may_start:
             self._may_start = False
             self._tasks.start(self._supervise(), "verifier")
         channel = self._channel

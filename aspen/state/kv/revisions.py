@@ -199,10 +199,10 @@ class Gap(NamedTuple):
 def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
     """Skip revisions and log indexes after a rollback to the state at `index`, and return its new index."""
     revision, *rest = _STATE.unpack(txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"]))
-    gap = Gap(revision, index, revision + limits.SET_BACK_GAP, index + limits.SET_BACK_GAP)
+    gap = Gap(revision, index, revision + limits.ROLLBACK_GAP, index + limits.ROLLBACK_GAP)
     txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *rest), db=tables["machine"])
     stored_gaps = txn.get(_GAPS_KEY, db=tables["machine"]) or b""
-    recent_gaps = stored_gaps[-(limits.SET_BACKS - 1) * _GAP.size :]
+    recent_gaps = stored_gaps[-(limits.ROLLBACKS_KEPT - 1) * _GAP.size :]
     txn.put(_GAPS_KEY, recent_gaps + _GAP.pack(*gap), db=tables["machine"])
     return gap.next_log_index
 

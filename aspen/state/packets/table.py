@@ -24,7 +24,7 @@ from aspen.base.z32 import encode_key
 from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.wire.message import read_records
 from aspen.errors import InvariantViolation
-from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_PART, PKARR_RETENTION_MS
+from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_MS
 from aspen.limits.format import PKARR_PACKET_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.packets.admissions import NOT_EVICTABLE, admit, forget_admission
@@ -315,7 +315,7 @@ class PacketRetention(NamedTuple):
         life_ms = self.retention_ms
         if self.strict_ttl:
             life_ms = min(life_ms, 1_000 * min(answer_ttls(record.payload[_MESSAGE_START:]), default=0))
-        return life_ms // PKARR_RENEW_PART
+        return life_ms // PKARR_RENEW_DIVISOR
 
 
 def cache_ms(message: bytes) -> int:

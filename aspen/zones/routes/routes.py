@@ -88,8 +88,8 @@ class ZoneRoutes:
             declared.CHANGE: self.change,
             declared.IMPORTS: self.imports,
             declared.IMPORT: self.import_zone,
-            declared.FOLLOW: self.follow,
-            declared.UNFOLLOW: self.unfollow,
+            declared.MAKE_SECONDARY: self.follow,
+            declared.PROMOTE_SECONDARY: self.unfollow,
             declared.CATALOG: self.create_catalog,
             declared.EXPORT: self.export,
             declared.CHECK: self.check,
@@ -285,7 +285,7 @@ class ZoneRoutes:
             call.headers["Aspen-Zone-Serial"] = str(zone.serial)
             aliases = [(alias.owner, alias.ttl, alias.target) for alias in self._aliases.in_zone(apex)]
             lines = write_zone_file(apex, zone.walk(), aliases)
-            return await send_zone(call, apex, f"{declared.MASTER_FILE}; charset=us-ascii", lines)
+            return await send_zone(call, apex, f"{declared.ZONE_FILE_MEDIA_TYPE}; charset=us-ascii", lines)
 
     async def check(self, call: Call, apex: bytes) -> ZoneChecked:
         query = call.query

@@ -33,7 +33,7 @@ class FakePacketSource:
     def served(self, public_key):
         self.served_keys.append(public_key)
 
-    def known(self, public_key):
+    def cached_result(self, public_key):
         return (True, self.answers.get(public_key)) if public_key in self.cached_keys else (False, None)
 
     async def look_up(self, public_key, client):
