@@ -26,10 +26,10 @@ from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, Packet
 from aspen.dns.answer.lookup import PacketLocation, View, locate
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
-from aspen.dns.server.answers import Defer, MessageAnswers, Padding
+from aspen.dns.server.connection_answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.cookie_secret import CookieSecretRotation, cluster_cookies
 from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
-from aspen.dns.server.external_source import FallbackPacketSource
+from aspen.dns.server.dht_fallback import FallbackPacketSource
 from aspen.dns.server.members_file import write_nodes
 from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.server.query_log import QueryLog

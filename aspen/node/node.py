@@ -99,7 +99,7 @@ class Node(NodeBase):
         http = Http(self, tls)
         self.http = http.server
         self.certificates = tls.certificates
-        self.kv_beyond = keys.hub.beyond
+        self.kv_beyond = keys.hub.wait_past
         self.discovery = Discovery(self, network, http)
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None

@@ -13,7 +13,7 @@ from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.level import member_process
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
-from aspen.dns.server.answers import MessageAnswers, Padding
+from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.name import name_from_text

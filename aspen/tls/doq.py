@@ -24,7 +24,7 @@ from aioquic.quic import events
 
 from aspen import limits
 from aspen.base.ratelimit import client_key
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.server.forward import needs_deferring
 from aspen.dns.server.sockets import reply_source
 from aspen.dns.wire.networks import packed_address

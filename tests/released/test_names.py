@@ -40,7 +40,7 @@ EVENT_NAME = re.compile(r"[a-z0-9_]+")
 """Programs match these events. An event that is a sentence is for people, and its wording may change."""
 LOG_METHODS = {"debug", "info", "warning", "error", "exception", "critical"}
 
-DhtItem = Iterator[tuple[str, Iterable[str]]]
+Found = Iterator[tuple[str, Iterable[str]]]
 Names = dict[str, set[str]]
 
 
@@ -77,7 +77,7 @@ def present() -> Names:
     return names
 
 
-def of_command(path: str, command: Any) -> DhtItem:
+def of_command(path: str, command: Any) -> Found:
     parts = []
     place = count(1)
     for option in command.params:
@@ -97,7 +97,7 @@ def of_command(path: str, command: Any) -> DhtItem:
             yield from of_command(f"{path} {alias}", command.get_command(None, name))
 
 
-def in_source() -> DhtItem:
+def in_source() -> Found:
     """Log events, and tables by their first column, by their first two columns, and so on."""
     for file in SOURCE.rglob("*.py"):
         nodes = [*ast.walk(ast.parse(file.read_text("utf-8")))]
@@ -127,14 +127,14 @@ def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
                 yield value
 
 
-def metrics() -> DhtItem:
+def metrics() -> Found:
     """From the page that tests/e2e/test_metrics.py compares with nodes."""
     page = (SOURCE.parent / "docs/reference/metrics.md").read_text("utf-8")
     for name, kind, labels in re.findall(r"^\| `([a-z_]+)` \| ([a-z]+) \| ([^|]*) \| [^|]+ \|$", page, re.M):
         yield f"metric {name}", [kind, *re.findall(r"`(\w+)`", labels)]
 
 
-def settings() -> DhtItem:
+def settings() -> Found:
     config = ClusterBootstrapConfig(dns_server=DnsServerConfig(https_config=HttpsConfig()))
     for path, kind in setting_types().items():
         value: Any = config
@@ -143,7 +143,7 @@ def settings() -> DhtItem:
         yield f"setting {path}", [variable_of(path), expected(kind), f"={value}"]
 
 
-def interfaces() -> DhtItem:
+def interfaces() -> Found:
     from aspen.client import Client  # noqa: F401  loads all names
 
     for package, wanted in INTERFACES.items():
@@ -153,7 +153,7 @@ def interfaces() -> DhtItem:
                 yield from of_value(f"{package}.{name}", value)
 
 
-def imports() -> DhtItem:
+def imports() -> Found:
     """Yield what the manual and the examples of this or a released version import, if it can be imported."""
     recorded = read(FOLDER.glob("*.txt"))
     released = {name.removeprefix("import ") for name in recorded if name.startswith("import ")}
@@ -172,7 +172,7 @@ def imports() -> DhtItem:
             yield from used_members(path, value, used)
 
 
-def used_members(path: str, cls: type, used: set[str]) -> DhtItem:
+def used_members(path: str, cls: type, used: set[str]) -> Found:
     """Yield the public methods and attributes of `cls` whose names are in `used`."""
     constructors = [vars(base).get("__init__") for base in own_classes(cls)]
     instance_attributes = [
@@ -208,7 +208,7 @@ def documented_imports() -> Iterator[str]:
             yield f"{module}.{name}"
 
 
-def of_value(name: str, value: Any) -> DhtItem:
+def of_value(name: str, value: Any) -> Found:
     kinds = [kind for kind in getattr(value, "__mro__", ()) if kind.__module__.startswith("aspen.")]
     bases = [f"is {kind.__name__}" for kind in kinds[1:] if issubclass(kind, Exception)]
     members = {member: getattr(value, member) for kind in kinds for member in vars(kind) if member[0] != "_"}
@@ -235,7 +235,7 @@ def simple(value: Any) -> str:
     return str(value) if isinstance(value, str | bytes | int | float) else ""
 
 
-def routes() -> DhtItem:
+def routes() -> Found:
     document = asyncio.run(runpy.run_path(str(SOURCE.parent / "scripts/pages.py"))["document"]())
     schemas = document["components"]["schemas"]
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 from aspen.dns.answer.lookup import View
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.server.answers import Defer, Send
-from aspen.dns.server.external_source import answer_with_lookups, uses_external_data
+from aspen.dns.server.connection_answers import Defer, Send
+from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
 from aspen.dns.server.forward import Answer, needs_node
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker

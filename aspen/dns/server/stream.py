@@ -22,7 +22,7 @@ import structlog
 from aspen import limits
 from aspen.base.ratelimit import client_key
 from aspen.dns.answer.respond import View
-from aspen.dns.server.answers import Defer, MessageAnswers, Padding
+from aspen.dns.server.connection_answers import Defer, MessageAnswers, Padding
 from aspen.dns.server.forward import needs_deferring
 from aspen.dns.wire.networks import UNKNOWN, packed_address
 from aspen.tcp.acceptor import Acceptor

@@ -35,7 +35,7 @@ from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncated
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
-from aspen.dns.server.external_source import UnknownKey
+from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.forward import needs_node
 from aspen.dns.wire.cookies import (
     Cookie,

@@ -43,7 +43,7 @@ from aspen.dns.answer.settings import Staleness
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.server.cookie_secret import read_cookie_maker
 from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.external_source import ForwardingPacketSource
+from aspen.dns.server.dht_fallback import ForwardingPacketSource
 from aspen.dns.server.forward import forward_to_node
 from aspen.dns.server.members_file import read_nodes
 from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins

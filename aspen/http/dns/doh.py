@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from aspen.dns.server.answers import MessageAnswers
+from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name

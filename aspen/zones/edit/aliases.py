@@ -17,7 +17,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import PacketLocation, View, get_parent_name, locate, resolve
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.server.external_source import UnknownKey
+from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import AAAA, CNAME, A, Rcode
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.networks import UNKNOWN

@@ -24,7 +24,7 @@ from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.service_names import ServiceNames
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
 from aspen.dns.answer.templates import Templates
-from aspen.dns.server.answers import MessageAnswers, Padding
+from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.sockets import bind_udp
 from aspen.dns.server.udp import UdpWorkers

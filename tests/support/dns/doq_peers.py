@@ -8,7 +8,7 @@ from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.events import ConnectionTerminated, StreamDataReceived, StreamReset
 
-from aspen.dns.server.answers import MessageAnswers, Padding
+from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.sockets import bind_udp
 from aspen.identity import Identity
 from aspen.tls.doq import DoqServer

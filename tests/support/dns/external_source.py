@@ -4,10 +4,10 @@ import asyncio
 
 from aspen.dns.answer.lookup import DnsSettings, View
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.server import external_source as source
-from aspen.dns.server.answers import MessageAnswers, Padding
+from aspen.dns.server import dht_fallback as source
+from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
-from aspen.dns.server.external_source import answer_with_lookups, uses_external_data
+from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
 from tests.support.dns.dns_zones import MemoryZones
 from tests.support.dns.packets import MemoryRecords
 

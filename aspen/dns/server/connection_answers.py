@@ -16,7 +16,7 @@ import structlog
 
 from aspen.dns.answer.respond import DnsTransport, View, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.server.external_source import UnknownKey
+from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.cookies import CookieMaker, add_cookie, extract_cookie
 from aspen.dns.wire.networks import UNKNOWN, unmapped
 from aspen.dns.wire.padding import PADDING, option_codes, padded
