@@ -48,7 +48,7 @@ class Shell:
         listed = self.json(f"record list {zone} --type {rrtype}")["records"]
         return [f"{each['name']} {data}" for each in listed for data in each["data"]]
 
-    def bring(self, text: str, code: int = 0, says: str = "", to: str = "example") -> Result:
+    def import_text(self, text: str, code: int = 0, says: str = "", to: str = "example") -> Result:
         """Import the text as a zone file. `to` is the zone name, optionally followed by options."""
         Path("a.zone").write_text(text)
         return self(f"zone import {to} a.zone", code, says)
@@ -120,7 +120,7 @@ def test_secondary_zone_shows_its_status(server, sh, closed):
     shown = sh("zone show example.com").stdout
     assert all(each in shown for each in (closed, " s ago", "no answer")), shown
     failure = sh("record set example.com TXT x", 1, f"is a copy of that at {closed}: change it there")
-    assert sh.bring("@ TXT x\n", 1, to="example.com").stderr == failure.stderr
+    assert sh.import_text("@ TXT x\n", 1, to="example.com").stderr == failure.stderr
     assert "is now a primary zone" in sh("zone unfollow example.com").stdout
     sh("record set example.com TXT x")
 
@@ -326,7 +326,7 @@ def test_dig_over_udp_and_tcp(server, sh):
 
 
 def test_import_and_export_are_atomic(sh, monkeypatch):
-    result = sh.bring(HEAD + "".join(f"h{i} A 192.0.2.1\n" for i in range(1_100)))
+    result = sh.import_text(HEAD + "".join(f"h{i} A 192.0.2.1\n" for i in range(1_100)))
     assert result.stdout == "imported 1103 records into example., serial 1\n"
     sh("zone import example a.zone --no-replace", 1)
     sh("zone export example out.db")
@@ -337,28 +337,28 @@ def test_import_and_export_are_atomic(sh, monkeypatch):
     for rest in ("", "--json", "out.db"):
         assert "192.0.2.1" not in sh(f"zone export example {rest}", 4).stdout
     assert Path("out.db").read_text() == exported
-    root = sh.bring(". 60 SOA ns1 host 1 2 3 4 5\n. 60 NS ns1\nns1 60 A 192.0.2.1\n", to=".")
+    root = sh.import_text(". 60 SOA ns1 host 1 2 3 4 5\n. 60 NS ns1\nns1 60 A 192.0.2.1\n", to=".")
     assert (root.stdout, root.stderr) == ("imported 3 records into ., serial 1\n", "")
     sh("zone delete .")
 
 
 def test_includes_are_expanded_like_bind(sh):
-    def bring(network: str, code: int = 0, encoding: str = "utf-16") -> Result:
+    def import_text(network: str, code: int = 0, encoding: str = "utf-16") -> Result:
         Path("more/deep").write_text(f"x A {network}.7\r\n", encoding)
         Path("sub").write_text(f"@ A {network}.3\nb A {network}.4\n$ORIGIN c\n@ A {network}.5")
         text = f'a A {network}.2\n$INCLUDE sub s ; comment\n\tA {network}.6\n$include "more/deep"\n'
-        return sh.bring(f"{HEAD}{text}last A {network}.8\n", code)
+        return sh.import_text(f"{HEAD}{text}last A {network}.8\n", code)
 
     Path("more").mkdir()
-    _, *errors = bring("300.0.2", 1).stderr.replace(f"{Path.cwd()}/", "").splitlines()
+    _, *errors = import_text("300.0.2", 1).stderr.replace(f"{Path.cwd()}/", "").splitlines()
     places = [line.split(": ")[0].strip() for line in errors]
     assert places == ["a.zone:5", "sub:1", "sub:2", "sub:4", "a.zone:7", "more/deep:1", "a.zone:9"]
-    bring("192.0.2")
+    import_text("192.0.2")
     hosts = [("a", 2), ("a", 6), ("last", 8), ("ns1", 1), ("s", 3), ("b.s", 4), ("c.s", 5), ("x", 7)]
     assert (read := sh.records("example", "A")) == [f"{name}.example. 192.0.2.{at}" for name, at in hosts]
     if shutil.which("named-compilezone"):
-        bring("192.0.2", encoding="utf-8")
-        sh.bring(subprocess.check_output(["named-compilezone", "-qo-", "example", "a.zone"], text=True))
+        import_text("192.0.2", encoding="utf-8")
+        sh.import_text(subprocess.check_output(["named-compilezone", "-qo-", "example", "a.zone"], text=True))
         assert sh.records("example", "A") == read
 
 
@@ -371,11 +371,11 @@ def test_unreadable_include_is_an_error_and_recursion_is_fatal(sh):
         first.write_text(f"{HEAD}$INCLUDE {name}\na A 192.0.2.300\nb A 192.0.2.3\n")
         _, include, other = sh(f"zone import example {first}", 1).stderr.splitlines()
         assert ("first:5: " in include, says in include, "first:6: " in other) == (True, True, True)
-    sh.bring(f"{HEAD}$INCLUDE a.zone\n", 2, "line 5: $INCLUDE is nested more than 16 levels deep")
+    sh.import_text(f"{HEAD}$INCLUDE a.zone\n", 2, "line 5: $INCLUDE is nested more than 16 levels deep")
 
 
 def test_aliases_are_exported_and_imported(sh):
-    sh.bring(HEAD)
+    sh.import_text(HEAD)
     sh("record set example ANAME www.example.net --ttl 5m")
     sh("record set a.example ALIAS ns1")
     assert "IN ALIAS www.example.net." in sh("record get example aname").stdout
@@ -385,33 +385,33 @@ def test_aliases_are_exported_and_imported(sh):
     )
     sh("zone delete example")
     for _ in range(2):
-        (warning,) = sh.bring(exported).stderr.splitlines()
+        (warning,) = sh.import_text(exported).stderr.splitlines()
         assert "the cluster doesn't serve the name www.example.net." in warning
         assert {*sh.records("example", "ALIAS")} == {"example. www.example.net.", "a.example. ns1.example."}
         assert sh("zone export example").stdout.splitlines()[2:] == exported.splitlines()[2:]
         sh("record set b.example ALIAS ns1")
-    sh.bring(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
+    sh.import_text(HEAD, says="keeps its ALIAS at a.example., b.example., example., which")
     left_out = "the ALIAS at d.example.net. was skipped: the owner d.example.net. is not in the zone"
-    sh.bring(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", 0, left_out, "example --replace")
+    sh.import_text(HEAD + "c 300 IN ALIAS ns1\nd.example.net. ANAME ns1\n", 0, left_out, "example --replace")
     assert sh.records("example", "ALIAS") == ["c.example. ns1.example."]
     for both in ("x ALIAS ns1\nx CNAME ns1\n", "X CNAME ns1\n;aspen x 60 IN ALIAS ns1.example.\n"):
         assert (
             "x.example. ALIAS ns1.example."
-            in sh.bring(HEAD + both, 1, "the name has both an ALIAS and a CNAME").stderr
+            in sh.import_text(HEAD + both, 1, "the name has both an ALIAS and a CNAME").stderr
         )
 
 
 def test_all_errors_are_reported_with_file_and_line(sh):
     Path("more.zone").write_text("\nx NOPE 1\n")
     text = HEAD + "a A 192.0.2\n$INCLUDE none.zone\nc CNAME ns1\nc A 192.0.2.1\n$INCLUDE more.zone\nd TXT x\n"
-    result = sh.bring(text, 1, "none.zone: No such file or directory")
+    result = sh.import_text(text, 1, "none.zone: No such file or directory")
     first, *lines = result.stderr.splitlines()
     assert (result.stdout, first) == ("", "aspen: nothing was imported: 4 errors")
     places = [Path(line.split(": ")[0].strip()).name for line in lines]
     assert places == ["a.zone:5", "a.zone:6", "more.zone:2", "a.zone:8"]
     assert "a.zone:5: '192.0.2' is not valid A data" in lines[0]
     assert "c.example. is an alias, which has no other data" in lines[3]
-    output = json.loads(sh.bring(text, 1, to="example --json").stderr)
+    output = json.loads(sh.import_text(text, 1, to="example --json").stderr)
     assert [mistake["line"] for mistake in output["mistakes"]] == [5, 6, 2, 8]
 
 
@@ -426,10 +426,10 @@ def test_import_errors_explain_the_cause(sh, closed):
         HEAD.replace("@ NS ns1\n", ""): "such as `@ NS ns1.example.`",
         "@ 60 NS ns1\nns1 60 A 192.0.2.1\n": "add `@ SOA ns1.",
     }.items():
-        sh.bring(text, 1, says)
-    failure = sh.bring(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
+        sh.import_text(text, 1, says)
+    failure = sh.import_text(HEAD.replace("@ SOA", f"{other_soa}$ORIGIN example.\n;"), 1, "a.zone:3:")
     assert "this SOA record is for ., and there is none for example." in failure.stderr
-    sh.bring(HEAD + other_soa)
+    sh.import_text(HEAD + other_soa)
     Path("b.zone").write_bytes(HEAD.encode("utf-16-le"))
     for source, code, says in (
         ("b.zone", 2, "b.zone: the file looks like UTF-16 without a byte-order mark"),
@@ -455,7 +455,7 @@ def test_includes_are_limited_to_allowed_directories(sh, tmp_path):
 
 def test_tolerated_errors_are_imported_with_a_warning(sh):
     text = "www 60 A 192.0.2.2\nwww 30 A 192.0.2.3\nns9.example.net. A 192.0.2.9\n@ MX 10 mail.example\n"
-    result = sh.bring(HEAD + text + "bücher A 192.0.2.4\n")
+    result = sh.import_text(HEAD + text + "bücher A 192.0.2.4\n")
     assert result.stdout == "imported 7 records into example., serial 1\n"
     assert result.stderr.splitlines() == [
         "warning: a.zone:6: "
@@ -470,7 +470,7 @@ def test_tolerated_errors_are_imported_with_a_warning(sh):
     assert sh("record get www.example A").stdout.split().count("30") == 2
     text = "@ 60 SOA ns.example. host.example. 1 2 3 4 5\n@ NS ns.example.\n"
     text += "1 PTR a.example.\n2 PTR b.example\n"
-    (warning,) = sh.bring(text, to="2.0.192.in-addr.arpa").stderr.splitlines()
+    (warning,) = sh.import_text(text, to="2.0.192.in-addr.arpa").stderr.splitlines()
     assert warning.endswith("`: the host name ends in 2.0.192.in-addr.arpa.: is its trailing dot missing?")
 
 
@@ -486,17 +486,19 @@ def test_lint_warnings(sh):
         r"\052.w A 192.0.2.1": "write `*` for a Route 53 wildcard",
         "www CNAME shop.example.org": "there is no such name in this zone: is a trailing dot missing?",
     }.items():
-        assert sh.bring(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
+        assert sh.import_text(f"{HEAD}{line}\n", says=reason).stderr.count("warning: ") == 1
     fine = '@ TXT "v=spf1 mx" " -all"\n@ TXT "v=DKIM1; k=rsa; p=MI" "I"\nt TXT v=spf1\n@ TXT "größer"\n'
-    assert sh.bring(HEAD + fine).stderr == ""
-    output = json.loads(sh.bring(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
+    assert sh.import_text(HEAD + fine).stderr == ""
+    output = json.loads(sh.import_text(HEAD + "@ MX 10 mail\n", to="example --json --replace").stdout)
     assert [each["rule"] for each in output["warnings"]] == ["no-address"]
 
 
 def test_signed_zone_import_requires_a_dnssec_option(sh):
     text = f"{HEAD}@ DNSKEY 257 3 13 {'ab12' * 22}\n@ NSEC ns1 NS SOA\nns1 NSEC @ A\n@ CDS 0 0 0 00\n"
-    assert sh.bring(text, 1).stderr.count("Import the zone with --presigned to keep its signatures") == 1
-    result = sh.bring(text, says="warning: 4 DNSSEC records were skipped", to="example --drop-dnssec")
+    assert (
+        sh.import_text(text, 1).stderr.count("Import the zone with --presigned to keep its signatures") == 1
+    )
+    result = sh.import_text(text, says="warning: 4 DNSSEC records were skipped", to="example --drop-dnssec")
     assert result.stdout == "imported 3 records into example., serial 1\n"
     assert "reject the zone until `aspen zone secure` has signed it with the same key" in result.stderr
 
@@ -504,7 +506,9 @@ def test_signed_zone_import_requires_a_dnssec_option(sh):
 def test_unambiguous_provider_exports_are_accepted(sh):
     text = "$TTL 300\nexample IN SOA ns1.example. jane.doe@mail.example. 1 7200 900 1209600 300\n"
     text += "example NS ns1.example\nns1.example A 192.0.2.1\nwww A 192.0.2.2\n"
-    result = sh.bring(text, says="names that end in example. twice are treated as if they had a trailing dot")
+    result = sh.import_text(
+        text, says="names that end in example. twice are treated as if they had a trailing dot"
+    )
     assert result.stderr.count("warning: a.zone:2: ") == 2
     listed = sh("record list example").stdout
     assert r"IN SOA ns1.example. jane\.doe.mail.example. 1 " in listed
@@ -562,7 +566,7 @@ def stable_records(text):
 def test_dry_run_matches_the_real_command(sh, signed):
     for name, text in FILES.items():
         Path(name).write_text(text)
-    sh.bring(HEAD + HOSTS)
+    sh.import_text(HEAD + HOSTS)
     if signed:
         sh("zone secure example")
     for line, code in STEPS:
@@ -577,17 +581,17 @@ def test_dry_run_matches_the_real_command(sh, signed):
 
 
 def test_import_requires_replace_to_remove_over_a_third(sh):
-    sh.bring(HEAD + HOSTS)
-    sh.bring(HEAD + HOSTS.replace("192.0.2", "10.0.0"))
+    sh.import_text(HEAD + HOSTS)
+    sh.import_text(HEAD + HOSTS.replace("192.0.2", "10.0.0"))
     two, three = ("".join(HOSTS.splitlines(keepends=True)[:count]) for count in (2, 3))
-    failure = sh.bring(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
+    failure = sh.import_text(HEAD + two + HOSTS.replace("h", "x"), 1, "add --replace")
     assert "removes 4 of the 9 records" in failure.stderr
     report = sh.json("zone import example a.zone --dry-run")["dry_run"]
     assert [report[key] for key in ("records", "lost", "removed", "added")] == [9, 4, 6, 8]
     assert len(sh.records("example", "A")) == 7
-    sh.bring(HEAD + three)
-    sh.bring(HEAD, 1, "3 of the 6")
-    sh.bring(HEAD, to="example --replace")
+    sh.import_text(HEAD + three)
+    sh.import_text(HEAD, 1, "3 of the 6")
+    sh.import_text(HEAD, to="example --replace")
     assert len(sh.records("example", "A")) == 1
 
 
@@ -598,9 +602,9 @@ def older(monkeypatch):
 
 def test_import_saves_the_old_zone_if_the_node_lacks_dry_runs(older, sh, monkeypatch, tmp_path):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    sh.bring(HEAD + HOSTS)
+    sh.import_text(HEAD + HOSTS)
     sh("record delete h0.example --dry-run", 1, "has no dry runs")
-    warning = sh.bring(HEAD).stderr
+    warning = sh.import_text(HEAD).stderr
     [saved] = tmp_path.glob("aspen-*.zone")
     assert str(saved) in warning
     assert sh(f"zone import example {saved}").stdout.startswith("imported 9 records")

@@ -32,22 +32,22 @@ class Newcomer(NodeProcess):
     def environment(self) -> dict[str, str]:
         return {k: v for k, v in super().environment().items() if k not in ("ASPEN_COOKIE", "ASPEN_PEERS")}
 
-    def gives_up(self, says: str) -> None:
+    def assert_fails(self, says: str) -> None:
         result = run_aspen(*self.command()[len(ASPEN) :], environment=self.environment())
         assert (result.returncode, says in result.stderr, "Traceback" in result.stderr) == (2, True, False), (
             result
         )
 
-    def says(self, line: str, since: int = 0) -> None:
+    def wait_logged(self, line: str, since: int = 0) -> None:
         wait_until(lambda: line in self.log()[since:] or not self.alive, f"the log contains {line!r}", 60)
         assert line in self.log()[since:], self.log()
 
 
 @pytest.fixture(scope="module")
-def home(tmp_path_factory):
+def seed_cluster(tmp_path_factory):
     """Yield a single node with a compacted log, so that joining nodes need a snapshot."""
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "1", "ASPEN_IROH_ENABLE_MDNS": "false"}
-    with running(tmp_path_factory.mktemp("home"), 1, settings=settings) as cluster:
+    with running(tmp_path_factory.mktemp("seed_cluster"), 1, settings=settings) as cluster:
         for i in range(RAFT_COMPACT_ENTRIES + 64):
             assert cluster.node(1).request("PUT", f"/v1/kv/state/{i % 100}", b"x" * 5_000).status == 200
         cut = cluster.node(1).request("POST", "/v1/cluster/snapshot", b"{}")
@@ -55,25 +55,27 @@ def home(tmp_path_factory):
         yield cluster
 
 
-def create_ticket(home: Cluster, query: str = "?signed=true") -> str:
-    return home.node(1).request("GET", f"/cluster-ticket{query}").json["ticket"]
+def create_ticket(seed_cluster: Cluster, query: str = "?signed=true") -> str:
+    return seed_cluster.node(1).request("GET", f"/cluster-ticket{query}").json["ticket"]
 
 
-def test_interrupted_join_resumes_as_the_same_member(home, tmp_path):
-    newcomer = Newcomer(tmp_path / "new", create_ticket(home))
+def test_interrupted_join_resumes_as_the_same_member(seed_cluster, tmp_path):
+    newcomer = Newcomer(tmp_path / "new", create_ticket(seed_cluster))
     try:
         for line in ("node(s) of cluster", "admitted as node 2", "of 2 voters"):
             seen = len(newcomer.log())
             newcomer.start()
-            newcomer.says(line, seen if line == "node(s) of cluster" else 0)
+            newcomer.wait_logged(line, seen if line == "node(s) of cluster" else 0)
             newcomer.kill()
-            assert len(home.node(1).roles()) <= 2
+            assert len(seed_cluster.node(1).roles()) <= 2
         newcomer.start()
-        wait_until(lambda: home.node(1).roles() == {1: "voter", 2: "voter"}, "the node is a voter", 60)
+        wait_until(
+            lambda: seed_cluster.node(1).roles() == {1: "voter", 2: "voter"}, "the node is a voter", 60
+        )
         newcomer.wait_ready(60)
-        newcomer.says("node 2 is one of 2 voters")
+        newcomer.wait_logged("node 2 is one of 2 voters")
         assert newcomer.request("GET", "/v1/kv/state/99").status == 200
-        for log in (newcomer.log(), home.node(1).log()):
+        for log in (newcomer.log(), seed_cluster.node(1).log()):
             assert newcomer.ticket not in log
             assert COOKIE not in log
         assert newcomer.stop() == 0
@@ -82,36 +84,38 @@ def test_interrupted_join_resumes_as_the_same_member(home, tmp_path):
         newcomer.start()
         newcomer.wait_ready(60)
     finally:
-        home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 2}')
+        seed_cluster.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 2}')
         newcomer.end_whatever_is_left()
 
 
-def test_a_learner_is_a_read_replica_for_dns(home, tmp_path):
-    newcomer = Newcomer(tmp_path / "replica", create_ticket(home), "--learner", "--node-id", "9")
+def test_a_learner_is_a_read_replica_for_dns(seed_cluster, tmp_path):
+    newcomer = Newcomer(tmp_path / "replica", create_ticket(seed_cluster), "--learner", "--node-id", "9")
     newcomer.start()
     try:
-        newcomer.says("caught up: node 9 is a learner in a cluster of 1 voters")
+        newcomer.wait_logged("caught up: node 9 is a learner in a cluster of 1 voters")
         newcomer.wait_ready(60)
         packet = sign("read=replica")
-        assert home.node(1).put(packet).status == 204
+        assert seed_cluster.node(1).put(packet).status == 204
         wait_until(lambda: newcomer.resolves(packet), "the replica answers", 30)
-        assert home.node(1).roles()[9] == "learner"
-        refusals = home.node(1).says("refusals")
-        assert "version" not in refusals, home.node(1).log()  # members dial it while it is still joining
+        assert seed_cluster.node(1).roles()[9] == "learner"
+        refusals = seed_cluster.node(1).says("refusals")
+        assert "version" not in refusals, seed_cluster.node(
+            1
+        ).log()  # members dial it while it is still joining
         assert newcomer.put(sign("written=there")).status == 204  # writes are forwarded to the leader
     finally:
-        home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 9}')
+        seed_cluster.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 9}')
         newcomer.end_whatever_is_left()
 
 
-def test_rejected_join_exits_with_a_message(home, tmp_path):
+def test_rejected_join_exits_with_a_message(seed_cluster, tmp_path):
     for query in ("?ttl=5", "?signed=true&ttl=0", "?signed=yes", "?signed=true&ttl=604801"):
-        assert home.node(1).request("GET", f"/cluster-ticket{query}").status == 400
-    newcomer = Newcomer(tmp_path / "new", create_ticket(home)[:-9])
+        assert seed_cluster.node(1).request("GET", f"/cluster-ticket{query}").status == 400
+    newcomer = Newcomer(tmp_path / "new", create_ticket(seed_cluster)[:-9])
     newcomer.data_dir = tmp_path / "not there yet"
-    newcomer.gives_up("copied whole")
-    newcomer.ticket = create_ticket(home, "")
-    newcomer.gives_up("a plain ticket only locates the cluster")
+    newcomer.assert_fails("copied whole")
+    newcomer.ticket = create_ticket(seed_cluster, "")
+    newcomer.assert_fails("a plain ticket only locates the cluster")
     assert not newcomer.data_dir.exists()  # no files are left behind
 
     stranger = NodeProcess(9, tmp_path / "stranger", cookie="e2e-another-cookie-entirely")
@@ -122,14 +126,14 @@ def test_rejected_join_exits_with_a_message(home, tmp_path):
     )
 
 
-def test_admitted_node_keeps_its_join_state_if_startup_fails(home, tmp_path):
-    newcomer = Newcomer(tmp_path / "new", create_ticket(home), "--node-id", "8", "--learner")
+def test_admitted_node_keeps_its_join_state_if_startup_fails(seed_cluster, tmp_path):
+    newcomer = Newcomer(tmp_path / "new", create_ticket(seed_cluster), "--node-id", "8", "--learner")
     newcomer.data_dir = tmp_path / "not there yet"
     with socket.create_server((newcomer.host, newcomer.dns_port)):
-        newcomer.gives_up(f"TCP {newcomer.host}:{newcomer.dns_port}: in use by")
-        assert 8 not in home.node(1).roles()  # the port check comes before the join request
+        newcomer.assert_fails(f"TCP {newcomer.host}:{newcomer.dns_port}: in use by")
+        assert 8 not in seed_cluster.node(1).roles()  # the port check comes before the join request
         newcomer.joins = False  # `node run` skips that check, since the port's owner may be about to exit
         newcomer.arguments += ("--ticket", newcomer.ticket)
-        newcomer.gives_up(str(newcomer.dns_port))
-    home.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 8}')
+        newcomer.assert_fails(str(newcomer.dns_port))
+    seed_cluster.node(1).request("POST", "/v1/cluster/remove", b'{"node_id": 8}')
     assert {"joined.toml", "identity.key"} <= {file.name for file in newcomer.data_dir.iterdir()}

@@ -49,7 +49,7 @@ class Scrape:
         (value,) = [each.value for each in self.samples(name) if each.labels == labels] or [0.0]
         return value
 
-    def check_form(self) -> set[str]:
+    def check_documented(self) -> set[str]:
         """Check the metrics against the manual and with promtool, and return their names."""
         if shutil.which("promtool"):
             result = subprocess.run(["promtool", "check", "metrics"], input=self.page, capture_output=True)
@@ -116,7 +116,7 @@ def check_counters(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     assert after("aspen_dns_udp_ready_replies_total") > 0
     assert after("aspen_dns_worker_open_fds", worker="0") > 0 < after("process_open_fds")
     acme_names = {name for name in DOCUMENTED if name.startswith("aspen_acme_")}  # these need a CA
-    assert after.check_form() == DOCUMENTED.keys() - acme_names - {"aspen_relay_info"}
+    assert after.check_documented() == DOCUMENTED.keys() - acme_names - {"aspen_relay_info"}
     assert len(DOCUMENTED) == len(ROWS)
 
 
@@ -142,7 +142,7 @@ def test_standalone_nat_relay_exports_the_documented_metrics(tmp_path):
         wait_until(lambda: is_listening(port), "the NAT relay serves metrics")
         scrape = Scrape(port)
     relay_names = {name for name in DOCUMENTED if name.startswith(("process_", "aspen_tls_", "aspen_relay_"))}
-    assert scrape.check_form() == relay_names - {"aspen_relay_connected"}
+    assert scrape.check_documented() == relay_names - {"aspen_relay_connected"}
 
 
 def test_leader_exports_follower_progress(cluster):
@@ -157,7 +157,7 @@ def test_leader_exports_follower_progress(cluster):
         assert follower_scrape.samples("aspen_raft_peer_match_index") == []
         assert follower_scrape("aspen_raft_leader_id") == leader.node_id
         assert follower_scrape("aspen_quic_connections", protocol="aspen-raft/1") > 0
-    assert Scrape(port).check_form()
+    assert Scrape(port).check_documented()
 
 
 # --- alerts and dashboard ---------------------------------------------------------------------

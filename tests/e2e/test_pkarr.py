@@ -131,11 +131,13 @@ def test_packets_and_tombstones_expire(tmp_path):
             return node.request("GET", f"/v1/packets/{packet.z32}").status == 404
 
         wait_until(
-            lambda: removed(abandoned) and watcher.heard("expired", abandoned.z32), "the packet expires", 30
+            lambda: removed(abandoned) and watcher.timestamps("expired", abandoned.z32),
+            "the packet expires",
+            30,
         )
         assert (node.resolves(renewed), is_absent(node, abandoned)) == (True, True)
         wait_until(lambda: removed(deleted), "the tombstone expires", 30)
-        assert watcher.heard("expired", renewed.z32) == watcher.heard("expired", deleted.z32) == []
+        assert watcher.timestamps("expired", renewed.z32) == watcher.timestamps("expired", deleted.z32) == []
         # An expired packet is accepted again.
         assert (node.put(abandoned).status, node.resolves(abandoned)) == (204, True)
         watcher.stop()
@@ -166,14 +168,14 @@ def test_watch_is_exactly_once_across_node_kills(cluster):
     assert len(acknowledged) > 20
     for watcher in (one, every):
         wait_until(
-            lambda w=watcher: acknowledged[-1] in w.heard("stored", mine.z32),
+            lambda w=watcher: acknowledged[-1] in w.timestamps("stored", mine.z32),
             "the watcher received the last write",
             30,
         )
         watcher.stop()
-    timestamps = one.heard("stored", mine.z32)
+    timestamps = one.timestamps("stored", mine.z32)
     assert set(acknowledged) <= set(timestamps) <= statuses.keys()  # no event is lost or invented
-    assert (every.heard("stored", mine.z32), len(one.events)) == (timestamps, len(timestamps))
+    assert (every.timestamps("stored", mine.z32), len(one.events)) == (timestamps, len(timestamps))
     assert len(one.statuses) > 1
     assert texts(cluster.node(1).dig(packet.name()))
 

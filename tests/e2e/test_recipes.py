@@ -53,7 +53,7 @@ class Holders:
     """Processes that compete for one lock and one election, and the observations that they report."""
 
     def __init__(self) -> None:
-        self.told: list[Observation] = []
+        self.observations: list[Observation] = []
         self.processes: list[Process] = []
         self._news = asyncio.Condition()
 
@@ -67,17 +67,21 @@ class Holders:
         async for line in process.stdout:
             what, token, moment = line.split()
             async with self._news:
-                self.told.append(Observation(float(moment), what.decode(), int(token), process.pid))
+                self.observations.append(Observation(float(moment), what.decode(), int(token), process.pid))
                 self._news.notify_all()
         await process.wait()  # otherwise its transport stays open and warns in a later test
 
     async def next(self, what: str, accepts_pid: Callable[[int], bool] = lambda _: True) -> int:
         """Wait until an accepted process acquires `what` with a new fencing token, and return its PID."""
-        begun = len(self.told)
-        seen_tokens = {held.token for held in self.told if held.what == what}
+        first_new = len(self.observations)
+        seen_tokens = {held.token for held in self.observations if held.what == what}
 
         def found() -> list[int]:
-            new = (held for held in self.told[begun:] if held.what == what and held.token not in seen_tokens)
+            new = (
+                held
+                for held in self.observations[first_new:]
+                if held.what == what and held.token not in seen_tokens
+            )
             return [held.pid for held in new if accepts_pid(held.pid)]
 
         async with self._news, asyncio.timeout(60):
@@ -122,9 +126,11 @@ async def test_mutual_exclusion_holds_under_pauses_and_kills(cluster):
                 if process.returncode is None:
                     process.kill()
     for what in ("lock", "office"):
-        tokens = [held.token for held in sorted(holders.told) if held.what == what]
+        tokens = [held.token for held in sorted(holders.observations) if held.what == what]
         assert tokens == sorted(tokens), "a fencing token went backwards"
-        assert len({(held.token, held.pid) for held in holders.told if held.what == what}) == len(set(tokens))
+        assert len({(held.token, held.pid) for held in holders.observations if held.what == what}) == len(
+            set(tokens)
+        )
 
 
 @pytest.mark.long

@@ -39,7 +39,7 @@ class Registration(ForkedAspen):
         self._output = output
         self._read = count()
 
-    def said(self) -> dict[str, object]:
+    def next_line(self) -> dict[str, object]:
         """Wait for the next line of output and return it as JSON."""
         at = next(self._read)
         wait_until(lambda: self._output.read_text().count("\n") > at, "the process prints another line")
@@ -85,14 +85,14 @@ def test_an_instance_is_in_dns_while_its_check_passes(single, node, register):
         port = listener.getsockname()[1]
         where = f"--address {HOST} --address 2001:db8::1 --port {port}"
         process = register(single, f"web --id a {where} --tag blue --check tcp --weight 7")
-        assert process.said() == {"service": "web", "id": "a", "passing": True, "output": ""}
+        assert process.next_line() == {"service": "web", "id": "a", "passing": True, "output": ""}
         wait_for(single, "web", HOST)
         assert answer(node, "web", "AAAA") == ["2001:db8::1"]
         assert answer(node, "blue.web") == answer(node, "a.id.web") == [HOST]
         for name in ("_web._tcp", "web"):
             assert answer(node, name, "SRV") == [f"1 7 {port} a.id.web.{SERVICE_DOMAIN}"]
         assert node.dig(f"green.web.{SERVICE_DOMAIN}", "A").rcode() == dns.rcode.NXDOMAIN
-    assert process.said()["passing"] is False
+    assert process.next_line()["passing"] is False
     wait_for(single, "web")
     shown = node.request("GET", "/v1/services/web").json["instances"]
     assert [(each["id"], each["passing"]) for each in shown] == [("a", False)]
@@ -107,13 +107,13 @@ def test_drain_and_undrain(single, register):
         return result.stdout
 
     first = register(single, f"pool --id a --address {ONE}")
-    first.said()
+    first.next_line()
     assert service("drain pool a").startswith("drained")
-    assert first.said()["drained"] is True
+    assert first.next_line()["drained"] is True
     wait_for(single, "pool")
     assert "drained" in service("list pool")
     first.end()
-    assert register(single, f"pool --id a --address {TWO}").said()["drained"] is True
+    assert register(single, f"pool --id a --address {TWO}").next_line()["drained"] is True
     service("undrain pool a")
     wait_for(single, "pool", TWO)
     service("undrain pool a", code=3)
@@ -139,13 +139,13 @@ def test_answers_rotate_and_are_the_same_by_tcp(node):
 @pytest.mark.long
 def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, register):
     twins = [register(single, f"twin --address {address}") for address in (ONE, TWO)]
-    assert str(twins[0].pid) in twins[0].said()["id"], "the default instance ID is unique per process"
+    assert str(twins[0].pid) in twins[0].next_line()["id"], "the default instance ID is unique per process"
     wait_for(single, "twin", ONE, TWO)
     twins[0].kill()
     first = register(single, f"shop --id a --address {ONE}")
     wait_for(single, "shop", ONE)
     second = register(single, f"shop --id a --address {TWO}")
-    assert second.said()["registered"] is False
+    assert second.next_line()["registered"] is False
     assert_stays(single.nodes, "shop", ONE)
     wait_for(single, "twin", TWO)
     twins[1].end()
@@ -154,9 +154,9 @@ def test_restarted_process_takes_over_its_instance_and_dead_one_expires(single, 
     assert wait_until(lambda: {(*answer(single.nodes[0], "shop"),)} - {(ONE,)}, "the address changes") == {
         (TWO,)
     }
-    assert second.said()["passing"] is True
+    assert second.next_line()["passing"] is True
     second.end(signal.SIGHUP)
-    assert register(single, f"shop --id a --address {THREE}").said()["passing"] is True, (
+    assert register(single, f"shop --id a --address {THREE}").next_line()["passing"] is True, (
         "a released instance is taken over immediately"
     )
     wait_for(single, "shop", THREE)

@@ -64,7 +64,7 @@ class LaggingFollower:
     def wait_logged(self, event):
         wait_until(lambda: f'"{event}"' in self.node.log()[self._log_start :], event, 60, poll_s=0.002)
 
-    def check_whole(self):
+    def check_caught_up(self):
         """Check that the node serves all packets, has the same state as the others and deletes its
         old state.
         """
@@ -85,7 +85,7 @@ def test_lagging_node_receives_a_snapshot(short_log_cluster):
     lag.miss()
     lag.start()
     lag.wait_logged("snapshot_installed")
-    lag.check_whole()
+    lag.check_caught_up()
     assert lag.node.put(sign("from=snapshot")).status == 204
 
 
@@ -99,7 +99,7 @@ def test_dns_is_uninterrupted_by_a_snapshot_install(short_log_cluster):
         with lag.node.paused():
             lag.miss(MEGABYTES_IN_FLIGHT)
         lag.wait_logged("snapshot_installed")
-        lag.check_whole()
+        lag.check_caught_up()
         wait_until(lambda: answers.count(lag.after.texts) > 50, "the worker answers from the new state")
     assert [answer for answer, _ in itertools.groupby(answers)] == [lag.before.texts, lag.after.texts]
     assert lag.node.workers_alive() == workers
@@ -121,4 +121,4 @@ def test_snapshot_install_is_atomic_under_crashes(short_log_cluster):
             break
         assert lag.before.payload in stored
     lag.start()
-    lag.check_whole()
+    lag.check_caught_up()

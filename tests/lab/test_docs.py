@@ -56,7 +56,7 @@ def run_lifecycle(
     newcomer = four.start(join, "promoted: node 4 is one of 4 voters")
     assert one.run(check).count("alike") == 4
     one.run(shrink)
-    newcomer.wait_says("removed")
+    newcomer.wait_for_output("removed")
     assert voters(one) == [1, 2, 3]
     assert len(json.loads(one.run("aspen cluster status --json"))["members"]) == 3
 

@@ -80,7 +80,7 @@ def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan)
     nodes = on_lan(lab, lan, 4)
     for node in nodes:
         node.arguments = ["--auto-cluster", "3"]
-        node.told_id = False
+        node.has_explicit_id = False
         node.start()
     wait_until(
         lambda: all(roles(node) == ["learner", *["voter"] * 3] for node in nodes),

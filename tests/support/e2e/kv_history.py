@@ -81,68 +81,72 @@ class HistoryOfKeys:
     async def _operate(self, number: int, at: int, node: NodeClient) -> bool:
         rng = self._rng
         kind = rng.choice(KINDS)
-        told = Told(number, at, kind, rng.choice(KEYS), asyncio.get_running_loop().time())
+        operation = Told(number, at, kind, rng.choice(KEYS), asyncio.get_running_loop().time())
         if kind == "monotonic":
-            told.floor = self._newest.get(number, 0)
-        self.told.append(told)
+            operation.floor = self._newest.get(number, 0)
+        self.told.append(operation)
         try:
-            await (self._read if kind in READS else self._write)(told, node)
-            told.outcome = "ok"
-            self._newest[number] = max(self._newest.get(number, 0), told.revision)
+            await (self._read if kind in READS else self._write)(operation, node)
+            operation.outcome = "ok"
+            self._newest[number] = max(self._newest.get(number, 0), operation.revision)
         except ClientOutcomeUnknown:
-            told.outcome = "unknown"
+            operation.outcome = "unknown"
         except ClientError:
-            told.outcome = "refused"
-        told.ended = asyncio.get_running_loop().time()
-        return told.outcome == "ok"
+            operation.outcome = "refused"
+        operation.ended = asyncio.get_running_loop().time()
+        return operation.outcome == "ok"
 
-    async def _write(self, told: Told, node: NodeClient) -> None:
-        key = told.key
-        told.wrote = b"%d" % next(self._values)
-        if told.kind == "put":
-            told.revision = (await node.kv_put(key, told.wrote)).revision
-        elif told.kind == "delete":
-            told.wrote = ABSENT
-            told.before = PRESENT
+    async def _write(self, operation: Told, node: NodeClient) -> None:
+        key = operation.key
+        operation.wrote = b"%d" % next(self._values)
+        if operation.kind == "put":
+            operation.revision = (await node.kv_put(key, operation.wrote)).revision
+        elif operation.kind == "delete":
+            operation.wrote = ABSENT
+            operation.before = PRESENT
             try:
-                told.revision = (await node.kv_delete(key)).revision
+                operation.revision = (await node.kv_delete(key)).revision
             except ClientNotFound:
-                told.wrote = None  # nothing changed, and the response has no revision
-        elif told.kind == "cas":
-            await self._compare_and_swap(told, node)
+                operation.wrote = None  # nothing changed, and the response has no revision
+        elif operation.kind == "cas":
+            await self._compare_and_swap(operation, node)
         else:
-            result = await node.kv_txn([compare(key, exists=True)], [op_put(key, told.wrote)], [op_get(key)])
-            told.revision = result.revision
-            told.before = PRESENT
+            result = await node.kv_txn(
+                [compare(key, exists=True)], [op_put(key, operation.wrote)], [op_get(key)]
+            )
+            operation.revision = result.revision
+            operation.before = PRESENT
             if not result.succeeded:
-                told.wrote = None
-                told.found = ABSENT
+                operation.wrote = None
+                operation.found = ABSENT
 
-    async def _read(self, told: Told, node: NodeClient) -> None:
+    async def _read(self, operation: Told, node: NodeClient) -> None:
         """Read with a scan, which returns the revision even if the key is absent."""
-        told.stale = READS[told.kind] == "stale"
-        query: dict[str, str | bytes] = {"consistency": self._asked[told.kind], "prefix": told.key}
-        if told.floor:
-            query["min_revision"] = str(told.floor)
+        operation.stale = READS[operation.kind] == "stale"
+        query: dict[str, str | bytes] = {"consistency": self._asked[operation.kind], "prefix": operation.key}
+        if operation.floor:
+            query["min_revision"] = str(operation.floor)
         try:
             answer = await node.call("GET", "/v1/kv", query)
         except ClientNotFound:
             raise AssertionError("a scan must not return 404") from None
-        told.revision = answer.revision
+        operation.revision = answer.revision
         entries = answer.read(KvScan).entries
-        told.found = entries[0].value if entries else ABSENT
+        operation.found = entries[0].value if entries else ABSENT
 
-    async def _compare_and_swap(self, told: Told, node: NodeClient) -> None:
-        guess = [other.wrote for other in self.told[-30:] if other.key == told.key and other.wrote]
+    async def _compare_and_swap(self, operation: Told, node: NodeClient) -> None:
+        guess = [other.wrote for other in self.told[-30:] if other.key == operation.key and other.wrote]
         expected = self._rng.choice(guess) if guess else b"none"
-        told.before = expected
+        operation.before = expected
         try:
-            told.revision = (await node.kv_put(told.key, told.wrote, if_value=expected)).revision
+            operation.revision = (
+                await node.kv_put(operation.key, operation.wrote, if_value=expected)
+            ).revision
         except ClientCompareFailed:
-            told.wrote = None
+            operation.wrote = None
 
 
-def judge(told: list[Told], changes: list[Changes], first: int) -> list[str]:
+def judge(operations: list[Told], changes: list[Changes], first: int) -> list[str]:
     """Return the anomalies in the history, given all changes after revision `first` in order."""
     problems: list[str] = []
     revisions = [batch.revision for batch in changes]
@@ -159,9 +163,9 @@ def judge(told: list[Told], changes: list[Changes], first: int) -> list[str]:
                     problems.append(f"{change.value!r} was written twice")
                 written[change.value] = batch.revision
         states[batch.revision] = state
-    for operation in told:
+    for operation in operations:
         problems += _check_result(operation, states, written)
-    return problems + _check_real_time_order(told) + _check_monotonic_reads(told)
+    return problems + _check_real_time_order(operations) + _check_monotonic_reads(operations)
 
 
 def _check_result(
@@ -186,11 +190,11 @@ def _check_result(
     return []
 
 
-def _check_real_time_order(told: list[Told]) -> list[str]:
+def _check_real_time_order(operations: list[Told]) -> list[str]:
     """Check that no operation is ordered before one that finished before it started."""
     done = [
         operation
-        for operation in told
+        for operation in operations
         if operation.outcome == "ok" and operation.revision and not operation.stale
     ]
     ends = sorted(done, key=lambda operation: operation.ended)
@@ -206,11 +210,11 @@ def _check_real_time_order(told: list[Told]) -> list[str]:
     return problems
 
 
-def _check_monotonic_reads(told: list[Told]) -> list[str]:
+def _check_monotonic_reads(operations: list[Told]) -> list[str]:
     """Check that a client's stale reads never go back in time on one node, nor below a requested revision."""
     newest: dict[tuple[int, int], int] = {}
     problems: list[str] = []
-    for operation in told:
+    for operation in operations:
         if operation.outcome == "ok" and operation.stale:
             client_and_node = (operation.client, operation.node)
             if operation.revision < newest.get(client_and_node, 0):

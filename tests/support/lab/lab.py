@@ -310,7 +310,7 @@ class HostNode(NodeProcess):
         self.arguments: list[str] = []
         """Additional command-line flags."""
         self.enter = host.fork_entry
-        self.told_id = True
+        self.has_explicit_id = True
         """If True, `--node-id` is passed."""
 
     @property
@@ -324,7 +324,7 @@ class HostNode(NodeProcess):
 
     def command(self) -> list[str]:
         node = [*ASPEN, "node", "run"]
-        node += ["--node-id", str(self.node_id)] if self.told_id else []
+        node += ["--node-id", str(self.node_id)] if self.has_explicit_id else []
         node += ["--data-dir", str(self.data_dir), "--log-format", "json", *self.arguments]
         node += ["--host", self.bind] if self.bind else []
         return [*node, *(["--init"] if self.init else [])]

@@ -49,7 +49,7 @@ class Running:
     def log(self) -> str:
         return self._log_path.read_text("utf-8", errors="replace")
 
-    def wait_says(self, text: str, timeout_s: float = 120) -> None:
+    def wait_for_output(self, text: str, timeout_s: float = 120) -> None:
         try:
             wait_until(lambda: text in self.log() or self.process.poll() is not None, text, timeout_s, 0.05)
         finally:
@@ -121,7 +121,7 @@ class Machine:
             options = {"stdout": log, "stderr": log, "start_new_session": True, "preexec_fn": end_with_parent}
             process = subprocess.Popen(**self._there(script, environment), **options)
         self._running.append(Running(process, log_path))
-        self._running[-1].wait_says(until)
+        self._running[-1].wait_for_output(until)
         return self._running[-1]
 
     def write(self, path: str, text: str) -> None:

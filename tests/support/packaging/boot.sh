@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Becomes systemd as process 1 of a machine of its own: `unshare -mpfCui --kill-child boot.sh WORK INSTALLED PACKAGES
-# SOURCES`. Its file system is this machine's, with all changes in memory; on top of it what INSTALLED holds (maybe
-# nothing), PACKAGES where the installed program finds what it depends on, and SOURCES to install from. Its network is
-# its caller's.
+# Boots systemd as PID 1 of an isolated machine:
+#
+#   unshare -mpfCui --kill-child boot.sh WORK INSTALLED PACKAGES SOURCES
+#
+# The root file system is an in-memory overlay of the host's. INSTALLED (possibly empty) is layered on top,
+# PACKAGES holds the program's dependencies, and SOURCES is the checkout to install from. The network
+# namespace is the caller's.
 set -euo pipefail
 work="$1" installed="$2" packages="$3" sources="$4"
 root="$work/root"
@@ -16,7 +19,7 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$work/memory/upper,workdir=$wor
 mkdir -p "$root/opt/packages" "$root/usr/src/aspen"
 mount --bind -o ro "$packages" "$root/opt/packages"
 mount --bind -o ro "$sources" "$root/usr/src/aspen"
-# What belongs to the real kernel is not this system's to set: its units see that and leave it alone.
+# Protect the host's kernel settings. The units detect that they can't be changed and skip them.
 mount -t proc proc "$root/proc"
 mount --bind "$root/proc/sys" "$root/proc/sys"
 mount -o remount,bind,ro "$root/proc/sys"
@@ -27,7 +30,7 @@ mount -t tmpfs tmpfs "$root/tmp"
 mount --rbind /dev "$root/dev"
 ip link set lo up
 
-# Nothing of this machine's own services.
+# Don't start any of the host's services.
 rm -rf "$root"/etc/systemd/system/*
 : >"$root/etc/machine-id"
 cat >"$root/etc/systemd/system/test.target" <<'UNIT'

@@ -1,7 +1,7 @@
-// One real iroh endpoint, from npm's @number0/iroh, relays disabled: a program that tests start and read.
+// A real iroh endpoint for the tests, using @number0/iroh from npm with NAT relays disabled.
 //   node iroh_endpoint.mjs <folder with node_modules> serve <key file>
 //   node iroh_endpoint.mjs <folder with node_modules> connect <endpoint id>
-// It prints one JSON document a line, as ../iroh_endpoint.py does.
+// It prints one JSON document per line, as ../iroh_endpoint.py does.
 import { createRequire } from 'node:module'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -15,7 +15,7 @@ const ALPN = bytes('aspen-e2e/1')
 const SIZE_LIMIT = 1000
 const CONNECT_MS = 20_000
 
-// As an application has it by default (names are looked up in DNS), but without relays.
+// iroh's default options, which include DNS discovery, with NAT relays disabled.
 async function bind (secretKey) {
   const builder = iroh.Endpoint.builder()
   iroh.presetN0DisableRelay(builder)
@@ -41,7 +41,7 @@ async function serve (keyFile) {
 
 async function connect (endpointId) {
   const endpoint = await bind()
-  const address = new iroh.EndpointAddr(iroh.EndpointId.fromString(endpointId)) // the id, and nothing else
+  const address = new iroh.EndpointAddr(iroh.EndpointId.fromString(endpointId)) // no addresses, only the ID
   try {
     const late = new Promise((resolve, reject) => setTimeout(() => reject(new Error('no connection in time')), CONNECT_MS))
     const connection = await Promise.race([endpoint.connect(address, ALPN), late])

@@ -1,6 +1,6 @@
-// The pkarr package's own client, against the relay given; it says what came of it in JSON.
-//   node publish.mjs <folder with node_modules> <relay url>                       publish by a new key, read back
-//   node publish.mjs <folder> <relay url> <secret key, hex> <text>                the same by a key, with a text
+// Runs the npm pkarr client against a pkarr relay and prints the result as JSON.
+//   node publish.mjs <folder with node_modules> <relay url>                       publish with a new key, read back
+//   node publish.mjs <folder> <relay url> <secret key, hex> <text>                the same with this key and text
 //   node publish.mjs <folder> <relay url> --resolve <public key, hex>             read only
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
@@ -13,7 +13,7 @@ const say = facts => console.log(JSON.stringify(facts))
 const texts = packet => packet.resourceRecords('_iroh').map(record => record.data.toString())
 
 if (seed === '--resolve') {
-  const found = await Pkarr.relayGet(relay, Buffer.from(argument, 'hex')) // throws unless the signature holds
+  const found = await Pkarr.relayGet(relay, Buffer.from(argument, 'hex')) // throws unless the signature is valid
   say({ records: found ? texts(found) : null })
   process.exit(0)
 }

@@ -1,5 +1,5 @@
-// Talks to a DNS server as external-dns and cert-manager do, both by the library miekg/dns: a zone transfer and
-// dynamic updates, signed by TSIG.
+// Sends TSIG-signed zone transfer requests and dynamic updates with miekg/dns, the library that external-dns
+// and cert-manager use.
 //
 //	miekg SERVER ZONE KEY SECRET list
 //	miekg SERVER ZONE KEY SECRET insert|remove|replace RECORD...
