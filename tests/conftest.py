@@ -1,8 +1,8 @@
-"""The order of the suite, how many run side by side, and what of it is quick.
+"""Suite-wide settings: test order, parallelism, the selection of quick tests, and shared fixtures.
 
-Side by side, the files that take longest begin first, so that nobody sits alone over one of them in the
-end; a single process begins with the quick ones, which should speak first. `costs.txt` says what a file
-takes; `make test ARGS="--costs -m ''"` brings it up to date.
+A parallel run starts the slowest files first, so that no worker is left alone with one at the end. A serial
+run starts with the fastest files for quick feedback. `costs.txt` lists the duration of each file. Update it
+with `make test ARGS="--costs -m ''"`.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ WORTH_A_LINE_S = 3.0
 _took_s: Counter[str] = Counter()
 
 
-# How long an example takes says more about what else the machine does than about the code.
+# An example's duration depends more on the machine's load than on the code.
 settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 # Each run tries the same examples; `--hypothesis-profile random` tries new ones.
 settings.register_profile("aspen", settings.get_profile("random"), derandomize=True)
@@ -62,14 +62,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_asyncio_loop_factories(config: pytest.Config, item: pytest.Item) -> dict[str, Any]:
-    """Nodes run on uvloop, programs with a node inside on any loop."""
+    """Select the event loops. Nodes run on uvloop, but an embedded node may run on any loop."""
     turns_clock = "turn_clock" in getattr(item, "fixturenames", ())  # uvloop has a clock of its own
     name = config.option.loop if item.path.parent.name in ("http", "net") and not turns_clock else "asyncio"
     return {name: LOOPS[name]}
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """`True` leaves the file out; `None` leaves it to others."""
+    """Return True to skip the file, or None to let other hooks decide."""
     if not config.option.quick or collection_path.suffix != ".py":
         return None
     return collection_path.relative_to(config.rootpath).as_posix() in _known_costs_s() or None
@@ -77,7 +77,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Twice as many as processors, because tests often wait. More take longer: idle nodes compute, too."""
+    """Use two workers per CPU, since tests often wait. More are slower, because idle nodes use CPU too."""
     processors = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return 2 * processors
 
@@ -96,7 +96,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """As in a node: otherwise each search for garbage reads all modules and tests again."""
+    """Freeze the heap as a node does, so that garbage collections don't rescan all modules and tests."""
     if hasattr(session.config, "workerinput"):  # `make mutants` has none, and must still find all functions
         gc.collect()
         gc.freeze()
@@ -108,7 +108,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """What this run knows nothing of stays as it was, unless it is gone."""
+    """Update the costs, keeping the entries of files that still exist but didn't run."""
     if not session.config.option.costs or hasattr(session.config, "workerinput"):
         return
     costs_s = {**_known_costs_s(), **_took_s}
@@ -131,9 +131,9 @@ def _file(nodeid: str) -> str:
 
 
 class Clock:
-    """`turn_clock(seconds)` moves the clocks of this process on, so the event loop's timers are due.
+    """`turn_clock(seconds)` advances this process's clocks, so that the event loop's timers become due.
 
-    With `timers=False` only the date changes. Ask for this fixture before those that start a node.
+    With `timers=False`, only the wall clock changes. Request this fixture before any that starts a node.
     """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -151,14 +151,14 @@ class Clock:
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
-        """Inside, time passes only when it is turned: a test can hit a bound exactly, and nothing sleeps.
+        """Freeze time except for explicit advances, so that a test can hit a limit exactly without sleeping.
 
-        The clocks stop at their next whole second, so that sums of times have no errors of rounding.
+        The clocks stop at their next whole second, which avoids rounding errors in sums of times.
         """
         self._stopped_ns = {clock: read() for clock, read in self._real.items()}
         self._ahead_ns.update({clock: -self._read_ns(clock) % 10**9 for clock in self._real})
         handler = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("it waits while the clock is stopped"))
-        signal.alarm(120)  # no timeout of the event loop would end the test
+        signal.alarm(120)  # event loop timeouts can't fire while time is frozen
         try:
             yield
         finally:
@@ -174,7 +174,9 @@ def turn_clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 @pytest.fixture
 def host_name(monkeypatch: pytest.MonkeyPatch) -> str:
-    """A name of this machine, also where `/etc/hosts` is missing and `localhost` has no address."""
+    """A host name for this machine that works even if `/etc/hosts` is missing and `localhost` doesn't
+    resolve.
+    """
     return _named(monkeypatch, "127.0.0.1")
 
 

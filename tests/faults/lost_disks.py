@@ -1,10 +1,10 @@
-"""Machines lose their disks, one after the other, and start again by the same command.
+"""Repeatedly destroy a node's disk and restart the node with the same command line.
 
     python tests/faults/lost_disks.py --nodes 3 --seconds 1800
 
-As soon as all voters are back, one at random is killed and its data are deleted. When its successor has
-joined, the old member is removed, as a person would. Clients write and read all the while, and what they were
-told is judged. `--aspen` names the program to run, such as that of an installed wheel.
+Whenever all voters are back, a random one is killed and its data is deleted. Once its replacement has joined,
+the old member is removed, as an operator would do. Clients read and write throughout, and their history is
+checked. `--aspen` selects the program to run, for example one from an installed wheel.
 """
 
 import argparse
@@ -32,7 +32,7 @@ PAUSE_S = 0.05
 
 
 class Machine(FaultyNode):
-    """A node that is given neither its id nor its peers, only the addresses of all."""
+    """A node that is configured with the addresses of all machines, but with no node ID or peer list."""
 
     def __init__(self, number: int, folder: Path, aspen: str) -> None:
         super().__init__(number, folder / f"node-{number}", None, None)
@@ -60,17 +60,17 @@ def wait_all_vote(machines: list[Machine], without: int = 0) -> None:
 
 
 def lose_disk(machines: list[Machine], unlucky: Machine, other: Machine) -> None:
-    """Lose it, and do what a person does about that, until all voters are back."""
+    """Destroy a node's data, then act as the operator until all voters are back."""
     old = unlucky.node_id
     unlucky.kill()
     shutil.rmtree(unlucky.data_dir)
     unlucky.start()
-    unlucky.wait_ready(BACK_S)  # the successor is a learner and has the data
+    unlucky.wait_ready(BACK_S)  # the replacement is a learner and has the data
     while old in other.roles():
         remove = [other.aspen, "cluster", "remove", str(old), "--addr", other.addr]
         silent = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
         done = subprocess.run(remove, env=other.environment(), **silent)
-        assert done.returncode in (0, Exit.OUTCOME_UNKNOWN)  # then it says to look at the status
+        assert done.returncode in (0, Exit.OUTCOME_UNKNOWN)  # the message then says to check the status
     wait_all_vote(machines, old)
 
 

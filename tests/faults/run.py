@@ -2,13 +2,14 @@
 
     python tests/faults/run.py --seconds 60 --seed 1 --faults kill,stop,partition
 
-Brief faults: kill (-9), stop (SIGSTOP), transfer (of leadership), disk (full), fsync (fails), partition,
-delay, loss. Episodes of up to 40 s, on one node at a time: clock (jumps ahead or back), full, slow and hung
-(disks), join (of a new node). Faults that this machine doesn't allow are skipped, with the reason.
-Clients use keys, packets, leases and a signed zone, and look names up at every node.
-With --workload keys, five clients use all commands of the key-value store.
-The seed makes the schedule of faults and the choices of the clients; processes and their timing are real,
-so a run can't be replayed.
+The brief faults are kill (-9), stop (SIGSTOP), transfer (of leadership), disk (full), fsync (fails),
+partition, delay and loss. Episodes last up to 40 s and affect one node at a time: clock (jumps ahead or
+back), full, slow and hung (disks), and join (of a new node). Faults that this machine doesn't allow are
+skipped, and the reason is printed.
+
+Clients use keys, packets, leases and a signed zone, and query DNS on every node. With --workload keys, five
+clients use every key-value command. The seed determines the fault schedule and the clients' choices. Process
+timing is real, however, so a run can't be replayed exactly.
 """
 
 import argparse
@@ -34,11 +35,11 @@ from tests.support.faults.workload import Workload
 async def harm(
     bed: Testbed, nemesis: Nemesis, seconds: float, *clients: Workload | KeyHistory | ServiceChecks
 ) -> checker.Verdicts:
-    """Harm, heal, stop the clients, and judge the nodes."""
+    """Inject faults, heal the cluster, stop the clients, and check the nodes."""
     harming = asyncio.create_task(nemesis.run())
     await asyncio.wait([harming], timeout=seconds)
     if harming.done():
-        harming.result()  # it never ends by itself: this raises
+        harming.result()  # the task only ends by failing, so this raises
     harming.cancel()
     await asyncio.gather(harming, return_exceptions=True)
     print(f"\n{'at':>7}  {'fault':<10} {'held':>6}  what")

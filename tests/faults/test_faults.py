@@ -1,7 +1,7 @@
-"""The fault runner for a short while, its stories, and proof that its judgement bites.
+"""Short runs of the fault runner and its scenarios, and tests that its checkers detect violations.
 
-The runner is a program of its own, since it moves into namespaces. What this machine doesn't grant it is
-left out, each with its reason in one line of what it prints.
+The runner is a separate program because it moves into its own namespaces. It skips the faults that this
+machine doesn't permit, and prints the reason for each.
 """
 
 import asyncio
@@ -26,8 +26,8 @@ RUN = Path(__file__).with_name("run.py")
 SECONDS = os.environ.get("ASPEN_TEST_FAULT_SECONDS", "6")
 KEY_SECONDS = os.environ.get("ASPEN_TEST_KV_SECONDS", "6")
 RUNS = {
-    # Stories say when there must be no election: one that a busy machine causes would spoil them.
-    # Clocks step last: a Python without sem_clockwait(3) takes the shim's hour into its timed waits.
+    # Some scenarios assert that there is no election, so a busy machine must not cause one. The clock
+    # scenario runs last: a Python without sem_clockwait(3) adds the shim's hour to its timed waits.
     "stories": "--seconds 0 --election-ms 700 --stories full_disk,failing_fsync,one_way_link,stepping_clocks",
     "all faults": f"--seconds {SECONDS}",
     "every command on few keys": f"--seconds {KEY_SECONDS} --workload keys --faults kill,stop,partition",
@@ -37,8 +37,8 @@ RUNS = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", RUNS)
-def test_clients_of_a_harmed_cluster_were_told_the_truth(tmp_path, name):
-    """Nodes that are asked so that they may lie are found out: else a pass would mean nothing."""
+def test_client_histories_are_correct_under_faults(tmp_path, name):
+    """Reads that may be stale must be caught by the checker, or a pass would prove nothing."""
     command = [sys.executable, RUN, "--keep", tmp_path, *RUNS[name].split()]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=300)
     lied = "FAILED linearizable" in done.stdout or "FAILED revisions follow time" in done.stdout
@@ -58,7 +58,7 @@ def bed(tmp_path):
 
 
 @pytest.mark.long
-async def test_data_deleted_behind_the_clients_fails_the_verdicts(bed):
+async def test_checker_detects_lost_data(bed):
     (node,) = bed
     checks = service_checks.ServiceChecks(bed, seed=1)
     await checks.start()
@@ -82,7 +82,7 @@ async def test_data_deleted_behind_the_clients_fails_the_verdicts(bed):
     }
 
 
-def test_an_outage_of_one_kind_of_write_is_found():
+def test_outage_of_one_write_type_is_detected():
     clock = SimpleNamespace(now_s=0.0)
     outages = Outages(clock, ["keys", "records"])
     for _ in range(2):
@@ -94,7 +94,7 @@ def test_an_outage_of_one_kind_of_write_is_found():
 
 
 @pytest.mark.parametrize(("outcome", "well"), [(Outcome.OK, False), (Outcome.UNKNOWN, True)])
-def test_only_a_write_of_unknown_outcome_may_show_late(outcome, well):
+def test_only_a_write_of_unknown_outcome_may_appear_late(outcome, well):
     history = History()
     reads = (Kind.READ, Outcome.OK, 0), (Kind.READ, Outcome.OK, 5)
     for kind, ended, found in ((Kind.WRITE, outcome, 0), *reads):
@@ -109,13 +109,13 @@ def told(called_s, ended_s, revision, *, kind=Kind.WRITE, node_id=1):
 
 def test_revisions_must_follow_real_time_over_all_keys():
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 6), told(2, 4, 7)]) is None
-    assert revisions_in_order([told(0, 3, 6), told(1, 2, 5)]) is None  # at the same time: in any order
+    assert revisions_in_order([told(0, 3, 6), told(1, 2, 5)]) is None  # concurrent, so either order is valid
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 5, kind=Kind.READ)]) is None
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 5)])
     assert revisions_in_order([told(0, 1, 5), told(2, 3, 4, kind=Kind.READ)])
 
 
-def test_an_acknowledgement_by_a_node_that_can_not_sync_is_found_out():
+def test_acknowledgement_without_sync_is_detected():
     periods = [NoSync(node_id=1, began_s=1.0, ended_s=5.0)]
     assert silent_without_sync([told(0.9, 1.1, 5), told(2, 3, 6, node_id=2), told(6, 7, 7)], periods) is None
     assert silent_without_sync([told(2, 3, 6)], periods)

@@ -1,7 +1,8 @@
-"""What programs, scripts and alerts were written for is still there, under its name and with its meaning.
+"""Every released name that programs, scripts and alerts rely on still exists with the same meaning.
 
-Each file beside this one has what a released version added: a line is a name with its parts, such as options,
-parameters, fields, labels, types and defaults. What a caller must give begins with `*`. Before a release, run
+Each text file in this directory lists what one release added. A line has a name followed by its parts, such
+as options, parameters, fields, labels, types and defaults. Required parts start with `*`. Before a release,
+run:
 
     python tests/released/test_names.py 1.2.3
 """
@@ -44,7 +45,7 @@ Found = Iterator[tuple[str, Iterable[str]]]
 Names = dict[str, set[str]]
 
 
-def test_every_released_name_is_there_with_its_parts():
+def test_every_released_name_exists_with_its_parts():
     now = present()
     lost = set()
     for name, parts in read(file for file in FOLDER.glob("*.txt") if file != MISSING).items():
@@ -57,7 +58,7 @@ def test_every_released_name_is_there_with_its_parts():
     allowed = {line for line in MISSING.read_text("utf-8").splitlines() if line[0] != "#"}
     told = "\n".join(sorted(lost - allowed))
     assert not told, f"Bring back what was released, or add it to missing.txt with the reason:\n{told}"
-    assert not allowed - lost, "missing.txt lists what is there"
+    assert not allowed - lost, "missing.txt lists names that exist"
 
 
 def read(files: Iterable[Path]) -> Names:
@@ -98,7 +99,7 @@ def of_command(path: str, command: Any) -> Found:
 
 
 def in_source() -> Found:
-    """Log events, and tables by their first column, by their first two columns, and so on."""
+    """Find log events and tables in the source. A table is listed under each prefix of its columns."""
     for file in SOURCE.rglob("*.py"):
         nodes = [*ast.walk(ast.parse(file.read_text("utf-8")))]
         for node in nodes:
@@ -116,7 +117,7 @@ def in_source() -> Found:
 
 
 def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
-    """The columns themselves, or what is assigned to their name."""
+    """Resolve an expression to column tuples, either literals or the values assigned to a name."""
     if isinstance(columns, ast.Tuple):
         yield columns
     for node in nodes:
@@ -128,7 +129,7 @@ def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
 
 
 def metrics() -> Found:
-    """From the page that tests/e2e/test_metrics.py compares with nodes."""
+    """Read the metrics from the reference page, which tests/e2e/test_metrics.py checks against real nodes."""
     page = (SOURCE.parent / "docs/reference/metrics.md").read_text("utf-8")
     for name, kind, labels in re.findall(r"^\| `([a-z_]+)` \| ([a-z]+) \| ([^|]*) \| [^|]+ \|$", page, re.M):
         yield f"metric {name}", [kind, *re.findall(r"`(\w+)`", labels)]

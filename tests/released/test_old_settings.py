@@ -44,7 +44,7 @@ def valid(toml: str) -> ClusterBootstrapConfig:
 
 @pytest.fixture
 def refusal_of(monkeypatch):
-    """What an `aspen-node` line is refused with; "" if a node would start."""
+    """Return the error for an `aspen-node` command line, or "" if the node would start."""
 
     def validate_and_end(loaded, validate=LoadedConfig.validate):
         validate(loaded)
@@ -87,4 +87,5 @@ def test_aspen_node_needs_its_own_cluster_secret(refusal_of):
     assert "cluster_secret: " in refusal_of(line)
     assert "an example from the documentation" in refusal_of(f"{line} --cookie production-cluster-secret")
     assert refusal_of(f"{line} --cookie 'of my own making'") == ""
-    assert refusal_of("aspen-node --node-id 2 --ticket TICKET") == ""  # the ticket says whether it needs one
+    # The ticket says whether a secret is needed.
+    assert refusal_of("aspen-node --node-id 2 --ticket TICKET") == ""

@@ -1,4 +1,4 @@
-"""Tests outlive a redesign if they know only what is public, and the modules that are a contract."""
+"""Tests import only public modules and modules that are a contract, so that they survive refactoring."""
 
 import ast
 from fnmatch import fnmatch

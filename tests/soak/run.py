@@ -1,12 +1,13 @@
-"""Load three real nodes for an hour, upset them all the while, and see what is lost and what grows.
+"""Soak test: run three real nodes under load and fault injection, and check for data loss and leaks.
 
     python tests/soak/run.py --seconds 3600 --seed 1
 
-Clients publish packets, ask DNS over UDP, TCP, TLS, HTTPS and QUIC, use every command of the key-value store,
-and watch both. Nodes are killed and restarted, leadership moves, logs are cut, a fourth node joins and
-leaves. In the end: operations with their times and failures, whether anything acknowledged was lost, and by
-what the memory and the open files of the node that lived all through have grown. Exit code 1 if anything is
-not as it must be.
+Clients publish packets, query DNS over UDP, TCP, TLS, HTTPS and QUIC, use every key-value command, and watch
+both packets and keys. Meanwhile nodes are killed and restarted, leadership is transferred, logs are
+compacted, and a fourth node joins and leaves.
+
+The final report lists the latency and failures of each operation, any acknowledged write that was lost, and
+the growth in memory and open files of the node that ran throughout. The exit code is 1 if any check fails.
 """
 
 import argparse
@@ -38,7 +39,7 @@ PROBLEMS_KEPT, PROBLEMS_SHOWN = 50, 10
 
 
 class Soak:
-    """One run. Use on one event loop."""
+    """One soak run. Use it from a single event loop."""
 
     def __init__(self, cluster: Cluster, options: argparse.Namespace) -> None:
         self._cluster, self._options = cluster, options
@@ -50,7 +51,7 @@ class Soak:
         self._began = time.monotonic()
 
     async def run(self) -> dict[str, Any]:
-        """All there is to say of it, as JSON can hold it."""
+        """Run the soak test and return a JSON-serializable report."""
         asyncio.get_running_loop().set_exception_handler(_unretrieved)
         async with self._history.running(), asyncio.TaskGroup() as background:
             watching = background.create_task(self._watch.run())
@@ -79,7 +80,7 @@ class Soak:
             await asyncio.to_thread(self._samples.take, self._cluster.nodes[0])
 
     async def _say(self) -> None:
-        """A line now and then of how it goes."""
+        """Print a progress line periodically."""
         shared, log = self._shared, self._upheaval.log
         async for _ in shared.turns(1 / min(LINE_S, max(2.0, self._options.seconds / 5))):
             minutes, done = (time.monotonic() - self._began) / 60, sum(map(len, shared.times_s.values()))
@@ -92,7 +93,7 @@ class Soak:
             )
 
     async def _verdicts(self) -> checker.Verdicts:
-        """Once the clients rest: are all nodes level, and is everything there that was acknowledged?"""
+        """Once clients stop, check that the nodes have converged and no acknowledged write is missing."""
         print("\nthe clients rest; judging", flush=True)
         await self._history.stop()
         cluster, packets = self._cluster, {key.identity.z32: key for key in self._keys if key.tried}
@@ -136,7 +137,7 @@ class Soak:
 
 
 def _unretrieved(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """aioquic's client leaves the failures of connections that were given up to whoever asks for them."""
+    """Handle the exceptions that aioquic's client leaves unretrieved for abandoned connections."""
     if not isinstance(context.get("exception"), ConnectionError):
         loop.default_exception_handler(context)
 
@@ -172,7 +173,7 @@ def _part(growth: float | None) -> str:
 
 def run(options: argparse.Namespace, base: Path) -> bool:
     print(f"soak: seed {options.seed}, {options.seconds:g} s", flush=True)
-    # Others on this machine are not to be heard of.
+    # Don't discover other nodes on this machine.
     settings = {"ASPEN_LOG_KEEP_ENTRIES": str(options.log_keep), "ASPEN_IROH_ENABLE_MDNS": "false"}
     cluster = Cluster(base, 3, settings=settings)
     for node in cluster:

@@ -1,4 +1,4 @@
-"""The soak for a short while, and proof that what it judges by bites."""
+"""A short soak run, and tests that its checks detect violations."""
 
 import json
 import random
@@ -19,7 +19,7 @@ from tests.support.soak.queries import question, wrong
 
 @pytest.mark.long
 def test_a_short_soak_loses_nothing(tmp_path):
-    """Each kind of upheaval once, all transports, and the table."""
+    """Inject each type of fault once, use every transport, and print the table."""
     load = "--seconds 1 --puts 200 --queries 50 --kv 12 --keys 100 --log-keep 1"
     command = [sys.executable, Path(__file__).with_name("run.py"), "--keep", tmp_path, *load.split()]
     command += ["--json", tmp_path / "json"]
@@ -35,7 +35,7 @@ def test_a_short_soak_loses_nothing(tmp_path):
     assert figures["watched"]["changes of packets"] >= figures["operations"]["PUT"]["done"]
 
 
-def test_a_lost_packet_is_found_out(tmp_path):
+def test_lost_packet_is_detected(tmp_path):
     stored, lost = sign("n=1"), sign("n=2")
     with running(tmp_path, 1, workers=0) as cluster:
         assert cluster.nodes[0].put(stored).status == 204
@@ -46,14 +46,14 @@ def test_a_lost_packet_is_found_out(tmp_path):
 
 
 def series(per_hour):
-    """50 minutes of 80 MiB that grow so, with noise, and now and then a spike."""
+    """Return 50 minutes of samples that start at 80 MiB and grow at the given rate, with noise and spikes."""
     rng = random.Random(1)
     noise = [rng.gauss(0, 0.005) + (0.5 if rng.random() < 0.1 else 0) for _ in range(300)]
     return [(10.0 * n, 80_000 * (1 + per_hour * n / 360 + noise[n])) for n in range(300)]
 
 
 @pytest.mark.parametrize("leak", [-0.05, 0.0, 0.03, 0.08])
-def test_a_leak_shows_through_noise_and_spikes_but_not_in_a_short_while(leak):
+def test_leak_is_detected_despite_noise_given_enough_samples(leak):
     assert growth_per_hour(series(leak)) == pytest.approx(leak, abs=0.01)
     assert growth_per_hour(series(leak)[:50]) is None
     for what, name in JUDGED.items():
@@ -63,7 +63,7 @@ def test_a_leak_shows_through_noise_and_spikes_but_not_in_a_short_while(leak):
         assert failed == ([name] if leak > GROWTH else [])
 
 
-def test_answers_are_judged_by_what_was_acknowledged():
+def test_answers_are_checked_against_acknowledged_writes():
     query = question("_iroh.key.aspen.local.", 7)
 
     def answer(number, rcode=0):
@@ -72,7 +72,7 @@ def test_answers_are_judged_by_what_was_acknowledged():
 
     assert wrong(answer(5), query, 5, 6, False) is None
     assert wrong(answer(4), query, 5, 6, False)  # older than what this node acknowledged
-    assert wrong(answer(7), query, 5, 6, False)  # published by nobody
+    assert wrong(answer(7), query, 5, 6, False)  # never published
     assert wrong(answer(None, rcode=3), query, 0, 6, False) is None
     assert wrong(answer(None, rcode=3), query, 5, 6, False)
     assert wrong(answer(None, rcode=3), query, 5, 6, True) is None

@@ -1,10 +1,10 @@
-"""Makes the golden digests in `golden_digests.txt`: those of the named logs, or of all.
+"""Generate the digests in `golden_digests.txt`, for the named logs or for all logs.
 
     python tests/state/golden.py [NAME ...]
 
-The working tree writes each log. The first release that knows all of its commands, taken from git, then
-applies it and makes the digests; every later release must agree. So running this can't hide a change of
-`apply`. A log with commands of an unreleased level gets the digests of the working tree.
+The working tree writes each log. The earliest release that supports all of its commands is checked out from
+git, applies the log and computes the digests. Every later release must agree, so running this script can't
+hide a change to `apply`. A log that uses an unreleased feature level gets its digests from the working tree.
 """
 
 import os
@@ -49,7 +49,7 @@ def write_digests(made: dict[str, Golden]) -> None:
 
 
 def replay_with(commit: str, entries: Path) -> tuple[str, str]:
-    """Return the digests of states and results that the code of a commit makes of a log."""
+    """Replay a log with the code of a commit, and return the digests of the states and results."""
     tree = entries.with_name(commit)
     if not tree.exists():
         tree.mkdir()

@@ -1,4 +1,4 @@
-"""Backup files: what is written is read and restored, and whatever is wrong with one is found and named."""
+"""Backup files round-trip through write and restore, and any corruption is detected and located."""
 
 import itertools
 import json
@@ -48,7 +48,7 @@ STARTS = [10, *itertools.accumulate(map(len, FRAMES[:-1]))]
 
 
 def given(data, *command, code=0):
-    """What `aspen cluster` tells of a backup, as JSON."""
+    """Return the JSON that `aspen cluster` prints for a backup."""
     with tempfile.NamedTemporaryFile() as file:
         Path(file.name).write_bytes(data)
         done = aspen("cluster", *command, file.name, "--json", code=code)
@@ -60,7 +60,10 @@ def restore(data, data_dir, code=0, address="127.0.0.1:7304"):
 
 
 def refusal(data, data_dir=None):
-    """What reading says; with a folder `verify` and `restore` say the same, and leave nothing."""
+    """Return the error from reading a backup.
+
+    If a folder is given, check that `verify` and `restore` report the same error and leave no files behind.
+    """
     with pytest.raises(BackupError) as refused:
         [*(decoder := Decoder()).feed(data), decoder.finish()]
     if data_dir is not None:
@@ -75,14 +78,14 @@ def flipped(at, bits):
 
 
 @pytest.mark.parametrize("size", [1, 7, 999, len(DATA)])
-def test_what_was_written_is_read_again_whatever_the_pieces(size):
+def test_backup_round_trips_with_any_read_size(size):
     decoder = Decoder()
     read = [one for start in range(0, len(DATA), size) for one in decoder.feed(DATA[start : start + size])]
     assert [(one.chunk, one.offset) for one in read] == list(zip(CHUNKS, STARTS[1:4], strict=True))
     assert (decoder.finish().pairs, decoder.header, decoder.offset) == (250, HEADER, len(DATA))
 
 
-def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(tmp_path):
+def test_truncation_is_reported_with_offset_and_frame(tmp_path):
     for length in (0, 5, 10, 30):
         assert refusal(DATA[:length]).offset == length
     for number, start in enumerate(STARTS[1:], 1):
@@ -92,7 +95,7 @@ def test_a_file_cut_short_anywhere_names_its_end_and_the_frame(tmp_path):
             assert f"chunk {number} or the trailer, which starts at {start}" in str(error)
 
 
-def test_every_flipped_bit_is_found_in_the_frame_where_it_is(tmp_path):
+def test_bit_flip_is_reported_in_its_frame(tmp_path):
     for turn, at in enumerate(random.Random(3).sample(range(len(DATA)), 400)):
         error = refusal(flipped(at, 1 << at % 8), tmp_path / "new" if turn < 10 else None)
         number = sum(start <= at for start in STARTS) - 1
@@ -100,8 +103,8 @@ def test_every_flipped_bit_is_found_in_the_frame_where_it_is(tmp_path):
         assert number not in (1, 2, 3) or f"chunk {number}" in str(error)
 
 
-DAMAGES = {  # what is said: the file, and the byte that is named
-    "the head of chunk 3": (flipped(STARTS[3] + 6, 0x10), STARTS[3]),  # a length: not a file cut short
+DAMAGES = {  # expected message: (file contents, reported offset)
+    "the head of chunk 3": (flipped(STARTS[3] + 6, 0x10), STARTS[3]),  # a corrupt length, not a truncation
     "expected frame 2, but found frame 3": (b"".join(FRAMES[n] for n in (0, 1, 3, 4)), STARTS[2]),
     "expected frame 1, but found frame 2": (b"".join(FRAMES[n] for n in (0, 2, 1, 3, 4)), STARTS[1]),
     "after the trailer": (DATA + b"x", len(DATA)),
@@ -113,21 +116,21 @@ DAMAGES = {  # what is said: the file, and the byte that is named
 
 
 @pytest.mark.parametrize("said", DAMAGES)
-def test_what_is_wrong_is_named(said):
+def test_corruption_is_described(said):
     data, offset = DAMAGES[said]
     error = refusal(data)
     assert said in str(error)
     assert error.offset == offset
 
 
-def test_a_chunk_that_would_swell_is_not_unpacked():
+def test_oversized_chunk_is_not_decompressed():
     swelling = Chunk(0, 0, ((b"k", bytes(16 * 1_048_576)),))
     assert "larger than" in str(refusal(b"".join(frames(HEADER, [swelling]))))
 
 
 @pytest.fixture(scope="module")
 def source():
-    """A backup of many frames (of a million packets: bench), and what it is of."""
+    """A backup with many frames, and the state it was taken from. A benchmark covers a million packets."""
     member = OneMember()
     message = build_message(bytes(32), ["@ A 192.0.2.1", "@ TXT found"])
     member.apply(*(PacketPut(NOISE(32), NOISE(64) + (1).to_bytes(8, "big") + message) for _ in range(2_000)))
@@ -139,7 +142,7 @@ def source():
     return b"".join(frames(header(**{name: len(pairs) for name, pairs in held.items()}), chunks)), held
 
 
-def test_all_of_many_frames_is_restored(tmp_path, source, monkeypatch):
+def test_multi_frame_backup_is_restored(tmp_path, source, monkeypatch):
     monkeypatch.setattr("aspen.limits.BACKUP_COMMIT_CHUNKS", 8)
     data, held = source
     assert restore(data, tmp_path / "new")["pairs"] == sum(map(len, held.values()))
@@ -147,7 +150,7 @@ def test_all_of_many_frames_is_restored(tmp_path, source, monkeypatch):
         assert [name for name, pairs in rows(store).items() if pairs != held[name]] == ["machine"]
 
 
-def test_a_directory_that_was_there_keeps_what_was_in_it(tmp_path, source):
+def test_restore_keeps_existing_directory_contents(tmp_path, source):
     data, key, identity = source[0], tmp_path / "identity.key", Identity.generate()
     identity.save(key)
     for broken in (data[: len(data) // 2], data[:-1]):
@@ -160,7 +163,7 @@ def test_a_directory_that_was_there_keeps_what_was_in_it(tmp_path, source):
     assert "not empty" in restore(data, tmp_path, Exit.USAGE)["reason"]
 
 
-def test_the_line_that_starts_a_restored_node_fits_this_machine(monkeypatch, tmp_path):
+def test_suggested_start_command_suits_this_machine(monkeypatch, tmp_path):
     def bind(_socket, address):
         if taken.intersection(address):
             raise OSError("in use")
@@ -175,9 +178,9 @@ def test_the_line_that_starts_a_restored_node_fits_this_machine(monkeypatch, tmp
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
-def test_what_root_writes_belongs_to_the_owner_of_the_directory(source):
+def test_restore_as_root_keeps_directory_ownership(source):
     nobody = (65_534, 65_534)
-    with tempfile.TemporaryDirectory() as name:  # others can't enter those of pytest
+    with tempfile.TemporaryDirectory() as name:  # other users can't enter pytest's directories
         os.chown(name, *nobody)
         data_dir = Path(name, "aspen")
         restore(source[0], data_dir)

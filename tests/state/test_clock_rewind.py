@@ -1,4 +1,4 @@
-"""`ClockRewind` sets the machine's time back, and with it the timestamps from which data expires."""
+"""`ClockRewind` rewinds the state machine's clock, and clamps the timestamps that expiry is based on."""
 
 from aspen.limits.format import CLOCK_REWIND_BATCH, KV_REQUEST_MS
 from aspen.state.commands import ClockRewind

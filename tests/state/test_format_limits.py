@@ -1,4 +1,4 @@
-"""The bounds that `apply` reads are part of the replicated format: they never change."""
+"""The limits that `apply` reads are part of the replicated format, so they must never change."""
 
 import pytest
 

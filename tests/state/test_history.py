@@ -1,4 +1,4 @@
-"""The history of zones: its entries, what it keeps for how long, and changes that go with it in one step."""
+"""Zone history: its entries, its retention, and atomic changes that are recorded in it."""
 
 import asyncio
 
@@ -38,7 +38,7 @@ def told(entry):
 
 
 def kept(node, apex=APEX):
-    """The numbers of names in the contents that are kept, the newest first."""
+    """Return the number of names in each retained copy, newest first."""
     with node.history(apex) as history:
         return [len([*zone.walk()]) for zone in map(history.before, history.entries()) if zone]
 
@@ -53,7 +53,7 @@ def texts(count, text="x"):
 
 
 @SIGNED
-async def test_each_way_names_its_author_also_when_changes_come_together(node):
+async def test_each_source_records_its_author_even_in_a_batch(node):
     await node.add_key()
     updates = [dns.update.Update("example.com.", keyring=key) for key in (None, KEYRING)]
     for name, update in zip("ab", updates, strict=True):
@@ -78,13 +78,14 @@ async def test_each_way_names_its_author_also_when_changes_come_together(node):
 
 
 @SIGNED
-async def test_a_copy_names_its_primary_and_follows_it_again_when_it_is_restored(node, tmp_path):
+async def test_restored_secondary_resumes_transfers_from_its_primary(node, tmp_path):
     async with zone_node(tmp_path / "copy") as copy:
         assert (await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})).status == 200
         await copy.author.delete(APEX)
         await copy.author.restore(APEX, entries(copy)[0])
         await node.change(op("add", "a", "TXT", "a"))
-        await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})  # it asks at once
+        # Triggers an immediate refresh.
+        await copy.send("POST", ZONE + "/primaries", {"primaries": [node.at]})
         await within(60, lambda: len(entries(copy)) >= 4)
         found = entries(copy)
     assert [each.kind for each in found] == ["changed", "restored", "deleted", "created"]
@@ -92,7 +93,7 @@ async def test_a_copy_names_its_primary_and_follows_it_again_when_it_is_restored
 
 
 @SIGNED
-async def test_alias_and_records_change_in_one_step_and_addresses_leave_no_entry(node):
+async def test_alias_change_is_atomic_and_address_updates_are_not_recorded(node):
     await node.change(op("set", "www", "A", "192.0.2.1"))
     alias = op("set", "www", "ALIAS", "ns1")
     assert (await node.change(alias, op("add", "ns1", "CNAME", "x"))).status == 422
@@ -108,7 +109,7 @@ async def test_alias_and_records_change_in_one_step_and_addresses_leave_no_entry
 
 @SIGNED
 @pytest.mark.parametrize("most", [15_000, 130], ids=["one command", "written anew"])
-async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, most):
+async def test_large_change_is_atomic(node, monkeypatch, most):
     set_limit(monkeypatch, "ZONE_UPDATE_CHANGES", 100)
     set_limit(monkeypatch, "ZONE_EDIT_CHANGES", most)
     serial = (await node.get(ZONE))["serial"]
@@ -130,7 +131,7 @@ async def test_a_large_change_is_made_whole_or_not_at_all(node, monkeypatch, mos
 
 
 @SIGNED
-async def test_a_zone_that_is_written_anew_keeps_what_others_change_meanwhile(node, monkeypatch):
+async def test_zone_rewrite_keeps_concurrent_changes(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_STEP_BYTES", 3_000)
     node.before_next(ZoneChunk, op("add", "other", "TXT", "o"))
     await node.author.change(APEX, texts(20, "x" * 200), large=True)
@@ -138,7 +139,7 @@ async def test_a_zone_that_is_written_anew_keeps_what_others_change_meanwhile(no
 
 
 @pytest.mark.parametrize("node", [True], indirect=True)
-async def test_a_deleted_zone_comes_back_with_keys_alias_and_delegation_for_a_week(node):
+async def test_deleted_zone_is_restorable_for_a_week(node):
     low = "/v1/zones/low.example.com"
     await node.create("low.example.com")
     await node.change(op("set", "@", "ALIAS", "ns1"), zone=low)
@@ -167,7 +168,7 @@ async def test_a_deleted_zone_comes_back_with_keys_alias_and_delegation_for_a_we
 
 
 @SIGNED
-async def test_an_import_and_all_after_it_stay_for_a_week_whatever_the_bounds_of_the_zone(node, monkeypatch):
+async def test_history_since_an_import_is_kept_for_a_week(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
     set_limit(monkeypatch, "HISTORY_ZONE_ENTRIES", 2)
     set_limit(monkeypatch, "HISTORY_TRIM_ENTRIES", 2)
@@ -181,7 +182,7 @@ async def test_an_import_and_all_after_it_stay_for_a_week_whatever_the_bounds_of
         assert ([each.number for each in entries(node)], kept(node)) == (numbers, names)
 
 
-async def test_at_the_bounds_of_all_zones_the_largest_and_the_repeated_lose_first(node, monkeypatch):
+async def test_global_limit_evicts_largest_and_superseded_copies_first(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
     await bring_in(node, 10, "low.example.com")
     await node.author.delete(LOW)
@@ -199,7 +200,7 @@ async def test_at_the_bounds_of_all_zones_the_largest_and_the_repeated_lose_firs
 
 
 @SIGNED
-async def test_below_level_5_changes_go_out_as_before_and_what_needs_it_says_so(node, monkeypatch):
+async def test_history_requires_feature_level_5(node, monkeypatch):
     node.level, alias = 4, RecordChange("set", "www", "ALIAS", ("ns1",))
     for change in (*texts(1), alias):
         assert (await node.author.change(APEX, [change])).changed == 1

@@ -1,5 +1,7 @@
-"""The tables of keys: ranges, transactions, earlier revisions, a history that ends. What programs see of
-single keys is in `tests/conformance`."""
+"""The key-value tables: ranges, transactions, past revisions and history compaction.
+
+`tests/conformance` covers single-key operations as clients see them.
+"""
 
 from itertools import product
 
@@ -33,7 +35,7 @@ def member(tmp_path):
         yield Member(store)
 
 
-def test_a_range_is_deleted_and_no_more_than_one_command_may(member, monkeypatch):
+def test_range_delete_respects_the_per_command_limit(member, monkeypatch):
     member.put(a="", ab="", abc="", ac="", b="", c="")
     assert member.apply(KvDeleteRange(b"ab", b"ac")) == KvResult(2, 2)
     assert member.keys() == [b"a", b"ac", b"b", b"c"]
@@ -42,7 +44,7 @@ def test_a_range_is_deleted_and_no_more_than_one_command_may(member, monkeypatch
     assert results == [KvResult(3, 2, more=True), KvResult(4, 2), KvResult(4, 0)]
     monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_BYTES", 1)
     member.put(a="x", b="x")
-    assert member.apply(DELETE_ALL) == KvResult(6, 1, more=True), "one key always goes"
+    assert member.apply(DELETE_ALL) == KvResult(6, 1, more=True), "at least one key is always deleted"
 
 
 def test_a_prefix_ends_before_the_first_key_without_it(member):
@@ -53,7 +55,7 @@ def test_a_prefix_ends_before_the_first_key_without_it(member):
         assert member.keys(prefix) == [key for key in keys if key.startswith(prefix)]
 
 
-def test_a_page_ends_at_its_byte_bound_but_is_never_empty(member):
+def test_page_respects_byte_limit_but_is_never_empty(member):
     member.put(a="x" * 50, b="y" * 50)
     page = member.page(limit=10, max_bytes=10)
     assert ([entry.key for entry in page.entries], page.more) == ([b"a"], True)
@@ -76,7 +78,7 @@ def test_pages_joined_are_the_sorted_prefix(contents, prefix, limit, descending)
     assert seen == sorted((i for i in contents.items() if i[0].startswith(prefix)), reverse=descending)
 
 
-def test_only_numbers_of_64_bits_are_counted_up(member):
+def test_only_64_bit_integers_can_be_incremented(member):
     member.put(n=str(2**63 - 1), text="12 apples", empty="")
     for key in (b"n", b"text", b"empty"):
         refused = member.apply(KvIncrement(key, 1))
@@ -104,14 +106,16 @@ def test_comparisons(member):
         assert (result.succeeded, member.get(b"held").value) == (holds, b"%d" % holds), compare
 
 
-def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(member, monkeypatch):
+def test_transaction_is_one_revision_and_reads_its_own_writes(member, monkeypatch):
     member.put(a="1", b="2")
     steps = (TxnGet(b"a"), TxnPut(b"a", b"9"), TxnGet(b"a"), TxnDelete(b"b"), TxnGet(b"b"), TxnDelete(b"c"))
     result = member.apply(KvTxn((), steps))
     got = [outcome.entry for outcome in result.outcomes[::2]]
     assert (result.revision, got) == (2, [KvEntry(b"a", b"1", 1, 1, 1), KvEntry(b"a", b"9", 1, 2, 2), None])
     assert [outcome.changed for outcome in result.outcomes] == [0, 1, 0, 1, 0, 0]
-    assert member.apply(KvTxn((), (TxnGet(b"a"),))).revision == 2, "only looking moves nothing"
+    assert member.apply(KvTxn((), (TxnGet(b"a"),))).revision == 2, (
+        "a read-only transaction doesn't advance the revision"
+    )
     monkeypatch.setattr("aspen.limits.format.KV_SCAN_BYTES", 100)
     member.put(a="x" * 80)
     too_much = KvTxn((), (TxnDelete(b"b"), TxnPut(b"c", b"x" * 80), TxnGet(b"a"), TxnGet(b"c")))
@@ -120,8 +124,8 @@ def test_a_transaction_is_one_revision_and_its_gets_see_what_is_before_them(memb
 
 @settings(max_examples=80)
 @given(commands=commands, kept=st.integers(1, 12), descending=st.booleans())
-def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands, kept, descending):
-    """A model of plain dictionaries against the tables, with a history that is cut off all the time."""
+def test_retained_revisions_and_events_match_a_model(commands, kept, descending):
+    """Compare the tables with plain dictionaries while the history is compacted continuously."""
     member, model = Member(), {0: {}}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", kept)
@@ -148,7 +152,7 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands,
     with pytest.raises(KeyValueStoreError.FutureRevision):
         member.get(b"a", state.revision + 1)
     member.put(z="1")
-    with pytest.MonkeyPatch.context() as patch:  # what is cut off leaves nothing behind
+    with pytest.MonkeyPatch.context() as patch:  # compaction leaves nothing behind
         patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1)
         member.put(z="2")
     assert (member.history().events, member.history().compacted) == (1, state.revision + 1)
@@ -157,7 +161,7 @@ def test_every_kept_revision_reads_as_it_was_and_its_events_lead_there(commands,
         member.changes(state.revision)
 
 
-def test_the_history_is_bounded_in_bytes_and_says_so_exactly(member, monkeypatch):
+def test_history_size_is_limited_and_reported_exactly(member, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_HISTORY_BYTES", 1_000)
     for n in range(20):
         member.put(a="x" * 100 + str(n))
@@ -167,10 +171,12 @@ def test_the_history_is_bounded_in_bytes_and_says_so_exactly(member, monkeypatch
     member.put(a="y" * 2_000)
     member.put(a="z")
     state = member.history()
-    assert (state.events, state.compacted) == (1, state.revision - 1), "what is newest is told however large"
+    assert (state.events, state.compacted) == (1, state.revision - 1), (
+        "the newest event is delivered regardless of size"
+    )
 
 
-def test_an_early_revision_is_found_in_few_steps_whichever_key_changes_most(member):
+def test_old_revision_is_found_in_few_reads(member):
     member.put(cold="1", hot="1")
     member.apply(*(KvSet(((b"hot", b"%d." % number),)) for number in range(600)))
     member.put(cold="2")
@@ -179,7 +185,7 @@ def test_an_early_revision_is_found_in_few_steps_whichever_key_changes_most(memb
     assert sum(steps) < 10
 
 
-def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(member):
+def test_event_pages_never_split_a_revision(member):
     for n in range(5):
         member.apply(KvSet(tuple((b"%d" % key, b"%d" % n) for key in range(10))))
     after, seen = 0, []
@@ -191,7 +197,7 @@ def test_events_of_one_revision_are_never_parted_and_pages_of_them_fit(member):
 
 @settings(max_examples=8)
 @given(commands=commands)
-def test_memory_and_disk_hold_the_same(tmp_path_factory, commands):
+def test_memory_and_disk_stores_agree(tmp_path_factory, commands):
     with opened(tmp_path_factory.mktemp("kv")) as store, pytest.MonkeyPatch.context() as patch:
         disk, memory = Member(store), Member()
         patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 5)

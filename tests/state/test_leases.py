@@ -1,4 +1,4 @@
-"""Leases in the tables, the leader's count of time, and answers that are remembered."""
+"""Leases in the state machine, the leader's expiry timers, and stored results for idempotency keys."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def log():
     return Log()
 
 
-def test_a_lease_takes_its_keys_along_at_one_revision_and_nothing_is_attached_after(log):
+def test_ending_a_lease_deletes_its_keys_in_one_revision(log):
     lease = log.apply(LeaseGrant(5_000)).lease
     log.set("ab", lease=lease)
     attach = kv.KvTxn((), (TxnPut(b"d", b""), TxnPut(b"c", b"", lease)))
@@ -39,18 +39,18 @@ def test_a_lease_takes_its_keys_along_at_one_revision_and_nothing_is_attached_af
     assert (log.keys(), log.get(b"d").version, log.sizes(*LEASE_TABLES)) == ([b"d"], 1, (0, 0, 0))
 
 
-def test_a_key_leaves_its_lease_when_it_is_set_deleted_or_given_another(log):
+def test_key_detaches_on_set_delete_or_new_lease(log):
     one, two = log.apply(LeaseGrant(5_000)).lease, log.apply(LeaseGrant(5_000)).lease
     log.set("abcd", lease=one)
     log.set("a")
     log.set("c", lease=two)
     log.apply(kv.KvDelete((b"b",)), KvIncrement(b"d", 1))
-    assert (log.keys_of(one, 10), log.keys_of(two, 10)) == ([b"d"], [b"c"]), "counting up keeps it"
+    assert (log.keys_of(one, 10), log.keys_of(two, 10)) == ([b"d"], [b"c"]), "an increment keeps the lease"
     log.apply(LeaseRevoke(one))
     assert log.keys() == [b"a", b"c"]
 
 
-def test_a_time_to_live_goes_with_the_last_of_its_keys(log):
+def test_ttl_lease_ends_with_its_last_key(log):
     assert log.set("ab", ttl_ms=5_000).lease == log.index == 1
     log.set("a")
     assert log.lease(1) is not None
@@ -58,10 +58,10 @@ def test_a_time_to_live_goes_with_the_last_of_its_keys(log):
     assert log.sizes(*LEASE_TABLES) == (0, 0, 0)
     log.set("a", ttl_ms=5_000)
     log.set("a", ttl_ms=5_000)
-    assert log.sizes(*LEASE_TABLES) == (1, 1, 1), "set again, its time begins anew"
+    assert log.sizes(*LEASE_TABLES) == (1, 1, 1), "setting the key again restarts its TTL"
 
 
-def test_a_renewal_that_comes_first_wins(log):
+def test_renewal_before_expiry_wins(log):
     lease = log.apply(LeaseGrant(5_000)).lease
     log.set("a", lease=lease)
     log.apply(LeaseKeepAlive((lease, 77)))
@@ -69,7 +69,7 @@ def test_a_renewal_that_comes_first_wins(log):
     assert (log.apply(LeaseExpire(((lease, 3), (77, 3)))).changed, log.sizes(*LEASE_TABLES)) == (1, (0, 0, 0))
 
 
-def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(log, monkeypatch):
+def test_large_lease_is_deleted_in_batches_and_frozen(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
     lease = log.apply(LeaseGrant(5_000)).lease
     log.set("abcde", lease=lease)
@@ -80,7 +80,7 @@ def test_many_keys_go_in_several_commands_and_nobody_joins_or_renews_meanwhile(l
     assert (log.keys(), log.sizes(*LEASE_TABLES)) == ([], (0, 0, 0))
 
 
-def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkeypatch):
+def test_lease_and_idempotency_key_limits(log, monkeypatch):
     monkeypatch.setattr("aspen.limits.format.LEASES", 1)
     monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 1)
     assert log.apply(LeaseGrant(5_000)).lease == 1
@@ -90,7 +90,7 @@ def test_too_many_leases_and_too_many_remembered_answers_are_refused(log, monkey
     assert (log.count_once(2).code, log.count_once(1)) == ("too_many", kv.KvReplayed(first))
 
 
-def test_the_count_begins_when_a_renewal_is_seen_and_an_expiry_is_proposed_until_it_comes_about(log):
+def test_timer_starts_at_renewal_and_expiry_is_retried(log):
     lease = log.apply(LeaseGrant(1_000)).lease
     assert log.due(0) == log.due(999) == (None, False)
     log.apply(LeaseKeepAlive((lease,)))
@@ -101,13 +101,13 @@ def test_the_count_begins_when_a_renewal_is_seen_and_an_expiry_is_proposed_until
     assert log.due(2_200 + 2 * LEASE_RETRY_MS)[0] is None
 
 
-def test_a_new_leadership_gives_every_lease_its_full_time(log):
+def test_new_leader_gives_every_lease_its_full_ttl(log):
     log.apply(LeaseGrant(1_000))
     times_ms = (0, 900, 50, 1_049, 1_050)  # each leadership counts from 0
     assert [now_ms for now_ms in times_ms if log.due(now_ms)[0] is not None] == [1_050]
 
 
-def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log):
+def test_renewals_are_processed_in_batches(log):
     log.apply(*(count := LEASE_READ_BATCH + LEASE_BATCH + 1) * [LeaseGrant(1_000)])
     assert [log.due(now_ms) for now_ms in (0, 1)] == [(None, True), (None, False)]
     ended, more = [], True
@@ -118,7 +118,7 @@ def test_more_renewals_than_one_turn_takes_in_are_taken_in_turns(log):
     assert sorted(ended) == list(range(1, count + 1))
 
 
-def test_a_request_sent_again_is_answered_as_before_also_if_it_was_refused(log):
+def test_retried_request_gets_the_original_result(log):
     requests = KvIncrement(b"n", 1), KvSet(((b"a", b""),), lease=4), kv.KvTxn((), (TxnGet(b"a"),))
     once = [kv.KvOnce(b"%d" % number, request) for number, request in enumerate(requests)]
     first = [log.apply(request) for request in once]
@@ -130,7 +130,7 @@ def test_a_request_sent_again_is_answered_as_before_also_if_it_was_refused(log):
     assert (log.count_once(0, delta=2), log.get(b"n").value) == (reused, b"11")
 
 
-def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
+def test_stored_results_expire_after_ten_minutes(log):
     answers = [log.count_once(n) for n in range(50)]
     log.time_ms += KV_REQUEST_MS - 1
     assert log.count_once(7) == kv.KvReplayed(answers[7])
@@ -139,7 +139,7 @@ def test_answers_are_forgotten_after_ten_minutes_and_not_before(log):
     assert log.sizes("requests", "requests_by_time") == (11, 11)
 
 
-def test_an_answer_too_long_to_keep_is_owned_up_to(log):
+def test_result_too_large_to_store_is_reported(log):
     log.apply(KvSet(((b"a", bytes(10_000)),)))
     once = kv.KvOnce(b"id", kv.KvTxn((), (TxnGet(b"a"), TxnPut(b"b", b""))))
     assert log.apply(once).succeeded

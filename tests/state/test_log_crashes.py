@@ -1,4 +1,4 @@
-"""The log after a power cut: whatever the disk has of the unsynced writes, nothing acknowledged is lost."""
+"""The log loses nothing acknowledged in a power cut, whichever unsynced writes reach the disk."""
 
 import errno
 import os
@@ -18,15 +18,15 @@ SECTOR = 512
 
 
 class Disk:
-    """Takes the place of `os` in `log_files`: does what it is told, and knows what is synced."""
+    """Replaces `os` in `log_files`, passing calls through while tracking what has been synced."""
 
     def __init__(self, dice, cut):
-        """`cut` is given what the disk may have after a power cut, at every step."""
+        """At every step, `cut` is called with the disk contents that a power cut could leave."""
         self._dice, self._cut = dice, cut
-        self._names = {}  # by descriptor
+        self._names = {}  # keyed by file descriptor
         self._seen, self._synced = {}, {}  # the files as the process sees them, and as they are on disk
-        self._listed = set()  # files whose names are sure to be on disk
-        self._writes = {}  # of each file since its last sync
+        self._listed = set()  # files whose directory entries are durable
+        self._writes = {}  # each file's writes since its last sync
 
     def __getattr__(self, name):
         return getattr(os, name)
@@ -63,14 +63,14 @@ class Disk:
         for share in (0.0, 1.0, 0.5, 0.9):
             self._cut(self._image(share))
         for name, writes in self._writes.items():
-            if writes:  # the last one up to any byte
+            if writes:  # the last write may be cut off at any byte
                 at, data = writes[-1]
                 some_bytes = data[: self._dice.randrange(1 + min(len(data), 5 * SECTOR))]
                 image = self._image(0.0)
                 self._cut(image | {name: written(image.get(name, b""), at, some_bytes)})
 
     def _image(self, share):
-        """With that share of the sectors that were written since the last sync."""
+        """Return a disk image that has the given share of the sectors written since the last sync."""
         image = {}
         for name in sorted({*self._synced, *self._seen}):
             removed = name not in self._seen
@@ -90,7 +90,7 @@ def written(data, at, new):
 
 
 class Log(NamedTuple):
-    """What a log should hold, had it never been compacted."""
+    """A model of the log's contents, without compaction."""
 
     hard_state: HardState
     entries: tuple[Entry, ...]
@@ -100,7 +100,7 @@ def writes(dice):
     last, term, committed = 0, 1, 0
     for number in range(24):
         first = last + 1
-        if dice.random() < 0.25:  # another leader has other entries
+        if dice.random() < 0.25:  # a new leader overwrites entries
             term += 1
             first = dice.randrange(committed, last + 1) + 1
         count = 0 if dice.random() < 0.2 else dice.randrange(1, 6)
@@ -134,7 +134,7 @@ def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
         for hard_state, entries in writes(dice):
             before = model[-1].entries
             kept = before[: entries[0].index - 1] if entries else before
-            model.append(Log(model[-1].hard_state, kept))  # the end is cut off before another takes its place
+            model.append(Log(model[-1].hard_state, kept))  # the tail is truncated before it is replaced
             model.append(Log(hard_state, (*kept, *entries)))
             log.write(hard_state, entries, sync=len(model) % 4 == 1)
             log.sync()
@@ -161,7 +161,7 @@ def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
         assert holds(again, Log(HardState(99, 1, last), (*possible[0].entries, Entry(99, last + 1))))
 
 
-def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(tmp_path, monkeypatch):
+def test_pages_dropped_by_a_failed_sync_are_rewritten(tmp_path, monkeypatch):
     log, sync, tries = LogFiles(tmp_path), os.fdatasync, []
     log.write(HardState(1, 1, 0), [Entry(1, 1)])
 
@@ -169,7 +169,7 @@ def test_what_the_kernel_drops_at_a_failed_sync_is_written_again(tmp_path, monke
         tries.append(descriptor)
         if len(tries) > 2:
             return sync(descriptor)
-        os.pwrite(descriptor, bytes(4_096), SECTOR * 2)  # the second record's place
+        os.pwrite(descriptor, bytes(4_096), SECTOR * 2)  # the offset of the second record
         raise OSError(errno.ENOSPC, "no space")
 
     with monkeypatch.context() as patch:

@@ -1,6 +1,6 @@
-"""The state machine: the same commands give the same bytes, whatever the batching, the clocks or the store.
+"""The state machine is deterministic, regardless of batching, clocks or store.
 
-Commands of versions to come are never passed over, and never taken for something else.
+Commands from future versions are never skipped or misinterpreted.
 """
 
 from typing import get_args
@@ -28,7 +28,7 @@ SET = KvSet(((b"k", b"v"),))
 
 
 @pytest.mark.parametrize("batch", [1, 5])
-def test_the_most_recent_packet_wins_and_of_equal_timestamps_the_larger_message(store, batch):
+def test_newest_packet_wins_and_larger_message_breaks_ties(store, batch):
     packets = [packet(20, "m"), packet(10, "z"), packet(20, "a"), packet(20, "z"), packet(20, "z")]
     outcomes = [PacketOutcome[name] for name in ("STORED", "OLDER", "OLDER", "STORED", "IDENTICAL")]
     results = Member(store).replay(list(enumerate(packets, 1)), batch)
@@ -38,7 +38,7 @@ def test_the_most_recent_packet_wins_and_of_equal_timestamps_the_larger_message(
     assert [key[1:9] for key in rows(store)["packets_by_age"]] == [(5).to_bytes(8, "big")]
 
 
-def test_dns_sees_a_packet_once_it_is_stored_and_only_what_it_can_see_moves_its_generation(store):
+def test_only_dns_visible_changes_advance_the_generation(store):
     member = Member(store)
     assert member.answers(KEY) is None
     commands = packet(5), packet(5), packet(4), SET, packet(6)
@@ -49,7 +49,7 @@ def test_dns_sees_a_packet_once_it_is_stored_and_only_what_it_can_see_moves_its_
 
 
 @pytest.mark.parametrize("count", [DNS_CHANGE_RING_SIZE, DNS_CHANGE_RING_SIZE + 1])
-def test_changed_packets_are_told_one_by_one_up_to_a_number(count):
+def test_changed_packets_are_listed_up_to_a_limit(count):
     member, payload = Member(), packet(1).payload
     keys = {number.to_bytes(32, "big") for number in range(count)}
     member.apply(*(PacketPut(key, payload) for key in keys))
@@ -62,7 +62,7 @@ def test_time_never_goes_back(store):
     assert Member(store).packet(KEY).received_at_ms == 1_000
 
 
-def test_a_committed_command_that_makes_no_sense_is_rejected_and_changes_nothing(store):
+def test_invalid_committed_command_changes_nothing(store):
     before = rows(store, TABLES)
     results = Member(store).replay([(0, b""), (0, b"\xc1"), (0, KvSet(())), (0, KvDelete((b"",)))])
     assert all(isinstance(result, Rejected) for result in results)
@@ -78,15 +78,15 @@ NEWER = {
 
 
 @pytest.mark.parametrize("what", NEWER)
-def test_a_newer_version_s_command_stops_this_one(what, store):
+def test_command_from_a_newer_version_halts(what, store):
     before = rows(store)
     with pytest.raises(StorageError, match=r"log index 2 contains a command .* start the newer version"):
         Member(store).replay([(0, SET), (0, msgspec.msgpack.encode(NEWER[what]))])
-    assert rows(store) == before  # of the whole transaction, nothing happened
+    assert rows(store) == before  # the whole transaction was rolled back
 
 
 def parts(kind):
-    """All structures that stand in commands."""
+    """Return every struct type that can appear in a command."""
     for argument in get_args(kind):
         yield from parts(argument)
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
@@ -95,14 +95,14 @@ def parts(kind):
             yield from parts(field.type)
 
 
-def test_no_structure_in_a_command_passes_over_what_it_does_not_know():
+def test_command_structs_reject_unknown_fields():
     found = set(parts(Command))
     assert {KvTxn, TxnPut, SettingPut} <= found
     assert [kind for kind in found if not kind.__struct_config__.forbid_unknown_fields] == []
     assert set(LEVELS) <= set(get_args(Command))
 
 
-def test_a_version_too_old_for_the_state_refuses_it(store):
+def test_old_version_rejects_newer_state(store):
     stored = LmdbSettings(store)
     check_level(stored)
     put(store, CLUSTER_SETTING.encode(), b"3", "settings")
@@ -139,7 +139,7 @@ def test_equal_logs_give_equal_state_in_any_store_and_batches(tmp_path_factory, 
         assert outcome(disk, batches[0]) == outcome(Member().store, batches[1])
 
 
-def test_a_cursor_stands_where_lmdbs_does():
+def test_cursor_behaves_like_lmdbs():
     store = Member().store
     table = store.tables["kv"]
     with store.write() as txn:

@@ -1,4 +1,4 @@
-"""Packets in the state: unpublishing, deleting, expiring, how long they are served, and what is told."""
+"""Packets in the state machine: unpublishing, deletion, expiry, serving lifetime and change events."""
 
 from contextlib import nullcontext
 
@@ -28,7 +28,7 @@ def state(request, tmp_path):
 # --- unpublishing, deleting and replacing -----------------------------------------------------
 
 
-def test_a_packet_without_answers_is_a_tombstone_that_keeps_older_ones_off(state):
+def test_empty_packet_is_a_tombstone_that_blocks_older_ones(state):
     state.expect(put(5, A), "STORED", 5)
     state.expect(put(6), "STORED", 6, seen=True)
     stored = state.packets.get(KEY)
@@ -39,7 +39,7 @@ def test_a_packet_without_answers_is_a_tombstone_that_keeps_older_ones_off(state
     assert (bool(state.answers()), state.count()) == (True, 1)
 
 
-def test_a_deleted_packet_is_gone_and_neither_it_nor_an_older_one_returns(state):
+def test_deleted_packet_cannot_be_replayed(state):
     state.expect(DELETE, "ABSENT", 0)
     assert (state.count(), state.told()) == (0, [])
     state.do(put(5, A))
@@ -53,7 +53,7 @@ def test_a_deleted_packet_is_gone_and_neither_it_nor_an_older_one_returns(state)
     state.expect(put(6, A), "STORED", 6)
     assert state.count() == 1
     state.do(put(7))
-    state.expect(DELETE, "DELETED", 7, seen=False)  # what was unpublished goes too
+    state.expect(DELETE, "DELETED", 7, seen=False)  # an unpublished packet can be deleted too
 
 
 def test_compare_and_swap_is_decided_in_log_order(state):
@@ -62,7 +62,7 @@ def test_compare_and_swap_is_decided_in_log_order(state):
         state.expect(PacketPut(KEY, put(timestamp_us, A).payload, unless_after_us), *result)
 
 
-def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state):
+def test_replace_requires_the_expected_packet(state):
     def replace(timestamp_us: int, replaced: int | None, *records: str) -> commands.PacketReplace:
         payload = timestamp_us.to_bytes(64) + put(timestamp_us, *records).payload[64:]
         return commands.PacketReplace(KEY, payload, b"" if replaced is None else replaced.to_bytes(64))
@@ -72,7 +72,7 @@ def test_a_packet_takes_the_place_of_the_one_named_and_of_no_other(state):
     state.expect(replace(7, None, A), "MODIFIED", 5)
     state.expect(replace(6, 5, A), "STORED", 6)
     state.expect(replace(7, 5, A), "MODIFIED", 6)
-    state.expect(replace(6, 5, A), "IDENTICAL", 6)  # sent once more
+    state.expect(replace(6, 5, A), "IDENTICAL", 6)  # a retry
     state.expect(replace(5, 6, A), "OLDER", 6)
     state.expect(replace(8, 6), "STORED", 8)  # unpublished
     state.expect(replace(9, 8, A), "STORED", 9)
@@ -91,7 +91,7 @@ def test_commands_are_bounded():
             validate_command(command)
 
 
-def test_the_scan_pages_through_live_packets_in_the_order_of_keys(state):
+def test_scan_pages_through_live_packets_in_key_order(state):
     owners = sorted(map(somebody, range(7)), key=lambda owner: owner.endpoint_id)
     puts = [put(1, *[A] * (number != 3), by=owner) for number, owner in enumerate(owners)]
     state.apply(*puts)
@@ -103,7 +103,7 @@ def test_the_scan_pages_through_live_packets_in_the_order_of_keys(state):
 # --- expiring ---------------------------------------------------------------------------------
 
 
-def test_what_was_not_seen_for_long_expires_the_oldest_first(state):
+def test_stale_packets_expire_oldest_first(state):
     state.do(put(1, A, by=CAROL), 50)
     for command, seen_ms in ((put(1, A), 100), (put(1, A, by=BOB), 200), (put(1, A, by=CAROL), 300)):
         state.do(command, seen_ms)
@@ -112,10 +112,10 @@ def test_what_was_not_seen_for_long_expires_the_oldest_first(state):
     assert state.do(PacketsExpire(300, 0, limit=9), 400) == ExpireResult(1, False)
     assert state.do(PacketsExpire(300, 0, limit=9), 400) == ExpireResult(0, False)
     assert (bool(state.dns_changed), state.count()) == (False, 1)
-    assert state.packets.get(CAROL.endpoint_id) is not None  # seen again at the very moment
+    assert state.packets.get(CAROL.endpoint_id) is not None  # last seen exactly at the cutoff
 
 
-def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state):
+def test_tombstone_expires_separately_and_outlives_its_timestamp(state):
     state.do(put(900_000, A), 100)  # signed at 900 ms, by a clock that is ahead
     state.do(DELETE, 200)
     state.do(put(1_000, by=BOB), 200)
@@ -124,18 +124,18 @@ def test_a_tombstone_has_an_age_of_its_own_and_outlives_its_timestamp(state):
     state.expect(put(800_000, A), "OLDER", 900_000)
     assert state.do(PacketsExpire(0, 901), 300) == ExpireResult(1, False)
     assert (bool(state.dns_changed), state.count()) == (False, 0)
-    assert state.told()[-1][1] != "EXPIRED"  # nobody saw it go
+    assert state.told()[-1][1] != "EXPIRED"  # no event is emitted
 
 
-def test_packets_and_tombstones_are_due_each_by_their_own_limit(state):
+def test_packets_and_tombstones_have_separate_retention(state):
     assert state.packets.has_expired(ALL, ALL) is False
     state.do(put(1, A), 100)
-    assert (state.packets.has_expired(100, ALL), state.packets.due(101, 0)) == (False, True)
+    assert (state.packets.has_expired(100, ALL), state.packets.has_expired(101, 0)) == (False, True)
     state.do(put(2), 100)
-    assert (state.packets.has_expired(ALL, 100), state.packets.due(0, 101)) == (False, True)
+    assert (state.packets.has_expired(ALL, 100), state.packets.has_expired(0, 101)) == (False, True)
 
 
-async def test_the_leader_expires_what_is_due_in_batches_is_silent_otherwise_and_looks_often_enough():
+async def test_leader_expires_due_packets_in_batches():
     state = State()
     duty = state.expiry(packets_ms=1_000, tombstones_ms=5_000)
     for state.time_ms in (10, 11):
@@ -154,14 +154,14 @@ async def test_the_leader_expires_what_is_due_in_batches_is_silent_otherwise_and
 # --- how long a packet is served --------------------------------------------------------------
 
 
-def test_dns_hides_what_is_over_by_its_own_clock(state):
+def test_dns_hides_expired_packets_by_its_own_clock(state):
     state.do(put(1, A), 5_000)
     for state.now_ms, there in ((4_000, True), (6_000, True), (6_001, False)):
         assert (state.answers(retention_ms=1_000) is not None) is there
 
 
 @pytest.mark.parametrize("state", ["lmdb"], indirect=True)
-def test_a_moment_is_read_until_it_is_released(state):
+def test_read_snapshot_lasts_until_released(state):
     records = state.moment(retention_ms=1_000)
 
     def see() -> bytes | None:
@@ -180,7 +180,7 @@ def test_a_moment_is_read_until_it_is_released(state):
     assert see() is None
 
 
-def test_strict_each_record_is_served_for_its_own_ttl(state):
+def test_strict_ttl_serves_each_record_for_its_own_ttl(state):
     state.do(put(1, "@ 10 A 192.0.2.1", "long 20 A 192.0.2.2", "never 0 A 192.0.2.3"))
     names = ["never", "", "long"]
     for state.now_ms, over in ((0, 0), (1, 1), (10_000, 1), (10_001, 2), (20_000, 2), (20_001, 3)):
@@ -194,7 +194,7 @@ def test_strict_each_record_is_served_for_its_own_ttl(state):
     ("ttls", "ttl_ms"),
     [([30], limits.PKARR_CACHE_MIN_MS), ([3_600, 7_200], 3_600_000), ([604_800], limits.PKARR_CACHE_MAX_MS)],
 )
-def test_a_packet_that_is_served_is_looked_for_elsewhere_once_in_its_ttl(ttls, ttl_ms):
+def test_served_packet_is_refreshed_once_per_ttl(ttls, ttl_ms):
     state, due_ms = State(), []
     state.do(put(1, *(f"a{ttl} {ttl} A 192.0.2.1" for ttl in ttls)), WEEK_MS)
     for state.now_ms in range(WEEK_MS, WEEK_MS + 3 * ttl_ms + 2, ttl_ms // 10):
@@ -202,7 +202,7 @@ def test_a_packet_that_is_served_is_looked_for_elsewhere_once_in_its_ttl(ttls, t
     assert (due_ms, state.reads) == ([ttl_ms, 2 * ttl_ms, 3 * ttl_ms], 4)
 
 
-def test_what_is_not_served_is_never_overdue_and_few_keys_are_remembered():
+def test_unserved_packet_is_never_due_and_tracking_is_bounded():
     state = State()
     state.now_ms = WEEK_MS
     assert not state.is_overdue(KEY)
@@ -214,10 +214,10 @@ def test_what_is_not_served_is_never_overdue_and_few_keys_are_remembered():
     assert state.reads == 2 + limits.DHT_CACHE_ENTRIES + 2, "only the oldest is read again"
 
 
-# --- what is told -----------------------------------------------------------------------------
+# --- change events ----------------------------------------------------------------------------
 
 
-def test_every_change_is_told_once_and_what_is_no_change_is_not(state):
+def test_each_change_emits_exactly_one_event(state):
     state.apply(put(5, A), put(5, A), put(4, A), put(6, A), put(7), put(8, A), DELETE)
     state.apply(put(1, A, by=BOB), put(1, A, by=CAROL), PacketsExpire(ALL, 0))
     bob, carol, stored = BOB.endpoint_id, CAROL.endpoint_id, "STORED"
@@ -228,7 +228,7 @@ def test_every_change_is_told_once_and_what_is_no_change_is_not(state):
     assert state.page(99, 2) == ([], False)
 
 
-def test_packets_put_together_are_as_if_put_one_after_the_other(state):
+def test_batched_puts_equal_sequential_puts(state):
     apart, puts = State(), [put(5, A), put(1, A, by=BOB), put(5, A), put(4, A), put(6), put(1, A, by=CAROL)]
     together = tuple((each.public_key, each.payload) for each in puts)
     assert state.do(PacketsPut(together)) == commands.PacketsResult(tuple(map(apart.do, puts)))
@@ -236,13 +236,13 @@ def test_packets_put_together_are_as_if_put_one_after_the_other(state):
     assert state.told() == [(1, *each) for _, *each in apart.told()]
     state.do(put(9, A))
     changes, more = state.page(1, 2)
-    assert (len(changes), more) == (4, True)  # an entry's changes aren't parted
+    assert (len(changes), more) == (4, True)  # one entry's changes are never split
     assert state.page(2, 2) == ([(2, "STORED", 9, KEY)], False)
     state.do(PacketsPut(together[:1]))  # nothing changes
     assert len(state.told()) == 5
 
 
-def test_what_is_forgotten_is_not_passed_over_in_silence(state, monkeypatch):
+def test_compacted_events_are_reported_as_lost(state, monkeypatch):
     monkeypatch.setattr("aspen.state.packets.events.PKARR_EVENTS", 3)
     for timestamp_us in range(1, 4):
         state.do(put(timestamp_us, A))

@@ -72,7 +72,7 @@ def locked_bytes(folder: Path, pid: int | str = "self") -> int:
 
 @pytest.fixture
 def store(tmp_path):
-    """A store of a little over one segment, which is not cached."""
+    """A store slightly larger than one segment, evicted from the page cache."""
     with closing(Store.open(tmp_path / "node")) as opened:
         grow(opened, SEGMENT // MIB + 4)
         evict(opened.path)
@@ -86,7 +86,7 @@ def wait_loaded(preloader: Preloader, store: Store) -> None:
 
 
 def install_copy(store: Store) -> None:
-    """Replace the store's folder as a snapshot does, by one that is not cached."""
+    """Replace the store's directory with an uncached copy, as installing a snapshot does."""
     folder = store.next_folder()
     shutil.copytree(store.path, store.data_dir / folder)
     evict(store.data_dir / folder)

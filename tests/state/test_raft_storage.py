@@ -1,4 +1,4 @@
-"""The Raft log on disk: what was durable is read back, conflicts are cut, damage is found."""
+"""The Raft log on disk: durability, truncation of conflicts and detection of corruption."""
 
 import itertools
 
@@ -51,7 +51,7 @@ def test_everything_survives_a_restart(tmp_path):
             RaftStorage(store)
 
 
-def test_a_conflicting_suffix_is_replaced_and_a_page_is_cut_but_never_to_nothing(store):
+def test_conflicting_suffix_is_replaced_and_reads_are_limited(store):
     """Raft §5.3: an entry that conflicts is deleted, and all that follow it."""
     log = RaftStorage(store)
     append(log, entries(1, 1, 1, 1, 1, 1))
@@ -70,8 +70,8 @@ def flip(path, at):
     path.write_bytes(data)
 
 
-def test_damage_before_the_last_record_is_refused(store):
-    """Wherever it is: in the head of a record, its entries or its end."""
+def test_corruption_before_the_last_record_is_an_error(store):
+    """The corruption may be in a record's header, entries or trailer."""
     log = RaftStorage(store)
     for index in range(1, 6):
         append(log, entries(index, 1))
@@ -83,8 +83,8 @@ def test_damage_before_the_last_record_is_refused(store):
         flip(path, at + within)
 
 
-def test_damage_is_told_from_a_write_that_was_cut_short(store):
-    """Of the last record: what is whole but for some bits was acknowledged."""
+def test_corruption_is_distinguished_from_a_torn_write(store):
+    """A last record that is complete except for some flipped bits was acknowledged, so it isn't dropped."""
     append(RaftStorage(store), entries(1, 1))
     append(log := RaftStorage(store), [Entry(1, 2, data=b"x" * 2_000)])
     (path,) = store.path.glob("log-*")
@@ -102,7 +102,7 @@ def test_damage_is_told_from_a_write_that_was_cut_short(store):
     assert log.last_index() == 2
 
 
-def test_damage_in_an_earlier_file_is_found_when_it_is_read(store, monkeypatch):
+def test_corruption_in_an_older_file_is_found_on_read(store, monkeypatch):
     monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 4)
     log = RaftStorage(store)
     for index in range(1, 6):
@@ -120,7 +120,7 @@ def test_damage_in_an_earlier_file_is_found_when_it_is_read(store, monkeypatch):
 @settings(max_examples=40)
 @given(script=st.lists(st.tuples(st.integers(0, 4), st.integers(1, 4)), max_size=12))
 def test_memory_and_disk_agree(script, tmp_path_factory):
-    """Whatever is appended over whatever, the in-memory tail reads as the disk does."""
+    """After any sequence of overlapping appends, the in-memory tail matches the disk."""
     with opened(tmp_path_factory.mktemp("log")) as store, pytest.MonkeyPatch.context() as patch:
         patch.setattr(storage, "RAFT_LOG_CACHE_ENTRIES", 3)
         log = RaftStorage(store)

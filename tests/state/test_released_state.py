@@ -1,8 +1,8 @@
-"""A log gives the state that the released versions make of it, byte for byte.
+"""Replaying a log gives the same state as in the released versions, byte for byte.
 
-Members of different versions apply the same entries, and a node applies again what it finds in its log. So a
-digest that a release has made never changes: whoever sees one differ has changed `apply`. The logs are in
-`workloads_*.py`, and `golden.py` makes their digests.
+Members of different versions apply the same entries, and a node replays its log after a restart. A released
+digest therefore never changes, and a mismatch means that `apply` has changed. The logs are defined in
+`workloads_*.py`, and `golden.py` computes their digests.
 """
 
 import hashlib
@@ -52,8 +52,8 @@ def test_at_most_one_level_is_unreleased():
     assert LEVEL - max(RELEASES.values()) in (0, 1), "Add the last release to RELEASES in golden.py."
 
 
-def test_state_hash_is_that_of_the_first_release():
-    """Members of different versions compare this hash. 2ed70e5 made the expected value."""
+def test_state_hash_matches_the_first_release():
+    """Members of different versions compare this hash. The expected value comes from 2ed70e5."""
     log = Log()
     log.hash_every = 0
     mixed_commands(log, seed=1)
@@ -61,7 +61,7 @@ def test_state_hash_is_that_of_the_first_release():
         assert hash_state(txn, log.store.tables).hex().startswith("5d4f329fbf7ef63823ae738299088b3e")
 
 
-def test_the_table_of_record_types_is_that_of_the_released_version():
+def test_record_type_table_matches_the_release():
     """`apply` uses it for every type, and the golden logs have only some of them."""
     digest = hashlib.blake2b(digest_size=8)
     for rrtype, pattern, size in product(range(260), (b"\0", b"\1\0\0"), range(30)):

@@ -1,6 +1,6 @@
-"""The renewal journal defers writes, and nothing but the disk can tell.
+"""The renewal journal defers writes, which must be invisible everywhere but on disk.
 
-The oracle is a store in memory, which has no journal, and whose states the golden digests pin.
+The oracle is an in-memory store, which has no journal and whose states are pinned by the golden digests.
 """
 
 import random
@@ -75,7 +75,7 @@ def extent(store):
 
 
 def payload(timestamp_us, message=MESSAGES[0]):
-    """Its signature differs with the timestamp."""
+    """Return a payload whose signature depends on the timestamp."""
     timestamp = timestamp_us.to_bytes(8, "big")
     return timestamp * 8 + timestamp + message
 
@@ -87,7 +87,7 @@ def renew_all(state, time_ms, keys=KEYS):
 
 
 def exported(txn, tables):
-    """What other members and backups get."""
+    """Return the state as it is exported to other members and to backups."""
     chunks = list(filter(None, read_chunks(txn, tables, Position())))
     return chunks, count_pairs(txn, tables), hash_state(txn, tables)
 
@@ -140,7 +140,7 @@ def transaction(state, entries, *, aborts=False):
 
 
 def check_readers(state, oracle, now_ms):
-    """The relay, the DHT's republisher and a DNS worker get the oracle's packets."""
+    """Check that the pkarr relay, the DHT republisher and a DNS worker see the oracle's packets."""
     assert state.packets.payloads(b"", 99) == oracle.packets.payloads(b"", 99)
     state.now_ms = now_ms
     worker = state.moment(retention_ms=8)
@@ -228,7 +228,7 @@ def test_long_read_keeps_its_version(store, small_journal):
         assert exported(txn, store.tables) == expected
 
 
-def test_snapshot_resumes_behind_any_chunk(store, monkeypatch):
+def test_snapshot_resumes_after_any_chunk(store, monkeypatch):
     monkeypatch.setattr("aspen.state.store.chunks.SNAPSHOT_CHUNK_BYTES", 300)
     state = member(store)
     renew_all(state, 2_000_000)
@@ -240,7 +240,7 @@ def test_snapshot_resumes_behind_any_chunk(store, monkeypatch):
             assert list(rest) == chunks[chunk.sequence + 1 :]
 
 
-def test_reader_beside_the_writer_never_goes_back(store, small_journal):
+def test_concurrent_reader_never_goes_back(store, small_journal):
     state = member(store)
     renew_all(state, 2_000_000)
     committed_ms = 2_000_000
@@ -283,7 +283,7 @@ def test_renewal_shortly_before_expiry_is_written_in_place(store):
     assert extent(store).end == 0
 
 
-def test_other_records_reach_the_packets_table_at_once(store):
+def test_changed_records_are_written_in_place(store):
     state = renewed_once(store)
     changed = put(3, "@ A 192.0.2.2")
     state.do(changed)

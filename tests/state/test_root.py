@@ -1,4 +1,4 @@
-"""The store after a power cut: whole, and no older than what was synced last."""
+"""After a power cut, the store is consistent and at least as recent as its last sync."""
 
 import os
 import random
@@ -26,7 +26,7 @@ PAGE = 4_096
 
 
 class Disk:
-    """Takes the place of `os` in `root`: knows what of the files is synced."""
+    """Replaces `os` in `root`, and tracks which file contents have been synced."""
 
     def __init__(self, store_path):
         self._path, self._names, self.synced = store_path, {}, {}
@@ -37,7 +37,7 @@ class Disk:
 
     def open(self, path, flags, mode=0o777):
         descriptor = os.open(path, flags, mode)
-        self._names[descriptor] = Path(path).name  # LMDB's lock file comes as text
+        self._names[descriptor] = Path(path).name  # LMDB's lock file is passed as a string
         return descriptor
 
     def fdatasync(self, descriptor):
@@ -47,7 +47,9 @@ class Disk:
         self.at_sync()
 
     def image(self, data_dir, dice):
-        """A data directory that the disk may have: each page as it was synced, or as it was written since."""
+        """Build a possible post-crash data directory, in which each page is either as synced or as last
+        written.
+        """
         newer = dice.choice((0.0, 0.1, 0.5, 0.9, 1.0))
         into = shutil.copytree(self._path, data_dir / "state-1", ignore=shutil.ignore_patterns("lock.mdb"))
         (data_dir / "current").write_text("state-1\n")
@@ -62,7 +64,7 @@ class Disk:
 
 
 def change(store, dice, pairs):
-    """A transaction that adds, replaces and removes pairs, small and large, so that pages are used again."""
+    """Add, replace and remove small and large pairs in one transaction, so that pages are reused."""
     with store.write() as txn:
         for _ in range(dice.randrange(1, 30)):
             key = b"%03d" % dice.randrange(200)
@@ -82,7 +84,7 @@ def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
     def cut():
         cuts.append((disk.image(tmp_path / str(len(cuts)), dice), history[synced:]))
 
-    monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1e9)  # the test says when
+    monkeypatch.setattr("aspen.limits.STORE_SYNC_MS", 1e9)  # the test triggers each sync
     with monkeypatch.context() as patch:
         patch.setattr(durable_root, "os", disk)
         with opened(tmp_path / "node") as store:
@@ -111,7 +113,7 @@ def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
         RaftStorage(store).write(HardState(3, 1, 0), [Entry(3, 1, data=b"written")])
         for _ in range(20):
             change(store, dice, pairs)
-    compact(tmp_path / "node")  # this puts it there
+    compact(tmp_path / "node")  # compaction moves the log into LMDB
     disk = Disk(tmp_path / "node" / "state-2")
     disk.synced["data.mdb"] = (tmp_path / "node" / "state-2" / "data.mdb").read_bytes()
 
@@ -145,14 +147,14 @@ def test_power_cuts_while_the_log_is_moved_from_lmdb(tmp_path, monkeypatch):
 READER = "import sys, lmdb; kept = lmdb.open(sys.argv[1], readonly=True); print(flush=True); sys.stdin.read()"
 
 
-def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
-    """While they read, the pages of the moment that they read at must not be used again."""
+def test_startup_waits_for_workers_of_a_killed_node(tmp_path, monkeypatch):
+    """The pages of the snapshot that the workers are still reading must not be reused."""
     with opened(tmp_path) as store:
         data = store.path / "data.mdb"
         before = data.read_bytes()[: 2 * PAGE]
         put(store, b"k", b"v")
     saved = (store.path / "root").read_bytes()
-    data.write_bytes(before + data.read_bytes()[2 * PAGE :])  # another moment than the one saved
+    data.write_bytes(before + data.read_bytes()[2 * PAGE :])  # a different transaction from the saved one
     monkeypatch.setattr("aspen.limits.STORE_READERS_EXIT_MS", 20)
     command = [sys.executable, "-c", READER, store.path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
@@ -165,7 +167,7 @@ def test_a_killed_node_s_workers_are_waited_for(tmp_path, monkeypatch):
         assert rows(store)["kv"] == {b"k": b"v"}
 
 
-def test_a_sync_that_fails_ends_all_writing(tmp_path, monkeypatch):
+def test_failed_sync_stops_all_writes(tmp_path, monkeypatch):
 
     def write_on():
         for number in range(3_000):
@@ -179,7 +181,7 @@ def test_a_sync_that_fails_ends_all_writing(tmp_path, monkeypatch):
             write_on()
 
 
-def test_the_thread_ends_if_the_store_is_closed_as_it_begins_to_sync(tmp_path, monkeypatch):
+def test_sync_thread_exits_if_the_store_closes(tmp_path, monkeypatch):
     syncing, closing = threading.Semaphore(0), threading.Semaphore(0)
     clear, join = threading.Event.clear, threading.Thread.join
 

@@ -1,4 +1,4 @@
-"""The store and the status page: one owner, a schema, shared words, and nothing for other users to read."""
+"""The store and the status page: exclusive ownership, schema checks, shared memory and file permissions."""
 
 import errno
 import os
@@ -19,7 +19,7 @@ from tests.support.state.stores import opened, put, rows
 SMALL = 256 * 1024
 
 
-def test_a_second_owner_is_told_who_holds_the_directory(tmp_path):
+def test_second_owner_learns_who_holds_the_directory(tmp_path):
     lock = DataDirectoryLock(tmp_path)
     with pytest.raises(StorageError, match=f"in use by process {os.getpid()}"):
         DataDirectoryLock(tmp_path)
@@ -30,7 +30,7 @@ def test_a_second_owner_is_told_who_holds_the_directory(tmp_path):
 @pytest.mark.parametrize(
     ("value", "error"), [("no octets", TypeError), (bytes(4 * SMALL), StorageFull)], ids=["fails", "full"]
 )
-def test_a_write_that_fails_or_fills_the_map_changes_nothing_and_the_next_is_taken(tmp_path, value, error):
+def test_failed_write_changes_nothing_and_the_next_succeeds(tmp_path, value, error):
     def write_both():
         with store.write() as txn:
             txn.put(b"small", b"v", db=store.tables["kv"])
@@ -43,7 +43,7 @@ def test_a_write_that_fails_or_fills_the_map_changes_nothing_and_the_next_is_tak
         assert rows(store)["kv"] == {b"next": b"w"}
 
 
-def test_a_store_that_has_filled_its_map_has_room_again_when_it_is_opened_anew(tmp_path):
+def test_full_map_grows_when_the_store_is_reopened(tmp_path):
     def fill(mark):
         for number in range(10_000):
             put(store, b"%s%d" % (mark, number), bytes(8_192))
@@ -79,7 +79,7 @@ def refuse_room(monkeypatch, code, when=lambda: True):
         (lmdb.PanicError("the root could not be written"), errno.ENOSPC, StorageError),
     ],
 )
-def test_a_full_disk_is_told_from_a_broken_one(tmp_path, monkeypatch, failure, probe, kind):
+def test_full_disk_is_distinguished_from_a_failing_disk(tmp_path, monkeypatch, failure, probe, kind):
     with opened(tmp_path) as store:
         refuse_room(monkeypatch, probe, lambda: probe)
         with pytest.raises(StorageError) as caught, store.write():
@@ -88,8 +88,8 @@ def test_a_full_disk_is_told_from_a_broken_one(tmp_path, monkeypatch, failure, p
         assert sorted(os.listdir(tmp_path / store.folder)) == ["data.mdb", "lock.mdb", "root"]
 
 
-def test_what_is_mapped_has_its_room_on_disk_from_the_start_or_is_an_error(tmp_path, monkeypatch):
-    """A store to a mapped page that the disk has no room for would kill the process."""
+def test_mapped_file_is_preallocated(tmp_path, monkeypatch):
+    """Writing to a mapped page for which the disk has no space would kill the process."""
     StatusPage.create(tmp_path / "page", workers=64).close()
     with opened(tmp_path) as store:
         assert store.environment.info()["max_readers"] == LMDB_READERS
@@ -102,14 +102,14 @@ def test_what_is_mapped_has_its_room_on_disk_from_the_start_or_is_an_error(tmp_p
         opened(tmp_path / "another")
 
 
-def test_a_full_disk_gives_a_new_page_the_old_ones_place(tmp_path, monkeypatch):
+def test_new_status_page_reuses_old_space_on_a_full_disk(tmp_path, monkeypatch):
     refuse_room(monkeypatch, errno.ENOSPC, (tmp_path / "page").exists)
     for _ in range(2):
         StatusPage.create(tmp_path / "page", workers=1).close()
     StatusPage.open(tmp_path / "page").close()
 
 
-def test_a_closed_store_says_so_to_readers_and_another_schema_is_refused(tmp_path):
+def test_closed_store_and_unknown_schema_are_errors(tmp_path):
     with opened(tmp_path) as store:
         member = Member(store)
         put(store, b"schema", b"99", "meta")
@@ -122,7 +122,7 @@ def test_a_closed_store_says_so_to_readers_and_another_schema_is_refused(tmp_pat
 
 
 @pytest.mark.parametrize("size", [0, 10, 200, 9_000])
-def test_a_reader_needs_a_store_and_a_file_that_is_no_store_is_refused(size, tmp_path):
+def test_reader_rejects_a_missing_or_invalid_store(size, tmp_path):
     with pytest.raises(StorageError, match="can't open the store"):
         Store.open(tmp_path, read_only=True)
     with opened(tmp_path):
@@ -132,7 +132,7 @@ def test_a_reader_needs_a_store_and_a_file_that_is_no_store_is_refused(size, tmp
         opened(tmp_path)
 
 
-def test_the_page_is_shared_between_its_openers_until_a_new_run_replaces_it(tmp_path):
+def test_status_page_is_shared_until_a_restart_replaces_it(tmp_path):
     path = tmp_path / "status.page"
     with closing(StatusPage.create(path, workers=2)) as node, closing(StatusPage.open(path)) as worker:
         node.generation = 7
@@ -147,7 +147,7 @@ def test_the_page_is_shared_between_its_openers_until_a_new_run_replaces_it(tmp_
 
 
 @pytest.mark.parametrize(("size", "said"), [(2**20, "not a status page"), (5, "too short")])
-def test_a_file_that_is_no_page_is_refused(tmp_path, size, said):
+def test_invalid_status_page_is_rejected(tmp_path, size, said):
     (tmp_path / "page").write_bytes(bytes(size))
     with pytest.raises(StorageError, match=said):
         StatusPage.open(tmp_path / "page")
@@ -165,14 +165,14 @@ def modes(folder, *names):
 
 
 def start(data_dir):
-    """What a node does with its directory."""
+    """Set up the data directory as a starting node does."""
     lock = DataDirectoryLock(data_dir)
     with opened(data_dir):
         StatusPage.create(data_dir / STATUS_PAGE_FILE, 1).close()
     lock.release()
 
 
-def test_others_can_read_nothing_and_folders_that_they_could_are_tightened(tmp_path, careless_umask):
+def test_data_directory_is_made_private(tmp_path, careless_umask):
     data = tmp_path / "data"
     for _ in range(2):
         start(data)
@@ -186,7 +186,7 @@ def test_others_can_read_nothing_and_folders_that_they_could_are_tightened(tmp_p
 
 
 @pytest.mark.parametrize(("mode", "files"), [(0o755, ["somebody's"]), (0o1777, [])])
-def test_a_folder_that_is_not_a_nodes_alone_stays_as_it_is(tmp_path, careless_umask, mode, files):
+def test_shared_directory_keeps_its_permissions(tmp_path, careless_umask, mode, files):
     for name in files:
         (tmp_path / name).touch()
     tmp_path.chmod(mode)

@@ -1,4 +1,4 @@
-"""Text that isn't UTF-8, wherever octets of others are decoded: the module's own error, nothing else."""
+"""Every decoder of untrusted bytes raises its own error type for invalid UTF-8."""
 
 import zlib
 
@@ -26,7 +26,7 @@ _MARK = "not-utf-8"
 
 
 def packed(value):
-    """MessagePack whose text `_MARK` isn't UTF-8."""
+    """Return MessagePack in which the string `_MARK` is replaced by invalid UTF-8."""
     return msgspec.msgpack.encode(value).replace(_MARK.encode(), b"\xff" * len(_MARK))
 
 
@@ -67,16 +67,16 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
     ],
     ids=lambda value: getattr(value, "__name__", "-"),
 )
-def test_text_that_is_not_utf8_is_the_sender_s_fault(kind, decode, data):
+def test_invalid_utf8_is_the_senders_error(kind, decode, data):
     with pytest.raises(kind):
         decode(data)
 
 
-def test_a_refusal_that_is_not_utf8_is_one_all_the_same():
+def test_rejection_with_invalid_utf8_is_still_a_rejection():
     assert response_error(500, b'{"error": "\xff", "reason": ""}', is_write=False).code == "http_500"
 
 
-async def test_files_of_a_node_that_are_not_utf8(tmp_path):
+async def test_invalid_utf8_in_node_files(tmp_path):
     (tmp_path / JOINED_FILE).write_bytes(b'x = "\xff"')
     with pytest.raises(errors.ConfigError):
         read_joined(tmp_path)
@@ -88,14 +88,14 @@ async def test_files_of_a_node_that_are_not_utf8(tmp_path):
         await real_node(tmp_path, init=False, auto_cluster=3).__aenter__()
 
 
-async def test_remembered_addresses_are_passed_over_and_a_body_is_refused(tmp_path):
+async def test_invalid_utf8_in_saved_addresses_and_request_bodies(tmp_path):
     (tmp_path / "addresses.json").write_bytes(b'{"\xff": []}')
     async with real_node(tmp_path) as node, aiohttp.ClientSession(url_of(node)) as http:
         answer = await http.post("/v1/zones", data=b'{"name": "\xff"}')
         assert (answer.status, (await answer.json())["error"]) == (400, "bad_json")
 
 
-def test_a_newer_version_s_command_halts_whatever_its_fields_are():
-    """Rejecting it here would make this member's state another than a newer one's."""
+def test_newer_command_halts_regardless_of_its_fields():
+    """Rejecting the command would make this member's state diverge from that of newer members."""
     with pytest.raises(errors.StorageError, match="kind 250"):
         decode_command(packed([250, _MARK]))

@@ -1,4 +1,4 @@
-"""Changes of a zone: RFC 2136's updates, the edits of authors, and the rules that no change may break."""
+"""Zone changes: RFC 2136 updates, edits by users, and the rules that every change must obey."""
 
 import pytest
 from dns.rcode import FORMERR, NOERROR, NOTZONE, NXDOMAIN, NXRRSET, YXDOMAIN, YXRRSET
@@ -87,7 +87,7 @@ def test_prerequisites_look_at_the_zone_before_the_changes(world):
     assert world.update(ZONE, delete(NEW), prerequisites=absent).rcode == YXDOMAIN
 
 
-def test_records_are_added_and_records_rrsets_and_names_deleted_section_3_4_2(world):
+def test_add_and_delete_follow_section_3_4_2(world):
     def update(*changes: c.RecordUpdate) -> int:
         return world.update(ZONE, *changes, strict=False).changed
 
@@ -105,12 +105,12 @@ def test_records_are_added_and_records_rrsets_and_names_deleted_section_3_4_2(wo
 
 
 def test_what_rfc_2136_says_to_ignore_is_ignored(world):
-    """§3.4.2.2 to §3.4.2.4: never an alias beside data, never a zone without SOA and NS."""
+    """§3.4.2.2 to §3.4.2.4: a CNAME never coexists with other data, and a zone keeps its SOA and NS."""
     before = world.records(ZONE)
     of_authors = [("soa", delete(ZONE, SOA)), ("ns", delete(ZONE, NS)), ("ns", remove(basics(ZONE)[1]))]
     for rule, change in of_authors:
         refused = world.update(ZONE, change)
-        assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, rule), "an author is told"
+        assert (refused.status, refused.rule) == (ZoneStatus.REFUSED, rule), "an edit gets an error instead"
     ignored = [add(named(WWW, CNAME, NEW)), delete(ZONE), remove(soa(ZONE)), add(soa(ZONE, 1))]
     for change in (*ignored, add(soa(ZONE, 2**32 - 1)), *(change for _, change in of_authors)):
         result = world.update(ZONE, change, strict=False)
@@ -121,7 +121,7 @@ def test_what_rfc_2136_says_to_ignore_is_ignored(world):
     assert world.update(ZONE, add(soa(ZONE, 100)), strict=False).serial == 100
 
 
-def test_changes_of_one_command_are_judged_by_what_they_come_to(world):
+def test_command_is_validated_by_its_net_effect(world):
     assert world.update(ZONE, add(named(WWW, CNAME, ZONE)), delete(WWW, A)).status is ZoneStatus.DONE
     assert world.update(ZONE, add(a(WWW)), delete(WWW, CNAME)).status is ZoneStatus.DONE
 
@@ -157,7 +157,7 @@ BROKEN = [
 
 
 @pytest.mark.parametrize(("rule", "records"), BROKEN)
-def test_what_breaks_a_rule_is_refused_in_an_update_and_across_the_chunks_of_an_import(world, rule, records):
+def test_rule_violation_is_rejected_in_updates_and_imports(world, rule, records):
     before = world.records(ZONE)
     result = world.update(ZONE, add(txt(f"fine.{ZONE}", "t")), *map(add, records))
     assert (result.status, result.rule) == (ZoneStatus.REFUSED, rule)
@@ -178,7 +178,7 @@ def test_targets_that_only_look_like_addresses_are_names(world):
     assert world.update(ZONE, *map(add, fine)).changed == 5
 
 
-# --- what authors write, by commands of level 2 ---------------------------------------------------
+# --- edits, using commands of feature level 2 -----------------------------------------------------
 
 OPEN = add(a(WWW, "192.0.2.3", UNSPECIFIED_TTL))
 EDITS = [([add(a(WWW, "192.0.2.3", seconds))], seconds) for seconds in (0, TTL_MAX_S)]
@@ -187,13 +187,13 @@ EDITS += [([delete(WWW, A), OPEN], 7), ([delete(WWW), OPEN], 7)]
 
 
 @pytest.mark.parametrize(("changes", "www"), EDITS)
-def test_an_author_s_ttl_may_be_any_or_open_which_is_the_default_in_a_new_rrset(world, changes, www):
+def test_edit_accepts_any_ttl_and_defaults_an_omitted_one(world, changes, www):
     assert edit(world, *changes).status is ZoneStatus.DONE
     edit(world, add(txt(WWW, "x", UNSPECIFIED_TTL)), add(a(NEW, ttl=UNSPECIFIED_TTL)))
     assert (world.node(WWW)[A].ttl, world.node(WWW)[TXT].ttl, world.node(NEW)[A].ttl) == (www, 7, 7)
 
 
-def test_what_an_author_may_not_write_is_refused_not_ignored(world):
+def test_invalid_edit_is_rejected_not_ignored(world):
     for seconds in (-2, TTL_MAX_S + 1):
         refused = edit(world, add(a(NEW)), add(a(WWW, "192.0.2.3", seconds)))
         assert (refused.status, refused.at, refused.rule) == (ZoneStatus.REFUSED, 1, "ttl")
@@ -216,10 +216,10 @@ def test_a_changed_soa_is_one_change(world):
     assert edit(world, add(a(NEW, "192.0.2.4"))).changed == 1
 
 
-def test_at_level_1_a_changed_soa_is_one_change_unless_only_its_serial_is_another_and_moves_the_serial(world):
+def test_soa_change_at_level_1(world):
     records = (other_soa(), other_soa(serial=9), a(NEW))
     assert [world.update(ZONE, add(record)).changed for record in records] == [1, 0, 1]
-    assert world.update(ZONE, add(soa(ZONE, 50))).serial == 50, "to its own"
+    assert world.update(ZONE, add(soa(ZONE, 50))).serial == 50, "to the given serial"
     assert world.update(ZONE, add(soa(ZONE, 50, ttl=60))).serial == world.zone(ZONE).serial == 51, "or by one"
 
 
@@ -227,7 +227,7 @@ def chunk(world: World, sequence: int, *records: ZoneRecord) -> ZoneResult:
     return world.do(c.ZoneChunk(STAGE, APEX, sequence, records))
 
 
-def test_an_rrset_of_different_ttls_takes_the_lowest_also_over_chunks(world):
+def test_mixed_ttls_in_an_rrset_become_the_lowest(world):
     one, two, three, four = (a(WWW, f"192.0.2.{i}", seconds) for i, seconds in enumerate((300, 1, 300, 0), 1))
     for other_ttls in ((4,), ()):
         first = chunk(world, 0, *basics(ZONE), one, two, txt(WWW, "x", 60))
@@ -239,7 +239,7 @@ def test_an_rrset_of_different_ttls_takes_the_lowest_also_over_chunks(world):
     assert len(world.records(ZONE)) == 9
 
 
-def test_chunks_of_both_levels_make_one_import_and_those_of_level_1_have_one_ttl_an_rrset(world):
+def test_import_accepts_chunks_of_both_feature_levels(world):
     one, other = a(WWW, "192.0.2.1", 61), a(WWW, "192.0.2.2", 60)
     (refused,) = World().stage(STAGE, ZONE, [[*basics(ZONE), other, one]])
     assert (refused.rule, refused.at) == ("rrset-ttl", 4)
@@ -251,7 +251,7 @@ def test_chunks_of_both_levels_make_one_import_and_those_of_level_1_have_one_ttl
     assert world.do(c.ZoneActivate(STAGE, 3)).changed == 5
 
 
-# --- what stands in for them while the cluster is at level 1 --------------------------------------
+# --- fallback commands at feature level 1 ---------------------------------------------------------
 
 OWNERS, TTLS = (
     st.sampled_from([ZONE, WWW, NEW]),
@@ -262,7 +262,7 @@ DELETIONS = st.builds(delete, OWNERS, st.just(TXT)) | st.sampled_from([WWW, NEW]
 
 
 @given(st.lists(ADDITIONS | DELETIONS, min_size=1, max_size=8))
-def test_what_stands_in_for_an_edit_does_the_same(steps):
+def test_fallback_is_equivalent_to_the_edit(steps):
     newer, older = World(), World()
     for world in (newer, older):
         world.create(ZONE, txt(WWW, "a", 90), txt(WWW, "b", 90), settings=ZoneSettings(default_ttl_s=77))
@@ -270,14 +270,14 @@ def test_what_stands_in_for_an_edit_does_the_same(steps):
     assert newer.records(ZONE) == older.records(ZONE)
 
 
-def test_a_ttl_that_level_1_has_no_command_for_has_no_stand_in(world):
-    for seconds in (UNSPECIFIED_TTL, 0, 59, 604_801):  # the open one is 30, as `www` has it
+def test_no_fallback_for_a_ttl_that_level_1_cannot_express(world):
+    for seconds in (UNSPECIFIED_TTL, 0, 59, 604_801):  # the omitted TTL resolves to 30, that of `www`
         assert world.edit_at_level_1(add(a(WWW, "192.0.2.3", seconds))) is None
     assert world.edit_at_level_1(remove(a(WWW))).changed == 1
 
 
 @given(st.lists(st.tuples(st.sampled_from([WWW, NEW]), st.sampled_from([1, 60, 300])), max_size=9))
-def test_a_chunk_with_the_lowest_ttls_is_staged_as_one_of_level_2_is(given):
+def test_fallback_chunk_is_staged_like_a_level_2_chunk(given):
     records = [*basics(ZONE), *(a(owner, f"192.0.2.{i}", ttl) for i, (owner, ttl) in enumerate(given))]
     newer, older = World(), World()
     assert chunk(newer, 0, *records).other_ttls == older.import_at_level_1(*records)

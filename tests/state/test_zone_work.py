@@ -1,4 +1,4 @@
-"""What a change of records costs: it grows with the change, not with what is there (counted, not timed)."""
+"""The cost of a record change depends on its size, not on the zone's. These tests count work, not time."""
 
 import math
 from typing import Any
@@ -42,7 +42,7 @@ def world():
     return world
 
 
-def test_a_change_of_a_large_rrset_looks_at_few_of_its_records(world, monkeypatch):
+def test_change_to_a_large_rrset_examines_few_records(world, monkeypatch):
     counted = count_work(monkeypatch)
     world.update(ZONE, *map(add, addresses(0, MANY)))
     chunks = world.stage(STAGE, ZONE, [addresses(first, 1_000) for first in range(0, MANY, 1_000)])
@@ -65,7 +65,7 @@ def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(world, 
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]
     deep = [txt(f"t{number}." + "x." * 40 + ZONE, "x") for number in range(300)]
     assert world.update(ZONE, *map(add, dnames + deep)).changed == 600
-    assert counted["names"] < 600 * 8, "the 40 names above the deep ones once, not 300 times"
+    assert counted["names"] < 600 * 8, "the 40 ancestors are checked once, not 300 times"
 
 
 def mail(number: int, shout: bool) -> ZoneRecord:
@@ -77,7 +77,7 @@ MAIL = st.builds(mail, st.integers(0, 30), st.booleans())
 
 
 @given(st.lists(MAIL, min_size=1, max_size=12), st.lists(MAIL), st.lists(st.tuples(st.booleans(), MAIL)))
-def test_an_rrset_stays_in_order_and_an_import_keeps_a_spelling_that_an_edit_replaces(first, more, steps):
+def test_rrset_order_and_letter_case(first, more, steps):
     world, ttl, more = World(), 60 if more else 300, tuple(record._replace(ttl=60) for record in more)
     for sequence, records in enumerate(((*basics(ZONE), *first), more)):
         world.do(c.ZoneChunk(STAGE, n(ZONE), sequence, records))
@@ -94,7 +94,7 @@ def test_an_rrset_stays_in_order_and_an_import_keeps_a_spelling_that_an_edit_rep
     assert world.node(WWW) == ({MX: (ttl, tuple(model[key] for key in sorted(model)))} if model else None)
 
 
-def test_a_difference_of_many_records_is_refused_where_it_enters(world):
+def test_oversized_diff_is_rejected_on_admission(world):
     zone_id, many = world.zone(ZONE).zone_id, tuple(addresses(0, ZONE_DIFF_COMMAND_RECORDS // 10)) * 10
     refresh = c.ZoneRefresh(n(ZONE), zone_id, 1, 0, removed=many[:-1], added=many[:1])
     for command in (refresh, c.ZoneSignedDiff(n(ZONE), zone_id, 1, many[:1], many[:-1])):
@@ -103,7 +103,7 @@ def test_a_difference_of_many_records_is_refused_where_it_enters(world):
             world.admit(msgspec.structs.replace(command, added=many))
 
 
-def test_edits_and_chunks_of_many_large_names_are_refused_where_they_enter(world):
+def test_oversized_edits_and_chunks_are_rejected_on_admission(world):
     size = ZONE_RRSET_BYTES // 2
     owners = [f"n{number}.{ZONE}" for number in range(ZONE_REWRITTEN_BYTES // size + 2)]
     large = [ZoneRecord(n(owner), 65_280, 300, bytes(size)) for owner in owners]

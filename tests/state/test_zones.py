@@ -1,4 +1,4 @@
-"""Authored zones in the state machine: what commands do, and what readers then see."""
+"""Primary zones in the state machine: the effect of each command, and what readers see."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -43,7 +43,7 @@ def world(request, tmp_path):
 
 
 def collect(world: World, *names: int) -> int:
-    """Remove what is out of use. How often more was left."""
+    """Collect all garbage, and return how many batches reported that more was left."""
     return next(turn for turn in range(100) if not world.do(c.ZoneCollect(*names)).more)
 
 
@@ -58,14 +58,14 @@ def test_a_zone_is_created_with_its_records_and_found_by_the_longest_apex(world)
     assert world.create(ZONE).status is ZoneStatus.EXISTS
     assert (world.zone(ZONE).numbers().records, world.zone(ZONE).serial) == (5, 7)
     assert world.node(f"a.b.{ZONE}") == {A: (300, (bytes((192, 0, 2, 1)),))}
-    assert world.node(f"b.{ZONE}") == {}, "it only lies above a name"
+    assert world.node(f"b.{ZONE}") == {}, "an empty non-terminal"
     assert set(world.node(ZONE)) == {SOA, NS}
     for absent in (f"c.{ZONE}", f"x.a.b.{ZONE}", f"a.{ZONE}", OTHER, "com."):
         assert world.node(absent) is None
 
 
 def test_deleting_a_zone_touches_no_other(world):
-    # The last has a label whose octets end like the zone's name on the wire.
+    # The last zone has a label whose bytes end like the deleted zone's name in wire format.
     others = [f"not{ZONE}", f"sub.{ZONE}", "com.", f"{ZONE}au.", f"x{ZONE}", f"\\007{ZONE}"]
     for apex in [ZONE, *others]:
         world.create(apex, txt("www." + apex, apex))
@@ -91,7 +91,7 @@ def test_a_disabled_zone_is_not_found_but_can_be_configured(world):
 
 
 @pytest.mark.parametrize("world", ["lmdb"], indirect=True)
-def test_readers_see_one_moment_until_they_release_it(world):
+def test_readers_see_one_snapshot_until_they_release_it(world):
     world.create(ZONE, a(WWW))
     before, moment = world.zone(ZONE), world.moment()
     assert moment.has(APEX)
@@ -105,7 +105,7 @@ def test_readers_see_one_moment_until_they_release_it(world):
         moment.release()
 
 
-def test_the_edition_of_a_zone_is_another_after_each_change_of_it_and_no_other(world):
+def test_zone_edition_changes_only_with_the_zone(world):
     world.create(ZONE)
     for change in (
         lambda: world.update(ZONE, add(a(WWW))),
@@ -126,7 +126,7 @@ def test_the_edition_of_a_zone_is_another_after_each_change_of_it_and_no_other(w
     assert world.zone(ZONE).settings is settings, "the index is not read again"
 
 
-def test_names_that_are_no_names_are_refused(world):
+def test_invalid_names_are_rejected(world):
     for apex in (b"", b"\x03com", b"\x40" + b"a" * 64 + b"\0", b"\x03COM\0", b"\xc0\x0c"):
         result = world.do(c.ZoneCreate(apex, ZoneSettings(), ()))
         assert (result.status, result.rule) == (ZoneStatus.REFUSED, "name")
@@ -140,7 +140,7 @@ def test_names_that_are_no_names_are_refused(world):
 # --- imports --------------------------------------------------------------------------------------
 
 
-def test_an_import_is_seen_whole_or_not_at_all_and_counts_each_chunk_once(world):
+def test_import_is_atomic_and_counts_each_chunk_once(world):
     world.create(ZONE, a(WWW), serial=10)
     before = world.records(ZONE)
     first, second = tuple(basics(ZONE, 5)), tuple(a(f"h{i}.{ZONE}") for i in range(50))
@@ -163,7 +163,7 @@ def test_an_import_is_seen_whole_or_not_at_all_and_counts_each_chunk_once(world)
     assert world.do(c.ZoneActivate(STAGE, 2)).status is no_stage
 
 
-def test_an_imports_serial_is_the_given_one_if_that_is_newer_rfc1982_3_2(world):
+def test_import_uses_its_serial_if_newer_rfc1982_3_2(world):
     newer = [(5, 9, 9), (2**32 - 1, 1, 1), (1, 2**31, 2**31)]
     for has, offered, gets in (*newer, (9, 5, 10), (5, 5, 6), (1, 2**31 + 1, 2)):
         world.create(ZONE, serial=has)
@@ -171,7 +171,7 @@ def test_an_imports_serial_is_the_given_one_if_that_is_newer_rfc1982_3_2(world):
         world.do(c.ZoneDelete(APEX))
 
 
-def test_an_import_without_soa_or_into_a_zone_that_must_not_exist_changes_nothing(world):
+def test_failed_import_changes_nothing(world):
     world.create(ZONE)
     before = world.records(ZONE)
     refused = world.bring_in(ZONE, a(WWW))
@@ -181,9 +181,9 @@ def test_an_import_without_soa_or_into_a_zone_that_must_not_exist_changes_nothin
     assert (world.records(ZONE), world.zone(ZONE).serial) == (before, 1)
 
 
-async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_they_are_due(world):
+async def test_garbage_and_abandoned_imports_are_collected_in_batches(world):
     assert not await world.tidy_up()
-    assert world.index == 0, "nothing to do: nothing proposed"
+    assert world.index == 0, "nothing is proposed if there is no garbage"
     world.create(ZONE, *(a(f"h{i}.{ZONE}") for i in range(30)))
     world.stage(STAGE, OTHER, [basics(OTHER)])
     world.stage(b"2" * 16, "example.net.", [basics("example.net.")])
@@ -191,7 +191,7 @@ async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_the
     world.do(c.ZoneDelete(APEX))
     assert world.zones.has_garbage(0)
     assert collect(world, 10) == 3
-    assert len(rows(world.store)["rrsets"]) == 2, "names of the import that is still under way"
+    assert len(rows(world.store)["rrsets"]) == 2, "the names of the import in progress remain"
     world.create(ZONE)
     world.do(c.ZoneDelete(APEX))
     assert not await world.tidy_up(), "all of it fits into one batch"
@@ -205,10 +205,10 @@ async def test_what_is_out_of_use_goes_in_batches_and_abandoned_imports_when_the
     assert world.do(c.ZoneActivate(STAGE, 1)).status is ZoneStatus.NO_STAGE
 
 
-# --- serials and differences ----------------------------------------------------------------------
+# --- serials and diffs ----------------------------------------------------------------------------
 
 
-def test_the_serial_moves_as_rfc_1982_says_with_every_change_and_with_nothing_else(world):
+def test_serial_advances_only_on_changes_per_rfc_1982(world):
     world.create(ZONE, serial=2**32 - 1)
     assert world.update(ZONE, add(a(WWW))).serial == 1
     for nothing in ([add(a(WWW))], [remove(a(NEW))], [add(a(WWW)), remove(a(WWW)), add(a(WWW))]):
@@ -218,7 +218,7 @@ def test_the_serial_moves_as_rfc_1982_says_with_every_change_and_with_nothing_el
     assert (gone.serial, gone.changed, world.node(ZONE)[SOA].rdatas) == (2, 1, (soa(ZONE, 2).rdata,))
 
 
-def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world):
+def test_diffs_lead_from_any_retained_serial_to_the_current(world):
     old, new = a(WWW, "192.0.2.1"), a(WWW, "192.0.2.2")
     world.create(ZONE, old)
     world.bring_in(ZONE, *basics(ZONE), new)
@@ -229,7 +229,7 @@ def test_differences_lead_from_any_serial_that_is_kept_to_the_current_one(world)
     zone, last = world.zone(ZONE), ZONE_CHANGES + 3
     steps = list(zone.differences(3))
     assert [(step.from_serial, step.to_serial) for step in steps] == [(i, i + 1) for i in range(3, last)]
-    assert [record.rrtype for record in steps[1].removed] == [SOA, TXT, TXT], "a new TTL changes all"
+    assert [record.rrtype for record in steps[1].removed] == [SOA, TXT, TXT], "a new TTL changes every record"
     assert list(zone.differences(last)) == []
     assert zone.differences(2) is zone.differences(last + 99) is None
 
@@ -248,7 +248,7 @@ def test_zones_are_listed_in_order_and_below_a_name(world):
     assert len(world.zones.below(n("."))) == 7
 
 
-def test_an_index_that_follows_is_the_index_that_is_read_anew(world):
+def test_incremental_index_equals_a_rebuilt_index(world):
     rng, follows, apexes = random.Random(5), World(world.store).zones, [f"z{i}.example." for i in range(6)]
 
     def seen(zones) -> object:
@@ -270,13 +270,13 @@ def test_an_index_that_follows_is_the_index_that_is_read_anew(world):
 
 
 def kept(read: Callable[[], Sequence[object]], world: World, command: object) -> int:
-    """How many entries of a list are the same objects after a command."""
+    """Return how many entries of a list are still the same objects after a command."""
     before = {id(each): each for each in read()}
     world.do(command)
     return sum(id(each) in before for each in read())
 
 
-def test_a_change_makes_one_entry_of_the_zones_to_notify_anew(world):
+def test_change_rebuilds_one_entry_of_the_notify_list(world):
     for number in range(9):
         world.create(f"z{number}.", settings=ZoneSettings(notify=("192.0.2.7",)))
     read = world.zones.announced
@@ -287,7 +287,7 @@ def test_a_change_makes_one_entry_of_the_zones_to_notify_anew(world):
     assert {(each.targets, each.serial) for each in read()} == {(("192.0.2.7",), 1), (("192.0.2.8",), 1)}
 
 
-def test_a_change_makes_one_entry_of_the_followed_zones_anew(world):
+def test_change_rebuilds_one_entry_of_the_secondary_list(world):
     for apex in (f"z{number}." for number in range(9)):
         world.stage(STAGE, apex, [basics(apex)])
         world.do(c.ZoneSetPrimaries(n(apex), ("192.0.2.1",), c.StagedZone(c.StagedContent(STAGE, 1)), False))
@@ -299,7 +299,7 @@ def test_a_change_makes_one_entry_of_the_followed_zones_anew(world):
     assert [each.state.notices for each in read()] == [1, 1] + [0] * 6
 
 
-# --- all of it ------------------------------------------------------------------------------------
+# --- properties -----------------------------------------------------------------------------------
 
 LABELS = st.sampled_from(["a", "b", "c", "*", "\\000", "\\001", "a\\001", "a\\000b", "\\.x"])
 OWNERS = st.lists(LABELS, max_size=3).map(lambda labels: "".join(f"{label}." for label in labels) + ZONE)
@@ -331,8 +331,7 @@ def digest(store: Store) -> object:
 @settings(max_examples=25)
 @given(st.lists(COMMANDS, max_size=20))
 def test_members_agree_and_every_zone_keeps_the_rules(tmp_path_factory, commands):
-    """Whatever comes: both stores hold the same bytes, numbers tell what is there, and the differences
-    lead from one state to the next."""
+    """After any commands, both stores are identical, counters are accurate, and diffs link the versions."""
     with opened(tmp_path_factory.mktemp("zones")) as store:
         one, other, before = World(store), World(), None
         assert one.create(ZONE) == other.create(ZONE)
@@ -347,7 +346,7 @@ def canonical(name: bytes) -> dns.name.Name:
 
 
 def checked(world: World, before: tuple | None) -> tuple:
-    """The zone's id, serial and records, to be `before` next time."""
+    """Check the zone, and return its ID, serial and records to pass as `before` next time."""
     zone, records = world.zone(ZONE), world.records(ZONE)
     nodes = dict(zone.walk())
     assert [owner for owner, _ in zone.walk()] == sorted({APEX, *nodes}, key=canonical)
@@ -370,7 +369,7 @@ def checked(world: World, before: tuple | None) -> tuple:
 
 @given(st.lists(st.binary(min_size=1, max_size=63), min_size=1, max_size=8))
 @example([bytes(63), bytes(63), bytes(63), bytes(61)]).via("the longest name of the worst octets")
-def test_keys_of_names_keep_canonical_order_fit_and_turn_back(labels):
+def test_name_keys_keep_canonical_order_fit_and_round_trip(labels):
     labels, world = [b"\0", *map(bytes.lower, labels)], World()
     counted = [bytes((len(label),)) + label for label in labels]
     names = [b"".join(counted[at:]) + b"\0" for at in range(len(labels))]

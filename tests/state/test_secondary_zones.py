@@ -1,4 +1,4 @@
-"""Zones that follow primaries, in the state machine."""
+"""Secondary zones in the state machine."""
 
 from typing import Any
 
@@ -41,7 +41,7 @@ def refresh(world: World, serial: int, notices: int = 0, **what: Any) -> Any:
     return world.do(c.ZoneRefresh(APEX, world.zone(ZONE).zone_id, serial, notices, **what))
 
 
-def test_a_copy_keeps_the_serial_of_its_primary(world):
+def test_secondary_keeps_the_primarys_serial(world):
     old = a("old.example.com.", "192.0.2.9")
     world.create(ZONE, old, serial=100, settings=c.ZoneSettings(default_ttl_s=5))
     assert follow(world, WWW).status is ZoneStatus.EXISTS
@@ -49,14 +49,14 @@ def test_a_copy_keeps_the_serial_of_its_primary(world):
     assert (done.status, done.serial, done.changed) == (ZoneStatus.DONE, 7, 4)
     zone = world.zone(ZONE)
     assert (zone.serial, zone.primaries, zone.settings.default_ttl_s) == (7, (PRIMARY,), 5)
-    assert zone.differences(100) is None, "secondaries of the old zone can't go back by a difference"
+    assert zone.differences(100) is None, "secondaries of the old zone can't go back by IXFR"
     assert zone.node(n("old.example.com.")) is None
     followed = zone.followed
     timers = followed.state.refresh_s, followed.state.retry_s, followed.state.expire_s
     assert (timers, followed.state.refreshed_at_ms) == ((7_200, 900, 1_209_600), world.time_ms)
 
 
-def test_a_difference_is_applied_exactly_or_not_at_all(world):
+def test_diff_is_applied_exactly_or_not_at_all(world):
     follow(world, WWW)
     removed, added = (soa(ZONE, 7), WWW), (soa(ZONE, 9), NEW)
     assert refresh(world, 6, removed=removed, added=added).status is ZoneStatus.CONFLICT
@@ -70,10 +70,10 @@ def test_a_difference_is_applied_exactly_or_not_at_all(world):
     assert (done.status, done.serial) == (ZoneStatus.DONE, 9)
     assert world.records(ZONE) == {record for record in (*basics(ZONE), NEW) if record.rrtype != SOA}
     (difference,) = world.zone(ZONE).differences(7) or ()
-    assert (difference.removed, difference.added) == (removed, added), "it is passed on as it came"
+    assert (difference.removed, difference.added) == (removed, added), "the diff is passed on unchanged"
 
 
-def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world):
+def test_full_transfer_replaces_the_zone_and_records_a_diff(world):
     follow(world, WWW)
     assert refresh(world, 7, content=StagedZone(staged(world, *basics(ZONE, 12), NEW))).serial == 12
     (difference,) = world.zone(ZONE).differences(7) or ()
@@ -81,7 +81,7 @@ def test_a_whole_zone_replaces_the_copy_and_leaves_a_difference(world):
     assert set(difference.added) == {soa(ZONE, 12), NEW}
 
 
-def test_nobody_else_changes_a_copy(world):
+def test_only_transfers_change_a_secondary_zone(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
     content = staged(world, *basics(ZONE, 20))
@@ -103,10 +103,10 @@ def test_nobody_else_changes_a_copy(world):
     assert world.do(ZoneSetPrimaries(APEX, ())).rule == "not-followed"
     assert world.update(ZONE, add(WWW), remove(WWW), add(WWW)).serial == 8
     assert world.zone(ZONE).followed is None
-    assert refresh(world, 8).status is ZoneStatus.CONFLICT, "a transfer that was under way counts no more"
+    assert refresh(world, 8).status is ZoneStatus.CONFLICT, "a transfer in progress is invalidated"
 
 
-def test_an_expired_zone_comes_back_by_a_refresh(world):
+def test_refresh_revives_an_expired_zone(world):
     follow(world)
     zone_id = world.zone(ZONE).zone_id
     assert world.do(ZoneSecondaryStatus(APEX, zone_id + 1, expired=True)).status is ZoneStatus.NO_ZONE
@@ -115,7 +115,7 @@ def test_an_expired_zone_comes_back_by_a_refresh(world):
         ZoneSecondaryStatus(APEX, zone_id, error="no answer"),
     ):
         world.do(notice)
-        assert not world.dns_changed, "caches stay"
+        assert not world.dns_changed, "caches remain valid"
     world.do(ZoneSecondaryStatus(APEX, zone_id, expired=True))
     assert world.dns_changed
     followed = world.zone(ZONE).followed
@@ -151,7 +151,7 @@ def test_a_zone_is_signed_once_its_chain_is_complete(world):
     serial += 1
     removed, added = (soa(ZONE, serial), dnskey), (soa(ZONE, serial + 1),)
     unsigned = refresh(world, serial, removed=removed, added=added)
-    assert (unsigned.status, unsigned.rule) == (ZoneStatus.REFUSED, "signed"), "the whole zone is needed"
+    assert (unsigned.status, unsigned.rule) == (ZoneStatus.REFUSED, "signed"), "a full transfer is needed"
     assert world.zone(ZONE).serial == serial
     other = ZoneRecord(APEX, 48, 300, bytes(4) + b"new")
     assert refresh(world, serial, removed=removed, added=(*added, other)).status is ZoneStatus.DONE

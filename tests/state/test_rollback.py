@@ -1,4 +1,4 @@
-"""A state that was set back gives no revision and no log index a second time, and knows which it lost."""
+"""A rolled-back state never reuses a revision or log index, and records which ones it lost."""
 
 from itertools import pairwise
 
@@ -14,13 +14,13 @@ NEW = 3 + ROLLBACK_GAP + 1
 
 class State(Member):
     def seen(self, after):
-        """The revisions that a watch is told which has seen all up to one."""
+        """Return the revisions delivered to a watch that resumes after the given revision."""
         return [revision for revision, _ in self.changes(after).batches]
 
 
 @pytest.fixture
 def state():
-    """Set back to its third revision, and written to since."""
+    """A state that was rolled back to its third revision and then written to."""
     state = State()
     for value in "123":
         state.put(k=value)
@@ -30,7 +30,7 @@ def state():
 
 
 @pytest.mark.parametrize("lost", [4, 1_000, NEW - 2])
-def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost):
+def test_watcher_of_lost_revisions_gets_a_resume_point(state, lost):
     for ask in (state.seen, lambda revision: state.get(b"k", revision)):
         with pytest.raises(KeyValueStoreError.Compacted, match=f"revision {lost} was lost") as told:
             ask(lost)
@@ -38,7 +38,7 @@ def test_who_has_seen_what_was_lost_is_told_from_where_all_is_known(state, lost)
     assert state.get(b"k", NEW - 1).value == b"3"
 
 
-def test_only_who_has_seen_no_more_than_there_is_goes_on_also_when_the_history_moves_on(state, monkeypatch):
+def test_only_watchers_of_surviving_revisions_can_resume(state, monkeypatch):
     assert [state.seen(after) for after in (2, 3, NEW - 1, NEW)] == [[3, NEW], [NEW], [NEW], []]
     monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1)
     state.put(k="newer")
@@ -48,13 +48,13 @@ def test_only_who_has_seen_no_more_than_there_is_goes_on_also_when_the_history_m
     assert state.seen(NEW) == [NEW + 1]
 
 
-def test_leases_grow_on(state):
+def test_lease_ids_keep_increasing(state):
     seen = state.apply(LeaseGrant(1_000)).lease
     state.set_back()
     assert state.apply(LeaseGrant(1_000)).lease > seen + 1_000_000
 
 
-def test_who_watched_packets_is_told():
+def test_packet_watchers_are_notified():
     state = State()
     state.apply(packet(1))
     state.set_back()
@@ -64,7 +64,7 @@ def test_who_watched_packets_is_told():
     assert state.packet_events(state.index, 10) is not None
 
 
-def test_each_time_is_remembered_up_to_a_number(state):
+def test_rollbacks_are_recorded_up_to_a_limit(state):
     *_, known = (state.set_back() for _ in range(ROLLBACKS_KEPT))
     assert len(known) == ROLLBACKS_KEPT
     assert known[0].revision == NEW
