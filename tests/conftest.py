@@ -30,11 +30,11 @@ CLIENT_PROGRAMS = REPOSITORY / "build/clients/programs"
 COSTS = Path(__file__).with_name("costs.txt")
 LOOPS = {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
 INSTALLED = ("cli", "e2e", "dns", "raft", "state", "http", "net")
-"""Commands and whole nodes, what is compiled, and what depends on the event loop."""
+"""The tests of commands, complete nodes, compiled modules, and code that depends on the event loop."""
 ONLY_ONCE = ("dns/test_dnssec_rollovers.py", "dns/test_dnssec_zones.py", "dns/test_undo.py")
-"""Slow files in these folders whose subject isn't compiled; end-to-end tests have it with the wheel."""
+"""Slow files in those folders that test no compiled code. End-to-end tests cover that code in the wheel."""
 WORTH_A_LINE_S = 3.0
-"""Files that take less are not listed, and count as nothing."""
+"""Files that take less time than this aren't listed, and count as zero."""
 
 _took_s: Counter[str] = Counter()
 

@@ -284,7 +284,7 @@ UNUSABLE = [
     b"nonsense",
     *map(msgspec.msgpack.encode, ([79, b"x"], [60, "n" * 100_000, b""])),
 ]
-"""Text that isn't UTF-8, no command at all, a kind at which members halt, a command over a limit."""
+"""Invalid UTF-8, a non-command, a command type that halts members, and a command over a limit."""
 
 
 async def test_leader_rejects_invalid_forwarded_command(members):

@@ -28,7 +28,7 @@ from tests.support.faults.workload import Workload
 
 BACK_S = 120
 PAUSE_S = 0.05
-"""Between two requests of a client: starting nodes need the processors, too."""
+"""The pause between a client's requests, which leaves CPU time for starting nodes."""
 
 
 class Machine(FaultyNode):

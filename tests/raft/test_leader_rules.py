@@ -22,7 +22,7 @@ from tests.support.raft.raft_cluster import (
 )
 
 FIVE = (1, 2, 3, 4, 5)
-"""Among so many voters, one answer commits nothing."""
+"""With five voters, a single response commits nothing."""
 
 
 def tell(raw: RawNode, kind: Type, **fields: Any) -> list[Message]:

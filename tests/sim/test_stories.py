@@ -134,7 +134,7 @@ STORIES: Final[dict[str, Callable[[], str]]] = {
     "restarted_voter_breaks_lease": a_voter_restarts,
     "stale_write_confirms_newer": a_slow_disk_confirms_what_was_overwritten,
 }
-"""By the name of the mutation."""
+"""The scenarios, keyed by the name of the mutation that they detect."""
 
 
 @pytest.mark.parametrize("bug", STORIES)

@@ -31,10 +31,10 @@ from tests.support.soak.shared import Shared
 
 KEY_CLIENTS = PUBLISHERS = 4
 GAP_S = 80.0
-"""Between two acts of the upheaval in a run of an hour; shorter runs have shorter ones."""
+"""The pause between two faults in a one-hour run. Shorter runs use shorter pauses."""
 SAMPLE_S, LINE_S = 10.0, 60.0
 WARM_UP = 0.2
-"""Of the run, after which growth is looked at; ten minutes at most."""
+"""The fraction of the run, at most ten minutes, that passes before growth is measured."""
 PROBLEMS_KEPT, PROBLEMS_SHOWN = 50, 10
 
 

@@ -22,7 +22,7 @@ FOLDER = Path(__file__).parent
 DIGESTS = FOLDER / "golden_digests.txt"
 HEADING = "# Made by golden.py: log, release, digests of commands, states and results, command tags.\n"
 RELEASES = {"2ed70e5": 1, "0a5793d": 4, "f23540b": 5}
-"""Each released commit with its level, oldest first. After a release, add it and run this program."""
+"""Each released commit and its feature level, oldest first. After a release, add it and run this script."""
 UNRELEASED = "unreleased"
 
 for module in sorted(SUPPORT.glob("state/workloads_*.py")):

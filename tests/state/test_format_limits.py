@@ -70,7 +70,7 @@ PINNED = {
     "HISTORY_AUTHOR_CHARS": 2_048,
     "DNSSEC_MIN_VALIDITY_S": 86_400,
 }
-"""Add a line for a new bound. Never change a line: released versions apply the log with these values."""
+"""Add a line for each new limit. Never change a line: released versions apply the log with these values."""
 
 NOT_REPLICATED = {
     "aspen.state.store.durable_root": "when the store is synced",

@@ -19,7 +19,7 @@ from tests.support.state.stores import opened, rows
 
 DELETE_ALL = KvDeleteRange(b"", None)
 EVENT_OF_A_BYTES = 65
-"""What an event of the key `a` counts as. All versions must agree on it."""
+"""The accounted size of an event for the key `a`. All versions must agree on it."""
 NAMES = [b"a", b"b", b"ba", b"c"]
 names = st.sampled_from(NAMES)
 sets = st.lists(st.tuples(names, st.binary(max_size=3)), min_size=1, max_size=3).map(tuple).map(KvSet)

@@ -1,4 +1,4 @@
-"""The health checks of a node in states that a real one takes minutes to reach, or never does."""
+"""Runs a node's health checks on fake states that a real node reaches slowly or never."""
 
 from types import SimpleNamespace as Part
 
@@ -12,7 +12,7 @@ NOW_S, DAY_S = 1_800_000_000, 86_400
 
 
 def verdict(name: str, **facts) -> str:
-    """`status: reason` of that check. What the facts don't mention is well."""
+    """Return the check's `status: reason`. Anything that the facts omit is healthy."""
     fact, pulses = facts.get, WorkerHeartbeats()
     for look in fact("pulses", ()):
         pulses.observe(*look)

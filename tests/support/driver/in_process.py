@@ -1,6 +1,6 @@
-"""Members on one loop, with real stores and a network of function calls.
+"""Cluster members on one event loop, with real stores and an in-memory network.
 
-Each message goes as if over a connection of its own: both ends must admit each other first.
+Each message is treated as a new connection, so both ends must admit each other first.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
 
 TIMING = Timing(heartbeat_ms=30, election_min_ms=3_000, election_max_ms=4_500)
-"""A busy machine causes no election, so node 1 leads. Tests that want one call `Member.time_out`."""
+"""Long timeouts keep node 1 the leader on a busy machine. To force an election, call `Member.time_out`."""
 QUICK = Timing(heartbeat_ms=30, election_min_ms=120, election_max_ms=240)
-"""For waits that last an election timeout by the clock."""
+"""Short timeouts, for tests that wait out an election timeout in real time."""
 CLOCK = Clock(lambda: time.monotonic_ns() // 1_000_000, lambda: time.time_ns() // 1_000_000)
 
 
@@ -66,7 +66,7 @@ class Pipe:
 
 
 class Network:
-    """Delivers on the next turn of the loop, to whoever is attached and not cut off."""
+    """Delivers messages on the next loop iteration, to members that are attached and not isolated."""
 
     def __init__(self) -> None:
         self.members: dict[int, Member] = {}
@@ -92,7 +92,7 @@ class Network:
         loop = asyncio.get_running_loop()
         for message in messages:
             sender, receiver = self.members.get(message.sender), self.members.get(message.to)
-            if message.type is MessageType.TRANSFER_LEADER:  # names the one that is to lead
+            if message.type is MessageType.TRANSFER_LEADER:  # the sender field names the transfer target
                 sender = receiver
             if sender is None or receiver is None or {message.sender, message.to} & self.cut:
                 continue
@@ -114,7 +114,7 @@ class Network:
 
 
 class Member:
-    """A node's consensus, without its network face. It does periodic work only when it is told to."""
+    """A node's consensus layer, without real networking. It runs periodic tasks only on request."""
 
     log_keep_entries = 20_000
 
@@ -172,25 +172,25 @@ class Member:
                 await self.progress.wait()
 
     def time_out(self) -> None:
-        """Give the core the ticks of two election timeouts at once."""
+        """Give the core two election timeouts' worth of ticks immediately."""
         raw = self.driver.raw
         for _ in range(2 * raw.raft.config.election_ticks):
             raw.tick()
         self.consensus.shell.wake()
 
     async def announce(self, level: int, dashboard: bytes = b"", **process: str) -> None:
-        """Tell the others about itself, once, as a version of that level does. A leader draws conclusions."""
+        """Announce this member once with the given feature level. A leader also acts on the announcements."""
         told = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
         await ClusterLevel(self.proposer, level, process and told).update()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:
-        """Name and version."""
+        """Return the name and version that this member has recorded for another."""
         process = member_process(self.settings, node_id)
         return process.name, process.version
 
     @asynccontextmanager
     async def with_duty(self, run: Callable[[int, int], Awaitable[bool]], now_ms=CLOCK.monotonic_ms):
-        """Periodic work for a leader, due every millisecond."""
+        """Add a periodic leader task that is due every millisecond."""
         keeper = LeaderTaskRunner(self.consensus.leading_term, Clock(now_ms, CLOCK.wall_ms))
         keeper.start([SimpleNamespace(name="sweep", interval_ms=1, run=run)])
         try:
@@ -199,7 +199,7 @@ class Member:
             await keeper.stop()
 
     def replacing_voters(self, after_ms: int) -> Callable[[int, int], Awaitable[bool]]:
-        """That duty, for which all learners want a vote."""
+        """Set up the voter replacement task, with every learner eligible for promotion."""
         waiting = lambda: self.consensus.roster.conf_state.learners  # noqa: E731
         return VoterReplacement(self.proposer, waiting, after_ms).run
 

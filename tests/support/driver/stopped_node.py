@@ -1,4 +1,4 @@
-"""What is done with the data directory of a node that doesn't run."""
+"""Runs offline operations on the data directory of a stopped node."""
 
 import json
 
@@ -11,7 +11,7 @@ from tests.support.state.stores import opened
 
 
 def _told(data_dir, *command: str) -> dict:
-    """The command's result, or its `error` and `reason`."""
+    """Return the command's result, or its `error` and `reason`."""
     done = CliRunner().invoke(app, [*command, "--data-dir", str(data_dir), "--json"], catch_exceptions=False)
     return json.loads(done.output.splitlines()[-1] if '"reason"' in done.output else done.stdout)
 
@@ -25,7 +25,7 @@ def recover(data_dir) -> dict:
 
 
 def keys_at_start(data_dir) -> list[int]:
-    """Of the keys k1 to k10, those that a node has after a power cut, before its Raft core runs."""
+    """Return which of the keys k1 to k10 a node has after a power cut, before its Raft core runs."""
     with opened(data_dir) as store:
         replay_committed(store)
         return [n for n in range(1, 11) if LmdbKv(store).get(b"k%d" % n) is not None]

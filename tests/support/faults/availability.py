@@ -32,7 +32,7 @@ class HealthyTime:
         """The time of the latest election, by this clock."""
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Advance the clock until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for node in self._bed:
                 tasks.create_task(self._poll(node))
@@ -63,7 +63,7 @@ class Outage(NamedTuple):
     """The time between two acknowledged writes of one kind, through whichever nodes."""
 
     healthy_s: float
-    """The part of it in which a healthy majority existed."""
+    """The part of the outage during which a healthy majority existed."""
     kind: str
     began_s: float
     ended_s: float

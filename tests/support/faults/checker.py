@@ -1,4 +1,4 @@
-"""The verdict: what must hold of the histories and of the nodes once all is healed."""
+"""The checks that the histories and the nodes must pass once all faults are healed."""
 
 import base64
 import http.client
@@ -16,11 +16,11 @@ from tests.support.sim.linearizability import check_key
 
 CONVERGE_S = 40.0
 Verdicts = dict[str, str | None]
-"""Each demand, and what is wrong with it if anything is."""
+"""Maps each check to its failure message, or to None if it passed."""
 
 
 def linearizable(operations: Sequence[Operation]) -> str | None:
-    """`None` if each key's history could have come from one copy served one request at a time."""
+    """Return None if each key's history is linearizable."""
     by_key: dict[int, list[Operation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
@@ -31,9 +31,10 @@ def linearizable(operations: Sequence[Operation]) -> str | None:
 
 
 def revisions_in_order(told: Sequence[Told]) -> str | None:
-    """`None` if revisions follow real time over all keys: who began after another's end saw a later one.
+    """Return None if revisions follow real-time order across all keys.
 
-    This says more than linearizability of each key: all keys are one store.
+    An operation that starts after another has ended must see a later revision. This is stronger than per-key
+    linearizability, because it treats all keys as one store.
     """
     ends, newest = sorted(told, key=lambda entry: entry.ended_s, reverse=True), None
     for entry in sorted(told, key=lambda entry: entry.called_s):
@@ -46,7 +47,7 @@ def revisions_in_order(told: Sequence[Told]) -> str | None:
 
 
 def silent_without_sync(told: Sequence[Told], periods: Sequence[NoSync]) -> str | None:
-    """`None` if no node acknowledged a write that came to it while its syncs failed."""
+    """Return None if no node acknowledged a write that it received while its syncs were failing."""
     for node_id, began_s, ended_s in periods:
         for entry in told:
             within = entry.node_id == node_id and began_s < entry.called_s and entry.ended_s < ended_s
@@ -56,9 +57,9 @@ def silent_without_sync(told: Sequence[Told], periods: Sequence[NoSync]) -> str 
 
 
 def packets_everywhere(bed: Iterable[NodeProcess], packets: dict[str, PublishedKey]) -> str | None:
-    """`None` if every node has what was acknowledged last under each key, or what was tried after that."""
+    """Return None if every node has each key's last acknowledged packet, or one attempted later."""
     for node in bed:
-        # One connection a node: a long run has more packets than there are ports to ask from.
+        # Use one connection per node, because a long run has more packets than there are ephemeral ports.
         with closing(http.client.HTTPConnection(node.host, node.http_port, timeout=30)) as connection:
             for z32, key in packets.items():
                 connection.request("GET", f"/pkarr/{z32}")
@@ -71,8 +72,7 @@ def packets_everywhere(bed: Iterable[NodeProcess], packets: dict[str, PublishedK
 
 
 def same_state(bed: Cluster) -> str | None:
-    """`None` if all nodes hold the same, as they tell it over HTTP, by their own check of their hashes, and
-    as it lies in their stores."""
+    """Return None if all nodes have the same state over HTTP, by state hash and in their stores."""
     first, *others = bed
     scanned = dict(scan(first))
     for node in others:
@@ -89,7 +89,7 @@ def same_state(bed: Cluster) -> str | None:
 
 
 def scan(node: NodeProcess) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
-    """All keys of a node's replica, each with its value and revision."""
+    """Return all keys in a node's replica, with their values and revisions."""
     after = ""
     while True:
         page = node.request("GET", f"/v1/kv?limit=500&consistency=stale{after}").json
@@ -102,7 +102,7 @@ def scan(node: NodeProcess) -> Iterator[tuple[bytes, tuple[bytes, int]]]:
 
 
 def converges(bed: Cluster) -> str | None:
-    """`None` if all nodes serve and are level again within a while."""
+    """Return None if all nodes serve requests and converge within the time limit."""
     try:
         bed.wait_ready(CONVERGE_S)
         bed.wait_caught_up(CONVERGE_S)
@@ -112,14 +112,14 @@ def converges(bed: Cluster) -> str | None:
 
 
 def show(verdicts: Verdicts) -> bool:
-    """Print them. Returns whether all was well."""
+    """Print the results, and return True if all checks passed."""
     for name, problem in verdicts.items():
         print(f"  FAILED {name}: {problem}" if problem else f"  ok     {name}")
     return not any(verdicts.values())
 
 
 def exit_code(run: Callable[[Path], bool], keep: Path | None = None) -> int:
-    """Of a run, which gets a folder. That is left if it is to be kept, or if not all was well."""
+    """Run in a temporary folder and return the exit code. The folder is kept on request or on failure."""
     base = keep or Path(tempfile.mkdtemp(prefix="aspen-run-"))
     base.mkdir(parents=True, exist_ok=True)
     print(f"data and logs are in {base}", flush=True)

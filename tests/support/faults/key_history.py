@@ -1,8 +1,8 @@
-"""The key-value store's history under faults: every kind of command, judged by the order that a watch tells.
+"""Runs every type of key-value command under faults, and checks the history against a watch's order.
 
-Five clients put, get, compare and swap, delete and transact on the same few keys through all nodes, each
-operation sent once. Meanwhile one watcher follows all changes from node to node; afterwards each node is
-asked for all of them. The tests of whole processes judge likewise (`kv_history`), without a network to cut.
+Five clients put, get, compare-and-swap, delete and transact on a few shared keys through all nodes, sending
+each operation once. One watcher follows all changes while moving between nodes, and afterwards each node is
+asked for the complete list. The end-to-end tests use the same checker (`kv_history`), without network faults.
 """
 
 import asyncio
@@ -54,12 +54,12 @@ class KeyHistory:
                 return
 
     async def stop(self) -> None:
-        """Let every client finish what it has begun."""
+        """Let every client finish its current operation."""
         self._until.set()
         await self._tasks
 
     async def verdicts(self) -> Verdicts:
-        """Once all nodes are level: what is wrong with what clients and watchers were told."""
+        """Check what the clients and watchers received. Call this once the nodes have converged."""
         end, stories = await self._revision(), {addr: [] for addr in self._addrs}
         if end == self._first:
             return {"writes got through": "no key was ever written"}

@@ -22,7 +22,7 @@ OVERDUE_S = 10.0
 POLL_S = 0.2
 MOST_RENEWALS = 3
 LONG_TTL_S = 7 * 86_400
-"""Of one lease that is never renewed. It outlasts any run, but not a large clock jump."""
+"""The TTL of one lease that is never renewed. It outlasts any run, but not a large clock jump."""
 LONG_KEY = "leased/long"
 
 
@@ -47,7 +47,7 @@ class Leases:
             self.early.append(f"{LONG_KEY} is gone, with a TTL of {LONG_TTL_S} s")
 
     async def hold(self, node: FaultyNode, stopping: asyncio.Event) -> None:
-        """Hold one lease after the other. The last one is watched until it ends."""
+        """Hold one lease after another. The last one is watched until it ends."""
         with closing(Connections()) as connections:
             while not stopping.is_set():
                 await self._hold_one(node, connections, stopping)

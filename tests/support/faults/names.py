@@ -115,7 +115,7 @@ class Names:
             await asyncio.sleep(JOINER_PAUSE_S if joiner else LOOKUP_PAUSE_S)
 
     async def keep_fetching_packets(self, node: FaultyNode, stopping: asyncio.Event) -> None:
-        """Notice a packet that a member had and has no more, even if a snapshot brings it back later."""
+        """Detect a packet that a member has lost, even if a snapshot restores it later."""
         with closing(Connections()) as connections:
             while not stopping.is_set():
                 start = node.starts
@@ -127,7 +127,7 @@ class Names:
                 await asyncio.sleep(LOOKUP_PAUSE_S)
 
     def _known_name(self, node: FaultyNode) -> Name:
-        """A random name of those that the node must have."""
+        """Pick a random name that the node must have."""
         if isinstance(node, JoiningNode):
             current_s = node.created_s
         else:

@@ -1,11 +1,11 @@
-"""What the kernel grants the runner: namespaces of its own for mounts and networks.
+"""Mount and network namespaces for the fault runner.
 
-The runner moves into a mount and a network namespace before it does anything, so what it mounts and
-which interfaces it makes end with it, and nothing of it shows outside. Without root it first asks for a
-user namespace. Where none of this is granted, the faults that need it are left out, with the reason.
+The runner first moves into its own mount and network namespaces, so its mounts and interfaces are invisible
+outside and disappear when it exits. Without root, it first requests a user namespace. If the kernel denies
+this, the faults that need namespaces are skipped and the reason is printed.
 
-Each node gets a network namespace with one interface, a TUN device: every packet that the node sends to
-another comes out of a file descriptor, and goes into another one if the switch lets it (`switch`).
+Each node gets a network namespace whose only interface is a TUN device. Every packet between nodes is read
+from one file descriptor and, if the `switch` allows it, written to another.
 """
 
 import ctypes
@@ -32,7 +32,7 @@ NETMASK = "255.255.255.0"
 
 
 def move_inside() -> str | None:
-    """Start this program again in namespaces of its own; return if it is there, or say why it can't be."""
+    """Re-execute this program in new namespaces. Return once inside them, or with the reason for failure."""
     if os.environ.get(_INSIDE):
         return None
     if shutil.which("unshare") is None or shutil.which("nsenter") is None:
@@ -47,7 +47,7 @@ def move_inside() -> str | None:
 
 
 class SmallDisk:
-    """A file system in memory whose size can be set, so that it can be full."""
+    """An in-memory file system that can be resized to simulate a full disk."""
 
     ROOM_BYTES = 1 << 30
 
@@ -64,9 +64,9 @@ class SmallDisk:
             raise PermissionError(done.stderr.strip())
 
     def fill(self) -> None:
-        """Leave no room: the size becomes what is used now."""
+        """Fill the disk by shrinking it to its current usage."""
         self.is_full = True
-        for spare_pages in (0, 4, 16, 64):  # it may grow while we look
+        for spare_pages in (0, 4, 16, 64):  # usage may grow concurrently
             found = os.statvfs(self.path)
             used = (found.f_blocks - found.f_bfree + spare_pages) * found.f_frsize
             with suppress(PermissionError):
@@ -78,44 +78,44 @@ class SmallDisk:
         self.is_full = False
 
     def give_up(self) -> None:
-        """With all that is on it. A folder that something is mounted on can't be deleted."""
+        """Unmount the disk and discard its contents, so that its mount point can be deleted."""
         subprocess.run(["umount", "--lazy", str(self.path)], capture_output=True, check=False)
 
 
 @dataclass(frozen=True)
 class Network:
-    """A network namespace and the inside of its only wire."""
+    """A network namespace and the TUN device that is its only link."""
 
     address: str
     namespace: int
-    """File descriptor; the namespace lives while it is open."""
+    """A file descriptor that keeps the namespace alive."""
     tun: int
-    """File descriptor of the packets that leave, and of those that are to arrive."""
+    """The file descriptor for reading outgoing packets and writing incoming ones."""
 
     def enter(self) -> list[str]:
-        """The beginning of a command that is to run in this network; the pid stays the same."""
+        """Return the command prefix that runs a program in this namespace under the same PID."""
         return ["nsenter", f"--net=/proc/{os.getpid()}/fd/{self.namespace}"]
 
 
 def own_network(address: str) -> Network:
-    """Join this thread's namespace to the wires. Raises `OSError`."""
+    """Connect this thread's namespace to the switch. Raises `OSError`."""
     return Network(address, os.open("/proc/thread-self/ns/net", os.O_RDONLY), _wire(address))
 
 
 def new_network(address: str) -> Network:
-    """A network namespace for a node. Raises `OSError`."""
+    """Create a network namespace for a node. Raises `OSError`."""
 
     def make() -> Network:
         if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         return own_network(address)
 
-    with ThreadPoolExecutor(1) as thread:  # a namespace is entered by a thread
+    with ThreadPoolExecutor(1) as thread:  # namespaces are entered per thread
         return thread.submit(make).result()
 
 
 def _wire(address: str) -> int:
-    """A TUN device in the current namespace, with the address, up; loopback as well."""
+    """Create a TUN device with the address in the current namespace, and bring it and loopback up."""
     tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", _INTERFACE, _TUN_WITHOUT_HEADER))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:

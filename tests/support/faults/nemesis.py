@@ -61,15 +61,15 @@ PARTITIONS = {
     "one link": lambda source, target, size: {source, target} == {0, 1},
     "one link one way": lambda source, target, size: (source, target) == (0, 1),
     "halves": lambda source, target, size: (source < size / 2) != (target < size / 2),
-    # Each hears its neighbours only; of three, each hears the next only.
+    # Each node reaches only its neighbours. With three nodes, each hears only the next one.
     "a ring": lambda source, target, size: (target - source) % size not in (1, size - 1 if size > 3 else 1),
     "all alone": lambda source, target, size: True,
 }
-"""Whether the link from one place to another is cut; the victim has place 0."""
+"""Functions that say whether the link between two positions is cut. The victim is at position 0."""
 
 
 class NoSync(NamedTuple):
-    """A node could make nothing durable between these moments."""
+    """An interval during which a node could make nothing durable."""
 
     node_id: int
     began_s: float
@@ -91,7 +91,7 @@ class Episode(NamedTuple):
 
 
 def plan_episodes(rng: random.Random, faults: Sequence[str]) -> Iterator[Episode]:
-    """Endless rounds of those episodes that are among `faults`."""
+    """Yield endless rounds of the episodes that are listed in `faults`."""
     wanted = [(fault, direction) for fault, direction in EPISODES if fault in faults]
     for fault, direction in wanted:
         yield Episode(
@@ -136,7 +136,7 @@ class Nemesis:
         self.failed_joins: list[str] = []
 
     async def run(self) -> None:
-        """Until cancelled. What is being injected then is for `Testbed.heal` to take back."""
+        """Inject faults until cancelled. `Testbed.heal` undoes any that are still active."""
         self.began_s = time.monotonic()
         brief = [name for name in self._faults if name not in dict(EPISODES)]
         of_network = [name for name in brief if name in NEEDS_NETWORK]
@@ -148,7 +148,7 @@ class Nemesis:
             tasks.create_task(self._inject_episodes())
 
     async def _watch(self) -> None:
-        """Notice nodes that end by themselves; start them again, lest the run be about nothing else."""
+        """Detect nodes that exit unexpectedly, and restart them so that the run can continue."""
         while True:
             await asyncio.sleep(0.1)
             for node in self._nodes:
@@ -173,7 +173,7 @@ class Nemesis:
 
     @asynccontextmanager
     async def _calm(self) -> AsyncIterator[None]:
-        """Let the current brief faults end, and begin no others."""
+        """Let the current brief faults end, and start no new ones."""
         async with self._process_lane, self._network_lane:
             self._is_calm = True
             try:
@@ -194,7 +194,7 @@ class Nemesis:
         return leader or self._rng.choice(self._nodes)
 
     async def _victims(self) -> list[FaultyNode]:
-        """Mostly one; now and then several, or all."""
+        """Pick the nodes to hit: usually one, but sometimes several or all."""
         count = self._rng.choice([1, 1, 1, 1, 2, len(self._nodes)])
         victims = [await self._victim()] if count == 1 else self._rng.sample(self._nodes, count)
         return [node for node in victims if node.alive]
@@ -206,7 +206,7 @@ class Nemesis:
         victims = await self._victims()
         for node in victims:
             node.may_end = True
-            node.process.kill()  # all of them, before anyone is waited for
+            node.process.kill()  # kill all before waiting for any
         for node in victims:
             await asyncio.to_thread(node.kill)
         await self._hold(0.1, 1.5)
@@ -224,7 +224,7 @@ class Nemesis:
         return str(victims)
 
     async def transfer(self) -> str:
-        """Not a fault, but the same upset on request: another is to lead."""
+        """Transfer leadership, which disrupts the cluster much like a fault."""
         asked, wanted = await self._victim(), self._rng.choice(self._nodes)
         body = json.dumps({"node_id": wanted.node_id, "timeout_ms": 1_000}).encode()
         try:
@@ -235,7 +235,7 @@ class Nemesis:
         return f"to {wanted}: {asked} says {'done' if answer.status == 200 else answer.json['error']}"
 
     async def disk(self) -> str:
-        """A disk is full for a moment. `full` is the episode."""
+        """Fill a disk briefly. `full` is the long version of this fault."""
         node = await self._victim()
         if node.disk.is_full:
             return f"{node} (was full)"
@@ -245,7 +245,7 @@ class Nemesis:
         return str(node)
 
     async def fsync(self) -> str:
-        """Until the node has halted, as it must at its first write; then its disk is whole again."""
+        """Make syncs fail until the node halts, as it must on its first write. Then repair the disk."""
         node = await self._victim()
         if not node.alive:
             return f"{node} (was down)"
@@ -254,9 +254,9 @@ class Nemesis:
         node.fail_syncs(failing)
         with suppress(TimeoutExpired):
             await asyncio.to_thread(node.process.wait, HALT_S)
-        if failing is FailingSyncs.ALL:  # else the log still takes writes
+        if failing is FailingSyncs.ALL:  # otherwise the log still accepts writes
             self.without_sync.append(NoSync(node.node_id, began, time.monotonic()))
-        if node.alive:  # no write came its way
+        if node.alive:  # it received no write
             node.fail_syncs(FailingSyncs.NONE)
             return f"{node} (nothing to sync)"
         await self._hold(0.0, 1.0)
@@ -297,7 +297,7 @@ class Nemesis:
     # --- episodes -----------------------------------------------------------------------------
 
     async def _episode_victim(self, episode: Episode) -> tuple[FaultyNode, str]:
-        """The node that an episode hits, and its description."""
+        """Return the node that an episode hits, and its description."""
         for _ in range(LEADER_TRIES):
             if leader := await asyncio.to_thread(self._bed.leading):
                 break
@@ -343,7 +343,7 @@ class Nemesis:
         return who
 
     async def join(self, episode: Episode) -> str:
-        """A new node joins under load, as a learner or a voter. Then it is ended and removed."""
+        """Add a new node under load, as a learner or a voter. Then stop and remove it."""
         if self._bed.joiner:
             return f"none: {self._bed.joiner} could not be removed"
         joiner = self._bed.start_joiner(votes=episode.joiner_votes)
@@ -360,7 +360,7 @@ class Nemesis:
                 self.failed_joins.append(f"{joiner} {problem}: {joiner.log()[-600:]}")
             else:
                 joined_s = time.monotonic() - joiner.created_s
-                await self._hold(*BETWEEN_S)  # clients go on asking it
+                await self._hold(*BETWEEN_S)  # clients keep querying it
             joiner.may_end = True
         try:
             # With a dead voter among four, any brief fault would cost the quorum that the removal needs.
@@ -371,12 +371,12 @@ class Nemesis:
         return joined_s
 
     async def _wait_joined(self, joiner: JoiningNode) -> str | None:
-        """What went wrong, if anything."""
+        """Wait for the node to join, and return the error if it fails."""
         while not await asyncio.to_thread(joiner.has_joined):
             if time.monotonic() > joiner.created_s + JOIN_S:
                 return f"did not join within {JOIN_S:g} s"
             if not joiner.alive:
-                # Without a leader it gives up, and asks for the same command to be run again.
+                # Without a leader, the node exits and asks for the same command to be run again.
                 if joiner.process.returncode not in (Exit.UNAVAILABLE, Exit.OUTCOME_UNKNOWN):
                     return f"ended with {joiner.process.returncode}"
                 joiner.start()

@@ -1,4 +1,4 @@
-"""Faults told as stories, each with what must be seen at each step; a random run asks less, but of more."""
+"""Scripted fault scenarios. They check each step more strictly than a random run can."""
 
 import json
 import time
@@ -15,13 +15,13 @@ TTL_S, LATE_S, STEP_S = 2.0, 5.0, 3_600.0
 
 
 def _write(node: FaultyNode, key: str, value: bytes) -> tuple[int, str]:
-    """Status, and what the error is called."""
+    """Write a key, and return the HTTP status and error code."""
     answer = node.request("PUT", f"/v1/kv/{key}", value)
     return answer.status, "" if answer.status == 200 else answer.json["error"]
 
 
 def full_disk(bed: Testbed) -> None:
-    """A leader whose disk is full hands over, says why, answers reads, and comes back when there is room."""
+    """A leader with a full disk hands over, reports why, serves reads, and recovers when space is freed."""
     full, others = bed.leader(), bed.followers()
     known = sign("known=before")
     assert full.put(known).status == 204
@@ -47,7 +47,7 @@ def full_disk(bed: Testbed) -> None:
     assert full.put(sign("during=it")).status == 503
 
     full.kill()
-    full.start()  # on a full disk: it serves what it has, as before
+    full.start()  # it still serves its data from a full disk
     wait_until(full.status, "it has started")
     assert full.read("before", "stale") == (200, b"v")
     wait_until(lambda: full.probe("/readyz?for=dns").status == 200, "its UDP worker has started")
@@ -68,7 +68,7 @@ def _halts(bed: Testbed, failing: FailingSyncs) -> None:
     victim.fail_syncs(failing)
 
     def has_halted() -> bool:
-        with suppress(OSError, HTTPException, ValueError):  # it was gone before it could answer
+        with suppress(OSError, HTTPException, ValueError):  # the node exited before responding
             status, _ = _write(victim, key, b"during")
             assert status != 200 or failing is FailingSyncs.STATE  # the log has it
         return not victim.alive
@@ -89,7 +89,7 @@ def failing_fsync(bed: Testbed) -> None:
 
 
 def one_way_link(bed: Testbed) -> None:
-    """A follower that the leader can't reach, but that reaches everyone, does not depose it."""
+    """A follower that can send to every node but can't hear the leader doesn't depose it."""
     leader, deaf = bed.leader(), bed.followers()[0]
     term, until = leader.says("term"), time.monotonic() + 3.0
     bed.switch.set({(leader.node_id, deaf.node_id): Conditions(cut=True)})
@@ -104,7 +104,7 @@ def one_way_link(bed: Testbed) -> None:
 
 
 class Leased:
-    """A key under a lease of its own."""
+    """A key attached to its own lease."""
 
     def __init__(self, node: FaultyNode, key: str) -> None:
         self._node, self._key = node, key
@@ -115,7 +115,7 @@ class Leased:
         def answered() -> Answer | None:
             self._asked = time.monotonic()
             answer = self._node.request("POST", path, body)
-            return None if answer.status == 503 else answer  # as while the leader hands over
+            return None if answer.status == 503 else answer  # for example during a leadership transfer
 
         answer = wait_until(answered, "a leader takes the request")
         self._answered = time.monotonic()
@@ -126,7 +126,7 @@ class Leased:
         self._ask(f"/v1/leases/{self._lease}", b"")
 
     def is_gone(self) -> bool:
-        """It must not be so early, nor be there late."""
+        """Check whether the key has expired, which must happen neither early nor late."""
         late_s = time.monotonic() - self._answered
         status, _ = self._node.read(self._key, "stale")
         if status == 200:
@@ -139,7 +139,7 @@ class Leased:
 
 
 def _skew_s(node: FaultyNode) -> float:
-    """How far the node says that its clock is ahead of the majority's."""
+    """Return how far ahead of the majority the node reports its clock to be."""
     lines = node.request("GET", "/metrics").body.decode().splitlines()
     return next(float(line.split()[-1]) for line in lines if line.startswith("aspen_clock_skew_seconds"))
 
@@ -159,7 +159,7 @@ def _step_under_leases(bed: Testbed, victim: FaultyNode, offset_s: float) -> Non
 
 
 def stepping_clocks(bed: Testbed) -> None:
-    """An hour's step of a clock ends no lease early and keeps none alive. A leader with it hands over."""
+    """A one-hour clock step neither shortens nor extends a lease. A leader whose clock steps hands over."""
     term = bed.leader().says("term")
     _step_under_leases(bed, bed.followers()[0], STEP_S)
     assert bed.leader().says("term") == term, "there was an election"
@@ -176,4 +176,4 @@ STORIES = {
     "stepping_clocks": (stepping_clocks, "clock"),
     "one_way_link": (one_way_link, "partition"),
 }
-"""Name → the story, and the fault that it needs."""
+"""Maps each name to its scenario and the fault that the scenario needs."""

@@ -27,7 +27,7 @@ RESIGN_S = 30.0
 
 
 class ServiceChecks:
-    """Use on one event loop."""
+    """The DNS and lease checks of one run. Use it from a single event loop."""
 
     def __init__(self, bed: Testbed, seed: float) -> None:
         rng = random.Random(seed)
@@ -59,7 +59,7 @@ class ServiceChecks:
         self._ticking = asyncio.create_task(self._clock.run())
 
     async def stop(self) -> None:
-        """Let every client finish what it has begun."""
+        """Let every client finish its current operation."""
         self._stopping.set()
         for kind in KINDS:
             self.outages.end(kind)
@@ -68,11 +68,11 @@ class ServiceChecks:
         except TimeoutError:
             self.leases.overdue.append(f"a lease had not ended {checker.CONVERGE_S:g} s after the last fault")
         if self._ticking.done():
-            self._ticking.result()  # it never ends by itself: this raises
+            self._ticking.result()  # the task only ends by failing, so this raises
         self._ticking.cancel()
 
     async def _write_eventually(self, kind: str, node: FaultyNode) -> str | None:
-        """The last error, unless a write succeeds within the time that an outage may last."""
+        """Retry a write for as long as an outage may last. Return the last error if it never succeeds."""
         deadline_s = time.monotonic() + OUTAGE_S
         with closing(Connections()) as connections:
             while error := await self.names.write(kind, node, connections):
@@ -116,7 +116,7 @@ class ServiceChecks:
         ]
 
     def _invalid_signatures(self) -> list[str]:
-        """One node stands for all: another verdict says whether they have the same state."""
+        """Validate the signatures on one node. Another check verifies that all nodes have the same state."""
         deadline_s = time.monotonic() + RESIGN_S
         while (invalid := self._zone.invalid(self._bed.nodes[0])) and time.monotonic() < deadline_s:
             time.sleep(RESIGN_S / 10)
@@ -124,6 +124,6 @@ class ServiceChecks:
 
 
 def summary(problems: Sequence[str]) -> str | None:
-    """The first problems, and how many more there are."""
+    """Summarize the first few problems and the number of remaining ones."""
     more = len(problems) - PROBLEMS_SHOWN
     return "; ".join(problems[:PROBLEMS_SHOWN]) + (f"; and {more} more" if more > 0 else "") or None

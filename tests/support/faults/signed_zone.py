@@ -1,4 +1,4 @@
-"""A signed zone that clients add records to. dnspython validates it at the runner's time, the true one."""
+"""A signed zone that clients add records to. dnspython validates it using the runner's correct clock."""
 
 import json
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ TRANSFER_S = 120.0
 
 
 def change_adding(label: str) -> bytes:
-    """The body of a request that gives a name a TXT record."""
+    """Return the request body that adds a TXT record to a name."""
     change = {"op": "set", "name": label, "type": "TXT", "ttl": 60, "data": [label]}
     return json.dumps({"changes": [change]}).encode()
 
@@ -35,12 +35,12 @@ class SignedZone:
         self._anchor = _transfer(node).find_rdataset(APEX, dns.rdatatype.DNSKEY)
 
     def missing(self, node: FaultyNode, names: Iterable[str]) -> list[str]:
-        """Those of the absolute names whose record a node lacks."""
+        """Return the absolute names whose record is missing on a node."""
         zone = _transfer(node)
         return [name for name in names if zone.get_rdataset(name, dns.rdatatype.TXT) is None]
 
     def invalid(self, node: FaultyNode) -> list[str]:
-        """The RRsets that a validating resolver would reject now."""
+        """Return the RRsets that a validating resolver would reject now."""
         zone = _transfer(node)
         keys = zone.get_rdataset(APEX, dns.rdatatype.DNSKEY)
         problems = []

@@ -1,8 +1,8 @@
-"""The switch between the nodes' wires: a process that carries each packet, late, twice, or not at all.
+"""A process that switches packets between the nodes, and can delay, duplicate or drop them.
 
-Each directed pair of wires has its own conditions, so a link can be cut one way only. It does what
-`tc netem` does, on kernels without that module too, and from a seed. Run as a program it reads lines of
-JSON from its standard input, each replacing all conditions, and says at the end what it did.
+Each directed link has its own conditions, so a link can be cut in one direction only. The switch works like
+`tc netem`, but is seeded and needs no kernel module. As a program, it reads JSON lines from standard input,
+each of which replaces all conditions, and prints its statistics on exit.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ PACKET_BYTES = 2_048
 
 
 class Conditions(NamedTuple):
-    """Of one direction of one link."""
+    """The conditions on one direction of a link."""
 
     cut: bool = False
     loss: float = 0.0
@@ -28,32 +28,32 @@ class Conditions(NamedTuple):
     duplicate: float = 0.0
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
-    """Up to so much more delay, each packet for itself: they overtake each other."""
+    """The maximum random extra delay per packet, which causes reordering."""
 
 
 class Switch:
-    """The side of the runner: starts the process, and sets conditions between wires by number."""
+    """The runner's handle on the switch process. It sets the conditions between numbered links."""
 
     def __init__(self, tuns: Mapping[int, int], seed: int) -> None:
-        """`tuns`: the last number of each wire's address → file descriptor."""
+        """`tuns` maps the last octet of each link's address to its file descriptor."""
         command, pipe = [sys.executable, __file__, json.dumps([seed, list(tuns.items())])], subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, pass_fds=list(tuns.values()))
         self.impaired: frozenset[tuple[int, int]] = frozenset()
         """The directed links that have conditions now."""
 
     def set(self, conditions: Mapping[tuple[int, int], Conditions]) -> None:
-        """These directed links (from, to) have these conditions; all others are good."""
+        """Apply the conditions to the given (from, to) links, and make all other links healthy."""
         self.impaired = frozenset(conditions)
         self._process.stdin.write(json.dumps(list(conditions.items())).encode() + b"\n")
         self._process.stdin.flush()
 
     def end(self) -> dict[str, int]:
-        """Stop carrying; what became of the packets."""
+        """Stop the switch and return its packet statistics."""
         return json.loads(self._process.communicate(timeout=10)[0] or b"{}")
 
 
 class _Carrier:
-    """The process's own side."""
+    """The packet forwarding loop inside the switch process."""
 
     def __init__(self, seed: int, tuns: list[tuple[int, int]]) -> None:
         self._tuns, self._rng = dict(tuns), random.Random(seed)
@@ -70,7 +70,7 @@ class _Carrier:
 
     def _carry(self, source: int) -> None:
         packet, rng, counts = os.read(self._tuns[source], PACKET_BYTES), self._rng, self._counts
-        if packet[0] >> 4 != 4 or packet[19] not in self._tuns:  # what IPv6 says to itself goes nowhere
+        if packet[0] >> 4 != 4 or packet[19] not in self._tuns:  # drop IPv6 housekeeping traffic
             return
         rule = self._rules.get((source, packet[19]), Conditions())
         if rule.cut or rng.random() < rule.loss:
@@ -92,5 +92,6 @@ class _Carrier:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to all of us; the runner ends in order
+    # Ctrl-C reaches the whole process group, and the runner handles shutdown.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     asyncio.run(_Carrier(*json.loads(sys.argv[1])).run())

@@ -1,4 +1,4 @@
-"""Real nodes on a machine that can be made to fail: what the faults and the workload work with."""
+"""A cluster of real nodes whose networks, disks and clocks can be made to fail."""
 
 import mmap
 import shutil
@@ -23,14 +23,14 @@ RUNNER_WIRE = 254
 JOINER_WIRE = 253
 HUNG_MS = 2**62
 REMOVE_S = 60.0
-LOG_KEEP_ENTRIES = "100"  # so few that who was away for a second needs a snapshot
+LOG_KEEP_ENTRIES = "100"  # so few that a node needs a snapshot after one second offline
 
 NEEDS_NETWORK = ("partition", "delay", "loss")
 NEEDS_MOUNTS = ("disk", "full")
 NEEDS_SHIM = ("fsync", "clock", "slow", "hung")
 FAULTS = ("kill", "stop", "transfer", "join", *NEEDS_MOUNTS, *NEEDS_SHIM, *NEEDS_NETWORK)
 _CLOCK_OFFSET, _FAILING_SYNCS, _SYNC_LATENCY = range(3)
-"""The words of the page that `shim.c` reads."""
+"""The indexes of the words in the page that `shim.c` reads."""
 _PAGE_BYTES = 3 * 8
 
 
@@ -38,11 +38,11 @@ class FailingSyncs(IntEnum):
     NONE = 0
     ALL = 1
     STATE = 2
-    """Only those of LMDB's file, which no write waits for."""
+    """Only syncs of LMDB's file fail. No write waits for those."""
 
 
 class FaultyNode(NodeProcess):
-    """A node in a network of its own, on a disk of its own, with `shim.c` below it, as far as granted."""
+    """A node with its own network namespace, its own disk and `shim.c` preloaded, where permitted."""
 
     def __init__(self, node_id: int, data_dir: Path, network: Network | None, disk: SmallDisk | None) -> None:
         super().__init__(node_id, data_dir, host=network.address if network else HOST)
@@ -55,7 +55,7 @@ class FaultyNode(NodeProcess):
         """How often it was started, which tells its processes apart."""
         page = data_dir.with_suffix(".page")
         page.write_bytes(bytes(_PAGE_BYTES))
-        with open(page, "r+b") as file:  # word by word: the shim must never see half of one
+        with open(page, "r+b") as file:  # write whole words, so that the shim never reads a torn value
             self._words = memoryview(mmap.mmap(file.fileno(), _PAGE_BYTES)).cast("q")
         self.settings = {"ASPEN_ADMIN_TOKEN": TOKEN, "FAULT_SHIM_PAGE": str(page)}
 
@@ -77,7 +77,7 @@ class FaultyNode(NodeProcess):
             self.process.send_signal(signal.SIGSTOP if paused else signal.SIGCONT)
 
     def step_clock(self, offset_s: float) -> None:
-        """Set the wall clock to be so far from the machine's."""
+        """Set the offset of the node's wall clock from the machine's."""
         self._words[_CLOCK_OFFSET] = int(offset_s * 1e9)
 
     def fail_syncs(self, failing: FailingSyncs) -> None:
@@ -90,7 +90,7 @@ class FaultyNode(NodeProcess):
 
     @property
     def is_impaired(self) -> bool:
-        """Whether it is down or stopped, or its clock or its disk has a fault."""
+        """Return True if the node is down or stopped, or has a clock or disk fault."""
         is_full = self.disk is not None and self.disk.is_full
         return not self.alive or self.stopped or is_full or any(self._words)
 
@@ -112,7 +112,7 @@ class JoiningNode(FaultyNode):
 
 
 class Testbed(Cluster):
-    """A cluster of such nodes, and what this machine does not grant."""
+    """A cluster of `FaultyNode`s, and a record of the features that this machine doesn't permit."""
 
     def __init__(self, base: Path, size: int, seed: int, no_namespaces: str | None, **settings: str) -> None:
         self.missing = dict.fromkeys((*NEEDS_MOUNTS, *NEEDS_NETWORK), no_namespaces) if no_namespaces else {}
@@ -167,7 +167,7 @@ class Testbed(Cluster):
         return {"LD_PRELOAD": str(library)}
 
     def leading(self) -> FaultyNode | None:
-        """The node that says it leads, of several the one in the latest term."""
+        """Return the node that claims to be the leader in the highest term."""
         said = [(node.status(), node) for node in self.living if not node.stopped]
         leaders = {status["term"]: node for status, node in said if status and status["role"] == "leader"}
         return leaders[max(leaders)] if leaders else None
@@ -192,7 +192,7 @@ class Testbed(Cluster):
                 return is_current and member.roles().keys() == {node.node_id for node in self}
             return False
 
-        with self._removing:  # the thread of a cancelled fault may still be at it
+        with self._removing:  # the thread of a cancelled fault may still be removing it
             if (joiner := self.joiner) is None:
                 return
             members = cycle(self.nodes)
@@ -202,7 +202,7 @@ class Testbed(Cluster):
             shutil.rmtree(joiner.data_dir)
 
     def has_healthy_majority(self, running: set[FaultyNode]) -> bool:
-        """Whether a majority of the voters is `running`, free of faults, and connected by good links."""
+        """Return True if a majority of the voters is `running`, fault-free and well connected."""
         joiner = self.joiner
         voters = [*self.nodes, joiner] if joiner and joiner.votes else self.nodes
         healthy = [node.wire for node in voters if node in running and not node.is_impaired]
@@ -211,7 +211,7 @@ class Testbed(Cluster):
         return any(impaired.isdisjoint(permutations(majority, 2)) for majority in majorities)
 
     def heal(self) -> None:
-        """Undo every fault, and start what is dead."""
+        """Undo every fault, and restart any dead nodes."""
         if self.switch:
             self.switch.set({})
         for node in self:

@@ -1,8 +1,8 @@
-"""Clients that write, read and publish all the while, and remember all they were told.
+"""Clients that continuously write, read and publish, and record every response.
 
-Keys are written and read by all clients, each value once; after some operations a key is left for a new
-one, so that each history stays short enough to be judged. Publishers PUT signed packets under keys of
-their own. A write counts as refused only if the node says that it was not proposed, or nothing was sent.
+All clients share the keys, and each value is written once. A key is retired after some operations, so that
+its history stays short enough to check. Publishers PUT signed packets under their own keys. A write counts as
+failed only if it was never sent, or the node reports that it wasn't proposed.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ HEAD = f"Authorization: Bearer {TOKEN}\r\nAccept: application/octet-stream, */*\
 
 
 class Connections:
-    """A kept connection to each node, for one request at a time, which is sent once.
+    """A persistent connection to each node. Requests are sent one at a time and are never retried.
 
-    A client that quietly sends a request again on a fresh connection (many do, for PUT) makes one operation
-    of the history happen twice.
+    Many HTTP clients silently retry a PUT on a new connection, which would execute one operation in the
+    history twice.
     """
 
     def __init__(self, timeout_s: float = OPERATION_S) -> None:
@@ -41,7 +41,7 @@ class Connections:
         self._streams: dict[NodeProcess, tuple[asyncio.StreamReader, asyncio.StreamWriter]] = {}
 
     async def request(self, node: NodeProcess, method: str, path: str, body: bytes = b"") -> Answer:
-        """Status 0 has the error `not_sent`, or `no_answer` if the request may have had its effect."""
+        """Send a request. Status 0 means `not_sent`, or `no_answer` if the request may have taken effect."""
         head = f"{method} {path} HTTP/1.1\r\nHost: {node.host}\r\n{HEAD}Content-Length: {len(body)}\r\n\r\n"
         try:
             if node not in self._streams:
@@ -69,7 +69,7 @@ class Connections:
 
 
 class Told(NamedTuple):
-    """A good answer, which bears a revision: of the write, or of the state that was read."""
+    """A successful response, with the revision of the write or of the state that was read."""
 
     operation: Operation
     node_id: int
@@ -81,11 +81,11 @@ class Told(NamedTuple):
 
 @dataclass
 class PublishedKey:
-    """What became of the packets under one key."""
+    """The outcomes of the packets published under one key."""
 
     acknowledged: Published | None = None
     open: list[Published] = field(default_factory=list)
-    """Tried since then, outcome unknown."""
+    """Later attempts whose outcome is unknown."""
 
     async def put(self, packet: Published, connections: Connections, node: NodeProcess) -> Answer:
         answer = await connections.request(node, "PUT", packet.path, packet.payload)
@@ -97,12 +97,12 @@ class PublishedKey:
 
 
 class Workload:
-    """The clients and what they know. Use on one event loop."""
+    """The clients and their histories. Use it from a single event loop."""
 
     def __init__(
         self, nodes: list[NodeProcess], seed: float, reads: str = "consistent", pause_s: float = 0.0
     ):
-        """`reads` is the consistency that reads ask for, but for a few that ask the leader."""
+        """`reads` is the consistency level of most reads. A few use leader reads instead."""
         self._nodes, self._rng, self._reads, self._pause_s = nodes, random.Random(seed), reads, pause_s
         self.history = History()
         self.told: list[Told] = []
@@ -120,7 +120,7 @@ class Workload:
         self._tasks = asyncio.gather(*everyone)
 
     async def stop(self) -> None:
-        """Let every client finish what it has begun."""
+        """Let every client finish its current operation."""
         self._stopping = True
         await self._tasks
 
@@ -151,7 +151,7 @@ class Workload:
     async def _ask(
         self, operation: Operation, connections: Connections, node: NodeProcess, *request
     ) -> Answer:
-        """Note the revision, and who leads."""
+        """Send a request, and record the revision and the leader from the response."""
         called_s, reads = time.monotonic(), operation.kind is Kind.READ
         answer = await connections.request(node, *request)
         if leader_id := answer.headers.get("aspen-known-leader"):
@@ -162,7 +162,7 @@ class Workload:
         return answer
 
     async def _operate(self, operation: Operation, connections: Connections, node: NodeProcess) -> bool:
-        """Do it, note what became of it; whether it succeeded."""
+        """Perform an operation, record its outcome, and return True if it succeeded."""
         path, reads = f"/v1/kv/faults-{operation.key}", operation.kind is Kind.READ
         mode = "leader" if operation.mode is ReadMode.LEADER else self._reads
         request = ("GET", f"{path}?consistency={mode}") if reads else ("PUT", path, b"%d" % operation.value)
@@ -177,7 +177,7 @@ class Workload:
         return outcome is Outcome.OK
 
     async def _change_others(self, operation: Operation, connections: Connections, node: NodeProcess) -> bool:
-        """Set or delete several keys at once, which no history is kept of but their revisions."""
+        """Set or delete several keys in one request. Only the revisions of these keys are recorded."""
         rng = self._rng
         keys = [f"other-{key}" for key in rng.sample(range(OTHER_KEYS), 3)]
         value = base64.b64encode(rng.randbytes(rng.choice([0, 10, 3_000]))).decode()
@@ -189,7 +189,7 @@ class Workload:
         return answer.status > 0
 
     async def read_all(self) -> None:
-        """One last read of every key ever used, through each node in turn."""
+        """Read every key that was ever used one last time, through each node in turn."""
         with closing(Connections()) as connections:
             for key, node in zip(self._uses, itertools.cycle(self._nodes)):
                 await self._operate(Operation(0, Kind.READ, key), connections, node)

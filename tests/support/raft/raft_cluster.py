@@ -1,4 +1,4 @@
-"""A cluster in one thread: its network can be cut, its nodes crash, and nothing is left to chance."""
+"""A deterministic, single-threaded Raft cluster whose network can be cut and whose nodes can crash."""
 
 import random
 from collections import deque
@@ -18,7 +18,7 @@ UNBOUNDED = {f"max_{name}": NO_LIMIT for name in BOUNDS}
 
 
 def entries(*terms: int, start: int = 1) -> list[Entry]:
-    """A log by the terms of its entries."""
+    """Build log entries with the given terms."""
     return [Entry(term, index) for index, term in enumerate(terms, start)]
 
 
@@ -43,7 +43,7 @@ def raw_node(node_id: int, storage: MemoryStorage, **settings: Any) -> RawNode:
 
 
 def lone_node(node_id: int = 1, voters: Iterable[int] = (1, 2, 3), **settings: Any) -> RawNode:
-    """One node of a cluster whose other members are the test itself. See `storage_of` for its disk."""
+    """Create a node whose peers are played by the test. `storage_of` returns its disk."""
     stored = {name: settings.pop(name) for name in storage_of.__kwdefaults__ if name in settings}
     return raw_node(node_id, storage_of(voters, **stored), **settings)
 
@@ -53,7 +53,7 @@ def storage(raw: RawNode) -> MemoryStorage:
 
 
 def carry_out(raw: RawNode) -> Ready:
-    """Do at once all that a Ready asks for (synchronous mode)."""
+    """Immediately do all the work in a Ready (synchronous mode)."""
     ready = raw.ready()
     storage(raw).write(ready.hard_state, ready.entries, ready.snapshot)
     for entry in ready.committed_entries:
@@ -64,7 +64,7 @@ def carry_out(raw: RawNode) -> Ready:
 
 
 def take(raw: RawNode) -> list[Message]:
-    """Carry out whatever is ready; return the messages that leave."""
+    """Process any Ready, and return the outgoing messages."""
     sent: list[Message] = []
     while raw.has_ready():
         ready = carry_out(raw)
@@ -73,14 +73,14 @@ def take(raw: RawNode) -> list[Message]:
 
 
 def report(raw: RawNode, work: Message) -> None:
-    """Tell the node that a piece of its storage work is done."""
+    """Report to the node that some storage work is complete."""
     for response in work.responses:
         if response.to == raw.node_id:
             raw.step(response)
 
 
 def make_leader(raw: RawNode) -> None:
-    """Have a lone node elected by everyone."""
+    """Elect the node with the votes of all its peers."""
     raw.campaign()
     for request in take(raw):
         if request.type is MessageType.PRE_VOTE:
@@ -96,14 +96,14 @@ def make_leader(raw: RawNode) -> None:
 
 
 def lone_leader(**settings: Any) -> RawNode:
-    """Node 1. It has sent its first entry, and nobody has answered."""
+    """Return node 1 as a leader that has sent its first entry and received no responses."""
     raw = lone_node(**settings)
     make_leader(raw)
     return raw
 
 
 def hear(raw: RawNode, kind: MessageType, sender: int, **fields: Any) -> None:
-    """Deliver a message, of the node's term unless another is given."""
+    """Deliver a message, by default in the node's current term."""
     raw.step(Message(kind, to=raw.node_id, sender=sender, **{"term": raw.term, **fields}))
 
 
@@ -119,7 +119,7 @@ def tick(raw: RawNode, count: int) -> None:
 
 
 def answer(raw: RawNode, request: Message, kind: MessageType, **fields: Any) -> None:
-    """The addressee of `request` answers it."""
+    """Deliver the recipient's response to `request`."""
     hear(raw, kind, request.to, **fields)
 
 
@@ -148,8 +148,11 @@ class Cluster:
     """Nodes 1..size, and the network between them. `settle` runs until there is nothing left to do."""
 
     def __init__(self, size=3, *, leader=0, learners=(), logs=None, joining=(), **settings: Any) -> None:
-        """`joining` are nodes that exist but belong to no configuration yet. What the others start with
-        is then in the log's first entries, from which the newcomers learn it."""
+        """`joining` lists nodes that exist but aren't in any configuration yet.
+
+        If there are any, the initial configuration is written to the first log entries, from which they learn
+        it.
+        """
         self.settings = settings
         voters = [i for i in range(1, size + 1) if i not in learners]
         self.storages = {node_id: MemoryStorage() for node_id in (*range(1, size + 1), *joining)}
@@ -186,12 +189,12 @@ class Cluster:
         self.down.discard(node_id)
 
     def crash(self, node_id: int) -> None:
-        """What was not on disk is lost, and so is what was on its way from or to the node."""
+        """Crash a node, losing its unwritten state and the messages in flight to and from it."""
         self.down.add(node_id)
         self.network = deque(m for m in self.network if node_id not in (m.to, m.sender))
 
     def restart(self, node_id: int) -> None:
-        # A state machine is durable here, a member's own configuration comes back with it.
+        # The state machine is durable here, and the member's configuration is restored with it.
         conf_state = self.raws[node_id].raft.configuration.conf_state()
         self.crash(node_id)
         self.storages[node_id].set_conf_state(conf_state)
@@ -268,13 +271,13 @@ class Cluster:
                 self.raws[node_id].apply_conf_change(messages.decode_conf_change(entry))
 
     def tick_all(self, count: int = 1) -> None:
-        """Ticks for everyone, with the network running in between."""
+        """Tick every node, delivering messages between ticks."""
         for _ in range(count):
             for node_id in sorted(self.storages.keys() - self.down):
                 self.raws[node_id].tick()
             self.settle()
 
-    # --- usual things -------------------------------------------------------------------------
+    # --- shortcuts ----------------------------------------------------------------------------
 
     def campaign(self, node_id: int) -> None:
         self.raws[node_id].campaign()
@@ -293,7 +296,7 @@ class Cluster:
         self.settle()
 
     def compact(self, node_id: int) -> None:
-        """Take a snapshot of all that is applied, and drop the log before it."""
+        """Snapshot the applied state, and drop the log before it."""
         store, raw = self.storages[node_id], self.raws[node_id]
         index = raw.raft.log.applied
         data = b"".join(entry.data for entry in self.applied[node_id] if entry.kind is EntryKind.NORMAL)
@@ -304,11 +307,11 @@ class Cluster:
         return [i for i, raw in self.raws.items() if raw.role is Role.LEADER and i not in self.down]
 
     def log_of(self, node_id: int) -> list[tuple[int, int]]:
-        """(term, index) of what is on a node's disk."""
+        """Return the (term, index) of each entry on a node's disk."""
         store = self.storages[node_id]
         found = store.entries(store.first_index(), store.last_index() + 1, NO_LIMIT)
         return [(entry.term, entry.index) for entry in found]
 
     def data_of(self, node_id: int) -> list[bytes]:
-        """The commands applied on a node."""
+        """Return the commands that a node has applied."""
         return [e.data for e in self.applied[node_id] if e.kind is EntryKind.NORMAL and e.data]

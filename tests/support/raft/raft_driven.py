@@ -1,4 +1,4 @@
-"""One real `Driver` in a shell that records what it does. The test is its clock, disk and other members."""
+"""A real `Driver` in a shell that records its actions. The test plays the clock, the disk and the peers."""
 
 import random
 from collections.abc import Sequence
@@ -29,14 +29,14 @@ def roster(voters: tuple[int, ...] = (1, 2, 3), learners: tuple[int, ...] = ()) 
 
 
 def outcome(waiter: Future[Any]) -> Any:
-    """The result, the class of the error, or `WAITS`."""
+    """Return a future's result, the class of its error, or `WAITS`."""
     if not waiter.done():
         return WAITS
     return type(waiter.exception()) if waiter.exception() else waiter.result()
 
 
 class Log(dict[str, list[dict[str, Any]]]):
-    """By event, the values of each time that it was logged."""
+    """Records the fields of each log call, grouped by event."""
 
     def info(self, event: str, **values: Any) -> None:
         self.setdefault(event, []).append(values)
@@ -45,7 +45,7 @@ class Log(dict[str, list[dict[str, Any]]]):
 
 
 class Node:
-    """Node 1. Its state machine returns each command as the result, and refuses all that aren't ASCII."""
+    """Node 1. Its state machine echoes each command, and rejects commands that aren't ASCII."""
 
     def __init__(self, members: Roster | None = None, disk: MemoryStorage | None = None) -> None:
         members = members or roster()
@@ -78,7 +78,7 @@ class Node:
     progressed = wake
 
     def send(self, messages: Sequence[Message]) -> None:
-        assert messages, "the network is called for nothing"
+        assert messages, "the network was called with no messages"
         self.outbox += messages
 
     def store(self, job: WriteJob) -> None:
@@ -90,7 +90,7 @@ class Node:
     def refuses(self, command: bytes) -> str | None:
         return None if command.isascii() else "not ASCII"
 
-    # --- what a test does ---------------------------------------------------------------------
+    # --- test actions -------------------------------------------------------------------------
 
     def run(self) -> None:
         self.driver.run()
@@ -98,7 +98,7 @@ class Node:
             self.write()
 
     def write(self) -> None:
-        """The disk does the jobs that it has now."""
+        """Complete the disk jobs that are currently queued."""
         jobs, self.jobs = self.jobs, []
         for job in jobs:
             if isinstance(job, AppendJob):
@@ -126,7 +126,7 @@ class Node:
         self.hears(MessageType.PROP, sender, term=0, entries=entries)
 
     def is_sent(self, *entries: Entry, commit: int = 0) -> None:
-        """Node 2, which leads in term 1, appends these."""
+        """Deliver an append of these entries from node 2, the leader of term 1."""
         last = self.raw.last_index
         entries = tuple(Entry(1, last + n, e.kind, e.data) for n, e in enumerate(entries, 1))
         self.hears(MessageType.APP, 2, index=last, log_term=min(last, 1), entries=entries, commit=commit)
@@ -145,7 +145,7 @@ class Node:
         return waiter
 
     def sent(self, kind: MessageType) -> list[Message]:
-        """The messages of this type since the last call. Those of other types are forgotten."""
+        """Return the messages of this type sent since the last call, and discard the others."""
         messages, self.outbox = self.outbox, []
         return [message for message in messages if message.type is kind]
 
@@ -153,13 +153,13 @@ class Node:
         return [message.to for message in self.sent(kind)]
 
     def commands(self) -> list[bytes | EntryKind]:
-        """What is on disk after the first entry: the command of each entry, or its kind if it is a change."""
+        """Return each stored entry after the first, as its command or, for a change, as its kind."""
         entries = self.disk.entries(2, self.disk.last_index() + 1, 2**20)
         return [entry.kind or entry.data[HEAD_BYTES:] for entry in entries]
 
 
 def follower(members: Roster | None = None) -> Node:
-    """Of node 2 in term 1, with an empty log."""
+    """Return a follower of node 2 in term 1, with an empty log."""
     node = Node(members)
     node.heartbeat(2)
     node.outbox.clear()
@@ -167,7 +167,7 @@ def follower(members: Roster | None = None) -> Node:
 
 
 def leader(members: Roster | None = None) -> Node:
-    """In term 1. All members have its first entry."""
+    """Return a leader in term 1 whose first entry has reached all members."""
     node = Node(members)
     others = [each.node_id for each in node.driver.roster.members[1:]]
     node.driver.campaign_once_applied(0)

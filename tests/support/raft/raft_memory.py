@@ -55,7 +55,7 @@ class MemoryStorage:
     # --- writing ------------------------------------------------------------------------------
 
     def write(self, state: HardState | None, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
-        """What a Ready asks to be stored."""
+        """Store the state from a Ready."""
         self.hard_state = state or self.hard_state
         if snapshot is not None:
             self.apply_snapshot(snapshot)
@@ -82,13 +82,13 @@ class MemoryStorage:
         self._entries = []
 
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes) -> None:
-        """Take `data` as the state at `index`. Raises `LogCompacted` if there is a newer snapshot."""
+        """Record `data` as the state at `index`. Raises `LogCompacted` if there is a newer snapshot."""
         if index <= self._snapshot.metadata.index:
             raise LogCompacted(index)
         self._snapshot = Snapshot(data, SnapshotMetadata(conf_state, index, self.term(index)))
 
     def set_conf_state(self, conf_state: ConfState) -> None:
-        """The configuration to start with."""
+        """Set the initial configuration."""
         old = self._snapshot.metadata
         self._snapshot = Snapshot(self._snapshot.data, SnapshotMetadata(conf_state, old.index, old.term))
 

@@ -1,8 +1,8 @@
-"""The operator of a world whose members have keys: changes go the way they go in production.
+"""The operator for simulations in which members have keys, and changes take the production path.
 
-Any member plans a change (`aspen.raft.core.admission`) and proposes it by its driver, and the leader admits
-or refuses it. What the member is told must be true. Learners lose their logs and are filled again; voters
-lose their disks and are replaced.
+Any member plans a change (`aspen.raft.core.admission`) and proposes it through its driver. The leader accepts
+or rejects it, and the reported outcome must be true. Learners lose their logs and catch up again. Voters lose
+their disks and are replaced.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Change:
-    """A membership change that a member has proposed, and where its driver expects an `asyncio.Future`."""
+    """A proposed membership change. It stands in for the `asyncio.Future` that the driver expects."""
 
     def __init__(self, node: Node, plan: Plan) -> None:
         """Raises `ControlPlaneError` if the member's roster doesn't allow the plan."""
@@ -88,9 +88,9 @@ class Administrator(Operator):
             self.ask(leader if self._random.random() < 0.6 or not up else self._random.choice(up), None)
 
     def ask(self, node: Node, plan: Plan | None) -> Change | None:
-        """None if the plan doesn't fit the membership that the node knows."""
+        """Propose a change. Return None if the plan doesn't fit the node's view of the membership."""
         roster = node.process.driver.roster
-        if roster.version < self._profile.size:  # it has yet to learn who the founders are
+        if roster.version < self._profile.size:  # it hasn't applied all initial members yet
             return None
         try:
             asked = Change(node, plan or self._next_plan(node))
@@ -118,7 +118,7 @@ class Administrator(Operator):
         return pick(plans)
 
     def _can_do_without_one(self, leader: Node) -> bool:
-        """Not while a change may be under way, or is unknown to a member: either may need the voter."""
+        """Check that a voter can be spared. A change that is pending or unknown to a member may need it."""
         world = self._world
         return (
             super()._can_do_without_one(leader)
@@ -130,7 +130,7 @@ class Administrator(Operator):
     # --- a learner loses its log --------------------------------------------------------------
 
     def _take_away(self, learner: Node) -> None:
-        """Its connections break, as the transport tells each member, and what was under way is lost."""
+        """Break the node's connections, notify the other members, and drop the messages in flight."""
         world = self._world
         if learner.up and not any(node.paused for node in world.nodes.values()):
             world.held_down |= {learner.node_id}

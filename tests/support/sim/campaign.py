@@ -1,4 +1,4 @@
-"""Many seeds, one after the other or in several processes, and what came of them."""
+"""Runs many seeds, serially or in several processes, and collects their results."""
 
 import gc
 import multiprocessing
@@ -19,12 +19,12 @@ from tests.support.sim.world import EVENTS, World
 
 RUN: Final = Path(__file__).parents[2] / "sim/run.py"
 TWICE_EVERY: Final = 100
-"""One seed in so many is run twice more, under two hash seeds."""
+"""Every n-th seed is run twice more, under two different Python hash seeds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What came of one seed. `invariant` is empty if all held."""
+    """The result of one seed. `invariant` is empty if no invariant was violated."""
 
     seed: int
     events: int
@@ -32,13 +32,13 @@ class Verdict:
     invariant: str = ""
     detail: str = ""
     seen: dict[str, int] = field(default_factory=dict)
-    """How often what happened, for people who wonder what the seeds cover."""
+    """Event counts by type, which show what the seeds cover."""
 
 
 def run_seed(seed: int, *, mutation: str = "", events: int = EVENTS, trace: bool = False) -> Verdict:
-    """Run one seed to its end. Whatever goes wrong in it is in the verdict."""
+    """Run one seed to completion, recording any failure in the result."""
     collecting = gc.isenabled()
-    gc.disable()  # a world is one big cycle, and short-lived: collect it when it is over
+    gc.disable()  # a world is one short-lived reference cycle, so collect it afterwards
     try:
         with mutated(mutation):
             return _run(World(seed, trace=print if trace else None), events)
@@ -65,12 +65,12 @@ def _run(world: World, events: int) -> Verdict:
 def run_seeds(
     seeds: Sequence[int], *, processes: int = 1, mutation: str = "", events: int = EVENTS
 ) -> Iterator[Verdict]:
-    """The verdicts on `seeds`, in order."""
+    """Run `seeds` and produce their results in order."""
     run = partial(run_seed, mutation=mutation, events=events)
     if processes == 1:
         yield from map(run, seeds)
         return
-    # Spawned, so that nothing of this process is in the workers.
+    # Spawn the workers, so that they inherit no state from this process.
     with multiprocessing.get_context("spawn").Pool(processes) as pool:
         yield from pool.imap(run, seeds, chunksize=4)
 
@@ -83,7 +83,7 @@ def replay_command(seed: int, mutation: str = "", events: int = EVENTS) -> str:
 
 
 def unequal_hashes(seeds: Sequence[int], events: int = EVENTS) -> list[int]:
-    """Run `seeds` under two hash seeds each: those whose runs differ."""
+    """Run each seed under two Python hash seeds, and return the seeds whose runs differ."""
     hashes = [_hashes_under(hash_seed, seeds, events) for hash_seed in ("1", "2")]
     return [seed for seed, one, other in zip(seeds, *hashes, strict=True) if one != other]
 

@@ -1,4 +1,4 @@
-"""Clients: each asks one thing after another of some node, and remembers what it was told."""
+"""Simulated clients. Each sends one request at a time to some node and records the result."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 _SWEEP: Final = 3 * TICK
 OPERATIONS: Final = 2_000
-"""How many operations a history has at most."""
+"""The maximum number of operations in a history."""
 
 
 class Clients:
-    """All clients of a world. Request ids are unique, and so are the values written: they are the ids."""
+    """All clients of a world. Request IDs are unique, and double as the values that are written."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -45,7 +45,7 @@ class Clients:
         self._world.kernel.schedule(delay, self._ask, client)
 
     def _on_sweep(self, _: object, __: object) -> None:
-        """Clients that have waited too long go away: what they asked for may still happen."""
+        """Time out clients that have waited too long. Their operations may still take effect."""
         if not self._active:
             return
         self._world.kernel.schedule(_SWEEP, self._on_sweep)
@@ -55,7 +55,7 @@ class Clients:
                 self._world.answered(operation, Outcome.UNKNOWN, 0)
 
     def ended(self, operation: Operation) -> None:
-        """A client has its answer; it goes on to its next operation."""
+        """Start a client's next operation after it has received a response."""
         self._waiting.pop(operation.client, None)
         if operation.outcome is Outcome.OK:
             swapped = operation.kind is Kind.CAS and operation.swapped
@@ -82,7 +82,7 @@ class Clients:
             self._think(client)
 
     def _pick_node(self, leading: bool = False) -> Node | None:
-        """Any that is up; with `leading`, any that thinks that it leads."""
+        """Pick a running node. With `leading`, pick one that believes it is the leader."""
         nodes = [node for node in self._world.nodes.values() if node.up and (node.leads or not leading)]
         return self._random.choice(nodes) if nodes else None
 

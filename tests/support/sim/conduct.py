@@ -1,4 +1,4 @@
-"""Rules for single steps and messages. A cluster that breaks them may stay safe, but is disturbed or slow."""
+"""Rules for individual steps and messages. Breaking them may be safe, but disrupts or slows the cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _VOTE_REQUESTS: Final = (MessageType.VOTE, MessageType.PRE_VOTE)
 
 
 class Before(NamedTuple):
-    """What a node was like before a step."""
+    """A node's state before a step."""
 
     term: int
     role: Role
@@ -27,9 +27,9 @@ class Before(NamedTuple):
     hears_leader: bool
     hands_over: bool
     match: int
-    """Of the message's sender."""
+    """The match index of the message's sender."""
     probed: frozenset[int]
-    """Who hasn't answered a probe yet."""
+    """The followers that haven't answered a probe yet."""
 
     @classmethod
     def of(cls, raft: RaftState, sender: int) -> Before:
@@ -47,7 +47,7 @@ class Before(NamedTuple):
 
 
 def check_step(profile: Profile, raft: RaftState, message: Message, before: Before) -> None:
-    """Raises `Violation`."""
+    """Raise `Violation` if the step broke a rule."""
 
     def rule(holds: object, name: str) -> None:
         if not holds:

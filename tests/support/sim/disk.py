@@ -1,12 +1,12 @@
-"""What one node has on its disk, at the level of transactions.
+"""A simulated node's disk, modelled at the level of transactions.
 
-Each job of the driver is durable as a whole or not at all. The `Disk` holds what is durable and is at the
-same time what the core reads as its `LogStorage`. Work that is handed over and not reported back is no part
-of it yet: a crash keeps some prefix of that work and loses the rest.
+Each job from the driver becomes durable atomically. `Disk` holds the durable state, and also serves as the
+core's `LogStorage`. It doesn't include work that has been submitted but not yet confirmed. A crash keeps some
+prefix of that work and loses the rest.
 
-Entries that were appended since the node started are also in its memory, up to a number; others
-are read from the disk, and that is where damage shows. Damage is done to the encoding that
-production stores (`aspen.raft.node.log_files`), and found, or not, by its decoder.
+A limited number of the entries appended since the node started are cached in memory. Other entries are read
+from the disk, where they may be corrupt. Corruption is applied to the production encoding
+(`aspen.raft.node.log_files`), so the production decoder has to detect it.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,14 +28,14 @@ CACHED_ENTRIES: Final = 24
 """How many of the newest entries a node has in memory."""
 
 SYNC_INTERVAL: Final = 4 * TICK
-"""After that, the state is synced with the next transaction."""
+"""After this interval, the next transaction syncs the state."""
 
 OnApplied = Callable[[Entry], None]
-"""Told of each applied entry."""
+"""Called for each applied entry."""
 
 
 class DiskError(StorageError):
-    """The disk of `node_id` failed, or gave back something else than was stored."""
+    """The disk of `node_id` failed or returned corrupt data."""
 
     def __init__(self, node_id: int, reason: str) -> None:
         super().__init__(f"node {node_id}: {reason}")
@@ -50,7 +50,7 @@ class Compaction:
 
 
 class Disk:
-    """A node's durable state. `on_applied` is told of every entry as it is applied."""
+    """A node's durable state. `on_applied` is called for every entry that is applied."""
 
     def __init__(self, node_id: int) -> None:
         self.node_id = node_id
@@ -108,7 +108,7 @@ class Disk:
         return limit_bytes(self.log[low - first : high - first], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """The state as it is now: one can be had at any time, once something was applied."""
+        """Return a snapshot of the current state. One is always available once an entry has been applied."""
         if not self.applied:
             raise LogUnavailable(0)
         metadata = SnapshotMetadata(self.conf_state, self.applied, self.applied_term)
@@ -117,7 +117,7 @@ class Disk:
     # --- the writer's side --------------------------------------------------------------------
 
     def commit(self, job: WriteJob | Compaction, on_applied: OnApplied) -> None:
-        """`job` is durable."""
+        """Make `job` durable."""
         if isinstance(job, Compaction):
             self.compact(job.index)
         elif isinstance(job, ApplyJob):
@@ -132,13 +132,13 @@ class Disk:
                 self._synced_commit = self.hard_state.commit
 
     def begin(self, now: int) -> None:
-        """A transaction begins. The state is synced now and then; a power cut undoes what came after that."""
+        """Begin a transaction. The state is synced occasionally, and a power cut undoes later changes."""
         if self._undone is None or now >= self._next_sync:
             self._undone = (copy(self.machine), self.applied, self.applied_term, self.conf_state)
             self._next_sync = now + SYNC_INTERVAL
 
     def undo(self) -> bool:
-        """The power was cut. Whether that has undone anything: the log has it all, to be applied again."""
+        """Simulate a power cut, and return True if it undid any changes. The log can replay all of them."""
         if self._undone is None or self._undone[1] == self.applied:
             return False
         self.machine, self.applied, self.applied_term, self.conf_state = self._undone
@@ -196,7 +196,7 @@ class Disk:
     # --- faults -------------------------------------------------------------------------------
 
     def restart(self) -> None:
-        """The node starts again: nothing is in its memory. Raises `DiskError` if it can't be trusted."""
+        """Clear the memory cache for a restart. Raises `DiskError` if the stored data is corrupt."""
         self._cached_from = self.last_index() + 1
         hard_state = self.hard_state
         if not self.applied <= hard_state.commit <= self.last_index():
@@ -216,16 +216,16 @@ class Disk:
         self._damaged[index] = bytes(stored)
 
     def repair(self) -> None:
-        """It was the cable: what is on the disk is what was written."""
+        """Undo all corruption, as if it had been caused by a faulty cable."""
         self._damaged = {}
 
     def _read(self, low: int, high: int) -> None:
-        """Read [low, high): what is not in memory comes from the disk. Raises `DiskError`."""
+        """Read [low, high), from the disk where it isn't cached. Raises `DiskError`."""
         for index in range(low, min(high, self._cached_from)):
             if (stored := self._damaged.get(index)) is not None:
                 try:
                     found = production.decode_entry(index, stored)
                 except StorageError as error:
                     raise DiskError(self.node_id, str(error)) from None
-                # Nobody noticed.
+                # The corruption went undetected.
                 self.log[index - self.before[0] - 1] = found

@@ -1,12 +1,12 @@
-"""The second part of a run: troubles end one after the other, and the cluster must recover.
+"""The recovery phase of a run: the faults end step by step, and the cluster must recover.
 
-1. A minority of the voters is down: the others must serve.
-2. Everyone is up: all must converge within a bounded time, serve, and have lost nothing.
-3. A single link, or all links of one node, fail in one direction: the others must go on serving
+1. A minority of the voters is down. The others must serve requests.
+2. All nodes are up. They must converge in bounded time, serve requests, and have lost nothing.
+3. One link, or every link of one node, fails in one direction. The other nodes must keep serving
    (Cloudflare, 2020).
-4. That is healed: all must converge again, and then come to rest (`rest`).
+4. The links are healed. All nodes must converge again, and then pass the steady-state checks in `rest`.
 
-What clients were told, from the first event to the last, must be linearizable.
+The client history of the whole run must be linearizable.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 _TIMEOUTS: Final = 100
 _PATIENCES: Final = 10
-"""Each of the parts may take so many election timeouts."""
+"""The number of election timeouts that each step may take."""
 
 _PROBE_INTERVAL: Final = 2 * TICK
 
 
 class Ending:
-    """Runs the second part for one world. `run` raises `Violation`."""
+    """Runs the recovery phase for one world. `run` raises `Violation`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -70,13 +70,13 @@ class Ending:
             raise Violation("clients' histories are linearizable", problem)
 
     def _within(self, invariant: str, finished: Callable[[], bool], detail: Callable[[], str]) -> None:
-        """Go on until `finished`; a violation if that takes too long."""
+        """Run until `finished` is true, and raise a violation if that takes too long."""
         patience = _TIMEOUTS * self._world.profile.election_units
         applied = -1
         for _ in range(_PATIENCES):
             if self._world.run_until(finished, patience):
                 return
-            # A backlog of a thousand entries, one a message and one a sync, takes its time.
+            # Allow for a backlog of a thousand entries, at one entry per message and per sync.
             before, applied = applied, sum(node.applied for node in self._world.nodes.values())
             if applied <= before:
                 break
@@ -85,7 +85,7 @@ class Ending:
     # --- probes -------------------------------------------------------------------------------
 
     def _on_probe(self, _: object, __: object) -> None:
-        """Have a write under way at each member (that takes writes) until one succeeds there."""
+        """Keep a write in flight at each member that accepts writes, until one succeeds there."""
         world = self._world
         if not self._probing:
             return
@@ -104,7 +104,7 @@ class Ending:
         return any(probe.outcome is Outcome.OK for probe in self._probes.values())
 
     def _served_everywhere(self) -> bool:
-        """Whether every member has had a write succeed, or the leader if only it takes any."""
+        """Return True if a write has succeeded at every member that accepts writes."""
         nodes = self._world.members_up()
         if not self._world.profile.forwarding:
             nodes = [node for node in nodes if node.leads]
@@ -114,10 +114,10 @@ class Ending:
     # --- a quorum -----------------------------------------------------------------------------
 
     def _minority(self) -> list[int]:
-        """Voters that the others can do without.
+        """Choose voters that the others can do without.
 
-        None while anyone has still to learn who the voters are: elections go by what each member
-        has applied, and one that lags may need the votes of members who are so no longer.
+        No voter can be spared until every member knows the current voters. Elections use the configuration
+        that each member has applied, so a lagging member may need the votes of former members.
         """
         world = self._world
         confs = world.invariants.confs
@@ -140,7 +140,7 @@ class Ending:
         try:
             self._within("a quorum is enough", self._served, lambda: f"{down} are down; {self._describe()}")
         except Violation:
-            # A late change of the configuration may have made them indispensable.
+            # A late configuration change may have made these voters indispensable.
             if world.conf_state() == before:
                 raise
         world.held_down = frozenset()

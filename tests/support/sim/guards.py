@@ -1,16 +1,17 @@
-"""Mutations that are generated from the source of `aspen/raft/core`: each takes one condition away.
+"""Mutations generated from the source of `aspen/raft/core`. Each one disables a single condition.
 
-| in the source | mutations |
+| Source construct | Mutations |
 |---|---|
-| the condition of an `if`, of a conditional expression or of a filter | it is always true; always false |
-| any other comparison | the same |
-| the condition of a `while` | it is always false |
-| the condition of an `invariant` | it is always true |
-| each part of an `and`; of an `or` | it is always true; always false |
-| `min` or `max` of two values | it is always the first; always the second |
+| the condition of an `if`, a conditional expression or a filter | always true, always false |
+| any other comparison | always true, always false |
+| the condition of a `while` | always false |
+| the condition of an `invariant` | always true |
+| each operand of an `and` | always true |
+| each operand of an `or` | always false |
+| `min` or `max` of two values | always the first, always the second |
 
-A condition is still evaluated, so what it does besides deciding goes on. A mutation replaces the code of the
-function that has it. Nothing undoes that: it is for a process that ends afterwards.
+The condition is still evaluated, so its side effects remain. A mutation permanently replaces the code of the
+enclosing function, so apply it only in a short-lived process.
 """
 
 import ast
@@ -31,15 +32,15 @@ CORE: Final = Path(aspen.raft.core.__file__).parent
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """One mutation. Its name has no line number, so that it lasts while other code changes."""
+    """One mutation. Its name contains no line number, so it survives changes to other code."""
 
     module: str
     name: str
     line: int
     place: int
-    """Which expression of the module, in the order of `_parse`."""
+    """The index of the expression in its module, in the order of `_parse`."""
     becomes: bool | int
-    """What the condition always is; for `min` and `max`, the position of the value that stays."""
+    """The condition's fixed value or, for `min` and `max`, the position of the argument that is kept."""
 
     def put_in(self) -> None:
         def wrong(node: ast.expr) -> ast.expr:
@@ -66,8 +67,10 @@ def guards() -> list[Guard]:
 
 
 def watch(modules: Sequence[str]) -> Counter[tuple[str, int, bool | int]]:
-    """From now on, count how often each guard's mutation would change a value: by module, place, and what it
-    becomes. A check that changes none can't find it."""
+    """Start counting how often each mutation would change a value, by module, position and replacement.
+
+    A check in which a mutation changes no value can't detect that mutation.
+    """
     changed: Counter[tuple[str, int, bool | int]] = Counter()
 
     def condition(module: str, place: int, value: object) -> object:
@@ -99,13 +102,13 @@ _BOTH: Final = (True, False)
 
 @cache
 def _parse(module: str) -> list[tuple[ast.stmt, str, ast.expr, _Changes]]:
-    """The module's expressions, each with the class or function that has it."""
+    """Return the module's expressions, each with its enclosing class or function."""
     tree = ast.parse((CORE / f"{module}.py").read_text())
     return [(top, *each) for top in tree.body for each in _expressions(ast.Module([top], []))]
 
 
 def _expressions(node: ast.AST, scope: str = "") -> Iterator[tuple[str, ast.expr, _Changes]]:
-    """Each expression of a function that is mutated, with the function's name and what it becomes."""
+    """Find each mutable expression of a function, with the function's name and the replacement."""
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.ClassDef):
             yield from _expressions(child, f"{child.name}.")
@@ -138,7 +141,7 @@ def _changes(node: ast.AST, parent: ast.AST) -> _Changes:
         or (isinstance(node, ast.Compare) and not isinstance(parent, ast.UnaryOp))
     ):
         changes = _BOTH
-    if isinstance(node, ast.BoolOp):  # the mutations of its parts are the smaller ones
+    if isinstance(node, ast.BoolOp):  # mutating its operands is more precise
         return tuple(each for each in changes if each is not isinstance(node.op, ast.And))
     return changes
 
@@ -155,7 +158,7 @@ def _pick(values: list[ast.expr], position: int) -> ast.expr:
 
 
 def _rewrite(module: str, changes: dict[int, Callable[[Any], ast.expr]]) -> None:
-    """Give the module's functions the code in which the expressions at these places are changed."""
+    """Recompile the module's functions with the expressions at the given positions replaced."""
     by_node = {_parse(module)[place][2]: change for place, change in changes.items()}
     tree = ast.Module(list({_parse(module)[place][0]: None for place in changes}), [])
 
@@ -181,7 +184,7 @@ def _codes(code: CodeType) -> Iterator[CodeType]:
 
 @cache
 def functions() -> dict[str, list[FunctionType]]:
-    """Those of each file of the core. Raises `LookupError` if the core is compiled."""
+    """Return the functions in each file of the core. Raises `LookupError` if the core is compiled."""
     found: dict[str, list[FunctionType]] = {str(path): [] for path in CORE.glob("*.py")}
     for path in CORE.glob("[a-z]*.py"):
         if importlib.import_module(f"aspen.raft.core.{path.stem}").__file__ != str(path):

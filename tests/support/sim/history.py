@@ -1,11 +1,11 @@
-"""What clients asked and what they were told: the only thing that linearizability is judged by."""
+"""The history of client requests and responses, which is the linearizability checker's only input."""
 
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum
 from typing import Final
 
 OPEN_END: Final = 2**62
-"""When an operation ends whose outcome nobody knows: never, so it may happen at any time."""
+"""The end time of an operation with an unknown outcome, which may take effect at any later time."""
 
 
 class Kind(Enum):
@@ -15,7 +15,7 @@ class Kind(Enum):
 
 
 class ReadMode(Enum):
-    """How a read makes sure that it isn't stale."""
+    """How a read avoids returning stale data."""
 
     READ_INDEX = "read_index"  # through any node; by a round of heartbeats or by lease, as configured
     LEADER = "leader"  # only on the leader, by its lease
@@ -30,7 +30,7 @@ class Outcome(Enum):
 
 @dataclass(slots=True, eq=False)
 class Operation:
-    """One call of one client on one key. Values are unique; 0 is what a key holds at first."""
+    """One client call on one key. Written values are unique, and every key starts at 0."""
 
     client: int
     kind: Kind
@@ -42,13 +42,13 @@ class Operation:
     mode: ReadMode = ReadMode.READ_INDEX
     outcome: Outcome = Outcome.PENDING
     found: int = 0
-    """What the key held: a read's answer, and what a compare-and-swap compared with."""
+    """The value observed: a read's result, or the value that a compare-and-swap compared against."""
     called: int = 0
     ended: int = OPEN_END
 
     @property
     def swapped(self) -> bool:
-        """Whether a compare-and-swap that ended well found what it expected."""
+        """True if a completed compare-and-swap found the expected value."""
         return self.found == self.expected
 
     def __repr__(self) -> str:
@@ -74,7 +74,7 @@ class History:
         self.operations.append(operation)
 
     def end(self, operation: Operation, outcome: Outcome, found: int) -> None:
-        """The client is told. An operation of unknown outcome never ends."""
+        """Record the response to an operation. An operation with an unknown outcome never ends."""
         self._moment += 1
         operation.outcome = outcome
         operation.found = found

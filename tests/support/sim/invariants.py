@@ -1,17 +1,17 @@
-"""What must hold after every event, checked as things change rather than by looking at everything.
+"""The invariants that must hold after every event, checked incrementally.
 
-The checks know what no node knows: every leader that ever was, every entry that was ever written
-and the one log that was ever committed. From that, each safety property of figure 3 of the Raft
-paper comes down to a look at what has just changed:
+The checker has a global view: every past leader, every entry ever written, and the committed log. With that
+view, each safety property in figure 3 of the Raft paper only requires checking the latest change:
 
-- *Election safety*: one leader a term, and no second vote in a term.
-- *Log matching*: (index, term) names one entry with one entry before it, so it is enough to
-  compare each entry, as it is written, with the first of that name.
-- *Leader completeness*: a new leader has the last committed entry; by log matching, all of them.
-- *State machine safety*: what is committed or applied at an index is what was so first.
+- *Election safety*: each term has at most one leader, and a node votes at most once per term.
+- *Log matching*: (index, term) identifies one entry and its predecessor, so it is enough to compare each
+  written entry with the first one seen for that pair.
+- *Leader completeness*: a new leader has the last committed entry, and by log matching all earlier ones.
+- *State machine safety*: the entry committed or applied at an index never changes.
 
-And of this implementation: promises only of what is on disk, commits on a quorum of disks, one
-change of the configuration at a time, limits kept, nothing forgotten or undone by a restart.
+Further invariants are specific to this implementation. Nodes acknowledge only durable state, a commit needs a
+quorum of disks, configuration changes happen one at a time, limits are respected, and a restart loses
+nothing.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from tests.support.sim.node import Node
 
 PROMISES: Final = frozenset({MessageType.VOTE_RESP, MessageType.APP_RESP})
-"""What may be said only once what it says is on disk."""
+"""Message types that may be sent only after the state that they report is durable."""
 
 _NO_ENTRY: Final = Entry()
 
 
 class Invariants:
-    """Everything that ever held, and the checks against it."""
+    """The global record of a run, and the checks against it."""
 
     def __init__(self, founders: int) -> None:
         self.leaders: dict[int, int] = {}
@@ -52,7 +52,7 @@ class Invariants:
         self.founded = founders
         """Up to this index, entries say one by one who the founders are: the first of them knows at once."""
         self.refused: set[int] = set()
-        """Request ids of writes that clients were told never happen."""
+        """The request IDs of writes that were reported to clients as definitely failed."""
         self.request_index: dict[int, int] = {}
         """Request id → where it was committed."""
         self._last_leader: Node | None = None
@@ -86,7 +86,7 @@ class Invariants:
         inherited = raft.log.slice(raft.log.applied + 1, raft.log.last_index + 1, 1 << 40)
         node.inherited_bytes = sum([len(entry.data) for entry in inherited])
         self._check_election(node)
-        # It may have been elected unnoticed by those who have gone on since.
+        # It may have been elected without the knowledge of nodes that have since moved on.
         last = len(self.committed) - 1
         while last > self.founded and self._commit_terms[last] >= term:
             last -= 1
@@ -117,7 +117,7 @@ class Invariants:
     # --- the log ------------------------------------------------------------------------------
 
     def appended(self, node: Node, entries: tuple[Entry, ...]) -> None:
-        """`node` writes these to its disk."""
+        """Check the entries that `node` writes to its disk."""
         known = self._entries
         first = entries[0]
         try:
@@ -149,7 +149,7 @@ class Invariants:
             raise Violation("log matching", detail)
 
     def _conf_change_appended(self, node: Node, entry: Entry) -> None:
-        """A leader takes no change of the configuration while another is not committed."""
+        """Check that a leader accepts no configuration change while another is uncommitted."""
         raft = node.raft
         if raft.role is not Role.LEADER or entry.term != raft.term:
             return
@@ -160,7 +160,7 @@ class Invariants:
                 raise Violation("one configuration change at a time", detail)
 
     def restarted(self, node: Node) -> None:
-        """What `node` finds on its disk must be what it ever was or was told to be."""
+        """Check that the state on `node`'s disk is consistent with its past."""
         disk = node.disk
         hard_state = disk.hard_state
         if hard_state.term < node.durable_term or hard_state.commit < node.durable_commit:
@@ -185,7 +185,7 @@ class Invariants:
         log = raft.log
         new, old = log.committed, node.seen_commit
         if len(raft.progress) == 1:
-            # A lone member commits what its disk is yet to write, and applies it after that.
+            # A single member commits entries before its disk has written them, and applies them afterwards.
             new = max(old, min(new, node.disk.last_index()))
         if new < old:
             raise Violation("commits never go back", f"node {node.node_id}: from {old} to {new}")
@@ -203,7 +203,7 @@ class Invariants:
             self._committed_first(node, known + 1, new)
 
     def _committed_first(self, node: Node, low: int, high: int) -> None:
-        """`node` is the first to commit [low, high]."""
+        """Check [low, high], which `node` is the first to commit."""
         raft = node.raft
         if high > self.founded:
             self._check_quorum(node, high)
@@ -240,12 +240,12 @@ class Invariants:
                 raise Violation("a commit is on a quorum of disks", detail)
 
     def acknowledged(self, request_id: int) -> None:
-        """A client was told that its write happened."""
+        """Check a write that was acknowledged to a client."""
         if request_id not in self.request_index:
             raise Violation("only committed writes are acknowledged", f"request {request_id}")
 
     def write_refused(self, request_id: int) -> None:
-        """A client was told that its write never happens."""
+        """Check a write that was reported to a client as definitely failed."""
         self.refused.add(request_id)
         if request_id in self.request_index:
             raise Violation("a refused write never happens", f"request {request_id} was committed")
@@ -283,7 +283,7 @@ class Invariants:
             raise Violation("equal states", detail)
 
     def restored(self, node: Node, metadata: SnapshotMetadata) -> None:
-        """`node` has just taken on a snapshot, and will install it."""
+        """`node` has just accepted a snapshot, and will install it."""
         expected = self.conf_at(metadata.index)
         for found in (metadata.conf_state, node.raft.configuration.conf_state()):
             if found != expected:
@@ -297,7 +297,7 @@ class Invariants:
         return self.confs[position - 1][1] if position else ConfState()
 
     def conf_applied(self, node: Node, index: int, conf_state: ConfState) -> None:
-        """`node` switches to the configuration that the entry at `index` makes."""
+        """`node` switches to the configuration that results from the entry at `index`."""
         if index < self.founded:
             return
         if not self.confs or index > self.confs[-1][0]:
@@ -311,7 +311,7 @@ class Invariants:
             raise Violation("a removed leader steps down", f"node {node.node_id} leads in term {raft.term}")
 
     def roster_applied(self, node: Node, index: int, roster: Roster) -> None:
-        """The roster has the key of each member of the configuration, and knows who was removed."""
+        """Check that the roster has every member's key and lists the removed members."""
         conf = roster.conf_state
         members = {*conf.voters, *conf.learners, *conf.voters_outgoing, *conf.learners_next}
         former = {each.node_id for at, past in self.rosters.items() if at < index for each in past.members}
@@ -332,7 +332,7 @@ class Invariants:
     # --- messages and limits ------------------------------------------------------------------
 
     def promised(self, node: Node, message: Message) -> None:
-        """`node` sends a message that promises something durable."""
+        """Check a message in which `node` vouches for durable state."""
         if message.reject:
             return
         durable = node.disk.hard_state
@@ -348,15 +348,15 @@ class Invariants:
                 detail = f"node {node.node_id} votes for {voted} and {message.to} in term {message.term}"
                 raise Violation("one vote a term", detail)
         elif message.index > node.disk.last_index() and node.disk.last_term() <= message.term:
-            # (What a later leader has overwritten before it got to the disk is nobody's loss: that
-            # leader lacks it, so it can't be committed any more, whoever still counts it.)
+            # It is harmless if a later leader overwrote the entry before it reached the disk. That leader
+            # lacks the entry, so it can no longer be committed.
             detail = (
                 f"node {node.node_id} confirms {message.index}, its disk ends at {node.disk.last_index()}"
             )
             raise Violation("no response precedes its persist", detail)
 
     def limits(self, node: Node) -> None:
-        """A leader keeps to its windows and to the limit on uncommitted entries."""
+        """Check that a leader respects its windows and the limit on uncommitted entries."""
         profile = node.world.profile
         raft = node.raft
         for node_id, progress in raft.progress.items():
@@ -366,14 +366,14 @@ class Invariants:
                 raise Violation("match < next", f"{progress.match}, {progress.next} for {node_id}")
 
     def uncommitted(self, node: Node) -> None:
-        """`node` leads and has just taken a proposal."""
+        """Check the uncommitted size after the leader `node` has accepted a proposal."""
         raft = node.raft
         low = max(len(self.committed), raft.log.first_index)
         entries = raft.log.slice(low, raft.log.last_index + 1, 1 << 40)
         sizes = [len(entry.data) for entry in entries if entry.term == raft.term]
         taken, before = sum(sizes[-node.batch_size :]), sum(sizes[: -node.batch_size])
-        # What it found uncommitted when it was elected is taken off its count as it is applied. A
-        # proposal that finds nothing pending, as it thinks, may be of any size.
+        # Uncommitted entries that the leader inherited are subtracted from its count as they are applied.
+        # When the count is zero, it accepts a proposal of any size.
         uncounted = node.inherited_bytes
         limit = node.world.profile.max_uncommitted_bytes + uncounted
         if taken and before > uncounted and before + taken > limit:

@@ -1,12 +1,12 @@
-"""Time, order and chance: all that happens in a simulated world happens here, one event at a time.
+"""The simulator's discrete-event kernel, which owns time, event order and randomness.
 
-Events are kept in one heap by (time, sequence number), so that equal times keep the order in
-which they were scheduled. Time is a number of units, `TICK` of them to a tick of a Raft clock
-that is right. Every source of chance is a substream of the seed, named by what it decides: a
-change to how the network draws its delays doesn't change what the clients ask.
+Events are kept in a heap ordered by (time, sequence number), so simultaneous events run in the order in which
+they were scheduled. Time is measured in units, with `TICK` units per tick of an accurate Raft clock. Each
+source of randomness is a named substream of the seed. Changing how the network draws its delays therefore
+doesn't change the clients' requests.
 
-Nothing here, or anywhere in this package, looks at a wall clock, at `hash()` of a string or at
-the order of a set: a seed and the code determine the run, and `trace_hash` says so.
+Nothing in this package depends on the wall clock, the `hash()` of a string or the order of a set. The seed
+and the code determine the run, which `trace_hash` verifies.
 """
 
 import random
@@ -15,9 +15,9 @@ from heapq import heappop, heappush
 from typing import Any, Final
 
 TICK: Final = 1_000
-"""Units of time to a tick."""
+"""The number of time units per tick."""
 TICK_S: Final = 0.125
-"""How long a tick takes by the clock of the node that has it: a fraction that floats have exactly."""
+"""The length of a tick on a node's own clock. It is exactly representable as a float."""
 
 _HASH_MASK: Final = 2**64 - 1
 _HASH_PRIME: Final = 1_099_511_628_211
@@ -26,7 +26,7 @@ Handler = Callable[[Any, Any], None]
 
 
 class Violation(Exception):
-    """Something that must never happen has happened. `invariant` is its name, for people to look up."""
+    """An invariant was violated. `invariant` is its name."""
 
     def __init__(self, invariant: str, detail: str) -> None:
         super().__init__(f"{invariant}: {detail}")
@@ -47,11 +47,11 @@ class Kernel:
         self._heap: list[tuple[int, int, Handler, Any, Any]] = []
 
     def stream(self, name: str) -> random.Random:
-        """The substream of randomness with this name."""
+        """Return the random substream with this name."""
         return random.Random(f"{self._seed}/{name}")
 
     def schedule(self, delay: int, handler: Handler, first: Any = None, second: Any = None) -> None:
-        """Have `handler(first, second)` called in `delay` units of time."""
+        """Call `handler(first, second)` after `delay` time units."""
         self._sequence = sequence = self._sequence + 1
         heappush(self._heap, (self.now + delay, sequence, handler, first, second))
 
@@ -60,10 +60,9 @@ class Kernel:
         self._heap[:] = sorted(event for event in self._heap if not unwanted(event[3]))
 
     def run(self, until_event: int, until_time: int, finished: Callable[[], bool] | None = None) -> None:
-        """Let events happen until one of the limits is reached, or `finished` says so.
+        """Run events until a limit is reached or `finished` returns true.
 
-        An exception leaves the kernel as it was after the event that raised it: `run` may be
-        called again.
+        If an event raises an exception, the kernel remains usable and `run` may be called again.
         """
         heap = self._heap
         while heap and self.events < until_event and heap[0][0] <= until_time:
@@ -76,5 +75,5 @@ class Kernel:
                 return
 
     def note(self, value: int) -> None:
-        """Make something that was decided part of the trace."""
+        """Add a decision to the trace."""
         self.trace_hash = (self.trace_hash * _HASH_PRIME ^ value) & _HASH_MASK

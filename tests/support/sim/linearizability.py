@@ -1,20 +1,19 @@
-"""Whether what clients were told could have come from one copy of each key, served one at a time.
+"""A linearizability checker for histories of operations on registers.
 
-Each operation must seem to happen at one moment between its call and its end (Herlihy and Wing,
-1990). The search is Wing and Gong's, with Lowe's memory of configurations seen before: an
-operation that could be next is taken out of the history; when an operation ends that was not
-taken out, the last choice was wrong. Keys are independent of each other (locality), so each is
-searched alone.
+Each operation must appear to take effect at one instant between its call and its return (Herlihy and Wing,
+1990). The search is Wing and Gong's, with Lowe's cache of visited configurations. It removes an operation
+that could come next from the history, and backtracks on reaching the return of an operation that wasn't
+removed. Keys are independent (locality), so each is checked separately.
 
-Every value is written once, which leaves little to choose:
+Every value is written only once, which prunes most choices:
 
-- An operation that only looks, and sees what it found, is taken at once: that can't be wrong.
-- A value can't be overwritten while someone is still to find it: it will never come back.
-- A write whose value nobody found may be taken right before any other write, unnoticed.
-- An operation of unknown outcome never ends: it may take effect at any later time, or never. If
-  nobody found its value, leaving it out changes nothing for the others.
+- A read-only operation that observed the current value can always be linearized immediately.
+- A value can't be overwritten while an operation has yet to observe it, because it never comes back.
+- A write whose value was never observed can be linearized just before any other write.
+- An operation with an unknown outcome never returns. It may take effect at any later time, or never. If its
+  value was never observed, it can be omitted.
 
-A search that takes too long is not a pass: it is reported like a violation.
+A search that takes too long is reported as a violation, not as a pass.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from typing import Final
 from tests.support.sim.history import OPEN_END, History, Kind, Operation, Outcome
 
 MOST_STEPS: Final = 1_000_000
-"""Per key; ordinary histories need a few for each operation."""
+"""The search limit per key. Ordinary histories need a few steps per operation."""
 
 
 class _Entry:
-    """The call or the end of an operation, in a list doubly linked by time."""
+    """An operation's call or return, in a doubly linked list ordered by time."""
 
     __slots__ = ("bit", "end", "next", "operation", "previous")
 
@@ -48,13 +47,13 @@ class _Entry:
         self.previous.next = other.previous = self
 
     def lift(self) -> None:
-        """Take the call and its end out of the list."""
+        """Unlink the call and its return from the list."""
         for entry in (self, self.end):
             entry.previous.next = entry.next
             entry.next.previous = entry.previous
 
     def put_back(self) -> None:
-        """Undo `lift`; in the opposite order of lifting only."""
+        """Undo `lift`. Entries must be restored in reverse order."""
         for entry in (self.end, self):
             entry.previous.next = entry
             entry.next.previous = entry
@@ -62,17 +61,17 @@ class _Entry:
 
 @dataclass(slots=True)
 class _Move:
-    """One choice and all that followed from it at once, to be undone together."""
+    """One choice and the steps that it forced, which are undone together."""
 
     value: int
     taken: int
     resume: _Entry | None
-    """Where to look for another choice if this one was wrong; `None` if there was none."""
+    """Where to resume the search after backtracking, or None if there is no alternative."""
     lifted: list[_Entry] = field(default_factory=list)
 
 
 def check_history(history: History) -> str | None:
-    """`None` if the history is linearizable, else what is wrong."""
+    """Return None if the history is linearizable, or else a description of the violation."""
     by_key: dict[int, list[Operation]] = {}
     for operation in history.operations:
         by_key.setdefault(operation.key, []).append(operation)
@@ -83,7 +82,7 @@ def check_history(history: History) -> str | None:
 
 
 def check_key(operations: Sequence[Operation], most_steps: int = MOST_STEPS) -> str | None:
-    """`None` if these operations on one key, in the order of their calls, are linearizable.
+    """Return None if the operations on one key, given in call order, are linearizable.
 
     Raises `ValueError` if a value is written twice.
     """
@@ -107,7 +106,7 @@ class _Search:
         self._seen: set[tuple[int, int]] = set()
 
     def _is_relevant(self, operation: Operation) -> bool:
-        """Leave out what did not happen, and what may have happened without anyone's noticing."""
+        """Return False for an operation that failed, or that may have happened but was never observed."""
         if operation.outcome is Outcome.OK:
             return True
         may_have_written = operation.outcome is not Outcome.REFUSED and operation.kind is not Kind.READ
@@ -119,7 +118,7 @@ class _Search:
         deepest, stuck = -1, None
         entry: _Entry | None = head.next
         for _ in range(most_steps):
-            if entry is None:  # nothing else to choose here
+            if entry is None:  # no choices are left here
                 entry = self._undo()
                 continue
             if entry is head:
@@ -128,7 +127,7 @@ class _Search:
             if entry.end is not None:
                 entry = head.next if self._choose(entry, operation) else entry.next
             elif operation.ended == OPEN_END:
-                return None  # all that ended has been taken
+                return None  # every completed operation is linearized
             elif self._is_unnoticed(operation) and self._take_unnoticed(operation):
                 entry = head.next
             else:
@@ -143,7 +142,7 @@ class _Search:
         return operation.kind is Kind.WRITE and operation.value not in self._found
 
     def _choose(self, entry: _Entry, operation: Operation) -> bool:
-        """Have the operation called at `entry` change the value next, if it can."""
+        """Try to linearize the operation called at `entry` as the next write."""
         value = self._value
         left = self._to_be_found[value]
         if operation.kind is Kind.WRITE:
@@ -162,7 +161,7 @@ class _Search:
         return self._made(move, operation.value)
 
     def _take_unnoticed(self, operation: Operation) -> bool:
-        """A write that nobody noticed ends: it can be put off no longer."""
+        """Linearize an unobserved write that is returning and so can't be deferred any longer."""
         if self._to_be_found[self._value]:
             return False
         move = _Move(self._value, self._taken, None)
@@ -207,11 +206,11 @@ class _Search:
             self._to_be_found[operation.found] -= 1
 
     def _settle(self, move: _Move) -> None:
-        """Take all that can be under way now, changes nothing and found what is there."""
+        """Linearize every concurrent read-only operation that observed the current value."""
         self._lift_all(move, lambda each: each.found == self._value and _only_looks(each))
 
     def _lift_all(self, move: _Move, is_wanted: Callable[[Operation], bool]) -> None:
-        """Of the operations that can be under way now."""
+        """Lift the matching operations among those that can be in progress now."""
         entry = self._head.next
         while entry.end is not None:
             if is_wanted(entry.operation):
@@ -221,7 +220,7 @@ class _Search:
 
 
 def _noticed(operations: Sequence[Operation], found: set[int]) -> set[int]:
-    """The values that were found, or that a swap of unknown outcome must have found if it happened."""
+    """Return the observed values, including those that a swap with an unknown outcome would have seen."""
     unanswered = (Outcome.UNKNOWN, Outcome.PENDING)
     open_swaps = [each for each in operations if each.kind is Kind.CAS and each.outcome in unanswered]
     while more := {swap.expected for swap in open_swaps if swap.value in found} - found:
@@ -239,7 +238,7 @@ def _has_found(operation: Operation) -> bool:
 
 
 def _linked(operations: Sequence[Operation]) -> _Entry:
-    """The calls and ends by time, after a head that is also the list's end."""
+    """Link the calls and returns by time into a circular list with a sentinel head."""
     head = _Entry(None, 0, None)
     entries: list[tuple[int, int, _Entry]] = []
     for number, operation in enumerate(operations):

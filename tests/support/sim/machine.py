@@ -1,8 +1,8 @@
-"""The replicated state machine of the simulated cluster: a few registers, and two hashes of them.
+"""The simulated cluster's state machine: a few registers, and two hashes of them.
 
-A command is a write or a compare-and-swap of one register, and bears a request id that is used
-once in a whole run, so that every value written is unique. `digest` covers what was applied, in
-order; `sum` covers what the registers hold now. Equal applied index must mean equal both.
+A command is a write or a compare-and-swap on one register. It carries a request ID that is unique within the
+run, so every written value is unique. `digest` covers the sequence of applied commands, and `sum` covers the
+current register values. Nodes at the same applied index must agree on both.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ _IMAGE: Final = msgspec.msgpack.Decoder(Image)
 
 
 def encode_command(request_id: int, kind: int, key: int, value: int, expected: int, padding: int) -> bytes:
-    """`padding` bytes more make it larger, for limits that count bytes."""
+    """Encode a command, with `padding` extra bytes to exercise size limits."""
     return _COMMAND.pack(request_id, kind, key, value, expected) + bytes(padding)
 
 
 def request_id_of(data: bytes) -> int:
-    """Of the command in a normal entry's data; 0 if it has a marker, or nothing."""
+    """Return the request ID in a normal entry's data, or 0 if the data is a marker or empty."""
     if not data or data.startswith(MARKER, HEAD_BYTES):
         return 0
     request_id: int = _COMMAND.unpack_from(data, HEAD_BYTES)[0]
@@ -66,7 +66,7 @@ class Machine:
         return Machine(dict(self.registers), self.digest, self.sum)
 
     def apply(self, command: bytes) -> int:
-        """Apply one command; the value found before."""
+        """Apply one command and return the register's previous value."""
         _, kind, key, value, expected = _COMMAND.unpack_from(command)
         found = self.registers.get(key, 0)
         if kind == WRITE or found == expected:
@@ -76,7 +76,7 @@ class Machine:
         return found
 
     def save(self) -> bytes:
-        """The state as bytes, with a checksum before them."""
+        """Serialize the state, prefixed with a checksum."""
         body = msgspec.msgpack.encode(Image(self.digest, dict(sorted(self.registers.items()))))
         return crc32(body).to_bytes(4, "big") + body
 

@@ -1,9 +1,8 @@
-"""What a seeded bug is, and how it is put in and taken out again.
+"""Defines seeded bugs (mutations), and applies and reverts them.
 
-A mutation replaces functions or methods of the core, or of the simulated node, by wrong ones. A
-function is replaced wherever it is known, under whatever name it was imported: in modules, in
-tables of handlers. A name that has gone from the core is an error at once: a mutation that changes
-nothing would only seem to be found by nobody.
+A mutation replaces functions or methods of the core or the simulated node with faulty versions. A function is
+replaced everywhere it is referenced, including imports under other names and handler tables. Patching a name
+that no longer exists is an error, since the mutation would otherwise just look undetected.
 """
 
 import sys
@@ -56,7 +55,7 @@ class Patch:
 
 @dataclass(frozen=True, slots=True)
 class Mutation:
-    """One seeded bug. `origin` is the real bug it stands for, or the rule of Raft that it breaks."""
+    """One seeded bug. `origin` names the real bug that it reproduces, or the Raft rule that it breaks."""
 
     origin: str
     put_in: Callable[[Patch], None]
@@ -66,7 +65,7 @@ MUTATIONS: Final[dict[str, Mutation]] = {}
 
 
 def mutation(origin: str) -> Callable[[Callable[[Patch], None]], Callable[[Patch], None]]:
-    """Register a function that puts a bug in; its name is the bug's, its docstring says what is wrong."""
+    """Register a function that injects a bug. Its name identifies the bug, and its docstring describes it."""
 
     def register(put_in: Callable[[Patch], None]) -> Callable[[Patch], None]:
         MUTATIONS[put_in.__name__] = Mutation(origin, put_in)
@@ -76,9 +75,9 @@ def mutation(origin: str) -> Callable[[Callable[[Patch], None]], Callable[[Patch
 
 
 def wraps(owner: Any, name: str, origin: str) -> Callable[[Callable[..., Any]], None]:
-    """Register a bug that is one wrong function of a module or a class.
+    """Register a bug that wraps one function of a module or class.
 
-    It is given the right function, and then that function's arguments.
+    The wrapper receives the original function, followed by that function's arguments.
     """
 
     def register(wrong: Callable[..., Any]) -> None:
@@ -96,14 +95,14 @@ def wraps(owner: Any, name: str, origin: str) -> Callable[[Callable[..., Any]], 
 
 
 def replaces(owner: Any, name: str, origin: str) -> Callable[[Callable[..., Any]], None]:
-    """As `wraps`, for a wrong function that has no use for the right one."""
+    """Like `wraps`, for a replacement that doesn't call the original."""
     register = wraps(owner, name, origin)
     return lambda wrong: register(update_wrapper(lambda _, *given, **named: wrong(*given, **named), wrong))
 
 
 @contextmanager
 def mutated(name: str) -> Iterator[None]:
-    """With the named bug put in; the empty name is none."""
+    """Apply the named bug for the duration of the block. An empty name applies no bug."""
     patch = Patch()
     try:
         if name:

@@ -1,4 +1,4 @@
-"""All seeded bugs, by name. The fifteen real bugs of other systems are among them:
+"""All seeded bugs, by name. They include fifteen real bugs from other systems:
 
 | real bug | mutation |
 |---|---|
@@ -18,8 +18,8 @@
 | redisraft #23: failure is reported for a write that commits later | unknown_outcome_is_failure |
 | Cloudflare 2020: one asymmetric link | deaf_leader_stays |
 
-The others break one rule of the paper, of the thesis or of our own each; the rule is named beside
-each of them.
+Each of the others breaks one rule from the Raft paper, the thesis or Aspen's design, which is named at its
+definition.
 """
 
 from tests.support.sim import mutations_consensus, mutations_service, mutations_shell

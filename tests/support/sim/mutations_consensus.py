@@ -1,4 +1,4 @@
-"""Seeded bugs in what makes Raft safe: elections, the log, commitment."""
+"""Seeded bugs in Raft's safety mechanisms: elections, the log and commitment."""
 
 from msgspec.structs import replace
 
@@ -14,7 +14,7 @@ from tests.support.sim.mutation import Patch, mutation, replaces, wraps
 
 @wraps(core, "_enter_higher_term", "hashicorp/raft #695")
 def heartbeat_bumps_term(original, raft, message):
-    """A leader that hears of a higher term takes it over and goes on leading."""
+    """A leader that sees a higher term adopts it and remains the leader."""
     if raft.role is Role.LEADER and message.type in (MessageType.APP_RESP, MessageType.HEARTBEAT_RESP):
         raft.term = message.term
     else:
@@ -23,8 +23,10 @@ def heartbeat_bumps_term(original, raft, message):
 
 @wraps(elections, "ignores_vote_request", "hashicorp/raft #606")
 def pre_vote_leaves_no_leader(original, raft, message):
-    """A follower refuses pre-votes as long as it remembers a leader, were it the one that asks, and
-    takes the request for a sign of life."""
+    """A follower rejects pre-votes while it remembers a leader, even if that leader is the requester.
+
+    It also treats the request as a sign that the leader is alive.
+    """
     if message.type is MessageType.PRE_VOTE and raft.leader_id != NO_NODE:
         raft.election_elapsed = 0
         return True
@@ -33,7 +35,7 @@ def pre_vote_leaves_no_leader(original, raft, message):
 
 @mutation("Cloudflare, 2020")
 def deaf_leader_stays(patch: Patch) -> None:
-    """A leader that hears from no quorum goes on sending heartbeats (no CheckQuorum)."""
+    """A leader keeps sending heartbeats although no quorum responds (no CheckQuorum)."""
     patch.function(core._handle_check_quorum, lambda raft, message: None)
 
 
@@ -45,7 +47,7 @@ def skips_log_check(patch: Patch) -> None:
 
 @wraps(elections, "handle_vote_response", "§5.2: votes of a majority")
 def counts_a_vote_twice(original, raft, message):
-    """A second answer of one voter counts as another voter's."""
+    """A voter's duplicate response is counted as another voter's."""
     if message.sender in raft.votes and not message.reject:
         for voter in sorted(raft.configuration.voters - raft.votes.keys())[:1]:
             raft.votes[voter] = True
@@ -54,7 +56,7 @@ def counts_a_vote_twice(original, raft, message):
 
 @wraps(elections, "handle_vote_response", "§5.1: term and vote are persistent")
 def leads_before_own_vote_is_durable(original, raft, message):
-    """Others' votes make a leader of a candidate whose own disk hasn't heard of the term yet."""
+    """A candidate becomes the leader before its own term and vote are durable."""
     if raft.role is Role.CANDIDATE:
         raft.votes[raft.node_id] = True
     original(raft, message)
@@ -71,7 +73,7 @@ def joint_election_by_one_half(incoming, outgoing, votes):
 
 @wraps(log.RaftLog, "restore", "hashicorp/raft #697")
 def log_kept_after_snapshot(original, self, snapshot):
-    """Installing a snapshot leaves the entries after it in the log, whatever they are."""
+    """Installing a snapshot keeps the entries after it, even if they conflict."""
     low = max(snapshot.metadata.index + 1, self.first_index)
     kept = self.slice(low, self.last_index + 1, 1 << 40)
     original(self, snapshot)
@@ -81,7 +83,7 @@ def log_kept_after_snapshot(original, self, snapshot):
 
 @replaces(log.RaftLog, "maybe_append", "§5.3: truncate on conflict only")
 def truncates_without_conflict(self, index, log_term, entries, commit):
-    """An old append cuts off what has been appended since."""
+    """A stale append truncates entries that were appended later."""
     if not self.matches(index, log_term):
         return None
     fresh = [entry for entry in entries if entry.index > self.committed]
@@ -94,7 +96,7 @@ def truncates_without_conflict(self, index, log_term, entries, commit):
 
 @wraps(log.RaftLog, "maybe_append", "§5.3: the consistency check")
 def skips_consistency_check(original, self, index, log_term, entries, commit):
-    """An append is taken if there is any entry before it."""
+    """An append is accepted if there is any entry at the preceding index."""
     if self.first_index - 1 <= index <= self.last_index:
         log_term = self.term(index)
     return original(self, index, log_term, entries, commit)
@@ -102,7 +104,7 @@ def skips_consistency_check(original, self, index, log_term, entries, commit):
 
 @replaces(log.Unstable, "stable_to", "async storage: an answer names its entry")
 def stale_write_confirms_newer(self, index, term):
-    """The answer to the write of an entry that was overwritten confirms the one that replaced it."""
+    """The confirmation of an overwritten entry is applied to the entry that replaced it."""
     if self.offset <= index < self.offset + len(self.entries):
         del self.entries[: index + 1 - self.offset]
         self.offset = index + 1
@@ -111,14 +113,14 @@ def stale_write_confirms_newer(self, index, term):
 
 @wraps(core, "_step_back", "CCF #5325")
 def reject_hint_is_match(original, raft, message, member):
-    """Where a follower might agree is taken for what it has acknowledged."""
+    """A follower's reject hint is stored as its match index."""
     original(raft, message, member)
     member.maybe_update(message.reject_hint)
 
 
 @replaces(progress.Progress, "maybe_decrease", "reordered messages never probe below match")
 def steps_back_below_match(self, rejected, hint):
-    """A late refusal makes the leader start over from before what was acknowledged."""
+    """A delayed rejection makes the leader probe below the match index."""
     self.next = max(min(rejected, hint + 1), 1)
     self.probe_sent = False
     self.sent_commit = min(self.sent_commit, self.next - 1)
@@ -130,14 +132,14 @@ def steps_back_below_match(self, rejected, hint):
 
 @replaces(progress, "committed_index", "openraft #1802")
 def quorum_of_unsorted_progress(voters, acknowledged):
-    """The commit index is taken from the middle of a list that nobody sorted."""
+    """The commit index is taken from the middle of an unsorted list."""
     indexes = [acknowledged.get(voter, 0) for voter in sorted(voters)]
     return indexes[(len(indexes) - 1) // 2] if indexes else progress.INFINITE_INDEX
 
 
 @wraps(replication, "append_entries", "etcd #14370")
 def leader_acknowledges_before_persist(original, raft, proposed):
-    """A leader counts itself as soon as it has appended; alone, it needs nobody else."""
+    """A leader counts its own entries before they are durable, so a single node commits too early."""
     if not original(raft, proposed):
         return False
     raft.progress[raft.node_id].maybe_update(raft.log.last_index)
@@ -147,7 +149,7 @@ def leader_acknowledges_before_persist(original, raft, proposed):
 
 @replaces(log.RaftLog, "maybe_commit", "§5.4.2: figure 8")
 def commits_earlier_terms(self, index, term):
-    """A leader commits entries of earlier terms by counting who has them."""
+    """A leader commits entries of earlier terms by counting replicas."""
     if self.committed < index <= self.last_index:
         self.commit_to(index)
         return True
@@ -156,7 +158,7 @@ def commits_earlier_terms(self, index, term):
 
 @mutation("heartbeats commit what is known to match")
 def heartbeat_commits_unmatched(patch: Patch) -> None:
-    """A heartbeat has a follower commit as far as its log goes, matching or not."""
+    """A heartbeat makes a follower commit to the end of its log, whether or not it matches."""
     original = core._handle_heartbeat
     original_broadcast = replication.broadcast_heartbeat
 
@@ -182,7 +184,7 @@ def joint_commit_by_one_half(incoming, outgoing, acknowledged):
 
 @replaces(replication, "maybe_commit", "thesis §4.2.1: learners don't vote")
 def learners_count(raft):
-    """What learners have on disk counts towards a quorum."""
+    """Learners count towards the commit quorum."""
     configuration = raft.configuration
     acknowledged = {node_id: member.match for node_id, member in raft.progress.items()}
     voters = configuration.voters | configuration.learners

@@ -1,4 +1,4 @@
-"""Seeded bugs in what Raft is good for: reads, membership, snapshots, flow control."""
+"""Seeded bugs in Raft's features: reads, membership, snapshots and flow control."""
 
 from aspen.raft.core import elections, state, step
 from aspen.raft.core.messages import MessageType
@@ -17,7 +17,7 @@ def reads_before_the_no_op(patch: Patch) -> None:
 
 @wraps(step, "_handle_read_index", "thesis §6.4: a round of heartbeats")
 def reads_without_a_round(original, raft, message):
-    """A leader answers ReadIndex at once, though it may have been deposed unnoticed."""
+    """A leader answers ReadIndex immediately, although it may have been deposed."""
     if raft.committed_in_term:
         step._answer_read(raft, message.sender, raft.log.committed, message.context)
     else:
@@ -35,7 +35,7 @@ def follower_answers_reads(original, raft, message):
 
 @replaces(state.ReadQueue, "add", "thesis §6.4: a round after the read")
 def round_before_the_read(self, index, sender, context):
-    """Answers to heartbeats that left before a read was asked confirm it."""
+    """A read is confirmed by responses to heartbeats that were sent before it arrived."""
     self._pending.append(state.PendingRead(max(1, self._round - 8), index, sender, context))
 
 
@@ -54,13 +54,13 @@ def lease_is_too_long(patch: Patch) -> None:
 
 @replaces(step, "_send_timeout_now", "thesis §6.4.1: a transfer ends the lease")
 def lease_survives_transfer(raft, to):
-    """A leader that has told another to campaign at once still trusts its lease."""
+    """A leader still trusts its lease after sending TIMEOUT_NOW."""
     raft.reply(MessageType.TIMEOUT_NOW, to)
 
 
 @wraps(step, "start", "thesis §6.4.1: a lease outlives a restart of who gave it")
 def restarted_voter_breaks_lease(original, config):
-    """A node that has just started votes at once, although it may have promised not to."""
+    """A restarted node votes immediately, although it may have confirmed a lease."""
     raft = original(config)
     raft.vote_hold_ticks = 0
     return raft
@@ -68,7 +68,7 @@ def restarted_voter_breaks_lease(original, config):
 
 @mutation("thesis §6.4.1: a late answer of a later term frees no vote")
 def late_answer_frees_voter(patch: Patch) -> None:
-    """A follower that enters a later term by a late answer forgets that it has confirmed a lease."""
+    """A follower that learns a later term from a delayed response forgets that it confirmed a lease."""
     patch.function(elections.hold_vote, lambda raft: None)
 
 
@@ -77,7 +77,7 @@ def late_answer_frees_voter(patch: Patch) -> None:
 
 @wraps(step, "_restore", "openraft #1808")
 def stale_membership_after_snapshot(original, raft, snapshot):
-    """A node keeps the members it knew when it takes on a snapshot that knows newer ones."""
+    """A node keeps its old membership when it installs a snapshot with a newer one."""
     configuration, members = raft.configuration, raft.progress
     restored = original(raft, snapshot)
     if raft.node_id in members:
@@ -87,7 +87,7 @@ def stale_membership_after_snapshot(original, raft, snapshot):
 
 @wraps(elections, "become_leader", "thesis §4.1: one change at a time, also across leaders")
 def new_leader_forgets_pending_change(original, raft):
-    """A new leader doesn't consider that there may be a change in its log already."""
+    """A new leader ignores a pending configuration change in its log."""
     original(raft)
     raft.pending_conf_index = 0
 
@@ -106,7 +106,7 @@ def lost_probe_is_final(raft, message, member):
 
 @wraps(step, "_tick_leader", "thesis §3.10: a transfer times out")
 def transfer_never_ends(original, raft):
-    """A leader whose successor doesn't take over refuses proposals for good."""
+    """A leader rejects proposals forever if its successor doesn't take over."""
     transferee = raft.lead_transferee
     original(raft)
     if raft.role is Role.LEADER:

@@ -1,4 +1,4 @@
-"""Seeded bugs in what runs the core: the writer, the disk, the driver's bookkeeping."""
+"""Seeded bugs in the code around the core: the writer, the disk and the driver's bookkeeping."""
 
 import dataclasses
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ from tests.support.sim.writer import Job, Writer
 
 
 def _answer_early(process: Process, job: Job) -> None:
-    """What a job's storing allows to say is said before."""
+    """Send a job's responses before the job is durable."""
     if isinstance(job, Compaction):
         return
     responses, job.responses = job.responses, ()
@@ -30,7 +30,7 @@ def _answer_early(process: Process, job: Job) -> None:
 
 @wraps(Writer, "on_commit", "openraft #1964")
 def fsyncs_complete_out_of_order(original, self, _=None, __=None):
-    """Of two transactions under way, the later one is reported first."""
+    """Two concurrent transactions are confirmed in reverse order."""
     process = self._process
     if process.alive and not process.paused and self.committing > 1:
         _answer_early(process, self.in_flight[self.committing - 1])
@@ -39,7 +39,7 @@ def fsyncs_complete_out_of_order(original, self, _=None, __=None):
 
 @mutation("etcd #20418")
 def read_context_is_reused(patch: Patch) -> None:
-    """All rounds of ReadIndex of a node have the same context."""
+    """All of a node's ReadIndex rounds use the same context."""
     patch.attribute(PendingReads, "_next_context", lambda self: b"context!")
 
 
@@ -71,7 +71,7 @@ def removed_leader_goes_on(original, node):
 
 @wraps(Process, "store", "TiKV #8381")
 def uninitialised_peer_forgets_vote(original, self, job):
-    """A node without a log doesn't write down whom it votes for."""
+    """A node without a log doesn't persist its vote."""
     disk = self.node.disk
     if isinstance(job, AppendJob) and not (disk.log or disk.before[0] or job.entries or job.snapshot):
         job.hard_state = None
@@ -80,13 +80,13 @@ def uninitialised_peer_forgets_vote(original, self, job):
 
 @wraps(PendingProposals, "_fail", "redisraft #23")
 def unknown_outcome_is_failure(original, self, request_id, error):
-    """A client is told that its write failed when nobody knows."""
+    """A write with an unknown outcome is reported as failed."""
     original(self, request_id, NoLeader("it failed"))
 
 
 @mutation("never retried silently")
 def lost_write_is_retried(patch: Patch) -> None:
-    """A write whose leader is gone is proposed again, as if it could not have happened."""
+    """A write is proposed again after a leader change, although it may have been committed."""
     original = PendingProposals.proposed
     commands: dict[bytes, bytes] = {}
 
@@ -117,14 +117,14 @@ def forgets_vote(original, self, job):
 
 @wraps(Writer, "submit", "figure 2: persist, then answer")
 def answers_before_persist(original, self, job):
-    """Responses leave when the work is handed to the disk, not when it is done."""
+    """Responses are sent when a write is submitted, instead of when it is durable."""
     _answer_early(self._process, job)
     original(self, job)
 
 
 @wraps(Disk, "_apply", "one transaction for log and state")
 def applied_index_lags_state(original, self, job, on_applied):
-    """The state is durable before the index that says how far it has come."""
+    """The state becomes durable before its applied index does."""
     before = self.applied, self.applied_term
     original(self, job, on_applied)
     if len(job.committed) > 1:
@@ -133,7 +133,7 @@ def applied_index_lags_state(original, self, job, on_applied):
 
 @replaces(production, "decode_entry", "a flipped bit is found")
 def serves_damaged_entries(index, value):
-    """Log entries are read without a look at their checksum."""
+    """Log entries are read without verifying their checksum."""
     term, kind, _ = production.ENTRY_HEAD.unpack_from(value)
     return Entry(term, index, EntryKind(kind % 3), value[production.ENTRY_HEAD.size :])
 
@@ -149,7 +149,7 @@ def ignores_failed_fsync(self):
 
 @wraps(Disk, "_apply", "the configuration is part of the state")
 def configuration_is_not_stored(original, self, job, on_applied):
-    """A changed configuration takes effect, but is not written down."""
+    """A new configuration takes effect but isn't persisted."""
     conf_state = self.conf_state
     original(self, job, on_applied)
     self.conf_state = conf_state
@@ -163,17 +163,17 @@ def missed_ticks_are_not_told(original, self, passed=1):
 
 @mutation("thesis §6.4.1: a read may be the first thing after a pause")
 def reads_before_the_time_is_told(patch: Patch) -> None:
-    """The lease is looked at as it was at the last tick."""
+    """The lease is checked against the time of the last tick."""
     patch.attribute(Lease, "read_index", lambda self: self._raw.lease_read_index())
 
 
 @wraps(PendingReads, "confirmed", "reads wait until the index is applied")
 def reads_before_applied(original, self, context, index, applied_index):
-    """A read is served as soon as its index is confirmed, applied here or not."""
+    """A read is served as soon as its index is confirmed, even if that index isn't applied locally."""
     original(self, context, 0, applied_index)
 
 
 @mutation("an offered snapshot expires")
 def lost_snapshot_is_final(patch: Patch) -> None:
-    """A leader whose snapshot was not fetched waits for it for good."""
+    """A leader waits forever for a snapshot that was never fetched."""
     patch.attribute(RawNode, "report_snapshot", lambda self, node_id, failed: None)

@@ -1,4 +1,4 @@
-"""The nemesis: makes one trouble after another, and takes most of them back after a while."""
+"""The nemesis injects one fault after another, and heals most of them after a while."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Nemesis:
-    """Strikes at random intervals, with the faults that the world's profile has: each is a method."""
+    """Injects the faults in the world's profile at random intervals. Each fault is a method."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -37,13 +37,13 @@ class Nemesis:
         getattr(self, f"_{fault.value}")()
         self.strike_later()
 
-    # --- help ---------------------------------------------------------------------------------
+    # --- helpers ------------------------------------------------------------------------------
 
     def _duration(self) -> int:
         return 1 + int(self._profile.fault_duration * 2 * self._random.random())
 
     def _later(self, action: Callable[[], None]) -> None:
-        """Take a trouble back after a while. (At the end of the run everything is.)"""
+        """Heal a fault after a delay. All faults are healed at the end of the run in any case."""
         self._world.kernel.schedule(self._duration(), self._undo, action)
 
     def _undo(self, action: Callable[[], None], _: object) -> None:
@@ -54,7 +54,7 @@ class Nemesis:
         return [node.node_id for node in self._world.nodes.values() if not node.retired]
 
     def _pick_node(self) -> Node:
-        """Any, but the leader as often as all others together."""
+        """Pick a random node, choosing the leader half of the time."""
         leader = self._world.leader()
         if leader is not None and self._random.random() < 0.4:
             return leader
@@ -85,7 +85,7 @@ class Nemesis:
             self._world.crash(self._world.nodes[node_id])
 
     def _rolling_restart(self) -> None:
-        """Stop and start one after the other, whether the one before is back in step or not."""
+        """Restart the nodes one by one, without waiting for each to catch up."""
         delay = 0
         for node_id in self._node_ids():
             delay += self._random.randrange(4 * TICK)
@@ -116,7 +116,7 @@ class Nemesis:
     # --- network ------------------------------------------------------------------------------
 
     def _partition(self) -> None:
-        """Two halves of any size; or the leader with less than half of the others, or nobody."""
+        """Split the cluster in two at random, or leave the leader alone or in a minority."""
         node_ids = self._node_ids()
         self._random.shuffle(node_ids)
         cut = self._random.randrange(len(node_ids) + 1)
@@ -135,7 +135,7 @@ class Nemesis:
             self._later(link.heal)
 
     def _cut_pair(self) -> None:
-        """Two nodes, often one of them the leader, can't speak with each other, but with all others."""
+        """Cut the link between two nodes, often including the leader, and leave all other links intact."""
         node_ids = self._node_ids()
         if len(node_ids) < 2:
             return
@@ -165,7 +165,7 @@ class Nemesis:
             self._world.network.clog(*route, until=self._world.kernel.now + self._duration())
 
     def _swizzle_clog(self) -> None:
-        """Clog some nodes' links one after the other; free them in another order."""
+        """Clog some nodes' links one by one, then unclog them in a different order."""
         node_ids = self._node_ids()
         chosen = self._random.sample(node_ids, self._random.randrange(1, len(node_ids) + 1))
         delay = 0
@@ -197,10 +197,10 @@ class Nemesis:
     def _replay(self) -> None:
         self._world.network.replay(30)
 
-    # --- two at a time ------------------------------------------------------------------------
+    # --- combined faults ----------------------------------------------------------------------
 
     def _deaf_after_transfer(self) -> None:
-        """A leader hands over, and doesn't hear that another leads."""
+        """Have a leader transfer leadership and never hear from its successor."""
         leader = self._world.leader()
         if leader is None or leader.paused:
             return
@@ -213,8 +213,7 @@ class Nemesis:
             self._cut_off(node_id, deaf=True)
 
     def _alone_while_others_restart(self) -> None:
-        """A follower that can't hear its leader wants to lead; then the leader is cut off from all,
-        as the others restart."""
+        """Cut a follower off from its leader, then isolate the leader while the others restart."""
         leader = self._world.leader()
         others = [] if leader is None else [i for i in self._node_ids() if i != leader.node_id]
         if leader is None or not others:

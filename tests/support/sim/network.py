@@ -1,12 +1,11 @@
-"""The network: one directed link between each two nodes, each with troubles of its own.
+"""The simulated network: a directed link for each pair of nodes, each with its own faults.
 
-A link delays, drops, duplicates and reorders; it can be cut (in one direction only), or clogged:
-then it keeps what it is given until it is freed. Some of what is sent is remembered and sent
-again much later, in another term or to another process (`replay`).
+A link delays, drops, duplicates and reorders messages. It can be cut in one direction, or clogged, in which
+case it holds messages until it is unclogged. Some messages are saved and delivered again much later, in
+another term or to a restarted process (`replay`).
 
-Proposals are neither duplicated nor replayed. The transport that production uses gives each frame
-at most once; for Raft's own messages that makes no difference, but a proposal that arrives twice
-is two proposals.
+Proposals are never duplicated or replayed, because the production transport delivers each frame at most once.
+Duplicates of Raft's other messages are harmless, but a proposal that arrives twice is two proposals.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ class Network:
         return self._links[sender, to]
 
     def send(self, sender: int, message: Message) -> None:
-        """Take a message from `sender`, who may be passing it on in another's name."""
+        """Send a message from `sender`, which may be forwarding it for another node."""
         to = message.to
         if (target := self.nodes.get(to)) is None:
             return
@@ -93,12 +92,12 @@ class Network:
         self._kernel.schedule(delay, target.receive, message, sender)
 
     def _dropped(self, sender: int, message: Message) -> None:
-        """It is lost. Its sender may or may not be told that the peer could not be reached."""
+        """Drop a message, and sometimes report to its sender that the peer is unreachable."""
         if self._random.random() < self._profile.unreachable_told:
             node = self.nodes[sender]
             self._kernel.schedule(self._profile.delay_min, node.peer_unreachable, message.to)
 
-    # --- troubles -----------------------------------------------------------------------------
+    # --- faults -------------------------------------------------------------------------------
 
     def _remember(self, sender: int, message: Message) -> None:
         if message.type in _NEVER_TWICE:
@@ -109,14 +108,14 @@ class Network:
             self._remembered[self._random.randrange(_REMEMBERED)] = (sender, message)
 
     def replay(self, count: int) -> None:
-        """Deliver messages of long ago again."""
+        """Deliver old messages again."""
         for _ in range(min(count, len(self._remembered))):
             sender, message = self._random.choice(self._remembered)
             if (target := self.nodes.get(message.to)) is not None:
                 self._kernel.schedule(self._random.randrange(2 * TICK), target.receive, message, sender)
 
     def disconnect(self, *node_ids: int) -> None:
-        """All connections of these nodes break: what is under way is lost, and the other ends are told."""
+        """Break these nodes' connections, dropping messages in flight and notifying their peers."""
 
         def is_lost(message: object) -> bool:
             return isinstance(message, Message) and (message.to in node_ids or message.sender in node_ids)
@@ -137,7 +136,7 @@ class Network:
                     self.link(sender, to).cut = True
 
     def ring(self, node_ids: list[int]) -> None:
-        """Each node can speak with its two neighbours only."""
+        """Connect each node to its two neighbours only."""
         count = len(node_ids)
         for position, sender in enumerate(node_ids):
             for other, to in enumerate(node_ids):
@@ -148,17 +147,17 @@ class Network:
         self.link(sender, to).clogged_until = until
 
     def reaches(self, sender: int, to: int) -> bool:
-        """Whether a stream from `sender` to `to` would come through now."""
+        """Return True if a stream from `sender` to `to` would get through now."""
         link = self.link(sender, to)
         return not link.cut and link.clogged_until <= self._kernel.now and self.nodes[sender].up
 
     def heal(self) -> None:
-        """Every link is whole again. What was clogged comes through in its time."""
+        """Restore every link. Clogged messages are delivered after their usual delay."""
         for link in self._links.values():
             link.heal()
 
     def calm(self) -> None:
-        """From now on nothing is lost, late or doubled, except on links that are cut from now on."""
+        """Stop losing, delaying and duplicating messages, except on links that are cut later."""
         self.heal()
         self._troubled = False
         self._remembered = []

@@ -1,7 +1,7 @@
-"""One simulated node: a disk that lasts, a clock, and at times a process that runs over them.
+"""A simulated node: a persistent disk, a clock, and a process that may or may not be running.
 
-A crash can be armed to happen at the n-th *crash point* from now; there is one before and after
-each send, each hand-over to the writer, each commit and each report of it.
+A crash can be armed for the n-th *crash point* from now. There is a crash point before and after each send,
+each submission to the writer, each commit and each commit report.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Crashed(Exception):
-    """The process of `node` ends here and now."""
+    """Raised to end the process of `node` immediately."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(node.node_id)
@@ -28,10 +28,10 @@ class Crashed(Exception):
 
 
 class Node:
-    """A member, or one that is to be, or was. `up` says whether its process runs."""
+    """A current, future or former member. `up` is true while its process is running."""
 
     process: Process
-    """The one that runs, or the last that did."""
+    """The running process, or the most recent one."""
     raft: RaftState
 
     def __init__(self, world: World, node_id: int) -> None:
@@ -56,7 +56,7 @@ class Node:
         self.disk_full = False
         self.fsync_slowness = 1
 
-        # What the invariants remember of it.
+        # State that the invariant checks keep about this node.
         self.durable_term = self.durable_commit = self.durable_applied = 0
         self.seen_term = self.seen_vote = self.seen_commit = self.led_term = self.applied_seen = 0
         self.leading_incarnation: dict[int, int] = {}
@@ -80,13 +80,13 @@ class Node:
 
     @property
     def unusable(self) -> bool:
-        """Whether it can't come back as it is."""
+        """True if the node can't restart with its current disk."""
         return self.retired or (not self.up and self.disk.damaged)
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start a process over what is on the disk, if that can be trusted."""
+        """Start a process from the state on disk, unless that state is corrupt."""
         world, disk = self.world, self.disk
         self.incarnation += 1
         world.trace("{} starts", self.node_id)
@@ -116,7 +116,7 @@ class Node:
             self.process.writer.abandon()
 
     def stop(self) -> None:
-        """End the process in order."""
+        """Shut the process down cleanly."""
         self._end()
         self.process.writer.finish()
 
@@ -145,27 +145,27 @@ class Node:
     # --- its clock ----------------------------------------------------------------------------
 
     def _set_tick_length(self, length: int) -> None:
-        """How long its clock takes for a tick from now on."""
+        """Set the length of this node's future ticks."""
         self._clock_set = self.world.kernel.now, self.clock_s()
         self._tick_length = length
 
     def clock_s(self) -> float:
-        """What its clock shows: `TICK_S` more with each of its ticks."""
+        """Return the node's clock reading, which advances by `TICK_S` per tick."""
         since, showed_s = self._clock_set
         return showed_s + (self.world.kernel.now - since) * TICK_S / self._tick_length
 
     def units_until(self, time_s: float) -> int:
-        """In how many units of the kernel's time its clock will show that."""
+        """Return the number of kernel time units until the node's clock shows the given time."""
         return max(0, round((time_s - self.clock_s()) * self._tick_length / TICK_S))
 
-    # --- troubles -----------------------------------------------------------------------------
+    # --- faults -------------------------------------------------------------------------------
 
     def draw_clock_rate(self) -> None:
-        """Its clock runs at 0.9 to 1.1 of the right rate."""
+        """Pick a clock rate between 0.9 and 1.1 times the true rate."""
         self._set_tick_length(int(TICK / (0.9 + 0.2 * self.random.random())))
 
     def pause(self, duration: int) -> None:
-        """Have the process stand still, as by SIGSTOP. Time goes on."""
+        """Pause the process, as SIGSTOP would, while time continues."""
         if self.up and not self.process.paused:
             self.process.paused = True
             self.world.kernel.schedule(duration, self.process.resume)
@@ -175,7 +175,7 @@ class Node:
         self.disk_full = False
 
     def heal(self) -> None:
-        """End all its troubles, and have it run."""
+        """Heal all of the node's faults and make sure that it is running."""
         self.heal_disk()
         self.eio_next = False
         self.crash_in = 0

@@ -1,9 +1,9 @@
-"""The operator: changes who the members are, hands over leadership, compacts logs.
+"""The simulated operator, which changes the membership, transfers leadership and compacts logs.
 
-Grows the cluster to seven members and shrinks it to three again, by simple and joint changes of
-voters and learners. Members whose disk is beyond use are removed first of all. A node that was
-removed lingers for a while, as it may not know yet; then it is wiped for good: who joins is always
-new, with an identity of its own and an empty disk.
+It grows the cluster to seven members and shrinks it back to three, using simple and joint changes of voters
+and learners. Members with unusable disks are removed first. A removed node keeps running for a while, since
+it may not know of its removal, and is then wiped permanently. A joining node always has a new identity and an
+empty disk.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FEWEST_VOTERS: Final = 3
 
 
 class Operator:
-    """Runs the cluster of a world, at its profile's intervals."""
+    """Operates a world's cluster, at the intervals given by its profile."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -106,7 +106,7 @@ class Operator:
         asked.process.propose_conf_change(change)
 
     def retire_removed(self) -> None:
-        """Wipe, in a while, whoever is a member no longer."""
+        """Schedule former members to be wiped."""
         members = self._world.members()
         for node in self._world.nodes.values():
             if node.was_member and not node.retired and node.node_id not in members:
@@ -114,7 +114,7 @@ class Operator:
                 self._world.kernel.schedule(delay, self._retire, node.node_id)
 
     def _retire(self, node_id: int, _: object) -> None:
-        """Not before a majority of those who stay know: their elections could still need its vote."""
+        """Wipe a node once a majority of the rest know of its removal and can't need its vote."""
         index, conf_state = self._world.invariants.confs[-1]
         voters = conf_state.voters
         informed = [voter for voter in voters if self._world.nodes[voter].disk.applied >= index]
@@ -124,7 +124,8 @@ class Operator:
     def _next_change(self, leader: Node) -> ConfChange | ConfChangeV2 | None:
         configuration = leader.raft.configuration
         if configuration.joint:
-            # Either it leaves by itself, or is told to; to be told twice must do no harm.
+            # The joint configuration is left automatically or on request. A repeated request must be
+            # harmless.
             return ConfChangeV2() if not configuration.auto_leave or self._random.random() < 0.1 else None
         members = sorted(leader.raft.progress)
         voters = sorted(configuration.voters)
@@ -142,7 +143,7 @@ class Operator:
         return ConfChange(ConfChangeType.REMOVE_NODE, gone)
 
     def tidy(self) -> None:
-        """Leave a joint configuration, remove who is gone: what keeps a cluster from coming to rest."""
+        """Leave any joint configuration and remove dead members, so that the cluster can settle."""
         leader = self._world.leader()
         if leader is None or leader.paused:
             return
@@ -160,7 +161,7 @@ class Operator:
         return ConfChange(kind, self._world.spare().node_id)
 
     def _joint_change(self, voters: list[int], learners: list[int]) -> ConfChangeV2:
-        """Some of: a new voter, a learner promoted, a voter demoted or removed."""
+        """Combine some of these changes: add a voter, promote a learner, demote or remove a voter."""
         changes = [ConfChangeSingle(ConfChangeType.ADD_NODE, self._world.spare().node_id)]
         if learners:
             changes.append(ConfChangeSingle(ConfChangeType.ADD_NODE, self._random.choice(learners)))

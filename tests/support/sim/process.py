@@ -1,8 +1,8 @@
-"""One process of a simulated node: the driver that production runs, and what the world does to it.
+"""One process of a simulated node: the production driver, running in the simulated world.
 
-For its driver a process is the `aspen.raft.core.ports.Shell`: it has the clock, the network, the disk and the
-state machine of the simulation. It checks the invariants after everything that the core is asked to do, and
-before everything that leaves the driver.
+The process is the driver's `aspen.raft.core.ports.Shell`, and provides the simulated clock, network, disk and
+state machine. It checks the invariants after every call into the core, and before any output leaves the
+driver.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CLUSTER_ID: Final = b"a simulated one."
 
 
 class ObservedNode(RawNode):
-    """The core, with a look at the invariants after everything that it is asked to do."""
+    """A Raft core that checks the invariants after every call."""
 
     def __init__(self, config: RaftConfig, process: Process) -> None:
         super().__init__(config)
@@ -77,7 +77,7 @@ for _name in ("report_snapshot", "report_unreachable", "transfer_leader"):
 
 
 class Answer:
-    """Where the driver expects an `asyncio.Future`: tells a client the outcome of its operation."""
+    """Stands in for the `asyncio.Future` that the driver expects, and delivers the outcome to a client."""
 
     def __init__(self, process: Process, operation: Operation) -> None:
         self._process = process
@@ -91,7 +91,7 @@ class Answer:
         return False
 
     def set_result(self, result: Any) -> None:
-        """Of a write, what the register held before; of a read None, as it may be served now."""
+        """Complete the operation. A write gets the register's previous value, and a read gets None."""
         self._done = True
         if self._operation.kind is Kind.READ:
             self._process.serve(self._operation)
@@ -105,7 +105,7 @@ class Answer:
 
 
 class Process:
-    """From a start to the crash or stop that ends it. Raises `DiskError` if it can't start."""
+    """A node's process, from its start until it crashes or stops. Raises `DiskError` if it can't start."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -135,7 +135,7 @@ class Process:
         self._ticks_to_skip = 0
 
     def begin(self) -> None:
-        """Start ticking; found the cluster, or stand at once, if that is for this node to do."""
+        """Start ticking, and bootstrap the cluster or campaign immediately if this node is meant to."""
         node, world, raft = self.node, self.world, self.raft
         self._schedule_tick(self.now_s() + node.random.random() * TICK_S)
         blank = not raft.term and not raft.log.last_index
@@ -151,7 +151,7 @@ class Process:
             self.driver.campaign_once_applied(raft.log.committed)
 
     def end(self) -> None:
-        """Requests that wait for this process fail."""
+        """Fail the requests that are waiting for this process."""
         self.alive = False
         for _, item, _ in self._backlog:
             if isinstance(item, Operation):
@@ -161,18 +161,18 @@ class Process:
     # --- time ---------------------------------------------------------------------------------
 
     def defers(self, handler: Handler, first: object = None, second: object = None) -> bool:
-        """Whether the process is paused, and the event has to wait."""
+        """Return True if the process is paused, in which case the event has to wait."""
         if self.paused:
             self._backlog.append((handler, first, second))
         return self.paused
 
     def resume(self, _: object = None, __: object = None) -> None:
-        """What came in meanwhile is dealt with now; what clients asked and what others said in any order."""
+        """Handle the events queued during the pause, mixing client requests and peer messages."""
         if not self.alive or not self.paused:
             return
         self.world.trace("{} resumes", self.node.node_id)
         self.paused = False
-        if self.world.profile.lease is Lease.LEASE_BASED:  # the core will rely on its lease unasked
+        if self.world.profile.lease is Lease.LEASE_BASED:  # the core relies on its lease implicitly
             self.raw.skip_ticks(self.driver.lease.ticks_passed())
         if self.node.random.random() < 0.5:
             self._late_tick()
@@ -189,7 +189,7 @@ class Process:
             self.on_tick(due_s)
 
     def step_clock(self, ticks: int) -> None:
-        """The clock jumps forward, or stands still until time has caught up with it."""
+        """Jump the clock forward, or freeze it until real time catches up."""
         if ticks < 0:
             self._ticks_to_skip = -ticks
             return
@@ -198,7 +198,7 @@ class Process:
         self.wake()
 
     def heal(self) -> None:
-        """The clock is right again, and nothing holds the process up."""
+        """Correct the clock and unpause the process."""
         self._ticks_to_skip = 0
         self.resume()
 
@@ -212,7 +212,7 @@ class Process:
             self._missed_tick_s = due_s
         elif self._ticks_to_skip:
             self._ticks_to_skip -= 1
-            self.driver.lease.ticks_passed()  # its clock has stood still: nothing knows of them
+            self.driver.lease.ticks_passed()  # the clock was frozen, so the missed ticks go unnoticed
             self._schedule_tick(due_s + TICK_S)
         else:
             self._schedule_tick(self.driver.tick(due_s))
@@ -223,7 +223,7 @@ class Process:
         if self.defers(self.receive, message, peer) or not self.alive:
             return
         if message.sender != peer and message.type is not MessageType.TRANSFER_LEADER:
-            return  # passed on in another's name: the transport refuses that
+            return  # forwarded for another node, which the transport rejects
         if self.world.tracing:
             self.world.trace("{} <- {}", self.node.node_id, describe_message(message))
         is_change = not message.term and any(entry.kind is not EntryKind.NORMAL for entry in message.entries)
@@ -259,8 +259,10 @@ class Process:
         self._propose_to_core(self.raw.propose_conf_change, change)
 
     def _propose_to_core(self, propose: Callable[[Any], None], proposal: Any) -> None:
-        """The operator's changes of the membership go past the driver, whose leader would refuse many: the
-        core has to stay safe by itself."""
+        """Propose the operator's membership change directly to the core.
+
+        This bypasses the driver, which would reject many such changes. The core must be safe on its own.
+        """
         try:
             propose(proposal)
         except ProposalDropped:
@@ -286,7 +288,7 @@ class Process:
     # --- the invariants -----------------------------------------------------------------------
 
     def observe(self) -> None:
-        """Called after everything the core was asked to do."""
+        """Check the invariants after a call into the core."""
         raft, node = self.raft, self.node
         if raft.log.committed != node.seen_commit:
             self.world.invariants.commit_moved(node)
@@ -349,7 +351,7 @@ class Process:
         self.snapshots.fetch(message)
 
     def refuses(self, command: bytes) -> str | None:
-        """The registers take every command."""
+        """Reject nothing, since the registers accept every command."""
 
     def progressed(self) -> None:
-        """Nobody is told."""
+        """Do nothing, since the simulation has no listeners."""

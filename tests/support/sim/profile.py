@@ -1,8 +1,7 @@
-"""What one seed's world is like: size, settings, and which troubles it has, how often.
+"""The profile of one seed's world: its size, its settings, and the types and rates of its faults.
 
-Drawn at random for each seed ("swarm testing"): a world in which everything goes wrong at once
-rarely gets anywhere, and a bug may need the absence of one trouble as much as the presence of
-another.
+Each seed draws a random profile ("swarm testing"). A world in which everything fails at once rarely makes
+progress, and a bug may depend on the absence of one fault as much as on the presence of another.
 """
 
 import dataclasses
@@ -17,11 +16,11 @@ from tests.support.sim.kernel import TICK
 class Lease(Enum):
     NONE = "none"
     LEADER = "leader"  # `lease_read_index` on the leader
-    LEASE_BASED = "lease_based"  # that, and ReadIndex itself relies on the lease
+    LEASE_BASED = "lease_based"  # as LEADER, and ReadIndex also relies on the lease
 
 
 class Fault(Enum):
-    """A trouble that the nemesis can make."""
+    """A fault that the nemesis can inject."""
 
     CRASH = "crash"
     CRASH_MANY = "crash_many"
@@ -48,20 +47,20 @@ class Fault(Enum):
 
 _ALWAYS: Final = (Fault.CRASH, Fault.PARTITION)
 _BREAKS_LEASES: Final = (Fault.CLOCK_STEP,)
-"""What a lease isn't promised to survive: a monotonic clock that jumps or goes back."""
+"""Faults that leases aren't guaranteed to survive: a monotonic clock that jumps or goes back."""
 
 
 _BOOTSTRAP_BYTES: Final = 400
-"""The entries that name the founders fit into one message of that size."""
+"""The bootstrap entries fit in one message of this size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """Times are in units of the kernel, sizes in bytes, chances from 0 to 1."""
+    """The parameters of a world. Times are in kernel units, sizes in bytes, and probabilities from 0 to 1."""
 
     size: int
     all_bootstrap: bool
-    """Whether each founder writes the first entries itself, or only one does and replicates them."""
+    """Whether every initial member writes the bootstrap entries, or only one does and replicates them."""
     election_ticks: int
     heartbeat_ticks: int
     pre_vote: bool
@@ -69,7 +68,7 @@ class Profile:
     lease: Lease
     forwarding: bool
     turn: int
-    """The longest that a node waits for more before it deals with what has arrived; 0 for not at all."""
+    """The longest time that a node waits to batch its input, or 0 for no batching."""
 
     max_message_bytes: int
     max_committed_bytes: int
@@ -77,7 +76,7 @@ class Profile:
     max_inflight_messages: int
     max_inflight_bytes: int
     padding: int
-    """Commands are made larger by up to so much."""
+    """The maximum number of padding bytes per command."""
 
     delay_min: int
     delay_spread: int
@@ -93,7 +92,7 @@ class Profile:
     streamed_snapshots: bool
     """Whether a snapshot's content is fetched, one at a time, before the core sees its message."""
     snapshot_told: bool
-    """Whether a leader is told that its snapshot has arrived, rather than to wait for an answer."""
+    """Whether a leader is notified that its snapshot arrived, instead of waiting for a response."""
 
     fsync_min: int
     fsync_spread: int
@@ -130,7 +129,7 @@ def draw_profile(random: Random) -> Profile:
     safe = chance() < 0.8
     check_quorum = safe or chance() < 0.4
     lease = pick((Lease.NONE, Lease.LEADER, Lease.LEADER, Lease.LEASE_BASED)) if check_quorum else Lease.NONE
-    # A lease is safe with clocks at 0.9 to 1.1 of the right rate from 12 ticks on.
+    # With clock rates from 0.9 to 1.1, a lease is safe if the election timeout is at least 12 ticks.
     election_ticks = pick((8, 10, 10, 12)) if lease is Lease.NONE else pick((12, 12, 16))
     message_bytes = pick((1, 100, 400, 1 << 20))
     has = {fault for fault in Fault if chance() < 0.5}
@@ -140,7 +139,7 @@ def draw_profile(random: Random) -> Profile:
     lossy = chance() < 0.5
     profile = Profile(
         size=pick((1, 3, 3, 3, 3, 3, 5, 5, 5)),
-        # In parts those entries would be unsafe to replicate: a prefix of them names fewer founders.
+        # The bootstrap entries are unsafe to replicate in parts, since a prefix lists fewer initial members.
         all_bootstrap=message_bytes < _BOOTSTRAP_BYTES or chance() < 0.5,
         election_ticks=election_ticks,
         heartbeat_ticks=pick((1, 2, 2, 3)),
@@ -185,14 +184,14 @@ def draw_profile(random: Random) -> Profile:
         compaction_interval=pick((0, 5, 20)) * TICK,
     )
     if not profile.check_quorum and not profile.pre_vote:
-        # A member that was away while others came may stand for ever then, in a higher term of its own:
-        # it asks members that are gone, and a leader of a lower term hears nothing from it. So in etcd.
+        # A member that missed membership changes could otherwise campaign forever in a higher term. It asks
+        # former members for votes, and a leader in a lower term never hears from it. etcd does the same.
         profile = dataclasses.replace(profile, membership_interval=0)
     return profile
 
 
 def perhaps_keyed(profile: Profile, random: Random) -> Profile:
-    """Half of the worlds have the settings of production, and an operator who has much to do."""
+    """Give half of the worlds the production settings and a busy operator."""
     if random.random() < 0.5:
         return profile
     return dataclasses.replace(

@@ -1,9 +1,9 @@
-"""The last part of a run: a cluster without troubles does everything at the first try, and nothing in vain.
+"""The steady-state phase of a run: without faults, operations succeed first time and no work is wasted.
 
-1. Writes and reads take no longer than their messages and syncs, and all members learn of them.
-2. Without requests only heartbeats are sent, nothing is stored, and the leader stays.
-3. One thing at a time goes wrong with the leader: it is asked to hand over, its disk is full, it is cut off.
-4. Where members have keys: a key is exchanged, a node joins and takes a voter's place, a voter is removed.
+1. Writes and reads take no longer than their messages and syncs, and reach all members.
+2. An idle cluster sends only heartbeats, stores nothing, and keeps its leader.
+3. The leader is asked to hand over, has a full disk, and is isolated, one at a time.
+4. If members have keys, a key is rotated, a new node replaces a voter, and a voter is removed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _AT_REST: Final = frozenset({MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP})
 
 
 class Rest:
-    """For a world that has converged. `run` raises `Violation`."""
+    """Runs the steady-state phase for a converged world. `run` raises `Violation`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -45,7 +45,7 @@ class Rest:
         for node in world.nodes.values():
             if node.node_id not in world.members() and not node.retired:
                 world.retire(node.node_id)
-        world.network.disconnect(*world.nodes)  # what was sent during the troubles is forgotten
+        world.network.disconnect(*world.nodes)  # drop messages left over from the fault phase
         world.network.encodes = True
         self._leader()
         self._wait(self._timeout)
@@ -76,7 +76,7 @@ class Rest:
         leader, voters = self._leader(), self._world.conf_state().voters
         return [node for node in self._world.members_up() if node.node_id in voters and node is not leader]
 
-    # --- nothing goes wrong -------------------------------------------------------------------
+    # --- no faults ----------------------------------------------------------------------------
 
     def _serves_at_once(self, node: Node) -> None:
         world, leader = self._world, self._leader()
@@ -120,7 +120,7 @@ class Rest:
                 "followers hear the leader", lambda: driver.now_ms() - driver.last_contact_ms < 1_000
             )
 
-    # --- something goes wrong with the leader -------------------------------------------------
+    # --- leader faults ------------------------------------------------------------------------
 
     def _hands_over(self) -> None:
         heir = self._random.choice(self._other_voters())
@@ -157,7 +157,7 @@ class Rest:
         self._expect("requests end in time", lambda: write.outcome is Outcome.UNKNOWN)
         world.network.heal()
 
-    # --- members change -----------------------------------------------------------------------
+    # --- membership changes -------------------------------------------------------------------
 
     def _changes_members(self, administrator: Administrator) -> None:
         world = self._world
@@ -181,7 +181,7 @@ class Rest:
             self._keeps_a_quorum(administrator)
 
     def _keeps_a_quorum(self, administrator: Administrator) -> None:
-        """While one of three voters is away, only that one can be removed."""
+        """Check that while one of three voters is unreachable, only that voter can be removed."""
         leader, (away, healthy) = self._leader(), self._other_voters()
         self._world.retire(away.node_id)
         self._wait(2 * self._timeout + TICK)
@@ -199,7 +199,7 @@ class Rest:
         self._expect("members are as asked", lambda: away.node_id not in self._world.members())
 
     def _carry_out(self, administrator: Administrator, plan: admission.Plan) -> None:
-        """A leader may not have heard all voters yet, nor a learner have caught up: then ask again."""
+        """Make a change, retrying until the leader has heard from the voters and learners caught up."""
         outcome: object = "it is invalid"
         for _ in range(20):
             node = self._random.choice([self._leader(), *self._other_voters()])

@@ -1,4 +1,4 @@
-"""Worlds for tests: nothing goes wrong in them unless the test makes it."""
+"""Simulated worlds for tests. They have no faults except those that the test injects."""
 
 import dataclasses
 from random import Random
@@ -42,7 +42,7 @@ def calm_profile(**changes: Any) -> Profile:
 
 
 def led_world(**changes: Any) -> tuple[World, Node]:
-    """Its nodes all follow one leader and are level; nobody asks anything of it, and nobody troubles it."""
+    """Return an idle, fault-free world whose nodes follow one leader and are caught up."""
     world = World(1, profile=calm_profile(**changes))
     world.found()
     assert world.run_until(lambda: _level(world), 100 * TICK)

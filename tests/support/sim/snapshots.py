@@ -1,9 +1,9 @@
-"""Snapshots between simulated nodes: offered by a leader, fetched by a member that lags.
+"""Snapshot transfers between simulated nodes: a leader offers a snapshot, and a lagging member fetches it.
 
-As in `aspen.raft.node.snapshots`: a SNAP message speaks of a state that is fetched beside it, one at a
-time, and the core sees the message only when the state is here; an offer that was not taken up is
-reported to the leader's core after a while. A profile may also have snapshots travel inside their
-messages, and several at once, as the core allows.
+As in `aspen.raft.node.snapshots`, a SNAP message refers to a state that is fetched out of band, one at a
+time. The core sees the message only after the state has arrived. An offer that isn't fetched is reported to
+the leader's core after a timeout. Some profiles instead embed snapshots in their messages and send several
+concurrently, which the core allows.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from tests.support.sim.process import Process
 
 FETCH: Final = 3 * TICK
-"""How long it takes at most to fetch a snapshot."""
+"""The maximum time that it takes to fetch a snapshot."""
 OFFER: Final = 20 * TICK
-"""After that, a leader gives up a snapshot that it has offered."""
+"""The time after which a leader abandons a snapshot offer."""
 
 
 class Snapshots:
-    """Those that one process offers, and the one that it fetches."""
+    """The snapshots that one process offers, and the snapshot that it is fetching."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -32,7 +32,7 @@ class Snapshots:
         self._fetching: Message | None = None
 
     def offered(self, message: Message) -> None:
-        """A SNAP message leaves: its receiver has some time to fetch what it speaks of."""
+        """Start the timeout within which the receiver of a SNAP message must fetch the state."""
         told = self._world.profile.snapshot_told
         delay = self._random.randrange(2 * FETCH) if told else OFFER
         self._world.kernel.schedule(delay, self._on_offer_end, message.to, not told)
@@ -44,7 +44,7 @@ class Snapshots:
             process.wake()
 
     def fetch(self, message: Message) -> None:
-        """Fetch what a SNAP message speaks of, unless another is being fetched or installed."""
+        """Fetch the state for a SNAP message, unless another snapshot is being fetched or installed."""
         if not self._world.profile.streamed_snapshots:
             self._process.driver.fetched(message)  # the state is in the message
         elif self._fetching is None:

@@ -1,4 +1,4 @@
-"""A run as people read it: one line an event, messages in the notation of Raft transcripts."""
+"""A human-readable trace of a run: one line per event, with messages in Raft transcript notation."""
 
 from __future__ import annotations
 

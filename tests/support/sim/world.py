@@ -1,8 +1,7 @@
-"""One simulated world: its nodes, network and clients, and those who trouble them.
+"""One simulated world: its nodes, network, clients, nemesis and operator.
 
-In the first part of a run everything happens that the profile allows, and the invariants are
-checked as it happens. The second part, in which the cluster must show that it can recover, is in
-`ending`.
+In the first phase of a run, everything that the profile allows happens, and the invariants are checked
+continuously. `ending` implements the second phase, in which the cluster must recover.
 """
 
 from collections import Counter
@@ -35,7 +34,7 @@ Trace = Callable[[str], None]
 
 
 class World:
-    """Everything of one seed. `run` raises `Violation`."""
+    """The whole simulation for one seed. `run` raises `Violation`."""
 
     def __init__(self, seed: int, *, profile: Profile | None = None, trace: Trace | None = None) -> None:
         self.seed = seed
@@ -63,7 +62,7 @@ class World:
         self._seen[what] += 1
 
     def seen(self) -> dict[str, int]:
-        """What happened how often."""
+        """Return how often each type of event occurred."""
         operations = self.history.operations
         outcomes = Counter(each.outcome for each in operations)
         reads = [each for each in operations if each.outcome is Outcome.OK and each.kind is Kind.READ]
@@ -96,7 +95,7 @@ class World:
         return node
 
     def spare(self) -> Node:
-        """A node that is, and was, no member."""
+        """Return a node that has never been a member."""
         members = self.members()
         for node in self.nodes.values():
             if node.node_id not in members and not node.was_member and not node.retired:
@@ -104,7 +103,7 @@ class World:
         return self.add_node()
 
     def conf_state(self) -> ConfState:
-        """The newest configuration that anyone has applied."""
+        """The newest configuration that any node has applied."""
         confs = self.invariants.confs
         return confs[-1][1] if confs else ConfState()
 
@@ -113,7 +112,7 @@ class World:
         return sorted({*conf.voters, *conf.learners, *conf.voters_outgoing, *conf.learners_next})
 
     def configuration_changed(self, conf_state: ConfState) -> None:
-        """Someone is the first to apply this one."""
+        """Record a configuration when it is applied for the first time."""
         for node_id in (*conf_state.voters, *conf_state.learners):
             self.nodes[node_id].was_member = True
 
@@ -121,12 +120,12 @@ class World:
         return [self.nodes[i] for i in self.members() if self.nodes[i].up]
 
     def leader(self) -> Node | None:
-        """Who leads in the highest term in which anyone does."""
+        """Return the leader with the highest term, if any."""
         leaders = [node for node in self.nodes.values() if node.up and node.leads]
         return max(leaders, key=lambda node: node.raft.term) if leaders else None
 
     def is_level(self) -> bool:
-        """Whether all members that are up follow one leader and have applied all that it has."""
+        """Return True if all running members follow one leader and have applied its whole log."""
         leader, last = self.leader(), len(self.invariants.committed) - 1
         return leader is not None and all(
             node.applied == node.raft.log.last_index == last
@@ -135,7 +134,7 @@ class World:
         )
 
     def roster_at(self, index: int, conf_state: ConfState) -> Roster:
-        """What a state that has applied `index` holds. The simulated disks store its `conf_state` only."""
+        """Return the roster as of `index`. The simulated disks store only its `conf_state`."""
         known = [at for at in self.invariants.rosters if at <= index] if self.profile.keyed else ()
         roster = self.invariants.rosters[max(known)] if known else Roster()
         return msgspec.structs.replace(roster, conf_state=conf_state)
@@ -170,7 +169,7 @@ class World:
     # --- clients ------------------------------------------------------------------------------
 
     def ended(self, operation: Operation, outcome: Outcome, found: int) -> None:
-        """A node has done with an operation, or its process has ended."""
+        """Handle an operation that a node has completed, or that ended with the node's process."""
         if operation.kind is not Kind.READ:
             if outcome is Outcome.OK:
                 self.invariants.acknowledged(operation.request_id)
@@ -180,7 +179,7 @@ class World:
             self.answered(operation, outcome, found)
 
     def answered(self, operation: Operation, outcome: Outcome, found: int) -> None:
-        """A client learns of its operation's outcome, or goes away without."""
+        """Record that a client received an operation's outcome or gave up waiting."""
         self.history.end(operation, outcome, found)
         if self.tracing:
             self.trace("answer: {}", operation)
@@ -197,7 +196,7 @@ class World:
         Ending(self).run()
 
     def found(self) -> None:
-        """Start the founders."""
+        """Start the initial members."""
         for _ in self.founders:
             self.add_node()
 
@@ -219,7 +218,7 @@ class World:
                 return
 
     def end_troubles(self) -> None:
-        """Everything works from now on; what is down stays down until it is healed or started."""
+        """Stop injecting faults. Anything that is down stays down until it is healed or started."""
         self.trace("=== all troubles end")
         self.clients.stop()
         self.nemesis.stop()
@@ -228,7 +227,7 @@ class World:
         self.network.calm()
 
     def run_until(self, finished: Callable[[], bool], limit: int) -> bool:
-        """Go on until `finished`, but not for longer than `limit`. Whether it is."""
+        """Run until `finished` is true or `limit` has passed, and return whether it finished."""
         if not finished():
             self._run(_NO_LIMIT, self.kernel.now + limit, finished)
         return finished()

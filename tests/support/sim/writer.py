@@ -1,9 +1,9 @@
-"""The writer of one simulated process: makes jobs durable and reports them.
+"""The writer of a simulated process, which makes jobs durable and reports them.
 
-The rules are production's (`aspen.raft.node.writer`): all appends that are queued share one sync, then all
-that was queued to be applied shares one transaction; nothing is reported before it is durable; a snapshot
-waits for all jobs before it. A power cut may undo the last transactions. A failed fsync ends the process, a
-full disk does not.
+It follows the same rules as `aspen.raft.node.writer`. All queued appends share one sync, and then all entries
+queued for applying share one transaction. Nothing is reported before it is durable, and a snapshot waits for
+all earlier jobs. A power cut may undo the last transactions. A failed fsync ends the process, but a full disk
+doesn't.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 ROOM_RETRY: Final = TICK
 _POWER_CUTS: Final = 0.4
-"""How many crashes are power cuts."""
+"""The fraction of crashes that are power cuts."""
 
 Job = WriteJob | Compaction
 
@@ -32,7 +32,7 @@ def _is_snapshot(job: Job) -> bool:
 
 
 class Writer:
-    """Owns what is under way to the disk."""
+    """Owns the jobs that aren't durable yet."""
 
     def __init__(self, process: Process) -> None:
         self.in_flight: deque[Job] = deque()
@@ -52,7 +52,7 @@ class Writer:
         self._node.crash_point()
 
     def _begin_commit(self) -> None:
-        """Append what is queued before the next snapshot, then apply what was queued then."""
+        """Write the appends queued before the next snapshot, then apply the entries queued with them."""
         self.committing, self._then = self._then, 0
         if not self.committing:
             queued = list(self.in_flight)
@@ -68,7 +68,7 @@ class Writer:
         self._world.kernel.schedule(duration * node.fsync_slowness, self.on_commit)
 
     def on_commit(self, _: object = None, __: object = None) -> None:
-        """The fsync returns."""
+        """Handle the completion of an fsync."""
         process, node = self._process, self._node
         if not process.alive or process.defers(self.on_commit):
             return
@@ -100,26 +100,26 @@ class Writer:
         driver.stored([job for job in jobs if not isinstance(job, Compaction)])
 
     def _no_room(self) -> None:
-        """Nothing has happened, and nothing is promised until there is room: try again later."""
+        """Handle a full disk by retrying later. Nothing is written or acknowledged until there is space."""
         self._world.count("commits without room")
         if self._process.driver.disk.full is None:
             self._process.driver.storage_full(StorageFull("no room"))
         self._world.kernel.schedule(ROOM_RETRY, self.on_commit)
 
     def _commit_failed(self) -> None:
-        """What an fsync that failed has left on the disk can't be known: the process must end."""
+        """End the process, because the disk's contents are unknown after a failed fsync."""
         self._world.count("commits failed")
         self._world.trace("{}: EIO", self._node.node_id)
         self._node.eio_next = False
         self._world.crash(self._node)
 
     def finish(self) -> None:
-        """The process ends in order: all that is queued gets to the disk."""
+        """Flush all queued jobs for a clean shutdown."""
         for job in self.in_flight:
             self._make_durable(job)
 
     def abandon(self) -> None:
-        """The process is gone: of what is under way, some prefix gets to the disk."""
+        """Simulate a crash, in which only some prefix of the pending jobs reaches the disk."""
         count = len(self.in_flight)
         kept = self._node.random.randrange(count + 1) if count else 0
         self._world.trace("{}: {} of {} jobs in flight are durable", self._node.node_id, kept, count)

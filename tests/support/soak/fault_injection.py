@@ -1,8 +1,8 @@
-"""What happens to the cluster meanwhile: nodes die and come back, others lead, a fourth comes and goes.
+"""Fault injection for the soak test: node restarts, leadership transfers and membership changes.
 
-Node 1 is left alone, so that its processes live through the whole run and show what grows. All others are
-killed (-9) or told to end in turn, now and then their UDP worker alone; some stay away long enough to need a
-snapshot. A fourth node, wiped each time, becomes a learner, a voter, and is removed.
+Node 1 is never stopped, so that its processes run throughout and reveal any leaks. The other nodes are killed
+(-9) or shut down in turn, and sometimes only their UDP worker is. Some stay down long enough to need a
+snapshot. A fourth node, wiped each time, joins as a learner, becomes a voter, and is removed.
 """
 
 import itertools
@@ -23,14 +23,14 @@ from tests.support.e2e.processes import wait_until
 from tests.support.soak.shared import Shared
 
 LEVEL_S = 300.0
-"""A machine may have other things to do as well: what takes longer than this has gone wrong."""
+"""The timeout for nodes to catch up. It is generous because the machine may be busy."""
 CONTROL_MS, CONTROL_TRIES = 60_000, 6
 FOURTH = 4
 ACTS = ("kill", "membership", "end", "kill_leader", "kill_worker", "long_absence", "lead", "cut_log")
 
 
 class Upheaval:
-    """It waits for processes: run it in a thread beside the clients."""
+    """Injects the faults. It blocks on processes, so run it in a separate thread from the clients."""
 
     def __init__(self, cluster: Cluster, shared: Shared, gap_s: float) -> None:
         self._cluster, self._first, self._shared = cluster, cluster.nodes[0], shared
@@ -41,7 +41,7 @@ class Upheaval:
         """Acts that the cluster did not get over."""
 
     def run(self, seconds: float) -> None:
-        """One act after the other, with a pause between, until the time is over: each once at least."""
+        """Inject faults one after another, with pauses, until time is up and each has run at least once."""
         start = time.monotonic()
         for number, act in enumerate(itertools.cycle(ACTS)):
             self._pause(self._gap_s)
@@ -63,7 +63,7 @@ class Upheaval:
         wait_until(lambda: self._shared.ending or time.monotonic() >= end, "a pause", seconds + LEVEL_S)
 
     def _hold(self, shortest_s: float, longest_s: float) -> None:
-        """Short runs hold shorter."""
+        """Keep a fault active for a while. Short runs use shorter times."""
         self._pause(min(self._rng.uniform(shortest_s, longest_s), max(0.5, self._gap_s)))
 
     def _mortal(self) -> NodeProcess:
@@ -71,7 +71,7 @@ class Upheaval:
 
     @contextmanager
     def _down(self, node: NodeProcess) -> Iterator[NodeProcess]:
-        """While it is down; it is started again whatever happens, lest the rest of the run be about that."""
+        """Keep a node down during the block. It is always restarted, so that the run can continue."""
         try:
             yield node
             self._hold(0.5, 3.0)
@@ -80,7 +80,7 @@ class Upheaval:
                 node.start()
 
     def _control(self, node: NodeProcess, action: str, **request: Any) -> dict[str, Any]:
-        """Asked again of the same node while no leader is known; a change that was made is made."""
+        """Send an idempotent control request, retrying on the same node while there is no leader."""
         body = json.dumps({**request, "timeout_ms": CONTROL_MS} if request else {}).encode()
         for _ in range(CONTROL_TRIES):
             answer = node.request("POST", f"/v1/cluster/{action}", body, timeout_s=LEVEL_S)
@@ -101,7 +101,7 @@ class Upheaval:
         return f"-9, {node}"
 
     def kill_leader(self) -> str:
-        """After another than node 1 was made to lead."""
+        """Kill the leader, after making sure that it isn't node 1."""
         self._control(self._first, "transfer-leader", node_id=self._mortal().node_id)
         leader = self._cluster.leader(LEVEL_S)
         return "node 1 leads again: left alone" if leader is self._first else self.kill(leader)
@@ -113,7 +113,7 @@ class Upheaval:
         return f"SIGTERM, {node}"
 
     def long_absence(self) -> str:
-        """Until the others have cut their logs beyond what the node has."""
+        """Keep a node down until the others have compacted the entries that it needs."""
         wanted = int(self._first.settings["ASPEN_LOG_KEEP_ENTRIES"]) + 2 * RAFT_COMPACT_ENTRIES
         with self._down(self._mortal()) as node:
             node.kill()
@@ -142,7 +142,7 @@ class Upheaval:
         return f"{node} to {self._control(node, 'snapshot')['first_index']}"
 
     def membership(self) -> str:
-        """A new node: learner, voter, serving; then gone."""
+        """Add a node as a learner, promote it, let it serve, and remove it."""
         node = NodeProcess(FOURTH, self._first.data_dir.with_name(f"node-{FOURTH}"))
         node.settings = dict(self._first.settings)
         https_settings(node, host=node.host)
@@ -161,7 +161,7 @@ class Upheaval:
         return "node 4 came, voted, served and went"
 
     def _remove(self, node: NodeProcess) -> None:
-        """Whatever went wrong: a voter that is gone for good would count towards every majority."""
+        """Remove the node even after an error, since a dead voter would count towards every quorum."""
         self._shared.nodes = list(self._cluster)
         if FOURTH in self._first.roles():
             self._control(self._first, "remove", node_id=FOURTH)

@@ -1,7 +1,7 @@
-"""Whether what a process holds grows: a line through noisy samples that single outliers don't move.
+"""Detects resource leaks by fitting a line, robust to outliers, through noisy samples.
 
-The slope is Theil and Sen's, the median of the slopes through all pairs of samples: up to 29 % of them may
-be anything. Growth is that slope over an hour, in parts of what the process held to begin with.
+The slope is the Theil-Sen estimator, the median of the slopes between all pairs of samples. It tolerates up
+to 29 % outliers. Growth is the slope per hour, as a fraction of the process's initial usage.
 """
 
 import os
@@ -17,19 +17,21 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.processes import open_files, resident_kib
 
 MOST_SAMPLES = 240
-"""More are thinned out: pairs grow with the square."""
+"""Longer series are downsampled, because the number of pairs grows quadratically."""
 SPAN_S = 1_800.0
-"""Growth over less time than this says nothing of an hour: caches fill, and the allocator's arenas settle,
-over the first hundred thousand operations or so."""
+"""The shortest span from which hourly growth can be estimated.
+
+Caches fill and the allocator's arenas settle during the first hundred thousand operations or so.
+"""
 GROWTH = 0.05
-"""The most that is allowed in an hour."""
+"""The maximum allowed growth per hour."""
 JUDGED = {"memory": "memory does not grow", "files": "open files do not grow"}
 Series = Sequence[tuple[float, float]]
-"""Moments in seconds, and the values then."""
+"""A sequence of (time in seconds, value) samples."""
 
 
 def growth_per_hour(series: Series) -> float | None:
-    """As a part of what there was at first (the median of the first tenth); `None` if that can't be said."""
+    """Return the hourly growth relative to the median of the first tenth, or None if it is unknown."""
     if not series or series[-1][0] - series[0][0] < SPAN_S:
         return None
     pairs = combinations(series[:: -(-len(series) // MOST_SAMPLES)], 2)
@@ -39,9 +41,9 @@ def growth_per_hour(series: Series) -> float | None:
 
 
 class Samples:
-    """What the kernel knows of a node's processes (Linux /proc), looked at every few seconds.
+    """Resource usage of a node's processes, sampled from Linux's /proc every few seconds.
 
-    Memory is the KiB that are a process's own: not what is mapped of the store, which grows with its data.
+    Memory is a process's private memory in KiB. It excludes the mapped store, which grows with its data.
     """
 
     def __init__(self) -> None:
@@ -53,7 +55,7 @@ class Samples:
         used = re.search(rb"^aspen_store_used_bytes (\S+)$", node.probe("/metrics").body, re.MULTILINE)
         names = {node.pid: str(node)} | {pid: f"UDP worker {pid}" for pid in node.workers_alive()}
         for pid, name in names.items():
-            with suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+            with suppress(FileNotFoundError, ProcessLookupError):  # the process has just exited
                 found = {"memory": resident_kib(pid), "files": open_files(pid)}
                 found["threads"] = len(os.listdir(f"/proc/{pid}/task"))
                 found["store"] = float(used[1]) // 1_024 if used else 0
@@ -61,7 +63,7 @@ class Samples:
                     self.series[name][what].append((time.monotonic() - self._began, value))
 
     def figures(self, after_s: float) -> list[dict]:
-        """Of each process: the medians and growths from some moment on."""
+        """Return each process's medians and growth rates since the given time."""
         rows = []
         for name, all_series in self.series.items():
             rows.append(row := {"process": name})

@@ -1,9 +1,9 @@
-"""Keys whose packets are published again and again, each time with the next number in it.
+"""Publishes packets repeatedly under a set of keys, each time with the next sequence number.
 
-The number makes every answer judgeable: a node that said 204 to number 7 may answer DNS with 7 or more, never
-less, and nobody may answer with one that was never published. Each key belongs to one publisher, which knows
-what was acknowledged last and what it tried since. One watcher follows all packets from node to node, and
-must be told of every change once and in order.
+The number makes every answer checkable. A node that acknowledged number 7 must answer DNS queries with 7 or
+more, and no node may answer with a number that was never published. Each key belongs to one publisher, which
+tracks the last acknowledged number and later attempts. One watcher follows all packets while moving between
+nodes, and must receive every change once and in order.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from tests.support.faults.workload import NOTHING_DONE, Connections, PublishedKe
 from tests.support.soak.shared import Shared
 
 PUT_S = 6.0
-"""More than a node takes to say that it doesn't know (RAFT_PROPOSE_MS)."""
+"""Longer than a node takes to report an unknown outcome (RAFT_PROPOSE_MS)."""
 REFUSALS = NOTHING_DONE | {"outcome_unknown"}
 NUMBER = re.compile(rb"number=(\d{9})")
 WATCH, PAUSE_S, CAUGHT_UP_S = "watch of packets", 0.2, 30.0
@@ -47,7 +47,7 @@ class Key(PublishedKey):
 
 
 async def publish(shared: Shared, keys: list[Key], per_s: float) -> None:
-    """One client, with keys of its own."""
+    """Run one publisher, which has its own keys."""
     in_turn = itertools.cycle(keys)
     with closing(Connections(PUT_S)) as connections:
         async for _ in shared.turns(per_s):
@@ -64,7 +64,7 @@ async def publish(shared: Shared, keys: list[Key], per_s: float) -> None:
 
 
 class PacketWatch:
-    """Use on one event loop."""
+    """Watches all packet changes. Use it from a single event loop."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared, self.events = shared, 0
@@ -73,7 +73,7 @@ class PacketWatch:
         self._newest_us: dict[str, int] = {}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Watch until cancelled."""
         while True:
             node, query = self._shared.pick(), {"from": str(self._index + 1)} if self._index else {}
             try:
@@ -106,7 +106,9 @@ class PacketWatch:
         self._index = max(self._index, told["index"])
 
     async def missed(self, packets: dict[str, PublishedKey], index: int) -> str | None:
-        """Once all nodes have applied `index`: which acknowledged packet it was not told of, if any."""
+        """Report any acknowledged packet that the watch missed. Call this once all nodes have applied
+        `index`.
+        """
         try:
             async with asyncio.timeout(CAUGHT_UP_S):
                 while self._index < index:  # noqa: ASYNC110  as it comes

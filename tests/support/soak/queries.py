@@ -1,4 +1,4 @@
-"""Clients that ask DNS over one transport each, and judge every answer by what was acknowledged."""
+"""DNS clients, one transport each, that check every answer against the acknowledged writes."""
 
 import asyncio
 import struct
@@ -17,13 +17,13 @@ from tests.support.soak.shared import Shared
 
 ANSWER_S, OPEN_S = 2.0, 5.0
 KEPT_FOR = 200
-"""Queries on one connection; then it is closed and another opened, as clients come and go."""
+"""The number of queries per connection, after which the client reconnects."""
 IDLE_S = 5.0
-"""A connection not used for so long is not used again: servers close theirs after ten seconds."""
+"""A connection that has been idle this long isn't reused, since servers close it after ten seconds."""
 NOERROR, NXDOMAIN = 0, 3
 ABSENT_PART = 0.1
 CLIENTS = [("UDP", 0.15)] * 4 + [("TCP", 0.07), ("TLS", 0.06), ("HTTPS", 0.05), ("QUIC", 0.02)] * 2
-"""Their transports and shares of all queries. A client's QUIC costs this machine more than the server's."""
+"""Each client's transport and share of the queries. QUIC costs more CPU in the client than the server."""
 
 
 @dataclass
@@ -35,7 +35,7 @@ class _Kept:
 
 
 class Questioner:
-    """One client of one transport."""
+    """A DNS client for one transport."""
 
     def __init__(self, transport: str, shared: Shared, keys: list[Key]) -> None:
         self._open, self._kind, self._shared, self._keys = OPEN[transport], f"DNS {transport}", shared, keys
@@ -80,14 +80,14 @@ class Questioner:
 
 
 def question(name: str, message_id: int) -> bytes:
-    """TXT, recursion not desired, with EDNS of 1232 octets."""
+    """Build a non-recursive TXT query with an EDNS payload size of 1232."""
     owner = dns.name.from_text(name).to_wire()
     header = struct.pack("!HHHHHH", message_id, 0, 1, 0, 0, 1)
     return header + owner + struct.pack("!HH", 16, 1) + b"\0" + struct.pack("!HHIH", 41, 1232, 0, 0)
 
 
 def wrong(answer: bytes, query: bytes, floor: int, newest: int, absent: bool) -> str | None:
-    """What is wrong with an answer, if anything is."""
+    """Describe what is wrong with an answer, if anything."""
     if answer[:2] != query[:2] or len(answer) < 12:
         return "not an answer to the question"
     rcode = answer[3] & 15

@@ -1,6 +1,6 @@
-"""How DNS is asked over each transport: a kept connection to one node, one query at a time on it.
+"""DNS clients for each transport. Each keeps a connection to one node and sends one query at a time.
 
-Each gives a function from query to answer, which raises `OSError` or `EOFError` when there is none.
+Each provides a function that sends a query and returns the response, or raises `OSError` or `EOFError`.
 """
 
 import asyncio
@@ -77,7 +77,7 @@ async def https(node: NodeProcess) -> AsyncIterator[Ask]:
 
 @asynccontextmanager
 async def quic(node: NodeProcess) -> AsyncIterator[Ask]:
-    """RFC 9250: each query on a stream of its own, its message id 0."""
+    """Query over QUIC (RFC 9250), with a new stream and message ID 0 for each query."""
 
     async def ask(query: bytes) -> bytes:
         answer = await _framed(*await client.create_stream(), b"\0\0" + query[2:], last=True)

@@ -1,8 +1,7 @@
-"""What all clients of a run share: which nodes to ask, when to end, and what they count.
+"""State that all clients of a run share: the nodes to use, the end time, and the counters.
 
-A *failure* is what a client must expect while nodes are killed (no connection, no answer in time, a refusal
-that says so); a *problem* is what must never be: a wrong answer, an acknowledged write that isn't there, a
-status nobody documents.
+A *failure* is expected while nodes are being killed: a connection error, a timeout or an explicit rejection.
+A *problem* must never happen: a wrong answer, a lost acknowledged write or an undocumented status.
 """
 
 import asyncio
@@ -18,7 +17,7 @@ AVOIDED_S = 1.0
 
 
 class Shared:
-    """Use on one event loop."""
+    """The clients' shared state. Use it from a single event loop."""
 
     def __init__(self, nodes: list[NodeProcess], seed: int) -> None:
         self.nodes = nodes
@@ -32,7 +31,7 @@ class Shared:
         self._avoided: dict[NodeProcess, float] = {}
 
     def pick(self) -> NodeProcess:
-        """Not one that failed a moment ago."""
+        """Pick a node that hasn't failed recently."""
         willing = [node for node in self.nodes if self._avoided.get(node, 0.0) <= time.monotonic()]
         return self.rng.choice(willing or self.nodes)
 
@@ -42,7 +41,7 @@ class Shared:
             self._avoided[avoid] = time.monotonic() + AVOIDED_S
 
     async def turns(self, per_s: float) -> AsyncIterator[None]:
-        """At a steady rate until the end; turns that were missed by more than a second are let go."""
+        """Yield at a steady rate until the run ends, skipping iterations that are over a second late."""
         due = time.monotonic()
         while not self.ending:
             yield

@@ -27,7 +27,7 @@ class Digests(NamedTuple):
 
 
 class Log:
-    """Applies each command at once, so that a workload can choose the next one by the state."""
+    """A log that applies each command immediately, so that a workload can base the next one on the state."""
 
     def __init__(self, copy: BinaryIO | None = None) -> None:
         """`copy` receives the entries for `golden_replay.py`."""
@@ -87,7 +87,7 @@ def golden(workload: Workload) -> Workload:
 
 
 class Dice:
-    """Choices that depend on the seed alone: `random()` is the one method whose values are promised."""
+    """Seeded random choices. They use only `random()`, whose sequence is stable across versions."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed).random

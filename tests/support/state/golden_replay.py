@@ -1,8 +1,8 @@
-"""Applies an encoded log, and makes digests of the states and results.
+"""Applies an encoded log, and computes digests of the states and results.
 
-`golden.py` also runs this file as a program with the code of earlier releases, so it uses only what all of
-them have. The program's argument is a file of pickled `Entry` tuples. It prints the two digests, and
-where the code that made them is.
+`golden.py` also runs this file as a program against earlier releases, so it uses only APIs that all of them
+have. The program's argument is a file of pickled `Entry` tuples. It prints the two digests and the location
+of the code that computed them.
 """
 
 import inspect

@@ -10,7 +10,7 @@ from aspen.state.zones.reader import LmdbZones
 
 
 class OneMember:
-    """A `Proposer`: what is proposed is applied. Its clock stands still unless it is moved."""
+    """A `Proposer` that applies commands directly. Its clock advances only when the test moves it."""
 
     def __init__(self, store: Any = None) -> None:
         self.store = MemoryStore() if store is None else store
@@ -21,7 +21,7 @@ class OneMember:
         self.dns_changed: object = False
 
     def apply(self, *commands: Command) -> Any:
-        """All in one transaction. Returns the last one's result."""
+        """Apply the commands in one transaction, and return the last result."""
         result: Result | None = None
         with self.store.write() as txn:
             self.machine.begin(txn)

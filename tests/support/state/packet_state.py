@@ -1,4 +1,4 @@
-"""One member's packets as DNS, the relay, watchers and the leader read them, by a clock that is set."""
+"""One member's packets, as seen by DNS, the pkarr relay, watchers and the leader, with a manual clock."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -16,7 +16,7 @@ from tests.support.state.signed_packets import KEY
 
 
 class State(OneMember):
-    """`life` stands for `retention_ms` and `strict_ttl`. What takes no key is about Alice's."""
+    """Packet state for tests. `life` sets `retention_ms` and `strict_ttl`. The default key is Alice's."""
 
     def __init__(self, store: Any = None) -> None:
         super().__init__(store)
@@ -40,12 +40,12 @@ class State(OneMember):
         return self.apply(command)
 
     def expect(self, command: Command, outcome: str, timestamp_us: int, *, seen: bool | None = None) -> None:
-        """Its result, and whether DNS has changed by it."""
+        """Apply a command, and check its result and whether it changed what DNS serves."""
         assert self.do(command) == PacketResult(PacketOutcome[outcome], timestamp_us)
         assert seen in (None, bool(self.dns_changed))
 
     def answers(self, **life: Any) -> bytes | None:
-        """What DNS has for the key. The relay must agree on whether it is over."""
+        """Return the key's DNS answers, checking that the pkarr relay agrees on its expiry."""
         clock = self._clock(**life)
         answers = LmdbRecords(
             self.store, clock, strict_ttl=PacketRetention(**life).strict_ttl
@@ -59,18 +59,21 @@ class State(OneMember):
         return answers is not None and find_answer(answers, relative, 1).outcome is Outcome.SUCCESS
 
     def moment(self, **life: Any) -> Any:
-        """The reader of a UDP worker."""
+        """Provide the reader that a UDP worker would use."""
         return SnapshotRecords(self.store, self._clock(**life))
 
     def renewed_after_ms(self, **life: Any) -> int:
         return PacketRetention(**life).renew_ms(self.packets.get(KEY))
 
     def expiry(self, packets_ms: int, tombstones_ms: int) -> Any:
-        """The leader's duty."""
+        """Set up the periodic leader task that expires packets."""
         return PacketExpiry(self, self.packets, self._cutoff_ms, packets_ms, tombstones_ms)
 
     def page(self, from_index: int, limit: int) -> tuple[list[tuple[Any, ...]], bool] | None:
-        """Index, kind, timestamp and keys of changes, and whether there are more. None if some are lost."""
+        """Return a page of changes and whether more follow, or None if some changes were lost.
+
+        Each change has its index, type, timestamp and keys.
+        """
         page = LmdbPacketEvents(self.store).page(from_index, limit)
         return page and ([(at, kind.name, us, *keys) for at, kind, us, keys in page.events], page.more)
 
@@ -78,7 +81,7 @@ class State(OneMember):
         return [(index, kind, *keys) for index, kind, _, *keys in self.page(from_index, 99)[0]]
 
     def count(self) -> int:
-        """Of packets, each of which has one age."""
+        """Return the number of packets, each of which has one entry in the age index."""
         with self.store.read() as txn:
             ages = txn.stat(self.store.tables["packets_by_age"])["entries"]
         assert ages == self.packets.count()

@@ -1,6 +1,6 @@
-"""A whole node in this process, as a cluster of one. It starts in 30 ms.
+"""A complete single-node cluster in this process. It starts in 30 ms.
 
-Tests reach it by `aspen.api`, or by HTTP and DNS on loopback.
+Tests use it through `aspen.api`, or through HTTP and DNS on loopback.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ HOST = "127.0.0.1"
 
 
 def config_of(folder: Path, dns: dict[str, Any] | None = None, **settings: Any) -> ClusterBootstrapConfig:
-    """`dns` has the settings of the section `dns_server`."""
+    """Build a node's configuration. `dns` contains the settings of the `dns_server` section."""
     usual = {"host": HOST, "http_addr": f"{HOST}:0", "quic_port": 0, "profile": "lan"}
     usual |= {"iroh": IrohConfig(enable_mdns=False)}
     usual |= {"dns_server": DnsServerConfig(**{"dns_port": 0, **(dns or {})})}
@@ -31,7 +31,7 @@ def config_of(folder: Path, dns: dict[str, Any] | None = None, **settings: Any) 
 
 @asynccontextmanager
 async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
-    """It leads when the block begins. Start it with the same folder for a restart."""
+    """Run a node, which is the leader when the block starts. Reuse the folder to restart it."""
     config = config_of(folder, **{"node_id": 1, "cookie": COOKIE, "init": True, **settings})
     async with await bootstrap_node(config) as node:
         await KvClient(node).scan("")
@@ -39,7 +39,7 @@ async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
 
 
 async def level_raised(node: Node) -> None:
-    """A new cluster takes all commands a moment after its start."""
+    """Wait until a new cluster has raised its feature level and accepts all commands."""
     await within(30, lambda: cluster_level(node.settings) == LEVEL)
     await KvClient(node).scan("")  # the store has the entry a moment before the node counts it as applied
 
@@ -49,14 +49,14 @@ def url_of(node: Node) -> str:
 
 
 def set_limit(monkeypatch: Any, name: str, value: float) -> None:
-    """A constant of `aspen.limits`, also in the modules that have imported it."""
+    """Override a constant of `aspen.limits`, including in the modules that have imported it."""
     for module in [each for path, each in sys.modules.items() if path.startswith("aspen.")]:
         if name in vars(module):
             monkeypatch.setattr(module, name, value)
 
 
 class InThread:
-    """A node beside a test that has no event loop, as those of commands."""
+    """Runs a node in a thread, for tests without an event loop such as those of the CLI."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()

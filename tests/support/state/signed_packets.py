@@ -32,18 +32,18 @@ def packet(*records: str, later_us: int = 0, by: Identity = ALICE) -> SignedPack
 
 
 def signed(message: bytes, timestamp_us: int = NOW_US, identity: Identity = ALICE) -> bytes:
-    """A payload with a good signature, whatever it is over."""
+    """Return a correctly signed payload with arbitrary contents."""
     signature = crypto_sign(signable(timestamp_us, message), identity.seed + identity.endpoint_id)[:64]
     return signature + timestamp_us.to_bytes(8, "big") + message
 
 
 def later(by_us: int) -> bytes:
-    """`PAYLOAD`, signed so much later."""
+    """Return `PAYLOAD` with its timestamp advanced by the given amount."""
     return signed(MESSAGE, NOW_US + by_us)
 
 
 def put(timestamp_us: int, *records: str, by: Identity = ALICE) -> PacketPut:
-    """As the relay proposes it; the machine trusts that its signature was verified."""
+    """Build the command that the pkarr relay proposes. The state machine doesn't verify the signature."""
     message = build_message(by.endpoint_id, records)
     return PacketPut(by.endpoint_id, bytes(64) + timestamp_us.to_bytes(8, "big") + message)
 
@@ -82,4 +82,4 @@ BAD_PAYLOADS = {
     "a loop in a question": ("dns", signed(bytes.fromhex("0000840000010000000000000161c00c00100001"))),
     "a pointer to itself": ("dns", signed(bytes.fromhex("000084000001000000000000c00c00100001"))),
 }
-"""What is wrong → the code of the error, and the payload."""
+"""Maps each defect to its error code and payload."""

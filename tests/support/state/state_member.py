@@ -1,4 +1,4 @@
-"""One member's keys, leases and packets: the only place where their tests know who reads the tables."""
+"""One member's keys, leases and packets. Tests read the underlying tables only through this module."""
 
 from unittest.mock import Mock
 
@@ -33,7 +33,7 @@ class Member(OneMember):
         return self.apply(KvSet(tuple((key.encode(), value.encode()) for key, value in pairs.items())))
 
     def replay(self, log, batch=100):
-        """The results of (time, command or its octets), so many in a transaction."""
+        """Apply (time, command or encoded command) pairs in batches, and return their results."""
         results = []
         for start in range(0, len(log), batch):
             with self.store.write() as txn:
@@ -64,14 +64,14 @@ class Member(OneMember):
             return tuple(txn.stat(self.store.tables[name])["entries"] for name in tables)
 
     def steps_back(self, key, revision):
-        """What was stored under a key then, and how many reads it took to find it."""
+        """Return a key's value at an earlier revision, and the number of reads needed to find it."""
         with self.store.read() as txn:
             counted = Mock(wraps=txn)
             newest = txn.get(key, db=self.store.tables["kv"])
             return reader.stored_at(self.store, counted, key, revision, newest), counted.get.call_count
 
     def set_back(self):
-        """As by a restore. Returns the gaps that it remembers."""
+        """Roll the state back as a restore would, and return the recorded gaps."""
         with self.store.write() as txn:
             self.index = revisions.skip_lost_revisions(txn, self.store.tables, self.index)
             return revisions.gaps(self.store, txn)

@@ -1,4 +1,4 @@
-"""Stores on disk for tests: small ones, closed again, and what is in them."""
+"""Helpers to open small on-disk stores and inspect their contents."""
 
 from contextlib import closing
 
@@ -8,7 +8,7 @@ from aspen.state.store.environment import STATE_TABLES, Store
 
 
 def opened(data_dir, map_bytes=64 * 1024**2, **options):
-    """For a `with`."""
+    """Open a small store, for use as a context manager."""
     return closing(Store.open(data_dir, map_bytes=map_bytes, **options))
 
 

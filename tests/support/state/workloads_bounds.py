@@ -1,7 +1,7 @@
-"""Golden logs that reach the bounds of `aspen.limits.format`, and go one step beyond them.
+"""Golden logs that reach each limit in `aspen.limits.format`, and exceed it by one step.
 
-The numbers are written out: a workload that read them would follow a change of the bound. Logs whose names
-begin with `many_` take seconds, and run with the long tests.
+The numbers are hard-coded, because a workload that read them would silently follow a change to a limit. Logs
+whose names start with `many_` take seconds, and run with the long tests.
 """
 
 import struct

@@ -166,7 +166,7 @@ def state_hash_checks(log: Log) -> None:
 
 
 def payload(timestamp_us: int, records: list[ZoneRecord]) -> bytes:
-    """`apply` verifies no signatures, so this one only tells packets apart."""
+    """Return a payload whose signature only distinguishes packets, since `apply` doesn't verify it."""
     message = bytes((0, 0, 0x84, 0, 0, 0, 0, len(records), 0, 0, 0, 0))
     for owner, rrtype, ttl, data in records:
         message += owner + struct.pack(">HHIH", rrtype, 1, ttl, len(data)) + data

@@ -1,4 +1,4 @@
-"""Golden logs of the refusals that random commands rarely meet. What is refused once must stay refused."""
+"""Golden logs of rejections that random commands rarely trigger. A rejected command must stay rejected."""
 
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.kv import commands as kv
@@ -14,7 +14,7 @@ ANY = 255
 
 @golden
 def key_refusals(log: Log) -> None:
-    """Each has an idempotency key, with which the text of the refusal is stored."""
+    """Each command has an idempotency key, so the text of its rejection is stored."""
     log.apply(kv.KvSet(((b"text", b"one"), (b"highest", b"%d" % (2**63 - 1)), (b"long", b"0" * 21))))
     no_lease = 999
     for command in (

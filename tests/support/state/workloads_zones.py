@@ -1,7 +1,7 @@
 """Golden logs of signed, presigned and secondary zones, and of their history.
 
-These commands are valid for one state only, so each is made from the zone as it is, as a node would make it.
-Then some are spoiled: a stale serial, a lost record or chunk, a signature from a wrong clock.
+These commands are valid for only one state, so each is built from the current zone, as a node would build it.
+Some are then corrupted with a stale serial, a lost record or chunk, or a signature from a wrong clock.
 """
 
 import hashlib
@@ -34,7 +34,7 @@ Records = Sequence[ZoneRecord]
 
 
 class Zone(NamedTuple):
-    """A zone as it is stored. The defaults stand for one that doesn't exist."""
+    """A stored zone. The default values represent a zone that doesn't exist."""
 
     apex: str
     zone_id: int = 0
@@ -122,7 +122,7 @@ def stage(log: Log, apex: str, records: Records, chunk_records: int = 1_000) -> 
 
 
 class ZoneWorkload:
-    """Each method that takes a `Zone` returns a command for it, after it has staged what that needs."""
+    """Each method that accepts a `Zone` stages any chunks needed, and returns a command for that zone."""
 
     def __init__(self, log: Log, seed: int) -> None:
         self.log = log
@@ -142,7 +142,7 @@ class ZoneWorkload:
         self.log.apply(command)
 
     def choices(self, zone: Zone) -> list[Any]:
-        """Mostly what suits the zone, and sometimes anything."""
+        """List the commands to choose from. They usually suit the zone, but are sometimes arbitrary."""
         whole = [self.create, self.activate, self.presigned, self.follow, self.delete]
         if self.dice.one_in(5):
             return [

@@ -1,4 +1,4 @@
-"""A whole node for tests of zones: its HTTP and DNS, and a watch on what it proposes."""
+"""A complete node for zone tests, with HTTP and DNS clients and hooks on its proposals."""
 
 import asyncio
 import itertools
@@ -37,11 +37,11 @@ HEAD = "$TTL 300\n@ SOA ns1 h {} 3600 600 86400 300\n@ NS ns1\n@ NS ns2.elsewher
 
 
 class ZoneNode:
-    """It does the periodic work of a leader only when it is asked to."""
+    """A node that runs periodic leader tasks only on request."""
 
     level = LEVEL
     instead: Any = None
-    """What is called with the commands in place of `propose`."""
+    """If set, this is called with the commands instead of `propose`."""
 
     def __init__(self, node: Node) -> None:
         self.node, self.zones, self.address = node, ZoneClient(node), node.dns_address
@@ -63,7 +63,7 @@ class ZoneNode:
         return result
 
     def before_next(self, kind: type, *changes: dict[str, Any]) -> None:
-        """Somebody else makes these changes just before the next command of this kind is proposed."""
+        """Make a competing change just before the next command of this type is proposed."""
 
         async def overtaken(command: Any) -> Any:
             if isinstance(command, kind):
@@ -74,7 +74,7 @@ class ZoneNode:
         self.instead = overtaken
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """From another thread."""
+        """Run a coroutine on the node's event loop from another thread."""
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)
 
     async def send(self, method: str, path: str, body: Any = None, **headers: str) -> Answer:
@@ -96,7 +96,7 @@ class ZoneNode:
         return await self.send("POST", zone + "/records", {"changes": changes})
 
     async def load(self, text: str = "", serial: int = 1, zone: str = "zone.example.", **given: Any) -> None:
-        """A zone of `HEAD` and a text. Without settings it is open to loopback."""
+        """Load a zone consisting of `HEAD` and the given text. By default it is open to loopback."""
         await self.zones.import_zone(zone, (HEAD.format(serial) + text).encode())
         await self.zones.configure(zone, **given or OPEN)
         self.commands.clear()
@@ -106,7 +106,7 @@ class ZoneNode:
         return await self.send("PUT", f"/v1/tsig-keys/{name}?replace=true", key)
 
     async def knows(self, name: str, secret: bytes | str, algorithm: str = "hmac-sha256") -> bool:
-        """Whether a query that is signed with this key is answered signed."""
+        """Return True if a query signed with this key gets a signed response."""
         query = dns.message.make_query(".", "SOA")
         query.use_tsig(dns.tsig.Key(name, secret, algorithm))
         with suppress(dns.tsig.PeerError):
@@ -114,15 +114,15 @@ class ZoneNode:
         return False
 
     async def datagram(self, wire: bytes, client: tuple[str, int] = ("127.0.0.1", 1)) -> bytes | None:
-        """The reply to an UPDATE, NOTIFY, IXFR or signed message from any address. None if there is none."""
+        """Return the reply to an UPDATE, NOTIFY, IXFR or signed message from any address, or None."""
         return await self.node.dns.primary.datagram(wire, client)
 
     def connections(self) -> int:
-        """Of DNS over TCP."""
+        """The node's DNS-over-TCP connections."""
         return len(self.node.dns.tcp.connections)
 
     async def follow_aliases(self) -> int:
-        """How many commands it took."""
+        """Resolve the ALIAS records, and return the number of commands proposed."""
         before = len(self.commands)
         assert not await self.aliases.run(0, 0)
         return len(self.commands) - before
@@ -131,7 +131,7 @@ class ZoneNode:
         return ZoneHistory(self.node.zones.store, apex)
 
     async def expire_history(self, days: float = 0) -> None:
-        """As the leader would, so many days from now."""
+        """Expire history as the leader would the given number of days from now."""
         now_ms = self.node.clock.wall_ms() + int(days * 86_400_000)
         duty = HistoryExpiry(self.node.proposer, self.node.zones.store, lambda life_ms: now_ms - life_ms)
         await duty.run(now_ms, 0)
@@ -153,24 +153,24 @@ async def zone_node(folder: Path, **settings: Any) -> AsyncIterator[ZoneNode]:
 
 
 def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more: Any) -> dict[str, Any]:
-    """One change of records."""
+    """Build one record operation."""
     return {"op": operation, "name": name, **({"type": rrtype} if rrtype else {}), "data": data, **more}
 
 
 def rests_of_transfers(monkeypatch: Any) -> AsyncMock:
-    """It is awaited wherever a transfer that goes out would let others have their turn."""
+    """Install a hook that is awaited whenever an outgoing transfer would yield to the event loop."""
     rest = AsyncMock()
     monkeypatch.setattr("aspen.zones.primary.handler.Pace", lambda: Pace(itertools.count().__next__, rest))
     return rest
 
 
 def without_dry_runs(monkeypatch: Any) -> None:
-    """Nodes that start from now on lack them, as released ones do."""
+    """Disable dry runs on nodes that start from now on, to mimic released versions."""
     monkeypatch.setattr("aspen.node.zones.add_dry_runs", lambda *_: None)
 
 
 def break_exports(monkeypatch: Any) -> None:
-    """They fail after a thousand lines."""
+    """Make zone exports fail after a thousand lines."""
 
     def breaks(*_: object) -> Any:
         yield from ["x 300 IN A 192.0.2.1\n"] * 1_000

@@ -1,4 +1,4 @@
-"""A state machine with zones, over either store, and records in short."""
+"""A state machine with zones on either type of store, and shorthands for records."""
 
 import ipaddress
 from collections import Counter
@@ -58,15 +58,15 @@ def remove(record: ZoneRecord) -> RecordUpdate:
 
 
 def delete(owner: str, rrtype: int = 0) -> RecordUpdate:
-    """Of an RRset, or without a type of all that the name has."""
+    """Build the deletion of an RRset, or of every record at the name if no type is given."""
     return RecordUpdate(ChangeKind.DELETE_RRSET if rrtype else ChangeKind.DELETE_NAME, n(owner), rrtype)
 
 
 class World(OneMember):
-    """One member's machine and its readers."""
+    """One member's state machine and its readers."""
 
     def do(self, command: Command) -> Any:
-        """Apply it a moment later."""
+        """Advance the clock slightly and apply the command."""
         self.time_ms += 1
         return self.apply(command)
 
@@ -84,26 +84,28 @@ class World(OneMember):
         return self.do(c.ZoneActivate(b"i" * 16, 1))
 
     def edit_at_level_1(self, *changes: RecordUpdate) -> Any:
-        """Of `ZONE`. None if that level has no command for it."""
+        """Edit `ZONE` at feature level 1. Return None if that level has no command for the edit."""
         command = to_strict_update(c.ZoneEdit(n(ZONE), changes), self.zone(ZONE))
         return command and self.do(command)
 
     def import_at_level_1(self, *records: ZoneRecord) -> tuple[int, ...]:
-        """As `ZONE`. The places of the records that have another TTL than their RRset."""
+        """Import `ZONE` at feature level 1. Return the positions of records whose TTL differs from their
+        RRset's.
+        """
         lowered, other_ttls = with_lowest_ttls(records)
         self.bring_in(ZONE, *lowered)
         return other_ttls
 
     def admit(self, command: Command) -> None:
-        """Raises what a node does before it proposes."""
+        """Run the checks that a node runs before it proposes, raising the same errors."""
         check_zone_cost(self.store, command)
 
     async def tidy_up(self) -> bool:
-        """What a leader does every second. Whether there is more to do."""
+        """Run the leader's once-a-second cleanup, and return True if more work remains."""
         return await ZoneCollection(self, self.zones).run(self.time_ms, 0)
 
     def moment(self) -> SharedSnapshotZones:
-        """The zones as a worker reads them."""
+        """Provide the zones as a DNS worker reads them."""
         return SharedSnapshotZones(self.store)
 
     def zone(self, apex: str) -> LmdbZone:
@@ -112,7 +114,7 @@ class World(OneMember):
         return zone
 
     def node(self, owner: str) -> Any:
-        """What `ZONE` has at a name."""
+        """Return the records of `ZONE` at a name."""
         return self.zone(ZONE).node(n(owner))
 
     def records(self, apex: str) -> set[tuple[bytes, int, int, bytes]]:
@@ -122,7 +124,7 @@ class World(OneMember):
 
 
 def count_work(monkeypatch: Any) -> Counter[str]:
-    """How often `records` are looked at from now on, and `names` read from the store."""
+    """Start counting the `records` that are examined and the `names` that are read from the store."""
     counts: Counter[str] = Counter()
 
     def count(name: str, path: str, function: Any) -> None:

@@ -1,4 +1,4 @@
-"""The grammar of the scripts: commands with arguments and input, and the output expected of each.
+"""The script grammar: commands with arguments and input, each followed by its expected output.
 
     # a comment
     command arg key=value key=(v1,v2)
@@ -6,7 +6,7 @@
     ----
     expected output, up to a blank line
 
-Expected output that holds blank lines stands between doubled `----` lines.
+Expected output that contains blank lines is enclosed in doubled `----` lines.
 """
 
 import re
@@ -20,16 +20,16 @@ _FALSE = frozenset({"", "0", "f", "false"})
 
 
 class ScriptError(Exception):
-    """A script, or a command in it, that makes no sense."""
+    """A script or command is malformed."""
 
 
 class CommandError(Exception):
-    """A command that fails in a way the script may expect: the text is its output."""
+    """A command failed in a way that a script may expect. The message becomes the command's output."""
 
 
 @dataclass(frozen=True)
 class Arguments:
-    """(key, values) in order; a bare word is a key without values."""
+    """An ordered list of (key, values) pairs. A bare word is a key without values."""
 
     items: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
@@ -51,12 +51,12 @@ class Arguments:
         return value in _TRUE
 
     def numbers(self) -> list[int]:
-        """The bare words: node ids, mostly."""
+        """Return the bare words as numbers, which are usually node IDs."""
         return [int(word) for word in self.words]
 
 
 def parse_command(line: str) -> tuple[str, Arguments]:
-    """A command line's command and arguments."""
+    """Split a command line into its command and arguments."""
     command, _, rest = line.strip().partition(" ")
     found = []
     for match in _ARGUMENT.finditer(rest):
@@ -80,7 +80,7 @@ class Case:
     input: tuple[str, ...] = ()
     expected: str = ""
     expected_at: tuple[int, int] = (0, 0)
-    """Where the expected output stands: the lines [start, end) of the file, counted from 0."""
+    """The zero-based range of lines [start, end) that contains the expected output."""
 
     def __str__(self) -> str:
         return f"{self.path.name}:{self.line} {self.command}"
@@ -139,5 +139,5 @@ class _Reader:
 
 
 def read_script(path: Path) -> list[Case]:
-    """The cases of a script, in order. Raises `ScriptError`."""
+    """Parse a script into its cases. Raises `ScriptError`."""
     return _Reader(path, path.read_text(encoding="utf-8").splitlines()).read()

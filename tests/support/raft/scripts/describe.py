@@ -1,4 +1,4 @@
-"""How transcripts write messages, entries, readies, configurations and progress."""
+"""Formats messages, entries, `Ready` batches, configurations and progress for transcripts."""
 
 from collections.abc import Collection, Iterable
 from enum import Enum
@@ -13,7 +13,7 @@ from tests.support.raft.scripts.datadriven import CommandError
 
 
 def _names(prefix: str, kinds: type[Enum]) -> dict[Enum, str]:
-    """As the reference spells them: `APP_RESP` is `MsgAppResp`."""
+    """Map members to etcd-raft's spelling, such as `MsgAppResp` for `APP_RESP`."""
     return {kind: prefix + kind.name.title().replace("_", "") for kind in kinds}
 
 
@@ -33,7 +33,7 @@ _ESCAPES = {raw: "\\" + letter for raw, letter in zip('\\"\a\b\f\n\r\t\v', '\\"a
 
 
 def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
-    """`v1 l2 r3 u4`. Raises `CommandError`."""
+    """Parse changes such as `v1 l2 r3 u4`. Raises `CommandError`."""
     singles = []
     for word in text.split():
         if len(word) < 2:
@@ -53,7 +53,7 @@ def node(node_id: int) -> str:
 
 
 def quoted(data: bytes) -> str:
-    """Text between quotes; what can't be printed is escaped."""
+    """Quote the text, escaping unprintable characters."""
     return '"' + "".join(map(_escaped, data.decode("utf-8", "surrogateescape"))) + '"'
 
 
@@ -63,7 +63,7 @@ def _escaped(character: str) -> str:
     if character.isprintable():
         return character
     point = ord(character)
-    if 0xDC80 <= point <= 0xDCFF:  # a byte that is no UTF-8
+    if 0xDC80 <= point <= 0xDCFF:  # a byte that isn't valid UTF-8
         return f"\\x{point - 0xDC00:02x}"
     if point < 0x80:
         return f"\\x{point:02x}"

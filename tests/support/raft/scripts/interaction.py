@@ -1,11 +1,11 @@
-"""A cluster under a script's control: nothing moves unless a command says so.
+"""A cluster under a script's control, in which nothing happens except by command.
 
-The lines of a command's input are commands too, run after it; those of `propose-conf-change` are
-the change. Besides the reference's commands there are some of our own, for what it has none for:
+A command's input lines are further commands that run after it, except that the input of `propose-conf-change`
+is the change. Aspen adds these commands to etcd-raft's:
 
-    read-index <id> <context>            ask for an index to read at
-    report-snapshot <id> <to> failed=B   say what became of a snapshot that was sent
-    restart <id>                         crash: all that is not durable is lost; what was sent is on its way
+    read-index <id> <context>            request a read index
+    report-snapshot <id> <to> failed=B   report the outcome of a snapshot transfer
+    restart <id>                         crash, losing unwritten state but not sent messages
 """
 
 from collections.abc import Callable, Iterator
@@ -37,11 +37,11 @@ _REPORTED = {
     LogCompacted: "requested index is unavailable due to compaction",
     LogUnavailable: "requested entry at index is unavailable",
 }
-"""Failures that belong to the story: the node's answer, not the end of the script."""
+"""Errors that are a node's expected response, and don't abort the script."""
 
 
 class Interaction:
-    """The environment of one script. `handle` returns what a command prints, log lines left out."""
+    """The environment of one script. `handle` returns a command's output without log lines."""
 
     def __init__(self) -> None:
         self.nodes: list[ScriptNode] = []
@@ -83,21 +83,21 @@ class Interaction:
         else:
             failure = self._run(case.command, case.arguments)
             for line in case.input:
-                # After the first, a failure is shown and the next command runs.
+                # If a command after the first fails, its error is printed and the next command still runs.
                 if failure:
                     break
                 if inner := self._run(*parse_command(line)):
                     if self._quiet:
                         failure = inner
                     self._write(inner)
-        # With logging off nothing is shown, but that a command failed.
+        # With logging off, only failures are printed.
         if failure and self._quiet:
             return failure
         self._write(failure)
         return "".join(self._output) or "ok"
 
     def _run(self, command: str, arguments: Arguments) -> str:
-        """Carry out one command; return how it failed, if it did."""
+        """Run one command, and return its error, if any."""
         if command not in self._commands:
             return "unknown command"
         return self._attempt(lambda: self._commands[command](arguments))
@@ -220,7 +220,7 @@ class Interaction:
         self._node(node_id).storage.compact(index)
         self._write_log(self._node(node_id))
 
-    # --- what nodes do ------------------------------------------------------------------------
+    # --- node processing ----------------------------------------------------------------------
 
     def _process_ready(self, node_id: int) -> None:
         node = self._node(node_id)
@@ -244,7 +244,7 @@ class Interaction:
         node.raw.advance()
 
     def _thread(self, thread: str, node_id: int) -> None:
-        """The thread `append` or `apply` does its next piece of work."""
+        """Have the `append` or `apply` thread do its next piece of work."""
         node = self._node(node_id)
         if not (waiting := getattr(node, f"{thread}_work")):
             self._write(f"no {thread} work to perform")
@@ -322,7 +322,7 @@ class Interaction:
                     busy = True
         return busy
 
-    # --- looking ------------------------------------------------------------------------------
+    # --- inspection ---------------------------------------------------------------------------
 
     def _write_log(self, node: ScriptNode) -> None:
         first, last = node.storage.first_index(), node.storage.last_index()
@@ -345,7 +345,7 @@ class Interaction:
 
 
 def _step(raw: RawNode, message: Message) -> str:
-    """Hand a message to its addressee; return how it was refused, if it was."""
+    """Deliver a message to its recipient, and return the error if it is rejected."""
     if not raw.knows(message):
         if message.type in messages.LOCAL_TYPES:
             return "raft: cannot step raft local message"
@@ -358,5 +358,5 @@ def _step(raw: RawNode, message: Message) -> str:
 
 
 def _stays_local(message: Message) -> bool:
-    """What a node says to itself or its threads is never lost."""
+    """Return True for a node's messages to itself or its threads, which are never lost."""
     return message.sender == message.to or message.sender in THREADS or message.to in THREADS

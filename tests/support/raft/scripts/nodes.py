@@ -1,7 +1,7 @@
-"""The nodes of a script: a `RawNode` each, over memory, with an "appender" as its state machine.
+"""The nodes of a script. Each is a `RawNode` with in-memory storage and an "appender" state machine.
 
-Its state is the concatenation of all that was applied, and there is a snapshot of it at every
-index. Log, hard state and state machine are durable: a restart begins with them and nothing else.
+The state is the concatenation of all applied commands, and there is a snapshot of it at every index. Only the
+log, the hard state and the state machine survive a restart.
 """
 
 import random
@@ -35,7 +35,7 @@ class ScriptStorage(MemoryStorage):
 
 @dataclass
 class ScriptNode:
-    """One node, and the work that waits for its two threads."""
+    """One node, and the work queued for its two threads."""
 
     raw: RawNode
     config: RaftConfig
@@ -62,7 +62,7 @@ class ScriptNode:
             self.storage.history.append(Snapshot(last.data + update, metadata))
 
     def restart(self) -> None:
-        """Start anew from what is durable."""
+        """Restart the node from its durable state."""
         self.append_work.clear()
         self.apply_work.clear()
         self.config = replace(self.config, applied=self.storage.history[-1].metadata.index)
@@ -70,7 +70,7 @@ class ScriptNode:
 
 
 def new_nodes(arguments: Arguments, first_id: int) -> list[ScriptNode]:
-    """What `add-nodes` adds: nodes of consecutive ids that all start from the same snapshot."""
+    """Create the nodes for `add-nodes`, with consecutive IDs and the same initial snapshot."""
     voters, learners = (tuple(map(int, arguments.values(key))) for key in ("voters", "learners"))
     members = ConfState(voters, learners)
     index = int(arguments.value("index", "0"))

@@ -1,4 +1,4 @@
-"""The scripts of pure functions: quorums and configuration changes."""
+"""Runs the scripts that test pure functions: quorums and configuration changes."""
 
 from collections.abc import Callable, Mapping
 
@@ -30,7 +30,7 @@ class QuorumScript:
 
     @staticmethod
     def _assign(words: tuple[str, ...], voters: list[int], joined: list[int]) -> dict[int, str]:
-        """One word a voter in the order of first mention; `_` says nothing about it."""
+        """Assign one value to each voter in order of first mention. `_` leaves a voter without a value."""
         ids = list(dict.fromkeys([*voters, *joined]))
         if len(words) != len(ids):
             raise ScriptError(f"{len(words)} values for {len(ids)} voters")
@@ -48,7 +48,7 @@ class QuorumScript:
             checks["via alternative computation"] = _alternative(first, known)
             for voter, at in known.items():
                 if voter in first and index > at:
-                    # Whoever is behind the committed index may as well be further behind.
+                    # Lowering a voter that is already behind the committed index must not change the result.
                     for lower in (at - 1, 0):
                         overlaid = {**known, voter: lower}
                         checks[f"overlaying {voter}->{lower}"] = progress.committed_index(first, overlaid)
@@ -69,7 +69,7 @@ class QuorumScript:
 
 
 def _alternative(voters: frozenset[int], known: Mapping[int, int]) -> int:
-    """The definition itself: the largest index that a majority has reached."""
+    """Compute the committed index by its definition: the largest index that a majority has reached."""
     if not voters:
         return progress.INFINITE_INDEX
     indexes = [known.get(voter, 0) for voter in voters]
@@ -77,7 +77,7 @@ def _alternative(voters: frozenset[int], known: Mapping[int, int]) -> int:
 
 
 def _draw(voters: frozenset[int], known: Mapping[int, int]) -> str:
-    """A bar for each voter, as long as there are voters strictly behind it."""
+    """Draw a bar for each voter, whose length is the number of voters strictly behind it."""
     if not voters:
         return "<empty majority quorum>"
     width = len(voters)

@@ -1,9 +1,9 @@
-"""Runs scripts and counts, in two tiers, what they agree on.
+"""Runs scripts and compares their output with the expected output, in two tiers.
 
-T1 is what a cluster has come to: `raft-state`, `raft-log`, and match and learner in `status`.
-T2 is every line of every command. Log lines are left out of both, and so are the other lines of
-a command that runs with logging off. A script goes on after a difference: its state is what
-counts, not its text.
+T1 compares the cluster's state: `raft-state`, `raft-log`, and the match and learner fields of `status`. T2
+compares every line of every command. Both ignore log lines, and the other output of a command that runs with
+logging off. A script continues after a mismatch, since later commands depend on the state and not on the
+text.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _CHANGE_COMMANDS = frozenset({"simple", "enter-joint", "leave-joint"})
 
 @dataclass(frozen=True)
 class Difference:
-    """A case whose transcript is not ours."""
+    """A case whose expected output differs from the actual output."""
 
     case: Case
     expected: str
@@ -42,7 +42,7 @@ class Difference:
 
 @dataclass
 class Tally:
-    """Cases run, and where they differ in either tier."""
+    """The number of cases run, and the mismatches in each tier."""
 
     cases: int = 0
     checkpoints: int = 0
@@ -61,21 +61,21 @@ class Tally:
 
 
 def normalise(text: str) -> str:
-    """A transcript without log lines; `ok` if nothing is left of it."""
+    """Remove the log lines from a transcript, and return `ok` if nothing is left."""
     kept = [line.rstrip() for line in text.split("\n") if not _LOG_LINE.match(line)]
     rest = "\n".join(kept).strip("\n")
     return "ok" if rest in ("", _QUIET) else rest
 
 
 def checkpoint(case: Case, text: str) -> str:
-    """What T1 compares of a checkpoint's output."""
+    """Extract the part of a command's output that T1 compares."""
     if case.command != "status":
         return text
     return "\n".join("".join(match.groups("")) for match in map(_MATCH.match, text.split("\n")) if match)
 
 
 def environment(cases: Iterable[Case]) -> QuorumScript | ConfChangeScript | Interaction:
-    """The environment that a script is written for, by its commands."""
+    """Choose a script's environment based on its commands."""
     commands = {case.command for case in cases}
     if commands <= _QUORUM_COMMANDS:
         return QuorumScript()
@@ -83,7 +83,7 @@ def environment(cases: Iterable[Case]) -> QuorumScript | ConfChangeScript | Inte
 
 
 def run_script(path: Path) -> Tally:
-    """Run one script to its end, whatever happens on the way."""
+    """Run one script to its end, continuing after any errors."""
     tally = Tally()
     try:
         cases = read_script(path)
@@ -97,7 +97,7 @@ def run_script(path: Path) -> Tally:
         try:
             actual = normalise(script.handle(case))
         except Exception as error:
-            # Whatever it is, a violated invariant of the core too, it is this case that shows it.
+            # Report any exception, including a violated invariant of the core, as this case's output.
             actual = f"{type(error).__name__}: {error}"
         expected = normalise(case.expected)
         tally.cases += 1
@@ -112,7 +112,7 @@ def run_script(path: Path) -> Tally:
 
 
 def rewrite_script(path: Path) -> None:
-    """Put down what each command prints now as what is expected. To be read before it is committed!"""
+    """Store each command's actual output as its expected output. Review the result before committing it."""
     cases = read_script(path)
     script = environment(cases)
     lines = path.read_text(encoding="utf-8").splitlines()
@@ -124,6 +124,6 @@ def rewrite_script(path: Path) -> None:
 
 
 def scripts_in(folder: Path) -> list[Path]:
-    """The scripts in a folder and below it, by name: `*.txt`, and files without a suffix."""
+    """List the scripts under a folder, sorted by name: `*.txt` and files without a suffix."""
     found = (path for path in folder.rglob("*") if path.suffix in (".txt", "") and path.is_file())
     return sorted(path for path in found if not path.name.startswith(("README", ".")))
